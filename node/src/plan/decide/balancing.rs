@@ -1,7 +1,10 @@
-//! Spreads the bytes of the groups, and the requests to their leaders, over the nodes. `placing` evens out only the counts.
+//! Spreads the groups' bytes, and the requests to their leaders, over the nodes. `placing` evens out only the replica counts.
 //!
-//! Two replicas change places, so the counts stay. After a change, its target is still a margin below what its source had, and that
-//! must hold at two looks in a row. So the plan does not swing.
+//! Bytes are balanced by swapping two replicas, so the counts stay as they are. Requests are balanced by choosing another leader.
+//! Two rules keep the plan from oscillating:
+//!
+//! - After a change, the target's load is still a margin below what the source had before.
+//! - A change is made only if it qualifies in two consecutive checks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,17 +19,18 @@ use crate::host::group_info::GroupLoad;
 use crate::plan::stored::rows::{self, GroupRow, NODE, NodeState, PIN, Pin};
 use crate::plan::stored::view::View;
 
-/// The margin is this part of the source's load.
-const MARGIN_ONE_IN: u64 = 10;
-/// A new replica is taken to need so many times its size: for the snapshot, the state, and the database's own pages.
+/// The margin is the source's load divided by this.
+const MARGIN_DIVISOR: u64 = 10;
+/// A new replica is assumed to need this multiple of its size: for the snapshot, the state, and the database's own pages.
 pub(crate) const COST_FACTOR: u64 = 3;
-/// If a replica has not arrived, its group and its target are left out of exchanges for this time. Either may be the cause.
-const AVOIDED_FOR: Duration = Duration::from_secs(24 * 3_600);
+/// After a replica has failed to arrive, its group and its target are left out of swaps for this long. Either may be the cause.
+const FAILED_MOVE_BACKOFF: Duration = Duration::from_secs(24 * 3_600);
 
-/// No change shifts less than this, and no margin is smaller.
+/// The minimum load that a change must shift. It is also the minimum margin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Least {
     pub(crate) bytes: u64,
+    /// Per second.
     pub(crate) requests: u64,
 }
 
@@ -36,66 +40,72 @@ impl Default for Least {
     }
 }
 
-/// The group and the target of each replica that has not arrived, and when that was seen.
-type Avoided = BTreeMap<(u64, u64), Timestamp>;
-/// The bytes of a group, and its number.
-type Weighed = (u64, u64);
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
-    /// The replica of `large` on `full` and that of `small` on `free` change places.
-    Swap {
-        large: u64,
-        full: u64,
-        small: u64,
-        free: u64,
-    },
-    Lead {
-        group: u64,
-        node: u64,
-    },
+    /// The replica of group `large` on node `full` swaps places with the replica of group `small` on node `free`.
+    Swap { large: u64, full: u64, small: u64, free: u64 },
+    /// `node` becomes the preferred leader of `group`.
+    Lead { group: u64, node: u64 },
 }
 
-/// An exchange that is allowed. The greater of two relieves more, or has the emptier target.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Offer {
-    /// Never 0.
-    relief: u64,
-    on_target: Reverse<u64>,
-    change: Change,
-    /// The bytes of both groups.
-    copied: u64,
+impl Change {
+    /// The edits that record this change in the plan.
+    pub(crate) fn edits(self, view: &View) -> Vec<PlanEdit> {
+        match self {
+            Self::Swap { large, full, small, free } => {
+                let moves = [move_edit(view, large, full, free), move_edit(view, small, free, full)];
+                moves.into_iter().flatten().collect()
+            }
+            Self::Lead { group, node } => {
+                let pin = Pin { leader: Some(node), is_by_operator: false };
+                vec![rows::write(&view.table, (PIN, group), &pin)]
+            }
+        }
+    }
 }
 
-/// What the nodes have told at one look.
+/// The edit that moves one replica. It fails if the target has started draining, or the group has been pinned meanwhile.
+fn move_edit(view: &View, group: u64, from: u64, to: u64) -> Option<PlanEdit> {
+    let row = view.group(group)?.with_replica_moved(from, to);
+    Some(
+        view.set_group(group, &row).relying_on(&view.table, (NODE, to)).relying_on(&view.table, (PIN, group)),
+    )
+}
+
+/// What the nodes have reported in one check.
 #[derive(Clone, Default)]
 pub(crate) struct Measured {
+    /// By group.
     pub(crate) loads: BTreeMap<u64, GroupLoad>,
-    /// The groups with a replica that takes no part. They could not finish a move.
+    /// The groups with a desired node whose replica is not working. They could not finish a move.
     pub(crate) impaired: BTreeSet<u64>,
+    /// The members that did not answer.
     pub(crate) unheard: BTreeSet<u64>,
-    /// By node, for those that have told it.
+    /// The space for moves, on the nodes that have reported it. The others are assumed to have enough.
     pub(crate) spare_bytes: BTreeMap<u64, u64>,
 }
 
 impl Measured {
-    /// An inventory tells only which disks are full, and not how much room the others have.
+    /// An inventory shows only which disks are full. The caller can add the free space of the others.
     pub(crate) fn of(view: &View, inventory: &Inventory) -> Self {
-        let answers = || inventory.answers.iter();
-        let working: BTreeSet<(u64, u64)> = answers()
-            .flat_map(|(id, it)| {
-                it.groups.iter().filter(|held| held.takes_part()).map(|held| (held.info.group, *id))
-            })
-            .collect();
-        let is_impaired =
-            |(group, row): &(u64, GroupRow)| row.wanted.iter().any(|id| !working.contains(&(*group, *id)));
-        let full = answers().filter(|(_, it)| it.shortages.disk_bytes.is_some());
-        Self {
-            loads: inventory.loads(),
-            impaired: view.groups().filter(is_impaired).map(|(group, _)| group).collect(),
-            unheard: inventory.unheard(),
-            spare_bytes: full.map(|(id, _)| (*id, 0)).collect(),
+        let mut working_replicas = BTreeSet::new();
+        let mut spare_bytes = BTreeMap::new();
+        for (&node, answer) in &inventory.answers {
+            for held in answer.groups.iter().filter(|held| held.takes_part()) {
+                working_replicas.insert((held.info.group, node));
+            }
+            if answer.shortages.disk_bytes.is_some() {
+                spare_bytes.insert(node, 0);
+            }
         }
+
+        let mut impaired = BTreeSet::new();
+        for (group, row) in view.groups() {
+            if row.wanted.iter().any(|node| !working_replicas.contains(&(group, *node))) {
+                impaired.insert(group);
+            }
+        }
+        Self { loads: inventory.loads(), impaired, unheard: inventory.unheard(), spare_bytes }
     }
 
     fn bytes(&self, group: u64) -> u64 {
@@ -106,233 +116,354 @@ impl Measured {
         self.loads.get(&group).map_or(0, |load| load.writes_per_s + load.reads_per_s)
     }
 
-    fn has_room(&self, node: u64, bytes: u64) -> bool {
+    /// Whether `node` has space for a new replica of this many `bytes`.
+    fn has_space(&self, node: u64, bytes: u64) -> bool {
         self.spare_bytes.get(&node).is_none_or(|spare| *spare > bytes.saturating_mul(COST_FACTOR))
     }
 }
 
-/// What one driver remembers from look to look.
+/// A replica of `group` that did not arrive on `target`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FailedMove {
+    group: u64,
+    target: u64,
+}
+
+/// What one driver remembers from one check to the next.
 #[derive(Default)]
 pub(crate) struct Balancer {
-    least: Least,
-    /// The best change at the last look.
+    min_shift: Least,
+    /// The best change in the previous check. It is made if it still qualifies in the next one.
     candidate: Option<Change>,
-    /// The change that the last look has ordered.
-    ordered: Option<Change>,
-    avoided: Avoided,
+    /// The change that the previous check made.
+    last_change: Option<Change>,
+    /// When each failure was noticed.
+    failed_moves: BTreeMap<FailedMove, Timestamp>,
 }
 
 impl Balancer {
-    pub(crate) fn new(least: Least) -> Self {
-        Self { least, ..Self::default() }
+    pub(crate) fn new(min_shift: Least) -> Self {
+        Self { min_shift, ..Self::default() }
     }
 
-    /// A check was skipped, so the next change needs two new ones.
+    /// Call this if a check was skipped, so that the next change needs two new ones.
     pub(crate) fn forget_candidate(&mut self) {
         self.candidate = None;
     }
 
-    /// The last change could not be written.
+    /// Call this if the last change could not be written, so that it does not count as a failed move.
     pub(crate) fn forget_order(&mut self) {
-        self.ordered = None;
+        self.last_change = None;
     }
 
-    /// The change to order now. All groups in `view` must be settled.
+    /// The change to make now. All groups in `view` must be settled.
     pub(crate) fn decide(&mut self, view: &View, measured: &Measured, now: Timestamp) -> Option<Change> {
-        self.avoided.retain(|_, since| now.since(*since) < AVOIDED_FOR);
-        if let Some(Change::Swap { large, full, small, free }) = self.ordered.take() {
-            // `placing` gives a move that makes no progress another target.
-            for (group, node) in [(large, free), (small, full)] {
-                if view.group(group).is_some_and(|row| !row.wanted.contains(&node)) {
-                    tracing::warn!(
-                        group,
-                        node,
-                        "a replica move did not complete: the balancer will not swap replicas of this group, \
-                         or onto this node, for a day"
-                    );
-                    self.avoided.insert((group, node), now);
-                }
-            }
+        self.failed_moves.retain(|_, noticed| now.since(*noticed) < FAILED_MOVE_BACKOFF);
+        if let Some(Change::Swap { large, full, small, free }) = self.last_change.take() {
+            self.check_arrival(view, large, free, now);
+            self.check_arrival(view, small, full, now);
         }
+
         let candidate = self.candidate.take();
-        let scales = Scales::new(view, measured, &self.avoided, self.least)?;
-        self.ordered = candidate.filter(|change| scales.relief(*change).is_some());
-        if self.ordered.is_none() {
-            self.candidate = scales.best_swap().or_else(|| scales.best_leader());
+        if loads_are_in_flux(view, measured) {
+            return None;
         }
-        self.ordered
+        let loads = NodeLoads::new(view, measured, &self.failed_moves, self.min_shift);
+        if let Some(change) = candidate
+            && loads.relief(change).is_some()
+        {
+            self.last_change = Some(change);
+            return Some(change);
+        }
+        self.candidate = loads.best_swap().or_else(|| loads.best_leader_transfer());
+        None
+    }
+
+    /// Records a failed move if `group` no longer wants `node`. `placing` picks another target for a move that is stuck.
+    fn check_arrival(&mut self, view: &View, group: u64, node: u64, now: Timestamp) {
+        if view.group(group).is_some_and(|row| !row.wanted.contains(&node)) {
+            tracing::warn!(
+                group,
+                node,
+                "a replica move did not complete: the balancer will not swap replicas of this group, \
+                 or onto this node, for a day"
+            );
+            self.failed_moves.insert(FailedMove { group, target: node }, now);
+        }
     }
 }
 
-/// The loads of the nodes at one look, and the changes that they allow.
-struct Scales<'a> {
+/// Whether the loads are about to change anyway, because a node with replicas is silent or slots are moving.
+fn loads_are_in_flux(view: &View, measured: &Measured) -> bool {
+    let has_silent_node =
+        view.groups().flat_map(|(_, row)| row.wanted).any(|node| measured.unheard.contains(&node));
+    has_silent_node || view.layout.moves.as_ref().is_some_and(|moves| moves.are_under_way())
+}
+
+/// A group and its size. Sorts by size first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SizedGroup {
+    bytes: u64,
+    group: u64,
+}
+
+/// The movable groups on each node, from the smallest to the largest.
+type GroupsByNode = BTreeMap<u64, Vec<SizedGroup>>;
+
+/// A swap that qualifies. Offers are compared field by field, so the greater one relieves more, or has the emptier target.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SwapOffer {
+    /// See [`relief`]. It is at least the minimum shift, which must not be 0.
+    relief: u64,
+    target_bytes: Reverse<u64>,
+    change: Change,
+    /// The size of both groups together.
+    copied_bytes: u64,
+}
+
+/// A leader transfer that qualifies. The greater offer relieves more, or has the less busy target.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LeaderOffer {
+    relief: u64,
+    target_requests: Reverse<u64>,
+    change: Change,
+}
+
+/// The loads of the nodes in one check, and the changes that they allow.
+struct NodeLoads<'a> {
     measured: &'a Measured,
-    avoided: &'a Avoided,
-    least: Least,
-    /// The groups that may be changed.
-    rows: BTreeMap<u64, GroupRow>,
-    /// The leaders that the groups should have, because a handover takes minutes.
+    failed_moves: &'a BTreeMap<FailedMove, Timestamp>,
+    min_shift: Least,
+    /// The groups that the balancer may change.
+    movable: BTreeMap<u64, GroupRow>,
+    /// Each group's preferred leader. The actual one would be misleading, because a transfer takes minutes.
     leaders: BTreeMap<u64, u64>,
     zones: Zones,
-    /// By node, for those that take replicas.
+    /// The size of all replicas, on each node that is up and answers.
     bytes: BTreeMap<u64, u64>,
+    /// The requests per second to the groups that it leads, for the same nodes.
     requests: BTreeMap<u64, u64>,
 }
 
-impl<'a> Scales<'a> {
-    /// `None` if the loads are about to change anyway: a node with replicas is silent, or slots move.
-    fn new(view: &View, measured: &'a Measured, avoided: &'a Avoided, least: Least) -> Option<Self> {
-        let mut rows: BTreeMap<u64, GroupRow> = view.groups().collect();
-        let misses_a_node = rows.values().flat_map(|row| &row.wanted).any(|id| measured.unheard.contains(id));
-        if misses_a_node || view.layout.moves.as_ref().is_some_and(|moves| moves.are_under_way()) {
-            return None;
-        }
-        let is_up = |id: &u64| view.state_of(*id) == Some(NodeState::Up) && !measured.unheard.contains(id);
-        let mut bytes: BTreeMap<u64, u64> = view.node_ids().filter(is_up).map(|id| (id, 0)).collect();
-        let (mut requests, mut leaders) = (bytes.clone(), BTreeMap::new());
-        for (group, row) in &rows {
-            for id in &row.wanted {
-                bytes.entry(*id).and_modify(|sum| *sum += measured.bytes(*group));
+impl<'a> NodeLoads<'a> {
+    fn new(
+        view: &View,
+        measured: &'a Measured,
+        failed_moves: &'a BTreeMap<FailedMove, Timestamp>,
+        min_shift: Least,
+    ) -> Self {
+        let available_nodes = view
+            .node_ids()
+            .filter(|node| view.state_of(*node) == Some(NodeState::Up) && !measured.unheard.contains(node));
+        let mut bytes: BTreeMap<u64, u64> = available_nodes.map(|node| (node, 0)).collect();
+        let mut requests = bytes.clone();
+        let mut leaders = BTreeMap::new();
+        let mut movable = BTreeMap::new();
+        let owned_slots = view.layout.slots.owners();
+        for (group, row) in view.groups() {
+            for node in &row.wanted {
+                bytes.entry(*node).and_modify(|sum| *sum += measured.bytes(group));
             }
-            if let Some(id) = view.leader_of(*group, row) {
-                requests.entry(id).and_modify(|sum| *sum += measured.requests(*group));
-                leaders.insert(*group, id);
+            if let Some(leader) = view.leader_of(group, &row) {
+                requests.entry(leader).and_modify(|sum| *sum += measured.requests(group));
+                leaders.insert(group, leader);
             }
-        }
-        let owners = view.layout.slots.owners();
-        rows.retain(|group, row| {
             // A group without slots is about to be removed.
-            owners.get(group).is_some_and(|slots| !slots.is_empty())
-                && row.recovery.is_none()
-                && !measured.impaired.contains(group)
-                && !view.pin(*group).is_by_operator
-        });
-        Some(Self { measured, avoided, least, rows, leaders, zones: Zones::of(view), bytes, requests })
+            let has_slots = owned_slots.get(&group).is_some_and(|slots| !slots.is_empty());
+            let is_healthy = row.recovery.is_none() && !measured.impaired.contains(&group);
+            if has_slots && is_healthy && !view.pin(group).is_by_operator {
+                movable.insert(group, row);
+            }
+        }
+        Self { measured, failed_moves, min_shift, movable, leaders, zones: Zones::of(view), bytes, requests }
     }
 
-    /// By how much `change` lowers the greater load of its two nodes. `None` if it is not allowed, or gains too little.
+    /// By how much `change` lowers the higher load of its two nodes. `None` if it is not allowed, or gains too little.
     fn relief(&self, change: Change) -> Option<u64> {
         match change {
-            Change::Swap { large, full, small, free } => self
-                .relief_of_swap(large, full, small, free)
-                .filter(|_| self.may_move(large, full, free) && self.may_move(small, free, full)),
+            Change::Swap { large, full, small, free } => {
+                if !self.may_move(large, full, free) || !self.may_move(small, free, full) {
+                    return None;
+                }
+                let shifted_bytes = self.measured.bytes(large).checked_sub(self.measured.bytes(small))?;
+                relief(*self.bytes.get(&full)?, *self.bytes.get(&free)?, shifted_bytes, self.min_shift.bytes)
+            }
             Change::Lead { group, node } => {
-                let may_lead =
-                    self.rows.get(&group)?.wanted.contains(&node) && self.measured.has_room(node, 0);
-                let (from, to) = (self.requests.get(self.leaders.get(&group)?)?, self.requests.get(&node)?);
-                relief(*from, *to, self.measured.requests(group), self.least.requests).filter(|_| may_lead)
+                let row = self.movable.get(&group)?;
+                if !row.wanted.contains(&node) || !self.measured.has_space(node, 0) {
+                    return None;
+                }
+                let leader_requests = *self.requests.get(self.leaders.get(&group)?)?;
+                let target_requests = *self.requests.get(&node)?;
+                relief(
+                    leader_requests,
+                    target_requests,
+                    self.measured.requests(group),
+                    self.min_shift.requests,
+                )
             }
         }
-    }
-
-    fn relief_of_swap(&self, large: u64, full: u64, small: u64, free: u64) -> Option<u64> {
-        let amount = self.measured.bytes(large).checked_sub(self.measured.bytes(small))?;
-        relief(*self.bytes.get(&full)?, *self.bytes.get(&free)?, amount, self.least.bytes)
     }
 
     fn may_move(&self, group: u64, from: u64, to: u64) -> bool {
-        let Some(row) = self.rows.get(&group) else { return false };
-        let crowding = |node| self.zones.crowding(node, row.wanted.iter().filter(|other| **other != from));
-        row.wanted.contains(&from)
-            && !(row.wanted.contains(&to) || row.declined.contains(&to))
-            && self.avoided.keys().all(|failed| failed.0 != group && failed.1 != to)
-            && self.measured.has_room(to, self.measured.bytes(group))
-            && crowding(to) <= crowding(from)
-    }
-
-    /// An exchange for the fullest node that has one. Of the offers with three quarters of the greatest relief, it is the
-    /// greatest among those that copy the fewest whole bytes for each byte of relief.
-    fn best_swap(&self) -> Option<Change> {
-        let mut held = BTreeMap::<u64, Vec<Weighed>>::new();
-        for (group, row) in &self.rows {
-            let weighed = (self.measured.bytes(*group), *group);
-            row.wanted.iter().for_each(|id| held.entry(*id).or_default().push(weighed));
-        }
-        held.values_mut().for_each(|groups| groups.sort_unstable());
-        greatest_first(&self.bytes).find_map(|full| {
-            let offers = self.bytes.keys().filter_map(|free| self.offers_between(full, *free, &held));
-            let offers: Vec<Offer> = offers.flatten().collect();
-            let greatest = offers.iter().map(|offer| offer.relief).max()?;
-            let good = offers.into_iter().filter(|offer| offer.relief >= greatest / 4 * 3);
-            good.max_by_key(|offer| (Reverse(offer.copied / offer.relief), *offer)).map(|offer| offer.change)
-        })
-    }
-
-    /// For each group of `free`, the two exchanges next to the best amount.
-    /// `held` has the groups of each node, the smallest first.
-    fn offers_between(&self, full: u64, free: u64, held: &BTreeMap<u64, Vec<Weighed>>) -> Option<Vec<Offer>> {
-        let (most, has, on_full, on_free) =
-            (self.bytes[&full], self.bytes[&free], held.get(&full)?, held.get(&free)?);
-        // Most pairs end here, so a look stays short also with thousands of groups.
-        if relief(most, has, self.least.bytes, self.least.bytes).is_none()
-            || on_full.last()?.0 < on_free.first()?.0 + self.least.bytes
-        {
-            return None;
-        }
-        let best_amount = ((most - has) / 2).min(most - has - margin(most, self.least.bytes));
-        let larger: Vec<_> = on_full.iter().filter(|(_, group)| self.may_move(*group, full, free)).collect();
-        let smaller = on_free.iter().filter(|(_, group)| self.may_move(*group, free, full));
-        let offers_for = |&(bytes, small): &Weighed| {
-            let above = larger.partition_point(|(size, _)| *size <= bytes + best_amount);
-            let nearest = larger.iter().skip(above.saturating_sub(1)).take(2);
-            nearest.filter_map(move |&&(size, large)| {
-                Some(Offer {
-                    relief: self.relief_of_swap(large, full, small, free)?,
-                    on_target: Reverse(has),
-                    change: Change::Swap { large, full, small, free },
-                    copied: size + bytes,
-                })
-            })
+        let Some(row) = self.movable.get(&group) else {
+            return false;
         };
-        Some(smaller.flat_map(offers_for).collect())
+        if !row.wanted.contains(&from) || row.wanted.contains(&to) || row.declined.contains(&to) {
+            return false;
+        }
+        let has_failed_recently =
+            self.failed_moves.keys().any(|failed| failed.group == group || failed.target == to);
+        if has_failed_recently || !self.measured.has_space(to, self.measured.bytes(group)) {
+            return false;
+        }
+        let others = row.wanted.iter().filter(|node| **node != from);
+        self.zones.crowding(to, others.clone()) <= self.zones.crowding(from, others)
     }
 
-    /// The best handover for the busiest node that has one. Among equals, that to the least busy node.
-    fn best_leader(&self) -> Option<Change> {
-        greatest_first(&self.requests).find_map(|busy| {
-            let led = self.rows.iter().filter(|(group, _)| self.leaders.get(group) == Some(&busy));
-            let targets = led.flat_map(|(group, row)| row.wanted.iter().map(|node| (*group, *node)));
-            let rated = |(group, node): (u64, u64)| {
+    /// The best swap for the fullest node that has one.
+    fn best_swap(&self) -> Option<Change> {
+        let mut groups_by_node = GroupsByNode::new();
+        for (&group, row) in &self.movable {
+            for &node in &row.wanted {
+                groups_by_node
+                    .entry(node)
+                    .or_default()
+                    .push(SizedGroup { bytes: self.measured.bytes(group), group });
+            }
+        }
+        for groups in groups_by_node.values_mut() {
+            groups.sort_unstable();
+        }
+        highest_load_first(&self.bytes).find_map(|full| self.best_swap_from(full, &groups_by_node))
+    }
+
+    /// Among the offers with at least three quarters of the greatest relief, this prefers those that copy the fewest whole
+    /// bytes per byte of relief, and takes the greatest of them.
+    fn best_swap_from(&self, full: u64, groups_by_node: &GroupsByNode) -> Option<Change> {
+        let offers: Vec<SwapOffer> =
+            self.bytes.keys().flat_map(|free| self.offers_between(full, *free, groups_by_node)).collect();
+        let max_relief = offers.iter().map(|offer| offer.relief).max()?;
+        let good_offers = offers.into_iter().filter(|offer| offer.relief >= max_relief / 4 * 3);
+        let best = good_offers.max_by_key(|offer| (Reverse(offer.copied_bytes / offer.relief), *offer))?;
+        Some(best.change)
+    }
+
+    /// For each group on `free`, the swaps with the two groups on `full` that come closest to the ideal shift.
+    fn offers_between(&self, full: u64, free: u64, groups_by_node: &GroupsByNode) -> Vec<SwapOffer> {
+        let Some(on_full) = groups_by_node.get(&full) else { return Vec::new() };
+        let Some(on_free) = groups_by_node.get(&free) else { return Vec::new() };
+        let full_bytes = self.bytes[&full];
+        let free_bytes = self.bytes[&free];
+        let min_bytes = self.min_shift.bytes;
+        // Most pairs of nodes end here, which keeps a check short even with thousands of groups.
+        if relief(full_bytes, free_bytes, min_bytes, min_bytes).is_none()
+            || !can_shift(on_full, on_free, min_bytes)
+        {
+            return Vec::new();
+        }
+
+        // Half of the difference would make both nodes equal, but the target has to stay a margin below the source.
+        let difference = full_bytes - free_bytes;
+        let ideal_shift = (difference / 2).min(difference - margin(full_bytes, min_bytes));
+        let large_groups: Vec<&SizedGroup> =
+            on_full.iter().filter(|large| self.may_move(large.group, full, free)).collect();
+        let small_groups = on_free.iter().filter(|small| self.may_move(small.group, free, full));
+
+        let mut offers = Vec::new();
+        for small in small_groups {
+            let first_above_ideal =
+                large_groups.partition_point(|large| large.bytes <= small.bytes + ideal_shift);
+            for large in large_groups.iter().skip(first_above_ideal.saturating_sub(1)).take(2) {
+                let Some(shift) = large.bytes.checked_sub(small.bytes) else { continue };
+                let Some(relief) = relief(full_bytes, free_bytes, shift, min_bytes) else { continue };
+                offers.push(SwapOffer {
+                    relief,
+                    target_bytes: Reverse(free_bytes),
+                    change: Change::Swap { large: large.group, full, small: small.group, free },
+                    copied_bytes: large.bytes + small.bytes,
+                });
+            }
+        }
+        offers
+    }
+
+    /// The best leader transfer for the busiest node that has one.
+    fn best_leader_transfer(&self) -> Option<Change> {
+        highest_load_first(&self.requests).find_map(|busy| self.best_leader_transfer_from(busy))
+    }
+
+    fn best_leader_transfer_from(&self, busy: u64) -> Option<Change> {
+        let mut offers = Vec::new();
+        for (&group, row) in &self.movable {
+            if self.leaders.get(&group) != Some(&busy) {
+                continue;
+            }
+            for &node in &row.wanted {
                 let change = Change::Lead { group, node };
-                Some((self.relief(change)?, Reverse(self.requests[&node]), change))
-            };
-            targets.filter_map(rated).max().map(|(.., change)| change)
-        })
+                if let Some(relief) = self.relief(change) {
+                    offers.push(LeaderOffer {
+                        relief,
+                        target_requests: Reverse(self.requests[&node]),
+                        change,
+                    });
+                }
+            }
+        }
+        offers.into_iter().max().map(|offer| offer.change)
     }
 }
 
-fn greatest_first(loads: &BTreeMap<u64, u64>) -> impl Iterator<Item = u64> {
+/// Whether any swap between two sorted lists of groups would shift at least `min_bytes`.
+fn can_shift(on_source: &[SizedGroup], on_target: &[SizedGroup], min_bytes: u64) -> bool {
+    let Some(largest) = on_source.last() else { return false };
+    let Some(smallest) = on_target.first() else { return false };
+    largest.bytes >= smallest.bytes + min_bytes
+}
+
+/// The nodes in `loads`. Among equal loads, the lowest id comes first.
+fn highest_load_first(loads: &BTreeMap<u64, u64>) -> impl Iterator<Item = u64> {
     let mut nodes: Vec<u64> = loads.keys().copied().collect();
     nodes.sort_by_key(|node| Reverse(loads[node]));
     nodes.into_iter()
 }
 
-fn margin(load: u64, least: u64) -> u64 {
-    least.max(load / MARGIN_ONE_IN)
+/// How far the target of a change has to stay below the load that the source had.
+fn margin(source_load: u64, min_shift: u64) -> u64 {
+    min_shift.max(source_load / MARGIN_DIVISOR)
 }
 
-/// By how much the greater of two loads falls if `amount` goes from the first to the second. `None` if `amount` is below `least`,
-/// or the second load would come within the margin of the first.
-fn relief(from: u64, to: u64, amount: u64, least: u64) -> Option<u64> {
-    let left = from.checked_sub(to + amount)?;
-    (amount >= least && left >= margin(from, least)).then_some(amount.min(left))
+/// By how much the higher of two loads falls if `shift` moves from the source to the target.
+///
+/// `None` if `shift` is below `min_shift`, or the target would come within the margin of what the source had.
+fn relief(source_load: u64, target_load: u64, shift: u64, min_shift: u64) -> Option<u64> {
+    let remaining_gap = source_load.checked_sub(target_load + shift)?;
+    if shift < min_shift || remaining_gap < margin(source_load, min_shift) {
+        return None;
+    }
+    Some(shift.min(remaining_gap))
 }
 
-impl Change {
-    pub(crate) fn edits(self, view: &View) -> Vec<PlanEdit> {
-        let moved = |group: u64, from: u64, to: u64| {
-            let edit = view.set_group(group, &view.group(group)?.with_replica_moved(from, to));
-            Some(edit.relying_on(&view.table, (NODE, to)).relying_on(&view.table, (PIN, group)))
-        };
-        match self {
-            Self::Swap { large, full, small, free } => {
-                moved(large, full, free).into_iter().chain(moved(small, free, full)).collect()
-            }
-            Self::Lead { group, node } => vec![rows::write(
-                &view.table,
-                (PIN, group),
-                &Pin { leader: Some(node), is_by_operator: false },
-            )],
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shift_relieves_only_if_it_is_large_enough_and_leaves_the_margin() {
+        // Each case is (source load, target load, shift, relief), with a minimum shift of 20.
+        let table = [
+            (1_000, 0, 19, None),
+            (1_000, 0, 20, Some(20)),
+            (1_000, 0, 500, Some(500)),
+            (1_000, 0, 900, Some(100)),
+            (1_000, 0, 901, None),
+            (1_000, 800, 300, None),
+            // A tenth of this source is below the minimum margin.
+            (100, 50, 30, Some(20)),
+            (100, 50, 31, None),
+        ];
+        for (source, target, shift, expected) in table {
+            assert_eq!(relief(source, target, shift, 20), expected, "{source}, {target}, {shift}");
         }
     }
 }
