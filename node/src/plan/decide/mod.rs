@@ -1,11 +1,12 @@
-//! The decisions, as functions of the stored rows and of what nodes have reported. Nothing here has I/O or a clock.
+//! The plan's decisions, as functions of the stored rows and of what nodes have reported. Nothing here does I/O or reads a clock.
 //!
-//! - For the driver: `silence` says which nodes are dead. `placing` says where replicas go, within `zones`, `hindrances` and
-//!   `headroom`. `balancing` evens out bytes and requests, and `voters` picks those of group 0.
-//! - For the keeper: `steps` says what a node does next, `retirement` which voters may go, and `pace` when to try again.
-//! - For slots: `move_steps` says what comes next in a move, `splitting` where a group is divided, and `recovered` who owns
-//!   them after a recovery.
-//! - `recovery`: how a group that has lost its majority gets a new id.
+//! - For the driver: `silence` decides which nodes are dead. `placing` decides where replicas go, subject to `zones`,
+//!   `hindrances` and `headroom`. `balancing` evens out bytes and requests, and `voters` picks the voters of group 0.
+//! - For the reconciler (`keeper`): `steps` decides what a node does next, `retirement` which voters may be removed, and `pace`
+//!   when to retry.
+//! - For slots: `move_steps` decides the next step of a move, `splitting` where a group is divided, and `recovered` who owns
+//!   the slots after a recovery.
+//! - `recovery`: how a group that has lost its majority continues under a new id.
 
 pub(crate) mod balancing;
 pub(crate) mod headroom;
