@@ -1,14 +1,18 @@
-//! Cancels the active move if a recovery has left it without the newest surviving rows.
+//! Cancels the active move if a recovery of one of its groups has left it without the newest surviving rows.
 //!
-//! The slots go to the recovered side, which does not serve yet. From there they return like any other slots. The epoch
-//! rises only in the edit that ends the move, so a target with the last piece always outranks its source.
+//! The slots go to the recovered group, which does not serve yet. From there they return to the group with the best rows,
+//! like any other slots (see `settling`).
+//!
+//! - A move is cancelled only once the other group has shown that it will not serve the slots.
+//! - The epoch rises only in the edit that ends the move, so a target that has the last chunk always outranks its source.
 
 use openraft_adapters::PlanEdit;
 
-use super::disposal;
+use super::error::{Retry, StepError, Wait};
+use super::sides::owned_slots_as_of;
+use super::{disposal, requests};
 use crate::host::replica::Replica;
 use crate::plan::decide::recovered;
-use crate::plan::local::calls::{inspect, survey};
 use crate::plan::stored::copies::{SlotCopy, Stage};
 use crate::plan::stored::holdings::{Holdings, RowChange, Transit};
 use crate::plan::stored::layout::Layout;
@@ -16,64 +20,110 @@ use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::rows::{GROUP, RECONCILED, SETTLING};
 use crate::plan::stored::view::View;
 
-/// Whether there are rows that `moving` would pass over, unless its other side has them. `group` is the recovered side.
+/// Whether finishing `moving` would pass over surviving rows, unless its other group has them. [`prepare`] checks that.
+///
+/// `recovered_group` is the source or the target, and has `recovered_copies`. `donors` are the copies of other groups.
 pub(crate) fn would_save_rows<'a>(
     layout: &Layout,
     moving: &SlotMove,
-    (group, own): (u64, &[SlotCopy]),
+    (recovered_group, recovered_copies): (u64, &[SlotCopy]),
     donors: impl Iterator<Item = (&'a u64, &'a Vec<SlotCopy>)>,
 ) -> bool {
-    let has_donor = recovered::next_return(&moving.slots(), own, donors).is_some();
-    if group == moving.from {
-        return has_donor;
+    let slots = moving.slots();
+    let donor_has_newer_rows = recovered::next_return(&slots, recovered_copies, donors).is_some();
+    if recovered_group == moving.from {
+        return donor_has_newer_rows;
     }
-    let older = SlotCopy::slots(own, |copy| copy.is_whole() && copy.rank() < (layout.epoch(), Stage::Served));
-    // The source keeps its rows at least until the plan names the target.
-    layout.slots.group_of(moving.first) == group && (has_donor || !(&older & &moving.slots()).is_empty())
+    // The target was recovered. Until the plan names it, the source keeps its rows and can send them again.
+    if layout.slots.group_of(moving.first) != recovered_group {
+        return false;
+    }
+    // The target may also have the rows from an earlier time when it owned the slots. The move would replace them with nothing.
+    let rank_after_move = (layout.epoch(), Stage::Served);
+    let older_copies =
+        SlotCopy::slots(recovered_copies, |copy| copy.is_whole() && copy.rank() < rank_after_move);
+    donor_has_newer_rows || !(&older_copies & &slots).is_empty()
 }
 
-/// Returns the edit that cancels `moving`, or `None` if it should continue. Fails while the other side cannot tell.
+/// Returns the edit that cancels `moving`, or `None` if the move should continue. Fails while the other group cannot say.
 pub(super) async fn prepare(
     node: &Replica,
     view: &View,
     moving: &SlotMove,
-    group: u64,
-) -> Result<Option<PlanEdit>, String> {
-    let (SlotMove { from, to, .. }, slots) = (*moving, moving.slots());
-    let may_cancel = if group == from {
-        stop_target(node, view, moving).await?
+    recovered_group: u64,
+) -> Result<Option<PlanEdit>, StepError> {
+    let SlotMove { from, to, .. } = *moving;
+    debug_assert_eq!(
+        view.layout.move_of(recovered_group),
+        Some(*moving),
+        "group {recovered_group} is not in this move"
+    );
+    let may_cancel = if recovered_group == from {
+        stop_target(node, view, moving).await? == Target::Stopped
     } else {
-        // A source that was recovered too decides after its target.
-        let source = survey(node, view, from, Vec::new()).await?.reconciled();
-        source.is_some_and(|source| !source.whole().contains(moving.first))
+        has_source_deleted_rows(node, view, moving).await?
     };
-    Ok(may_cancel.then(|| {
-        tracing::warn!(%slots, from, to, "cancelling a move whose rows a recovery has lost");
-        let layout = view.layout.with_slots(group, &slots).with_moves(|moves| {
-            (moves.epoch, moves.current, moves.obstacle) = (moves.epoch + 1, None, None);
-        });
-        let unchanged = [(GROUP, from), (GROUP, to), (RECONCILED, group), (SETTLING, group)];
-        unchanged.into_iter().fold(view.set_layout(&layout), |edit, key| edit.relying_on(&view.table, key))
-    }))
+    if !may_cancel {
+        return Ok(None);
+    }
+
+    let slots = moving.slots();
+    tracing::warn!(%slots, from, to, "cancelling a move whose rows a recovery has lost");
+    let layout = view.layout.with_slots(recovered_group, &slots).with_moves(|moves| {
+        moves.epoch += 1;
+        moves.current = None;
+        moves.obstacle = None;
+    });
+    // The edit fails if either group was recovered again, or another driver has decided the recovered group's slots.
+    let edit = view
+        .set_layout(&layout)
+        .relying_on(&view.table, (GROUP, from))
+        .relying_on(&view.table, (GROUP, to))
+        .relying_on(&view.table, (RECONCILED, recovered_group))
+        .relying_on(&view.table, (SETTLING, recovered_group));
+    Ok(Some(edit))
 }
 
-/// Rewrites the target's holdings, so that any piece still in flight fails. Returns `false` if it already serves the slots.
-/// If the move continues after all, it starts again from the first piece.
-async fn stop_target(node: &Replica, view: &View, moving: &SlotMove) -> Result<bool, String> {
-    let (to, found) = (moving.to, inspect(node, view, moving.to).await?);
-    let holdings = found.reconciled().filter(|holdings| holdings.epoch <= view.layout.epoch());
-    let holdings = holdings.ok_or(format!("group {to} does not know its slots yet"))?;
-    if holdings.served.contains(moving.first) {
-        return Ok(false);
+async fn has_source_deleted_rows(node: &Replica, view: &View, moving: &SlotMove) -> Result<bool, StepError> {
+    match requests::survey(node, view, moving.from).await?.reconciled() {
+        Some(source) => Ok(!source.whole().contains(moving.first)),
+        // The source was recovered too. It decides after its target, so the target must not wait for it.
+        None => Ok(false),
     }
-    let deleted = holdings.arriving();
+}
+
+#[derive(PartialEq, Eq)]
+enum Target {
+    /// It has none of the move's rows, and no chunk in flight can take effect.
+    Stopped,
+    /// It already serves the slots, so it is too late to cancel.
+    Serving,
+}
+
+/// Deletes what the target has received, and rewrites its owned slots so that any chunk still in flight fails. If the move
+/// continues after all, it starts again from the first chunk.
+async fn stop_target(node: &Replica, view: &View, moving: &SlotMove) -> Result<Target, StepError> {
+    let group = moving.to;
+    let before = requests::inspect(node, view, group).await?;
+    let owned_slots = owned_slots_as_of(view, &before).ok_or(Wait::SlotsUnknown { group })?;
+    if owned_slots.served.contains(moving.first) {
+        return Ok(Target::Serving);
+    }
+
+    // The recovered source may have lost the rows that have already arrived.
+    let deleted = owned_slots.arriving();
     if !deleted.is_empty() {
-        disposal::set_aside(node, view, to, &deleted).await?;
+        disposal::set_aside(node, view, group, &deleted).await?;
     }
-    let leftovers = SlotCopy::without(found.leftovers(), &deleted);
-    let stopped = Holdings { transit: Transit::None, ..holdings };
-    let edits = found.edits_with(&stopped, &RowChange { deleted, ..RowChange::default() }, &leftovers);
-    let after = survey(node, view, to, edits).await?;
-    let is_stopped = after.row != found.row && after.reconciled() == Some(stopped);
-    is_stopped.then_some(true).ok_or(format!("group {to} changed since it was last checked"))
+    let leftovers = SlotCopy::without(before.leftovers(), &deleted);
+    let stopped = Holdings { transit: Transit::None, ..owned_slots };
+    let edits = before.edits_with(&stopped, &RowChange { deleted, ..RowChange::default() }, &leftovers);
+    let after = requests::edit_group(node, view, group, edits).await?;
+
+    // If nothing had arrived, the value is the same as before. Only the row's generation then shows the rewrite.
+    let was_rewritten = after.row != before.row;
+    if !was_rewritten || after.reconciled() != Some(stopped) {
+        return Err(Retry::EditConflict { group }.into());
+    }
+    Ok(Target::Stopped)
 }

@@ -1,28 +1,40 @@
-//! Saves rows to files before a group deletes them, if they may be the only copy.
+//! Saves rows to files before a group deletes them, in case they are the only copy.
+//!
+//! Rows count as saved once a majority of the group's voters has the file, so the deletion does not wait for a node that is
+//! down.
 
 use futures::FutureExt;
 use futures::future::join_all;
 use openraft_client::SlotSet;
 
+use super::error::{StepError, Wait};
 use crate::base::deadline;
 use crate::host::replica::Replica;
 use crate::plan::local::calls::ask_node;
 use crate::plan::stored::messages::Call;
 use crate::plan::stored::view::View;
 
-/// Has the voters of `group` write their rows of `slots` to a file. Succeeds once a majority has done so.
+/// Asks every voter of `group` to write its rows of `slots` to a file, and waits for all of them. Succeeds if a majority has
+/// done so.
 pub(super) async fn set_aside(
     node: &Replica,
     view: &View,
     group: u64,
     slots: &SlotSet,
-) -> Result<(), String> {
-    let within = deadline::time_for(node.host.config.read_timeout_ms);
-    let write = |id| ask_node::<()>(node, view, (group, id), Call::SetAside(slots.clone()), within).boxed();
-    let written = join_all(view.voters(group).into_iter().map(write).collect::<Vec<_>>()).await;
-    if 2 * written.iter().flatten().count() > written.len() {
+) -> Result<(), StepError> {
+    let timeout = deadline::time_for(node.host.config.read_timeout_ms);
+    let mut writes = Vec::new();
+    for voter in view.voters(group) {
+        writes
+            .push(ask_node::<()>(node, view, (group, voter), Call::SetAside(slots.clone()), timeout).boxed());
+    }
+    let outcomes = join_all(writes).await;
+
+    let saved = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
+    if 2 * saved > outcomes.len() {
         return Ok(());
     }
-    let cause = written.into_iter().find_map(Result::err).unwrap_or_else(|| "it has no voter".to_owned());
-    Err(format!("the rows of slots {slots} must be set aside before they are deleted: {cause}"))
+    let first_failure = outcomes.into_iter().find_map(Result::err);
+    let cause = first_failure.unwrap_or_else(|| "it has no voter".to_owned());
+    Err(Wait::RowsNotSetAside { slots: slots.clone(), cause }.into())
 }

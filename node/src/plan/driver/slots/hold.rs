@@ -1,154 +1,247 @@
-//! Keeps slots where they are during a backup, which takes one group after the other.
+//! Keeps slots where they are during a backup, which reads one group after another.
 //!
-//! A backup writes a row again and again, and no move begins while that changes. This only spares the backup a failure: at its
-//! end, it checks that nothing has moved.
+//! The backup takes a [`Hold`], which keeps rewriting a row in the plan. The leader of group 0 follows that row with a
+//! [`HoldWatch`], and begins no move while it keeps changing.
+//!
+//! The hold only spares the backup a failure. Safety comes from [`Hold::check`], which verifies at the end that no slot has
+//! moved.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use openraft_adapters::PlanTable;
 use openraft_client::Consistency;
 use openraft_engine::{ClusterId, ClusterVersion, Timestamp};
 
+use super::{group_id, requests};
 use crate::host::replica::Replica;
-use crate::plan::local::calls::survey;
 use crate::plan::local::keyed::routes_by_key;
 use crate::plan::local::{Planning, submit};
-use crate::plan::stored::layout::Layout;
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::rows::{self, HOLD};
 
-const RENEWED_EVERY: Duration = Duration::from_secs(3);
-/// How long one write of the row holds.
-const HOLDS_FOR: Duration = Duration::from_secs(10);
-/// How long a backup waits for its first write. A full disk must not keep it from being taken.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
-/// How long it waits for the move under way.
-const MOVED_WITHIN: Duration = Duration::from_secs(8);
-/// After this time it no longer waits for a move that has only the deletion left.
-const DELETED_WITHIN: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(50);
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+/// How long one write of the row holds the slots.
+const HOLD_DURATION: Duration = Duration::from_secs(10);
+/// How long a backup waits for a write of the row. A full disk must not prevent the backup.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a backup waits for the active move to end.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The same if only the deletion in the source is left. The backup then proceeds anyway.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the leader of the group 0 has seen of the row: its generation, and since when.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HoldState {
+    Absent,
+    /// A backup is running, so no move may begin.
+    Held,
+    /// The row is still in the plan, but nobody renews it.
+    Expired,
+}
+
+/// Follows the row on the leader of group 0. The row has no time in it, so each leader measures on its own clock how long the
+/// row has been unchanged.
 #[derive(Default)]
-pub(super) struct Holds(Option<(u64, Timestamp)>);
+pub(super) struct HoldWatch {
+    last_renewal: Option<Renewal>,
+}
 
-impl Holds {
-    pub(super) fn is_held(&mut self, table: &PlanTable, now: Timestamp) -> bool {
-        let since = |generation| self.0.filter(|(seen, _)| *seen == generation).unwrap_or((generation, now));
-        self.0 = table.generation(HOLD).map(since);
-        self.0.is_some_and(|(_, since)| now < since + HOLDS_FOR)
-    }
+#[derive(Clone, Copy)]
+struct Renewal {
+    generation: u64,
+    first_seen_at: Timestamp,
+}
 
-    pub(super) fn has_expired(&mut self, table: &PlanTable, now: Timestamp) -> bool {
-        !self.is_held(table, now) && self.0.is_some()
+impl HoldWatch {
+    pub(super) fn observe(&mut self, table: &PlanTable, now: Timestamp) -> HoldState {
+        let Some(generation) = table.generation(HOLD) else {
+            self.last_renewal = None;
+            return HoldState::Absent;
+        };
+        let renewal = match self.last_renewal {
+            Some(renewal) if renewal.generation == generation => renewal,
+            _ => Renewal { generation, first_seen_at: now },
+        };
+        self.last_renewal = Some(renewal);
+        if now < renewal.first_seen_at + HOLD_DURATION { HoldState::Held } else { HoldState::Expired }
     }
 }
 
-/// No move begins until some seconds after this is dropped.
+/// A backup's claim on the slots. No move begins until some seconds after it is dropped.
 pub(crate) struct Hold {
     consistency: Consistency,
-    before: Standing,
-    /// The target of a move whose deletion was waiting, with its id. It had all rows.
-    receiver: Option<(u64, Option<ClusterId>)>,
-    /// The task that renews the row ends with this.
+    at_start: MoveStatus,
+    /// Set if the backup began while a move had only its deletion left.
+    serving_target: Option<ServingTarget>,
+    /// The task that renews the row ends once this is dropped.
     _alive: Arc<()>,
 }
 
-/// The epoch if the cluster has the version for one, the move under way, and the group of its slots.
-type Standing = (Option<u64>, Option<(SlotMove, u64)>);
-
-async fn standing(node: &Replica, consistency: Consistency) -> Result<Standing, String> {
-    if consistency != Consistency::Stale {
-        node.confirm(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
-    }
-    let has_version = node.raft.metrics().membership.membership.version() >= ClusterVersion::SLOTS;
-    let of = |layout: Layout| {
-        let current = layout.moves.as_ref().and_then(|moves| moves.current);
-        (
-            has_version.then(|| layout.epoch()),
-            current.map(|moving| (moving, layout.slots.group_of(moving.first))),
-        )
-    };
-    Ok(Planning::on(&node.host).and_then(|planning| planning.layout()).map(of).unwrap_or_default())
+/// What the plan says about moves. If it is the same at two moments, no slot has changed its owner between them.
+#[derive(Default, PartialEq, Eq)]
+struct MoveStatus {
+    /// `None` until the cluster has the version for moves.
+    epoch: Option<u64>,
+    active: Option<ActiveMove>,
 }
 
-/// If the edit fails, another backup has written the row, or the next one does.
-async fn renew(node: &Replica) {
-    let Some(planning) = Planning::on(&node.host) else { return };
-    if planning.layout().is_some_and(|layout| layout.moves.is_some()) {
-        let edit = rows::write(&planning.tables.table(0), HOLD, &());
-        drop(node.host.env.timeout(WRITTEN_WITHIN, Box::pin(submit(node, vec![edit]))).await);
-    }
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ActiveMove {
+    moving: SlotMove,
+    /// The group to which the plan gives the slots: first the source, later the target.
+    owner: u64,
 }
 
-fn id_of(node: &Replica, group: u64) -> Option<ClusterId> {
-    Planning::on(&node.host)?.present_view(node)?.group(group)?.id()
-}
-
-/// The target of `moving` with its id, if it serves the slots. The plan cannot tell, because a recovery may have lost them.
-async fn receiver(node: &Replica, moving: SlotMove) -> Option<(u64, Option<ClusterId>)> {
-    let view = Planning::on(&node.host)?.present_view(node)?;
-    let holdings = survey(node, &view, moving.to, Vec::new()).await.ok()?.reconciled()?;
-    holdings.served.contains(moving.first).then_some((moving.to, view.group(moving.to)?.id()))
+/// The target of a move, which has confirmed under this id that it has all rows.
+struct ServingTarget {
+    group: u64,
+    id: Option<ClusterId>,
 }
 
 impl Hold {
-    /// Waits for the move under way. `None` if no slot can move in this cluster.
+    /// Holds the slots, and waits for the active move. Returns `None` if no slot can move in this cluster.
     pub(crate) async fn take(node: &Replica, consistency: Consistency) -> Result<Option<Self>, String> {
         if node.group().is_some() || !routes_by_key(node) {
             return Ok(None);
         }
-        let (env, alive) = (&node.host.env, Arc::new(()));
-        let (begun, is_alive) = (env.now(), Arc::downgrade(&alive));
+        let env = &node.host.env;
+        let started_at = env.now();
+        let alive = Arc::new(());
         renew(node).await;
-        node.run_until_closing("hold", |node| async move {
-            loop {
-                node.host.env.sleep(RENEWED_EVERY).await;
-                match is_alive.strong_count() {
-                    0 => return,
-                    _ => renew(&node).await,
+        node.run_until_closing("hold", |node| renew_while_alive(node, Arc::downgrade(&alive)));
+
+        let is_stale = consistency == Consistency::Stale;
+        let mut serving_target = None;
+        let at_start = loop {
+            let status = MoveStatus::read(node, consistency).await?;
+            let waited = env.now().since(started_at);
+            let Some(ActiveMove { moving, owner }) = status.active else { break status };
+
+            // The deletion may wait for as long as a node is down, and the backup needs only the target's rows.
+            if owner == moving.to && waited >= DELETION_TIMEOUT && !is_stale {
+                serving_target = Box::pin(ServingTarget::confirm(node, moving)).await;
+                if serving_target.is_some() {
+                    break status;
                 }
             }
-        });
-        loop {
-            let (before, waited) = (standing(node, consistency).await?, env.now().since(begun));
-            if let (_, Some((moving, owner))) = before
-                && (owner == moving.to && waited >= DELETED_WITHIN && consistency != Consistency::Stale)
-                && let receiver @ Some(_) = Box::pin(receiver(node, moving)).await
-            {
-                return Ok(Some(Self { consistency, before, receiver, _alive: alive }));
+            if waited < MOVE_TIMEOUT {
+                env.sleep(POLL_INTERVAL).await;
+            } else if is_stale {
+                // A stale backup is meant for a cluster that cannot finish the move. A restore gives the slots to one side.
+                break status;
+            } else {
+                return Err(format!(
+                    "slots {} are still moving from group {} to group {}. `raftctl groups resize` shows why",
+                    moving.slots(),
+                    moving.from,
+                    moving.to
+                ));
             }
-            match before {
-                (_, Some(_)) if waited < MOVED_WITHIN => env.sleep(PAUSE).await,
-                // A stale backup is for a cluster that cannot finish the move. A restore gives its slots to one side.
-                (_, Some((moving, _))) if consistency != Consistency::Stale => {
-                    return Err(format!(
-                        "slots {} are still moving from group {} to group {}. `raftctl groups resize` shows \
-                         why",
-                        moving.slots(),
-                        moving.from,
-                        moving.to
-                    ));
-                }
-                _ => return Ok(Some(Self { consistency, before, receiver: None, _alive: alive })),
-            }
-        }
+        };
+        Ok(Some(Self { consistency, at_start, serving_target, _alive: alive }))
     }
 
-    /// Call this when all groups are taken. Fails if a slot may be in none of them.
+    /// Call this once the backup has all groups. Fails if a slot may be in none of them.
     pub(crate) async fn check(self, node: &Replica) -> Result<(), String> {
-        let after = standing(node, self.consistency).await?;
-        let is_unchanged = match self.receiver {
-            Some((group, id)) => after.0 == self.before.0 && id_of(node, group) == id,
-            None => after == self.before,
-        };
-        match is_unchanged {
-            true => Ok(()),
-            false => {
-                Err("slots moved or the cluster version was raised during the backup: take it again"
-                    .to_owned())
+        let at_end = MoveStatus::read(node, self.consistency).await?;
+        let is_unchanged = match &self.serving_target {
+            // That move may have ended meanwhile. But no other may have begun, and a recovery must not have replaced the target.
+            Some(target) => {
+                at_end.epoch == self.at_start.epoch && current_id(node, target.group) == target.id
             }
+            None => at_end == self.at_start,
+        };
+        if !is_unchanged {
+            return Err(
+                "slots moved or the cluster version was raised during the backup: take it again".to_owned()
+            );
+        }
+        Ok(())
+    }
+}
+
+impl MoveStatus {
+    async fn read(node: &Replica, consistency: Consistency) -> Result<Self, String> {
+        if consistency != Consistency::Stale {
+            node.confirm(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+        }
+        let supports_moves = node.raft.metrics().membership.membership.version() >= ClusterVersion::SLOTS;
+        let Some(layout) = Planning::on(&node.host).and_then(|planning| planning.layout()) else {
+            return Ok(Self::default());
+        };
+        let current = layout.moves.as_ref().and_then(|moves| moves.current);
+        Ok(Self {
+            epoch: if supports_moves { Some(layout.epoch()) } else { None },
+            active: current.map(|moving| ActiveMove { moving, owner: layout.slots.group_of(moving.first) }),
+        })
+    }
+}
+
+impl ServingTarget {
+    /// Asks the target of `moving` whether it serves the slots. The plan cannot say, because a recovery may have lost them.
+    async fn confirm(node: &Replica, moving: SlotMove) -> Option<Self> {
+        let view = Planning::on(&node.host)?.present_view(node)?;
+        let owned_slots = requests::survey(node, &view, moving.to).await.ok()?.reconciled()?;
+        if !owned_slots.served.contains(moving.first) {
+            return None;
+        }
+        Some(Self { group: moving.to, id: view.group(moving.to)?.id() })
+    }
+}
+
+fn current_id(node: &Replica, group: u64) -> Option<ClusterId> {
+    let view = Planning::on(&node.host)?.present_view(node)?;
+    group_id(&view, group)
+}
+
+async fn renew_while_alive(node: Replica, hold: Weak<()>) {
+    loop {
+        node.host.env.sleep(RENEW_INTERVAL).await;
+        if hold.strong_count() == 0 {
+            return;
+        }
+        renew(&node).await;
+    }
+}
+
+/// Rewrites the row. A failure is ignored: either another backup has just written it, or the next renewal will.
+async fn renew(node: &Replica) {
+    let Some(planning) = Planning::on(&node.host) else { return };
+    if planning.layout().is_some_and(|layout| layout.moves.is_some()) {
+        let edit = rows::write(&planning.tables.table(0), HOLD, &());
+        let _ = node.host.env.timeout(RENEW_TIMEOUT, Box::pin(submit(node, vec![edit]))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_adapters::PlanEdit;
+
+    use super::HoldState::{Absent, Expired, Held};
+    use super::*;
+
+    #[test]
+    fn a_hold_expires_ten_seconds_after_the_leader_has_seen_its_last_renewal() {
+        let mut table = PlanTable::default();
+        let mut watch = HoldWatch::default();
+        // The second, whether a backup writes the row just before it, and the expected state.
+        let timeline = [
+            (1, false, Absent),
+            (20, true, Held),
+            (29, false, Held),
+            (30, false, Expired),
+            (31, true, Held),
+            (40, true, Held),
+            (49, false, Held),
+            (50, false, Expired),
+        ];
+        for (second, is_renewed, expected) in timeline {
+            if is_renewed {
+                table.apply(second, &PlanEdit::encode(&[rows::write(&table, HOLD, &())]));
+            }
+            let now = Timestamp::ZERO + Duration::from_secs(second);
+            assert_eq!(watch.observe(&table, now), expected, "at second {second}");
         }
     }
 }

@@ -1,24 +1,38 @@
-//! Moves slots between groups. `docs/internals/slots.md` has the rules and their reasons.
+//! Moves slots between groups, on the leader of group 0. `docs/internals/slots.md` has the rules and their reasons.
 //!
-//! - `resizing` adds and removes groups if they `fit`. `splitter` picks a group that is too large, after `measuring` it, and
-//!   `meter` records the progress.
-//! - `mover` carries slots between two `sides`, and has `copier` send large ones ahead. `redundancy` counts the target's voters,
-//!   and `disposal` saves rows that may be the only copy. `hold`: no slot changes its owner during a backup.
-//! - `reconciling` tells each group its slots, at first and after a recovery. `settling` deals with the rows that a recovery
-//!   has lost or brought back, and `cancelling` with the active move.
+//! Two loops run side by side. All progress is stored in the plan and in the groups, and every edit is a compare-and-set,
+//! so a new leader can continue at any point, even while the old one is still running.
+//!
+//! **The `resizing` loop** works towards the plan's goal, in the order that `schedule` decides.
+//!
+//! - `fit` checks that the nodes can take more groups. `splitter` picks a group that is too large, after `measuring` it.
+//! - `mover` moves a range of slots between two `sides`, if it passes the `preflight` checks. `meter` records the progress.
+//! - `copier` copies a large range ahead of its move, until `catch_up` decides that it is time to freeze.
+//! - `hold` keeps all slots in place during a backup.
+//!
+//! **The `reconciling` loop** assigns each group its slots, initially and after a recovery.
+//!
+//! - `settling` deals with the rows that a recovery has lost or brought back, and `cancelling` with the active move.
+//!
+//! Both loops use `redundancy`, which checks that the new group of some rows has enough voters, and `disposal`, which saves
+//! rows that may be the only copy. `requests` has the typed requests to the plan and the groups, and `error` the ways to fail.
 
 pub(in crate::plan) mod cancelling;
+mod catch_up;
 mod copier;
 mod disposal;
+mod error;
 pub(in crate::plan) mod fit;
 pub(crate) mod hold;
 mod measuring;
 mod meter;
 mod mover;
+mod preflight;
 mod reconciling;
 mod redundancy;
-mod refusal;
+mod requests;
 pub(in crate::plan) mod resizing;
+mod schedule;
 mod settling;
 mod sides;
 mod splitter;
@@ -26,20 +40,21 @@ mod splitter;
 use std::time::Duration;
 
 use futures::FutureExt;
+use openraft_engine::{ClusterId, Timestamp};
 
 use crate::host::replica::Replica;
 use crate::plan::local::{Planning, submit};
 use crate::plan::stored::moves::Obstacle;
 use crate::plan::stored::view::View;
 
-/// The pause after an attempt that has failed.
+/// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// An obstacle is written into the plan when it has lasted so long, and no more often than this.
-const TOLD_AFTER: Duration = Duration::from_secs(3);
-/// How many groups are asked at the same time.
+/// An obstacle is written to the plan once it has lasted this long, and at most once per this interval.
+const REPORT_AFTER: Duration = Duration::from_secs(3);
+/// How many groups are queried concurrently.
 pub(in crate::plan) const AT_ONCE: usize = 16;
 
-/// Runs while this node leads the group 0, and never returns.
+/// Runs while this node leads group 0, and never returns.
 pub(super) async fn drive(node: &Replica, planning: &Planning) {
     if planning.keyed.is_some() {
         planning.until_begun().await;
@@ -48,15 +63,42 @@ pub(super) async fn drive(node: &Replica, planning: &Planning) {
     std::future::pending().await
 }
 
-/// Lets operators see why no slots move, unless the plan has changed since `view`.
-async fn tell(node: &Replica, view: &View, reason: Obstacle) {
-    if view.layout.moves.as_ref().is_some_and(|moves| moves.obstacle.as_ref() != Some(&reason)) {
-        tracing::warn!(%reason, "slot moves are blocked");
-        // If this fails, the next one tells it.
-        let _ = submit(
-            node,
-            vec![view.set_layout(&view.layout.with_moves(|moves| moves.obstacle = Some(reason)))],
-        )
-        .await;
+/// The id of `group` in the plan. Every recovery of the group changes it.
+fn group_id(view: &View, group: u64) -> Option<ClusterId> {
+    view.group(group)?.id()
+}
+
+/// Limits how often a failing loop reports an obstacle, because each report is a write to the plan.
+#[derive(Default)]
+struct ReportTimer {
+    failing_since: Option<Timestamp>,
+}
+
+impl ReportTimer {
+    /// Records a failure, and returns whether to report it. If so, the timer starts over.
+    fn record_failure(&mut self, node: &Replica) -> bool {
+        let now = node.host.env.now();
+        let failing_since = *self.failing_since.get_or_insert(node.host.env.now());
+        let is_due = now >= failing_since + REPORT_AFTER;
+        if is_due {
+            self.reset();
+        }
+        is_due
     }
+
+    fn reset(&mut self) {
+        self.failing_since = None;
+    }
+}
+
+/// Stores in the plan why no slots move, for operators to see. It has no effect if the layout has changed since `view`.
+async fn report_obstacle(node: &Replica, view: &View, reason: Obstacle) {
+    let Some(moves) = &view.layout.moves else { return };
+    if moves.obstacle.as_ref() == Some(&reason) {
+        return;
+    }
+    tracing::warn!(%reason, "slot moves are blocked");
+    let layout = view.layout.with_moves(|moves| moves.obstacle = Some(reason));
+    // If this write fails, the next report repeats it.
+    let _ = submit(node, vec![view.set_layout(&layout)]).await;
 }

@@ -1,4 +1,17 @@
-//! Carries out one move of slots, step by step. Any later leader of the group 0 can go on with it.
+//! Moves one range of slots from its source group to its target group.
+//!
+//! 1. [`Mover::begin`] records the move in the plan. For a large range it records an early copy instead.
+//! 2. [`Mover::copy_early`] runs one round of that copy while the source still serves, and records the move once the target
+//!    has caught up.
+//! 3. [`Mover::advance`] takes one step of the recorded move: freeze, copy, change the owner, delete, finish.
+//!
+//! Each call reads the groups again, and a `Mover` remembers only pacing and recent checks. So any later leader of group 0
+//! can continue the move.
+//!
+//! - A freeze is never undone. If the checks fail before it, the source declines the move instead.
+//! - The target starts serving only with a last chunk that was read from a frozen source, or if the source has already
+//!   deleted the rows and a recovery has lost them in the target.
+//! - The source deletes its rows only after the plan names the target, and enough of the target's voters have them.
 
 use std::time::Duration;
 
@@ -6,82 +19,95 @@ use bytes::Bytes;
 use openraft_adapters::PlanEdit;
 use openraft_engine::Timestamp;
 
-use super::copier::{Copier, Sent, may_copy_early, page_bytes, piece_bytes};
-use super::disposal;
+use super::catch_up::{self, CatchUp, NextStep, Round, Setback, max_frozen_bytes};
+use super::copier::{Contents, Copier, chunk_bytes, may_copy_early};
+use super::error::{GiveUp, Retry, StepError, Wait};
+use super::hold::HoldState;
 use super::measuring::measure;
 use super::meter::Meter;
+use super::preflight::Preflight;
 use super::redundancy::{self, Before};
-use super::refusal::Refusal;
-use super::sides::{Side, check_space};
+use super::sides::{Side, Sides};
+use super::{disposal, group_id, requests};
 use crate::host::replica::Replica;
 use crate::plan::decide::move_steps::{self, Shipment, Step};
-use crate::plan::local::calls::look;
 use crate::plan::local::settings::GroupPlan;
-use crate::plan::local::{Planning, submit};
 use crate::plan::stored::copying::{COPY, CopyStep, EarlyCopy};
-use crate::plan::stored::holdings::{Content, RowChange, may_be_the_only_copy};
-use crate::plan::stored::messages::{Look, Part};
+use crate::plan::stored::holdings::{Content, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::rows::{self, GROUP, HOLD, LAYOUT, SETTLING};
 use crate::plan::stored::view::View;
-use crate::safeguards::room::Capacity;
 
-/// Without an early copy, slots may be so many times as large as a move when they are frozen.
-const FACTOR: u64 = 8;
-/// The most that moves while slots are frozen, if the cluster can copy the rest early.
-const FROZEN_BYTES: u64 = 256 << 10;
-/// For so long, the checks before a move count for its freeze too.
-const CHECKED_FOR: Duration = Duration::from_secs(2);
-/// For so long, the size of a large slot is not measured again.
-const MEASURED_FOR: Duration = Duration::from_secs(60);
-/// The pause of a copy that has caught up, and may not freeze yet.
+/// How long a passed check remains valid: those before a move for its freeze, and that of the disks during an early copy.
+const CHECK_VALID_FOR: Duration = Duration::from_secs(2);
+/// How long the measured size of a large slot is reused.
+const MEASUREMENT_VALID_FOR: Duration = Duration::from_secs(60);
+/// The longest pause between two rounds of an early copy.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
-/// A copy is given up at this many setbacks. A round that leaves too much for a freeze is one.
-const MOST_SETBACKS: u32 = 300;
-const SETBACKS_OF_A_FAILED_FREEZE: u32 = 20;
-const SETBACKS_OF_AN_OVERFLOW: u32 = 100;
-/// A copy's credit is at most so many times the size of a move.
-const CREDIT_FACTOR: u64 = 64;
 
 pub(super) struct Mover<'a> {
     node: &'a Replica,
     settings: GroupPlan,
-    /// The epoch of the last move that this node has begun, and when it had checked that.
-    checked: Option<(u64, Timestamp)>,
-    /// The last large slot that was measured, with when and its size.
-    measured: Option<(SlotMove, Timestamp, u64)>,
-    /// How often writes have outrun the present early copy.
-    setbacks: u32,
-    /// Bytes of rows that are exempt from the rate, because as many bytes of changes were sent. New rows ahead of the cursor are read
-    /// again, so without this the end might never be reached.
-    credit: u64,
-    /// Whether the copy has caught up, and its target had too few voters for the freeze.
-    lacks_voters: bool,
-    /// When the target's disks are checked next during an early copy.
-    space_due: Timestamp,
+    last_check: Option<PassedCheck>,
+    last_measurement: Option<Measurement>,
+    catch_up: CatchUp,
+    /// When an early copy next checks the target's disks.
+    next_space_check: Timestamp,
+    /// Until then, the rate limit allows no rows to be read, unless they are frozen.
+    throttled_until: Timestamp,
     pub(super) meter: Meter,
-    /// The limit on the rate lets no rows be read before this, unless they are frozen.
-    pub(super) rests_until: Timestamp,
-    /// Whether the last step was the deletion in the source. No key waits for that one.
-    pub(super) is_deleting: bool,
+}
+
+/// The last move that this node has tried to record, which it does right after the checks have passed.
+#[derive(Clone, Copy)]
+struct PassedCheck {
+    epoch: u64,
+    passed_at: Timestamp,
+}
+
+/// The size of a large slot.
+#[derive(Clone, Copy)]
+struct Measurement {
+    moving: SlotMove,
+    measured_at: Timestamp,
+    bytes: u64,
+}
+
+/// How the rows of the active move reach the target.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CopyMode {
+    /// All of them are copied after the freeze.
+    Frozen,
+    /// Most of them were copied before it.
+    Early,
+}
+
+impl CopyMode {
+    fn of(view: &View, moving: SlotMove) -> Self {
+        if view.early_copy().is_some_and(|copy| copy.moving == moving) { Self::Early } else { Self::Frozen }
+    }
+}
+
+/// The part of the active move that has failed.
+pub(super) enum Stalled {
+    /// The deletion in the source. The target already serves the slots, so no client is waiting.
+    Deletion(StepError),
+    /// Any other step, or reading the groups. Clients may be waiting for frozen slots.
+    Transfer(StepError),
 }
 
 impl<'a> Mover<'a> {
     pub(super) fn new(node: &'a Replica, settings: GroupPlan) -> Self {
         let now = node.host.env.now();
-        let (checked, measured, meter) = (None, None, Meter::new(now));
         Self {
             node,
             settings,
-            checked,
-            measured,
-            setbacks: 0,
-            credit: 0,
-            lacks_voters: false,
-            space_due: now,
-            meter,
-            rests_until: now,
-            is_deleting: false,
+            last_check: None,
+            last_measurement: None,
+            catch_up: CatchUp::default(),
+            next_space_check: now,
+            throttled_until: now,
+            meter: Meter::new(now),
         }
     }
 
@@ -89,367 +115,522 @@ impl<'a> Mover<'a> {
         Copier { node: self.node, view, moving, settings: &self.settings }
     }
 
-    fn frozen_bytes(&self) -> u64 {
-        self.settings.move_bytes.min(FROZEN_BYTES)
+    fn preflight<'c>(&'c self, view: &'c View, moving: SlotMove) -> Preflight<'c> {
+        Preflight { node: self.node, view, moving, settings: &self.settings }
     }
 
-    /// Records a move of the first slots of `wish`, or their early copy if they are large.
-    pub(super) async fn begin(&mut self, view: &View, wish: SlotMove) -> Result<(), Refusal> {
-        let target = Side::read(self.node, view, wish.to).await?;
-        self.check_tables(view, wish.from).await?;
-        let (count, weight): (u16, u64) =
-            look(self.node, view, wish.from, Look::Weigh(wish.range(), self.settings.move_bytes)).await?;
-        let moving = SlotMove { last: wish.first + count.saturating_sub(1), ..wish };
-        if (count == 0 || weight > self.frozen_bytes()) && may_copy_early(self.node, view, wish.from).await? {
-            return self.begin_copy(view, moving, &target, (count > 0).then_some(weight)).await;
+    fn now(&self) -> Timestamp {
+        self.node.host.env.now()
+    }
+
+    /// Whether the rate limit allows no more rows to be read yet.
+    pub(super) fn is_throttled(&self, now: Timestamp) -> bool {
+        now < self.throttled_until
+    }
+
+    /// Charges `bytes` of rows, which were read at `read_at`, to the rate limit and the progress meter.
+    fn charge_rows(&mut self, read_at: Timestamp, bytes: u64) {
+        self.meter.add(bytes);
+        let delay = Duration::from_secs_f64(bytes as f64 / self.settings.move_rate as f64);
+        self.throttled_until = self.throttled_until.max(read_at) + delay;
+    }
+}
+
+// Beginning a move.
+impl Mover<'_> {
+    /// Records a move of the first slots of `wanted`, or their early copy if they are too large to freeze.
+    pub(super) async fn begin(&mut self, view: &View, wanted: SlotMove) -> Result<(), StepError> {
+        let node = self.node;
+        let target = Side::read(node, view, wanted.to).await?;
+        self.preflight(view, wanted).check_source_tables().await?;
+
+        let prefix =
+            requests::weigh(node, view, wanted.from, wanted.range(), self.settings.move_bytes).await?;
+        // A slot that exceeds the size of a move goes alone, and its size is not known yet.
+        let moving = SlotMove { last: wanted.first + prefix.slot_count.saturating_sub(1), ..wanted };
+        let known_bytes = if prefix.slot_count > 0 { Some(prefix.bytes) } else { None };
+
+        let is_large = known_bytes.is_none_or(|bytes| bytes > max_frozen_bytes(&self.settings));
+        if is_large && may_copy_early(node, view, wanted.from).await? {
+            return self.begin_early_copy(view, moving, &target, known_bytes).await;
         }
-        self.check(view, &moving, &target).await?;
-        Ok(self.record(view, moving).await?)
+        self.preflight(view, moving).check_frozen_copy(&target).await?;
+        self.record_move(view, moving).await
     }
 
-    /// Makes `moving` the active move, unless a backup has begun.
-    async fn record(&mut self, view: &View, moving: SlotMove) -> Result<(), String> {
+    /// Makes `moving` the active move under a new epoch, unless a backup has begun or the early copy has changed since `view`.
+    async fn record_move(&mut self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+        debug_assert!(
+            view.layout.moving_slots().is_empty(),
+            "{moving:?} overlaps a move: {:?}",
+            view.layout.moves
+        );
+        debug_assert!(
+            view.early_copy().is_none_or(|copy| copy.moving == moving && !copy.is_cancelled),
+            "{moving:?} overlaps {:?}",
+            view.early_copy()
+        );
         let layout = view.layout.with_moves(|moves| {
-            (moves.epoch, moves.current, moves.obstacle) = (moves.epoch + 1, Some(moving), None)
+            moves.epoch += 1;
+            moves.current = Some(moving);
+            moves.obstacle = None;
         });
-        self.checked = Some((layout.epoch(), self.node.host.env.now()));
-        let edit = while_settled(view, &moving, view.set_layout(&layout)).relying_on(&view.table, HOLD);
-        self.submit(vec![edit.relying_on(&view.table, COPY)]).await
+        self.last_check = Some(PassedCheck { epoch: layout.epoch(), passed_at: self.now() });
+        let edit = unless_recovered_or_settling(view, &moving, view.set_layout(&layout))
+            .relying_on(&view.table, HOLD)
+            .relying_on(&view.table, COPY);
+        requests::edit_plan(self.node, vec![edit]).await
     }
 
-    async fn submit(&self, edits: Vec<PlanEdit>) -> Result<(), String> {
-        submit(self.node, edits).await.map_err(|error| error.to_string())
-    }
-
-    async fn begin_copy(
+    async fn begin_early_copy(
         &mut self,
         view: &View,
         moving: SlotMove,
         target: &Side,
-        bytes: Option<u64>,
-    ) -> Result<(), Refusal> {
+        known_bytes: Option<u64>,
+    ) -> Result<(), StepError> {
+        debug_assert_eq!(view.early_copy(), None, "the plan has one early copy at a time");
         if view.layout.epoch() == 0 {
-            // At epoch 0, a recovery does not look for partial copies.
-            let raised = view.set_layout(&view.layout.with_moves(|moves| moves.epoch = 1));
-            return Ok(self.submit(vec![raised.relying_on(&view.table, HOLD)]).await?);
+            // At epoch 0, a recovery does not look for partial copies. Raise it first, and begin the copy in the next call.
+            let layout = view.layout.with_moves(|moves| moves.epoch = 1);
+            let edit = view.set_layout(&layout).relying_on(&view.table, HOLD);
+            return requests::edit_plan(self.node, vec![edit]).await;
         }
         self.copier(view, moving).check_versions().await?;
-        let now = self.node.host.env.now();
-        let known = self.measured.filter(|(of, at, _)| *of == moving && now < *at + MEASURED_FOR);
-        let bytes = match bytes.or(known.map(|(.., bytes)| bytes)) {
+        let cached_bytes = self.recent_measurement(moving);
+        let bytes = match known_bytes.or(cached_bytes) {
             Some(bytes) => bytes,
-            None => {
-                let bytes = measure(self.node, view, moving.from, &moving.slots()).await?.values().sum();
-                self.measured.insert((moving, self.node.host.env.now(), bytes)).2
-            }
+            None => self.measure_slots(view, moving).await?,
         };
-        // Each round needs space for one more part, or it cancels the copy.
-        self.check_target(view, &moving, target, bytes, self.settings.move_bytes).await?;
+        self.preflight(view, moving).check_early_copy(target, bytes).await?;
+
         self.meter.expect(bytes);
-        (self.setbacks, self.credit, self.lacks_voters) = (0, 0, false);
+        self.catch_up = CatchUp::default();
         let edit = rows::write(&view.table, COPY, &EarlyCopy { moving, is_cancelled: false });
-        Ok(self.submit(vec![while_settled(view, &moving, edit).relying_on(&view.table, LAYOUT)]).await?)
+        let edit = unless_recovered_or_settling(view, &moving, edit).relying_on(&view.table, LAYOUT);
+        requests::edit_plan(self.node, vec![edit]).await
     }
 
-    /// Sends the next part of an early copy. Once little is left, and if `may_freeze`, this records the move.
+    fn recent_measurement(&self, moving: SlotMove) -> Option<u64> {
+        let now = self.now();
+        let last = self.last_measurement?;
+        if last.moving == moving && now < last.measured_at + MEASUREMENT_VALID_FOR {
+            Some(last.bytes)
+        } else {
+            None
+        }
+    }
+
+    /// Reads all rows of the slots. The result is kept, so that retrying a failed check does not read them again.
+    async fn measure_slots(&mut self, view: &View, moving: SlotMove) -> Result<u64, StepError> {
+        let bytes = measure(self.node, view, moving.from, &moving.slots()).await?.values().sum();
+        self.last_measurement = Some(Measurement { moving, measured_at: self.now(), bytes });
+        Ok(bytes)
+    }
+}
+
+// The early copy.
+impl Mover<'_> {
+    /// Runs one round of the early copy of `moving`. If the target has caught up, this records the move.
     pub(super) async fn copy_early(
         &mut self,
         view: &View,
         moving: SlotMove,
-        may_freeze: bool,
-    ) -> Result<(), Refusal> {
-        let (node, now) = (self.node, self.node.host.env.now());
-        if self.setbacks >= MOST_SETBACKS {
-            return Err(Refusal::Never(format!(
-                "slots {} are written faster than they can be copied: try again when they are less busy",
-                moving.slots()
-            )));
+        hold: HoldState,
+    ) -> Result<(), StepError> {
+        let started_at = self.now();
+        if self.catch_up.should_give_up() {
+            return Err(GiveUp::WritesOutrunCopy { slots: moving.slots() }.into());
         }
-        if now >= self.space_due {
-            check_space(node, view, moving.to, self.settings.move_bytes).await.map_err(Refusal::NoSpace)?;
-            self.space_due = now + CHECKED_FOR;
+        if started_at >= self.next_space_check {
+            self.preflight(view, moving).check_space(self.settings.move_bytes).await?;
+            self.next_space_check = started_at + CHECK_VALID_FOR;
         }
-        let (source, target) = Side::both(node, view, &moving).await;
-        let (source, target, copier) = (source?, target?, self.copier(view, moving));
-        copier.check_plan().await?;
-        let is_resting = now < self.rests_until && self.credit < page_bytes(&self.settings);
-        let Some(sent) = copier.send(&source, &target, is_resting).await? else {
-            copier.begin(&source, &target).await?;
-            if target.holdings.staged().is_some() {
-                tracing::warn!(slots = %moving.slots(), "restarting the copy of slots, because its journal is gone");
-                self.setbacks += SETBACKS_OF_AN_OVERFLOW;
-            }
+        let Some(round) = self.send_round(view, moving, started_at).await? else {
             return Ok(());
+        };
+
+        let gate = self.catch_up.freeze_gate(hold);
+        match catch_up::next_step(&round, gate, max_frozen_bytes(&self.settings)) {
+            NextStep::Continue => {}
+            NextStep::CountSetback => self.catch_up.count(Setback::Outrun),
+            NextStep::AwaitRateLimit => {
+                // Changes are exempt from the limit, so come back for them even if it lasts longer.
+                let pause = self.throttled_until.since(self.now()).min(IDLE_PAUSE);
+                self.node.host.env.sleep(pause).await;
+            }
+            NextStep::Idle => self.node.host.env.sleep(IDLE_PAUSE).await,
+            NextStep::RecheckVoters { is_setback } => {
+                self.check_voters_of_copy(view, moving).await?;
+                if is_setback {
+                    self.catch_up.count(Setback::Outrun);
+                }
+            }
+            NextStep::Freeze => {
+                self.check_voters_of_copy(view, moving).await?;
+                self.preflight(view, moving).check_source_tables().await?;
+                tracing::info!(slots = %moving.slots(), from = moving.from, to = moving.to, "the copy of slots has caught up");
+                self.record_move(view, moving).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the next part to the target. Returns `None` if there was no copy to continue, so that it has started one instead.
+    async fn send_round(
+        &mut self,
+        view: &View,
+        moving: SlotMove,
+        started_at: Timestamp,
+    ) -> Result<Option<Round>, StepError> {
+        let sides = Sides::read(self.node, view, &moving).await;
+        let source = sides.source?;
+        let target = sides.target?;
+        let copier = self.copier(view, moving);
+        copier.check_plan_unchanged().await?;
+
+        let contents =
+            if self.is_throttled(started_at) && !self.catch_up.has_credit_for_a_page(&self.settings) {
+                Contents::ChangesOnly
+            } else {
+                Contents::ChangesAndRows
+            };
+        let Some(sent) = copier.send_part(&source, &target, contents).await? else {
+            copier.start(&source, &target).await?;
+            let is_restart = target.owned_slots.staged().is_some();
+            if is_restart {
+                tracing::warn!(slots = %moving.slots(), "restarting the copy of slots, because its journal is gone");
+                self.catch_up.count(Setback::JournalLost);
+            }
+            return Ok(None);
         };
         if sent.trimmable_bytes >= self.settings.move_bytes {
-            copier.trim(&source, &sent).await?;
+            copier.trim_journal(&source, &sent).await?;
         }
-        self.pay_for(now, &sent);
-        let is_busy = sent.change_bytes > self.frozen_bytes() / 2;
-        let is_near = sent.is_complete && !is_busy;
-        // Writes accumulate in the pause after a failed check. They are not the obstacle, so the check is repeated regardless.
-        if may_freeze && (is_near || self.lacks_voters && sent.is_complete) {
-            let checked = redundancy::check(node, view, (moving.from, moving.to), Before::Freeze).await;
-            self.lacks_voters = checked.is_err();
-            checked?;
-        }
-        if is_near && may_freeze {
-            self.check_tables(view, moving.from).await?;
-            tracing::info!(slots = %moving.slots(), from = moving.from, to = moving.to, "the copy of slots has caught up");
-            return Ok(self.record(view, moving).await?);
-        }
-        let is_outrun =
-            is_busy && sent.change_bytes >= sent.row_bytes && (!is_resting || sent.at.rows.is_none());
-        self.setbacks += u32::from(may_freeze && is_outrun && !self.lacks_voters);
-        if sent.row_bytes == 0 && !is_busy {
-            let rest =
-                if sent.at.rows.is_some() { self.rests_until.since(node.host.env.now()) } else { IDLE_PAUSE };
-            node.host.env.sleep(rest.min(IDLE_PAUSE)).await;
-        }
-        Ok(())
+
+        let round = Round::new(contents, &sent);
+        let exempt_bytes = self.catch_up.spend_credit(&round, &self.settings);
+        self.meter.add(exempt_bytes);
+        self.charge_rows(started_at, sent.row_bytes - exempt_bytes);
+        Ok(Some(round))
     }
 
-    /// Counts rows that were read at `begun`.
-    fn rest_after(&mut self, begun: Timestamp, bytes: u64) {
-        self.meter.add(bytes);
-        let rest = Duration::from_secs_f64(bytes as f64 / self.settings.move_rate as f64);
-        self.rests_until = self.rests_until.max(begun) + rest;
+    /// Checks the target's voters, and remembers the outcome for the next rounds.
+    async fn check_voters_of_copy(&mut self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+        let outcome = self.preflight(view, moving).check_voters().await;
+        self.catch_up.lacked_voters = outcome.is_err();
+        outcome
     }
+}
 
-    /// Counts a part of an early copy. Its rows use up the credit first.
-    fn pay_for(&mut self, begun: Timestamp, sent: &Sent) {
-        let credit =
-            (self.credit + sent.change_bytes).min(self.settings.move_bytes.saturating_mul(CREDIT_FACTOR));
-        let exempt = credit.min(sent.row_bytes);
-        self.credit = credit - exempt;
-        self.meter.add(exempt);
-        self.rest_after(begun, sent.row_bytes - exempt);
-    }
-
-    /// Fails unless all that `group` has could move. A group without tables answers no other look.
-    async fn check_tables(&self, view: &View, group: u64) -> Result<(), Refusal> {
-        look::<Option<String>>(self.node, view, group, Look::Obstacle)
-            .await?
-            .map(Refusal::Never)
-            .map_or(Ok(()), Err)
-    }
-
-    /// All else that could speak against a move. After the freeze, nothing refuses it.
-    async fn check(&self, view: &View, moving: &SlotMove, target: &Side) -> Result<(), Refusal> {
-        let (node, from) = (self.node, moving.from);
-        let largest = self.settings.move_bytes.saturating_mul(FACTOR);
-        let (count, bytes): (u16, u64) = look(node, view, from, Look::Weigh(moving.range(), largest)).await?;
-        if count < moving.slots().len() {
-            return Err(if count == 0 {
-                Refusal::TooLarge
-            } else {
-                "the slots have grown since they were measured".to_owned().into()
-            });
-        }
-        self.check_target(view, moving, target, bytes, 0).await
-    }
-
-    async fn check_target(
-        &self,
-        view: &View,
-        moving: &SlotMove,
-        target: &Side,
-        bytes: u64,
-        spare_bytes: u64,
-    ) -> Result<(), Refusal> {
-        let (node, SlotMove { from, to, .. }) = (self.node, *moving);
-        if look(node, view, to, Look::HasRows(moving.range())).await? {
-            return Err(Refusal::Never(format!(
-                "group {to} has rows in slots {}, which belong to group {from}: they were written before key \
-                 checks were enabled",
-                moving.slots()
-            )));
-        }
-        let limit = Capacity::on(&node.host).states.as_ref().and_then(|states| states.limit());
-        if target.survey.size.zip(limit).is_some_and(|(size, limit)| size + bytes > limit) {
-            return Err(format!(
-                "the state of group {to} would exceed its limit: delete data, or raise the limit"
-            )
-            .into());
-        }
-        check_space(node, view, to, bytes + spare_bytes).await?;
-        Ok(redundancy::check(node, view, (from, to), Before::Freeze).await?)
-    }
-
-    /// Takes the next step of `moving`.
-    pub(super) async fn advance(&mut self, view: &View, moving: SlotMove) -> Result<(), String> {
-        let (node, epoch, SlotMove { from, to, .. }) = (self.node, view.layout.epoch(), moving);
-        let (source, target) = Side::both(node, view, &moving).await;
-        let is_early = view.early_copy().is_some_and(|copy| copy.moving == moving);
-        let [of_source, of_target] =
-            [&source, &target].map(|side| side.as_ref().ok().map(|side| &side.holdings));
-        let step = move_steps::next(&view.layout, &moving, of_source, of_target);
-        self.is_deleting = step == Some(Step::Drop);
-        let Some(step) = step else {
-            return source.and(target).map(drop);
-        };
-        tracing::debug!(slots = %moving.slots(), from, to, ?step, "slots move");
-        if matches!(step, Step::Copy | Step::BeginEmpty) {
-            self.check_not_cancelled(view, from).await?;
-        }
-        let layout = match step {
-            Step::Freeze => return self.freeze(view, moving, &source?, target.ok(), is_early).await,
-            Step::Copy if is_early => return self.finish_copy(view, moving, &source?, &target?).await,
-            Step::Copy => return self.copy(view, &moving, &source?, target?).await,
-            Step::BeginEmpty => {
-                tracing::warn!(
-                    group = to, slots = %moving.slots(),
-                    "a recovery lost all rows of these slots"
-                );
-                let (source, target) = (source?, target?);
-                self.save_earlier_rows(view, &moving, &target).await?;
-                let shipment = Shipment::of(epoch, &moving, &source.survey, Content::default());
-                let piece = shipment.piece(&target.survey, &target.holdings, 0, Bytes::new());
-                return target.write(node, view, piece).await.map(drop);
-            }
-            Step::Drop => return self.delete(view, &moving, &source?, &target?).await,
-            Step::Record => view.layout.with_owner(&moving),
-            Step::Finish => view.layout.with_moves(|moves| (moves.current, moves.obstacle) = (None, None)),
-        };
-        // After a declined freeze, the copy continues.
-        let is_over = step == Step::Finish && is_early && layout.slots.group_of(moving.first) == to;
-        let forget = is_over.then(|| view.table.edit(COPY, None).relying_on(&view.table, LAYOUT));
-        let edits = forget.into_iter().chain([view.set_layout(&layout)]);
-        self.submit(edits.map(|edit| with_same_groups(view, &moving, edit)).collect()).await
-    }
-
-    /// Freezes the slots in the source, or declines the move.
-    async fn freeze(
-        &mut self,
-        view: &View,
-        moving: SlotMove,
-        source: &Side,
-        target: Option<Side>,
-        is_early: bool,
-    ) -> Result<(), String> {
-        let (node, epoch, groups) = (self.node, view.layout.epoch(), (moving.from, moving.to));
-        let is_checked =
-            self.checked.is_some_and(|(of, at)| of == epoch && node.host.env.now() < at + CHECKED_FOR);
-        let may_go = match &target {
-            None => false,
-            Some(_) if is_checked => true,
-            Some(_) if self.check_tables(view, moving.from).await.is_err() => false,
-            Some(_) if is_early => redundancy::check(node, view, groups, Before::Freeze).await.is_ok(),
-            Some(target) => self.check(view, &moving, target).await.is_ok(),
-        };
-        let mut change = may_go.then(|| RowChange { needs_all_slotted: true, ..RowChange::default() });
-        if let Some(target) = target.filter(|_| may_go && is_early) {
-            let sent = self.copier(view, moving).send(source, &target, true).await.ok().flatten();
-            change =
-                change.zip(sent.filter(|sent| sent.is_complete)).map(|(change, Sent { journal, at, .. })| {
-                    let position = at.changes + self.frozen_bytes();
-                    RowChange { copy_step: Some(CopyStep::CheckJournal { id: journal, position }), ..change }
-                });
-        }
-        if let Some(change) = change {
-            let frozen = source.write(node, view, (source.holdings.frozen(epoch, &moving), change)).await;
-            if frozen.is_ok() || !is_early {
-                return frozen.map(drop);
-            }
-        }
-        // If the freeze has taken effect after all, this edit fails.
-        source.write(node, view, (source.holdings.declining(epoch), RowChange::default())).await?;
-        self.setbacks += if may_go { SETBACKS_OF_A_FAILED_FREEZE } else { 0 };
-        Ok(())
-    }
-
-    /// Sends the next part of an early copy whose source is frozen. After a recovery, that may be the first part.
-    async fn finish_copy(
-        &mut self,
-        view: &View,
-        moving: SlotMove,
-        source: &Side,
-        target: &Side,
-    ) -> Result<(), String> {
-        let (copier, begun) = (self.copier(view, moving), self.node.host.env.now());
-        let Some(sent) = copier.send(source, target, false).await.map_err(Refusal::into_reason)? else {
-            return copier.begin(source, target).await;
-        };
-        self.rest_after(begun, sent.row_bytes);
-        Ok(())
-    }
-
-    /// A cancellation invalidates the surveys of the target that precede it. This rejects the later ones, because the
-    /// source has a new id by then.
-    async fn check_not_cancelled(&self, view: &View, from: u64) -> Result<(), String> {
-        let planning = Planning::on(&self.node.host).ok_or("this node has no group plan")?;
-        let now = planning.confirmed_view(self.node).await?.ok_or("there is no plan")?;
-        let state = |view: &View| (view.layout.epoch(), view.group(from).and_then(|row| row.id()));
-        (state(&now) == state(view)).then_some(()).ok_or_else(|| "the plan has changed".to_owned())
-    }
-
-    /// Deletes the source's rows, once the target has them as safely.
-    async fn delete(
-        &self,
-        view: &View,
-        moving: &SlotMove,
-        source: &Side,
-        target: &Side,
-    ) -> Result<(), String> {
-        let (SlotMove { from, to, .. }, slots) = (*moving, moving.slots());
-        let kept = |reason| format!("group {from} keeps its old copy of slots {slots} for now: {reason}");
-        redundancy::check(self.node, view, (from, to), Before::Deletion).await.map_err(kept)?;
-        if may_be_the_only_copy(&slots, &source.holdings, &target.holdings) {
-            disposal::set_aside(self.node, view, from, &slots).await?;
-        }
-        source.write(self.node, view, source.holdings.dropped(moving)).await.map(drop)
-    }
-
-    /// The first piece deletes the rows that the target has of its slots. After a recovery, the source may lack those.
-    async fn save_earlier_rows(&self, view: &View, moving: &SlotMove, target: &Side) -> Result<(), String> {
-        let may_have_some = !target.holdings.arriving().is_empty() || view.settling(moving.to).is_some();
-        if !may_have_some || !look::<bool>(self.node, view, moving.to, Look::HasRows(moving.range())).await? {
+// The steps of a recorded move.
+impl Mover<'_> {
+    /// Takes the next step of `moving`, which is the active move in `view`.
+    pub(super) async fn advance(&mut self, view: &View, moving: SlotMove) -> Result<(), Stalled> {
+        debug_assert_eq!(view.layout.move_of(moving.from), Some(moving), "only the active move advances");
+        let sides = Sides::read(self.node, view, &moving).await;
+        let source_slots = sides.source.as_ref().ok().map(|source| &source.owned_slots);
+        let target_slots = sides.target.as_ref().ok().map(|target| &target.owned_slots);
+        let Some(step) = move_steps::next(&view.layout, &moving, source_slots, target_slots) else {
+            // Either a group that the next step needs could not be read, or `view` is outdated, which is not an error.
+            sides.source.map_err(Stalled::Transfer)?;
+            sides.target.map_err(Stalled::Transfer)?;
             return Ok(());
+        };
+        tracing::debug!(slots = %moving.slots(), from = moving.from, to = moving.to, ?step, "slots move");
+        match self.take_step(view, moving, step, sides).await {
+            Ok(()) => Ok(()),
+            Err(error) if step == Step::Drop => Err(Stalled::Deletion(error)),
+            Err(error) => Err(Stalled::Transfer(error)),
         }
-        disposal::set_aside(self.node, view, moving.to, &moving.slots()).await
     }
 
-    /// Gives the target one part of the frozen rows, which is usually all of them.
-    async fn copy(
+    async fn take_step(
         &mut self,
         view: &View,
-        moving: &SlotMove,
+        moving: SlotMove,
+        step: Step,
+        sides: Sides,
+    ) -> Result<(), StepError> {
+        let Sides { source, target } = sides;
+        match step {
+            Step::Freeze => self.freeze_or_decline(view, moving, &source?, target.as_ref().ok()).await,
+            Step::Copy => {
+                self.check_not_cancelled(view, moving).await?;
+                match CopyMode::of(view, moving) {
+                    CopyMode::Early => self.finish_early_copy(view, moving, &source?, &target?).await,
+                    CopyMode::Frozen => self.copy_frozen_rows(view, moving, &source?, target?).await,
+                }
+            }
+            Step::BeginEmpty => {
+                self.check_not_cancelled(view, moving).await?;
+                tracing::warn!(group = moving.to, slots = %moving.slots(), "a recovery lost all rows of these slots");
+                self.serve_without_rows(view, moving, &source?, &target?).await
+            }
+            Step::Record => self.record_new_owner(view, moving).await,
+            Step::Drop => self.delete_source_rows(view, moving, &source?, &target?).await,
+            Step::Finish => self.finish(view, moving).await,
+        }
+    }
+
+    /// Freezes the slots in the source if the move can still succeed, and declines it otherwise.
+    async fn freeze_or_decline(
+        &mut self,
+        view: &View,
+        moving: SlotMove,
+        source: &Side,
+        target: Option<&Side>,
+    ) -> Result<(), StepError> {
+        let epoch = view.layout.epoch();
+        debug_assert!(
+            source.owned_slots.epoch < epoch,
+            "the source has already frozen or declined {moving:?} in epoch {epoch}: {:?}",
+            source.owned_slots
+        );
+        let was_checked_recently = self
+            .last_check
+            .is_some_and(|check| check.epoch == epoch && self.now() < check.passed_at + CHECK_VALID_FOR);
+        let Some(target) = target else {
+            return self.decline(view, source).await;
+        };
+        if !was_checked_recently && self.repeat_checks(view, moving, target).await.is_err() {
+            return self.decline(view, source).await;
+        }
+        match CopyMode::of(view, moving) {
+            CopyMode::Frozen => self.freeze(view, moving, source, None).await,
+            CopyMode::Early => {
+                if let Some(journal_check) = self.send_last_changes(view, moving, source, target).await
+                    && self.freeze(view, moving, source, Some(journal_check)).await.is_ok()
+                {
+                    return Ok(());
+                }
+                self.decline(view, source).await?;
+                self.catch_up.count(Setback::FailedFreeze);
+                Ok(())
+            }
+        }
+    }
+
+    /// Checks a move again that another leader has recorded, or that was recorded a while ago.
+    async fn repeat_checks(&self, view: &View, moving: SlotMove, target: &Side) -> Result<(), StepError> {
+        let preflight = self.preflight(view, moving);
+        preflight.check_source_tables().await?;
+        match CopyMode::of(view, moving) {
+            // The target already has the rows, so their size no longer matters.
+            CopyMode::Early => preflight.check_voters().await,
+            CopyMode::Frozen => preflight.check_frozen_copy(target).await,
+        }
+    }
+
+    /// Brings the target of an early copy up to date, right before the freeze. If that succeeds, it returns the condition
+    /// for the freeze: clients must have written only a little since.
+    async fn send_last_changes(
+        &self,
+        view: &View,
+        moving: SlotMove,
+        source: &Side,
+        target: &Side,
+    ) -> Option<CopyStep> {
+        match self.copier(view, moving).send_part(source, target, Contents::ChangesOnly).await {
+            Ok(Some(sent)) if sent.is_complete => {
+                let position = sent.position.changes + max_frozen_bytes(&self.settings);
+                Some(CopyStep::CheckJournal { id: sent.journal_id, position })
+            }
+            _ => None,
+        }
+    }
+
+    /// Stops the source from serving the slots. It has no effect if `journal_check` fails, or if a table that is not slotted
+    /// has rows, because those would stay behind.
+    async fn freeze(
+        &self,
+        view: &View,
+        moving: SlotMove,
+        source: &Side,
+        journal_check: Option<CopyStep>,
+    ) -> Result<(), StepError> {
+        let frozen = source.owned_slots.frozen(view.layout.epoch(), &moving);
+        let conditions =
+            RowChange { needs_all_slotted: true, copy_step: journal_check, ..RowChange::default() };
+        source.write(self.node, view, frozen, conditions).await?;
+        Ok(())
+    }
+
+    /// Aborts the move: the source keeps its slots. This is safe after a freeze with an unknown outcome. Both edits are
+    /// compare-and-sets against the same snapshot, so at most one of them takes effect.
+    async fn decline(&self, view: &View, source: &Side) -> Result<(), StepError> {
+        let declined = source.owned_slots.declining(view.layout.epoch());
+        source.write(self.node, view, declined, RowChange::default()).await?;
+        Ok(())
+    }
+
+    /// Call this between reading the target and sending it rows.
+    ///
+    /// `cancelling` rewrites the target, which fails every edit that is based on an earlier read. This check covers the later
+    /// reads: by then, the recovery has given the source a new id in the plan.
+    async fn check_not_cancelled(&self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+        let latest = requests::confirmed_plan(self.node).await?;
+        if latest.layout.epoch() != view.layout.epoch()
+            || group_id(&latest, moving.from) != group_id(view, moving.from)
+        {
+            return Err(Retry::PlanChanged.into());
+        }
+        Ok(())
+    }
+
+    /// Sends the next part of an early copy whose source is frozen. After a recovery, the copy may have to start again.
+    async fn finish_early_copy(
+        &mut self,
+        view: &View,
+        moving: SlotMove,
+        source: &Side,
+        target: &Side,
+    ) -> Result<(), StepError> {
+        let started_at = self.now();
+        let copier = self.copier(view, moving);
+        let Some(sent) = copier.send_part(source, target, Contents::ChangesAndRows).await? else {
+            return copier.start(source, target).await;
+        };
+        self.charge_rows(started_at, sent.row_bytes);
+        Ok(())
+    }
+
+    /// Sends the next part of the frozen rows, which is usually all of them. The target starts serving with the last chunk.
+    async fn copy_frozen_rows(
+        &mut self,
+        view: &View,
+        moving: SlotMove,
         source: &Side,
         mut target: Side,
-    ) -> Result<(), String> {
-        let (node, epoch, begun) = (self.node, view.layout.epoch(), self.node.host.env.now());
-        let export = |offset| look::<Part>(node, view, moving.from, Look::Export { epoch, offset });
-        let (content, mut offset) = target.holdings.received().unwrap_or_default();
-        let mut part = export(offset).await?;
-        if offset > 0 && part.content != content {
-            // A recovery of the source has lost writes.
-            (offset, part) = (0, export(0).await?);
+    ) -> Result<(), StepError> {
+        debug_assert!(
+            matches!(source.owned_slots.transit, Transit::Leaving(_)),
+            "the source of {moving:?} is not frozen: {:?}",
+            source.owned_slots
+        );
+        let node = self.node;
+        let started_at = self.now();
+        let (received_content, mut offset) = target.owned_slots.received().unwrap_or_default();
+        let mut part = requests::export(node, view, moving.from, offset).await?;
+        if offset > 0 && part.content != received_content {
+            // A recovery of the source has lost writes, so the target has the beginning of a different stream. Start over.
+            offset = 0;
+            part = requests::export(node, view, moving.from, offset).await?;
         }
         if offset == 0 {
             self.save_earlier_rows(view, moving, &target).await?;
         }
-        let shipment = Shipment::of(epoch, moving, &source.survey, part.content);
-        let piece_bytes = piece_bytes(node, &self.settings);
-        self.rest_after(begun, part.bytes.len() as u64);
+        self.charge_rows(started_at, part.bytes.len() as u64);
+
+        let shipment = Shipment::of(view.layout.epoch(), &moving, &source.survey, part.content);
+        let max_chunk_bytes = chunk_bytes(node, &self.settings);
+        // Even slots without rows need one chunk, which makes the target serve them.
         loop {
-            let bytes = part.bytes.split_to(piece_bytes.min(part.bytes.len()));
-            let (length, piece) =
-                (bytes.len() as u64, shipment.piece(&target.survey, &target.holdings, offset, bytes));
-            (target, offset) = (target.write(node, view, piece).await?, offset + length);
+            let chunk = part.bytes.split_to(max_chunk_bytes.min(part.bytes.len()));
+            let chunk_length = chunk.len() as u64;
+            let (owned_slots, change) = shipment.piece(&target.survey, &target.owned_slots, offset, chunk);
+            target = target.write(node, view, owned_slots, change).await?;
+            offset += chunk_length;
             if part.bytes.is_empty() {
                 return Ok(());
             }
         }
     }
+
+    /// Makes the target serve the slots empty: the source has deleted the rows, and a recovery of the target has lost them.
+    async fn serve_without_rows(
+        &self,
+        view: &View,
+        moving: SlotMove,
+        source: &Side,
+        target: &Side,
+    ) -> Result<(), StepError> {
+        debug_assert!(
+            !source.owned_slots.whole().contains(moving.first),
+            "the source of {moving:?} still has the rows: {:?}",
+            source.owned_slots
+        );
+        self.save_earlier_rows(view, moving, target).await?;
+        let shipment = Shipment::of(view.layout.epoch(), &moving, &source.survey, Content::default());
+        let (owned_slots, change) = shipment.piece(&target.survey, &target.owned_slots, 0, Bytes::new());
+        target.write(self.node, view, owned_slots, change).await?;
+        Ok(())
+    }
+
+    /// Call this before sending the first chunk, which deletes whatever the target has in the slots. After a recovery, the
+    /// source may no longer have those rows.
+    async fn save_earlier_rows(&self, view: &View, moving: SlotMove, target: &Side) -> Result<(), StepError> {
+        let may_have_rows = !target.owned_slots.arriving().is_empty() || view.settling(moving.to).is_some();
+        if may_have_rows && requests::has_rows(self.node, view, moving.to, moving.range()).await? {
+            disposal::set_aside(self.node, view, moving.to, &moving.slots()).await?;
+        }
+        Ok(())
+    }
+
+    /// Names the target in the plan, once it serves the slots.
+    async fn record_new_owner(&self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+        let edit = view.set_layout(&view.layout.with_owner(&moving));
+        requests::edit_plan(self.node, vec![unless_recovered(view, &moving, edit)]).await
+    }
+
+    /// Deletes the source's rows, once they are equally safe in the target.
+    async fn delete_source_rows(
+        &self,
+        view: &View,
+        moving: SlotMove,
+        source: &Side,
+        target: &Side,
+    ) -> Result<(), StepError> {
+        let SlotMove { from, to, first, .. } = moving;
+        debug_assert_eq!(
+            view.layout.slots.group_of(first),
+            to,
+            "the plan does not name the target of {moving:?}"
+        );
+        debug_assert!(
+            target.owned_slots.served.contains(first) && !source.owned_slots.served.contains(first),
+            "only the target of {moving:?} may serve: source {:?}, target {:?}",
+            source.owned_slots,
+            target.owned_slots
+        );
+        let slots = moving.slots();
+        if let Err(shortage) = redundancy::check(self.node, view, from, to, Before::Deletion).await {
+            return Err(Wait::VotersBeforeDeletion { group: from, slots, shortage }.into());
+        }
+        if may_be_the_only_copy(&slots, &source.owned_slots, &target.owned_slots) {
+            disposal::set_aside(self.node, view, from, &slots).await?;
+        }
+        let (owned_slots, deletion) = source.owned_slots.dropped(&moving);
+        source.write(self.node, view, owned_slots, deletion).await?;
+        Ok(())
+    }
+
+    /// Ends the move in the plan, whether it was completed or declined.
+    async fn finish(&self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+        let mut edits = Vec::new();
+        // If the source has declined, the early copy stays in the plan, and its rounds continue.
+        let have_slots_moved = view.layout.slots.group_of(moving.first) == moving.to;
+        if have_slots_moved && CopyMode::of(view, moving) == CopyMode::Early {
+            let end_copy = view.table.edit(COPY, None).relying_on(&view.table, LAYOUT);
+            edits.push(unless_recovered(view, &moving, end_copy));
+        }
+        let layout = view.layout.with_moves(|moves| {
+            moves.current = None;
+            moves.obstacle = None;
+        });
+        edits.push(unless_recovered(view, &moving, view.set_layout(&layout)));
+        requests::edit_plan(self.node, edits).await
+    }
 }
 
-/// The edit fails if a recovery has given one of the two groups another id: what the group has said may be lost.
-fn with_same_groups(view: &View, moving: &SlotMove, edit: PlanEdit) -> PlanEdit {
+/// Makes `edit` fail if a recovery has given either group a new id, because the group may have lost what it reported.
+fn unless_recovered(view: &View, moving: &SlotMove, edit: PlanEdit) -> PlanEdit {
     edit.relying_on(&view.table, (GROUP, moving.from)).relying_on(&view.table, (GROUP, moving.to))
 }
 
-/// It also fails if one of them has begun to settle its slots.
-fn while_settled(view: &View, moving: &SlotMove, edit: PlanEdit) -> PlanEdit {
-    let edit = with_same_groups(view, moving, edit);
-    edit.relying_on(&view.table, (SETTLING, moving.from)).relying_on(&view.table, (SETTLING, moving.to))
+/// Like [`unless_recovered`], and `edit` also fails if either group has begun to settle its slots.
+fn unless_recovered_or_settling(view: &View, moving: &SlotMove, edit: PlanEdit) -> PlanEdit {
+    unless_recovered(view, moving, edit)
+        .relying_on(&view.table, (SETTLING, moving.from))
+        .relying_on(&view.table, (SETTLING, moving.to))
 }

@@ -1,9 +1,10 @@
-//! Settles the slots on which a recovered group and the plan disagree, because the group dates from before a move.
+//! Settles the slots on which a recovered group and the plan disagree, because the group's data predates a move.
 //!
-//! A recovered group may lack slots that it had received. Before it serves again, those *return* to a group that still has
-//! their rows, if there is one. Afterwards they never do, because the old rows would replace the owner's later writes.
-//!
-//! It may also have rows of slots that it had given away. It keeps them as leftovers until their owner serves.
+//! - The group may lack rows of slots that it had received. Those slots *return* to a *donor*, a group that still has their
+//!   rows, if there is one. [`decide`] does this before the group serves again. Slots never return later, because the old
+//!   rows would replace the owner's newer writes.
+//! - The group may have rows of slots that it had given away. It keeps them as *leftovers* until their owner serves, in case
+//!   the slots must return. [`settle`] then deletes them, after setting them aside if they may be the only copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,208 +16,345 @@ use openraft_adapters::PlanEdit;
 use openraft_client::SlotSet;
 use openraft_engine::{ClusterId, ClusterVersion};
 
+use super::error::{Retry, StepError, Wait};
 use super::redundancy::{self, Before};
-use super::{AT_ONCE, cancelling, disposal};
-use crate::base::sets::named;
+use super::sides::owned_slots_as_of;
+use super::{AT_ONCE, cancelling, disposal, group_id, requests};
 use crate::host::replica::Replica;
 use crate::plan::decide::recovered;
-use crate::plan::local::calls::{inspect, survey};
-use crate::plan::local::submit;
 use crate::plan::stored::copies::{SlotCopy, Stage};
 use crate::plan::stored::holdings::{Holdings, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::rows::{self, GROUP, GroupRow, LAYOUT, RECONCILED, SETTLING, Settling};
 use crate::plan::stored::view::View;
 
-/// How long a group that may have missed a move lets other lost groups finish their recovery, in case they have newer rows.
-const GRACE: Duration = Duration::from_secs(10);
-/// After this time the active move is no longer cancelled, whatever has prevented that. Unused rows then go into a file.
-const CANCELLED_WITHIN: Duration = Duration::from_secs(30);
+/// How long a group that may have missed a move waits for other lost groups to be recovered, in case they have newer rows.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// How long the driver tries to cancel the active move. After that the move continues, and unused rows are set aside.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl View {
-    /// The edit fails if the plan has changed an owner since.
-    fn set_settling(&self, group: u64, settling: &Settling) -> PlanEdit {
-        rows::write(&self.table, (SETTLING, group), settling).relying_on(&self.table, LAYOUT)
+/// All rows that `group` has according to its `survey`, whether or not it serves them.
+pub(super) fn copies_of(view: &View, group: u64, survey: &Survey) -> Vec<SlotCopy> {
+    if let Some(owned_slots) = survey.holdings() {
+        return SlotCopy::all(&owned_slots, survey.leftovers());
     }
-
-    pub(super) fn copies_of(&self, group: u64, found: &Survey) -> Vec<SlotCopy> {
-        let began_empty = self.group(group).is_some_and(|row| row.emptied_by.is_some());
-        match found.holdings() {
-            Some(holdings) => SlotCopy::all(&holdings, found.leftovers()),
-            None if began_empty => Vec::new(),
-            None => {
-                vec![SlotCopy { slots: self.layout.first_slots_of(group), epoch: 0, stage: Stage::Served }]
-            }
-        }
+    let began_empty = view.group(group).is_some_and(|row| row.emptied_by.is_some());
+    if began_empty {
+        return Vec::new();
     }
-
-    /// Whether it is decided which slots `group` keeps. It must not serve before.
-    pub(super) fn is_decided(&self, group: u64, found: &Survey) -> bool {
-        let is_new = found.row.is_none()
-            && self.layout.slots_at_risk(group).is_empty()
-            && self.copies_of(group, found).iter().all(|copy| copy.slots.is_empty());
-        let id = self.group(group).and_then(|row| row.id());
-        self.layout.epoch() == 0 || is_new || self.settling(group).is_some_and(|it| it.keeps_slots_as == id)
-    }
-
-    /// Whether a group is being recovered, or must be.
-    fn is_lost(&self, row: &GroupRow, cluster: ClusterId) -> bool {
-        let voters = row.seats.iter().filter(|seat| seat.votes);
-        let left = voters.clone().filter(|seat| !self.is_void(row, seat)).count();
-        row.recovery_in(cluster).is_some() || (row.is_complete() && 2 * left <= voters.count())
-    }
+    // Its data predates key checks, and so all moves.
+    vec![SlotCopy { slots: view.layout.first_slots_of(group), epoch: 0, stage: Stage::Served }]
 }
 
-async fn write(node: &Replica, edit: PlanEdit) -> Result<(), String> {
-    submit(node, vec![edit]).await.map_err(|error| error.to_string())
+/// Whether it is decided which slots `group` keeps. It must not serve until then.
+pub(super) fn is_decided(view: &View, group: u64, survey: &Survey) -> bool {
+    let no_slot_has_moved = view.layout.epoch() == 0;
+    let is_new_and_empty = survey.row.is_none()
+        && view.layout.slots_at_risk(group).is_empty()
+        && copies_of(view, group, survey).iter().all(|copy| copy.slots.is_empty());
+    let is_recorded =
+        view.settling(group).is_some_and(|settling| settling.keeps_slots_as == group_id(view, group));
+    no_slot_has_moved || is_new_and_empty || is_recorded
 }
 
-/// Takes the next step towards [`View::is_decided`], for a group that has been waiting for `waited`.
-pub(super) async fn decide(
-    node: &Replica,
-    view: &View,
-    (group, found): (u64, &Survey),
-    waited: Duration,
-    donors: LazyDonors<'_>,
-) -> Result<(), String> {
-    let (cluster, id) =
-        (node.cluster_id().ok_or("the node has stopped")?, view.group(group).and_then(|row| row.id()));
-    // After a recovery of the whole cluster, `agreed` has compared all groups. An earlier release would ignore the decision.
-    if id != Some(cluster) && view.members.membership.version() >= ClusterVersion::SAFE_RECOVERY {
-        let (layout, own, donors) = (&view.layout, view.copies_of(group, found), donors.await);
-        let lost = view.groups().filter(|(_, row)| view.is_lost(row, cluster)).map(|(other, _)| other);
-        let awaited: BTreeSet<u64> = lost.chain(donors.silent.iter().copied()).collect();
-        // Slots from an earlier epoch may have left and come back since.
-        let current = SlotCopy::slots(&own, |copy| copy.is_whole() && copy.epoch >= layout.epoch());
-        let moving = layout.move_of(group);
-        let doubtful =
-            &(&layout.slots_of(group) | &moving.map(|it| it.slots()).unwrap_or_default()) - &current;
-        if !doubtful.is_empty() && !awaited.is_empty() && waited < GRACE {
-            let awaited = named("group", &awaited);
-            return Err(format!("{awaited} may have newer rows of slots {doubtful} than group {group}"));
-        }
-        let copies = donors.copies.iter().filter(|(other, _)| **other != group);
-        if let Some(moving) = moving.filter(|_| waited < CANCELLED_WITHIN)
-            && cancelling::would_save_rows(layout, &moving, (group, &own), copies.clone())
-            && let Some(edit) = cancelling::prepare(node, view, &moving, group).await?
-        {
-            return write(node, edit).await;
-        }
-        if let Some((donor, slots)) = recovered::next_return(&layout.resting_slots_of(group), &own, copies) {
-            let floor = found.gaps.last().map_or(0, |gap| gap.resumed).max(found.cut);
-            return write(node, return_slots(view, (group, donor), &slots, floor)).await;
-        }
-    }
-    let settling = Settling { keeps_slots_as: id, ..view.settling(group).unwrap_or_default() };
-    write(node, view.set_settling(group, &settling)).await
-}
-
-/// The groups that may have rows of other groups' slots.
+/// The groups that may have rows of other groups' slots, because they are not reconciled or are still settling.
 #[derive(Default)]
 pub(super) struct Donors {
     copies: BTreeMap<u64, Vec<SlotCopy>>,
-    silent: Vec<u64>,
+    /// Those that did not answer.
+    silent: BTreeSet<u64>,
 }
 
-/// Asks each group once, when the first decision of a round needs the answers.
+/// Runs [`find_donors`] at most once per round, when the first decision needs it.
 pub(super) type LazyDonors<'a> = Shared<BoxFuture<'a, Arc<Donors>>>;
 
-pub(super) async fn donors(node: &Replica, view: &View) -> Arc<Donors> {
-    let may_have_some = |(group, row): &(u64, GroupRow)| {
-        row.is_complete() && (!view.is_reconciled(*group) || view.settling(*group).is_some())
-    };
-    let ask = |(group, _)| inspect(node, view, group).map(move |found| (group, found)).boxed();
-    let each: Vec<_> = view.groups().filter(may_have_some).map(ask).collect();
-    let (mut answers, mut donors) = (stream::iter(each).buffered(AT_ONCE), Donors::default());
-    while let Some((group, found)) = answers.next().await {
-        match found {
-            Ok(found) => _ = donors.copies.insert(group, view.copies_of(group, &found)),
-            Err(_) => donors.silent.push(group),
+pub(super) async fn find_donors(node: &Replica, view: &View) -> Arc<Donors> {
+    let mut queries = Vec::new();
+    for (group, row) in view.groups() {
+        if row.is_complete() && (!view.is_reconciled(group) || view.settling(group).is_some()) {
+            queries.push(requests::inspect(node, view, group).map(move |answer| (group, answer)).boxed());
+        }
+    }
+    let mut answers = stream::iter(queries).buffered(AT_ONCE);
+    let mut donors = Donors::default();
+    while let Some((group, answer)) = answers.next().await {
+        if let Ok(survey) = answer {
+            donors.copies.insert(group, copies_of(view, group, &survey));
+        } else {
+            donors.silent.insert(group);
         }
     }
     Arc::new(donors)
 }
 
-/// The next edit that gives `slots` of `group` to `donor`. The donor's row comes first, so that every later driver sees to
-/// it that the donor serves them.
-fn return_slots(view: &View, (group, donor): (u64, u64), slots: &SlotSet, floor: u64) -> PlanEdit {
-    match view.settling(donor) {
-        Some(settling) if settling.floor >= floor => {
-            tracing::warn!(%slots, from = group, to = donor, "returning slots to the group that still has their rows");
-            let unchanged =
-                [(GROUP, group), (GROUP, donor), (RECONCILED, group), (SETTLING, group), (SETTLING, donor)];
-            let edit = view.set_layout(&view.layout.with_slots(donor, slots));
-            unchanged.into_iter().fold(edit, |edit, key| edit.relying_on(&view.table, key))
+/// Makes one edit of the plan towards [`is_decided`], for a group that has been unreconciled for `waited`.
+pub(super) async fn decide(
+    node: &Replica,
+    view: &View,
+    group: u64,
+    survey: &Survey,
+    waited: Duration,
+    donors: LazyDonors<'_>,
+) -> Result<(), StepError> {
+    debug_assert!(
+        !view.is_reconciled(group),
+        "group {group} may serve already, so its slots must not return"
+    );
+    let cluster = node.cluster_id().ok_or(Retry::NodeStopped)?;
+    let id = group_id(view, group);
+    // A recovery of the whole cluster gives every group the cluster's id, and `recovered::agreed` has compared them all.
+    let was_recovered_with_cluster = id == Some(cluster);
+    // An earlier release would ignore the decision.
+    let all_nodes_honor_it = view.members.membership.version() >= ClusterVersion::SAFE_RECOVERY;
+    if !was_recovered_with_cluster && all_nodes_honor_it {
+        let donors = donors.await;
+        let copies = copies_of(view, group, survey);
+        let recovered = RecoveredGroup { view, group, survey, copies, waited, donors: &donors };
+        recovered.check_no_group_is_awaited(cluster)?;
+        if let Some(edit) = recovered.cancel_move(node).await? {
+            return requests::edit_plan(node, vec![edit]).await;
         }
-        settling => view.set_settling(donor, &Settling { floor, ..settling.unwrap_or_default() }),
+        if let Some(edit) = recovered.return_slots() {
+            return requests::edit_plan(node, vec![edit]).await;
+        }
+    }
+    let settling = Settling { keeps_slots_as: id, ..view.settling(group).unwrap_or_default() };
+    requests::edit_plan(node, vec![set_settling(view, group, &settling)]).await
+}
+
+/// A group that was recovered on its own, and does not serve yet.
+struct RecoveredGroup<'a> {
+    view: &'a View,
+    group: u64,
+    survey: &'a Survey,
+    /// The rows that have survived in it.
+    copies: Vec<SlotCopy>,
+    waited: Duration,
+    donors: &'a Donors,
+}
+
+impl RecoveredGroup<'_> {
+    /// Fails during the grace period if a lost or silent group may have newer rows of this group's slots.
+    fn check_no_group_is_awaited(&self, cluster: ClusterId) -> Result<(), StepError> {
+        let Self { view, group, .. } = *self;
+        let mut awaited = self.donors.silent.clone();
+        for (other, row) in view.groups() {
+            if is_lost(view, &row, cluster) {
+                awaited.insert(other);
+            }
+        }
+        // Only a copy from the current epoch is certainly the newest. Since any earlier one, its slots may have left and come back.
+        let up_to_date =
+            SlotCopy::slots(&self.copies, |copy| copy.is_whole() && copy.epoch >= view.layout.epoch());
+        let moving_slots = view.layout.move_of(group).map(|moving| moving.slots()).unwrap_or_default();
+        let doubtful = &(&view.layout.slots_of(group) | &moving_slots) - &up_to_date;
+        if !doubtful.is_empty() && !awaited.is_empty() && self.waited < GRACE_PERIOD {
+            return Err(Wait::NewerRowsPossible { awaited, slots: doubtful, group }.into());
+        }
+        Ok(())
+    }
+
+    /// The edit that cancels this group's active move, if that would pass over surviving rows.
+    async fn cancel_move(&self, node: &Replica) -> Result<Option<PlanEdit>, StepError> {
+        let Self { view, group, .. } = *self;
+        if let Some(moving) = view.layout.move_of(group)
+            && self.waited < CANCEL_TIMEOUT
+            && cancelling::would_save_rows(
+                &view.layout,
+                &moving,
+                (group, &self.copies),
+                self.copies_elsewhere(),
+            )
+        {
+            return cancelling::prepare(node, view, &moving, group).await;
+        }
+        Ok(None)
+    }
+
+    /// The next edit towards returning slots to a donor with newer rows. `None` if there is no such donor.
+    fn return_slots(&self) -> Option<PlanEdit> {
+        let Self { view, group, survey, .. } = *self;
+        let planned = view.layout.resting_slots_of(group);
+        let (donor, slots) = recovered::next_return(&planned, &self.copies, self.copies_elsewhere())?;
+
+        // The donor must continue above every version that this group may have issued.
+        let floor = survey.gaps.last().map_or(0, |gap| gap.resumed).max(survey.cut);
+        // The donor's settling row is written first, so that every later driver makes the donor serve the slots.
+        let donor_settling = view.settling(donor);
+        if donor_settling.is_none_or(|settling| settling.floor < floor) {
+            return Some(set_settling(
+                view,
+                donor,
+                &Settling { floor, ..donor_settling.unwrap_or_default() },
+            ));
+        }
+
+        tracing::warn!(%slots, from = group, to = donor, "returning slots to the group that still has their rows");
+        let edit = view
+            .set_layout(&view.layout.with_slots(donor, &slots))
+            .relying_on(&view.table, (GROUP, group))
+            .relying_on(&view.table, (GROUP, donor))
+            .relying_on(&view.table, (RECONCILED, group))
+            .relying_on(&view.table, (SETTLING, group))
+            .relying_on(&view.table, (SETTLING, donor));
+        Some(edit)
+    }
+
+    fn copies_elsewhere(&self) -> impl Iterator<Item = (&u64, &Vec<SlotCopy>)> {
+        self.donors.copies.iter().filter(|(donor, _)| **donor != self.group)
     }
 }
 
-/// Takes the next step for a group that serves again: it takes back the slots that have returned, and disposes of its leftovers.
+/// Whether the group with this `row` is being recovered, or must be because the cluster has removed too many of its voters.
+fn is_lost(view: &View, row: &GroupRow, cluster: ClusterId) -> bool {
+    let voters = row.seats.iter().filter(|seat| seat.votes).count();
+    let remaining = row.seats.iter().filter(|seat| seat.votes && !view.is_void(row, seat)).count();
+    let has_majority = 2 * remaining > voters;
+    row.recovery_in(cluster).is_some() || (row.is_complete() && !has_majority)
+}
+
+/// The edit fails if the layout has changed since `view`, because a slot may have a new owner.
+fn set_settling(view: &View, group: u64, settling: &Settling) -> PlanEdit {
+    rows::write(&view.table, (SETTLING, group), settling).relying_on(&view.table, LAYOUT)
+}
+
+/// What a settling group does next, once it serves again.
+#[derive(Debug, PartialEq, Eq)]
+enum SettleStep {
+    /// The plan gives it these slots, and it does not serve them yet.
+    TakeBack(SlotSet),
+    /// It has leftovers of these slots, which belong to other groups.
+    Dispose(SlotSet),
+    /// It lists leftovers only for slots that it has again, so the list is outdated.
+    ClearLeftovers,
+    /// Nothing is left to do, so its settling row is removed from the plan.
+    Finish,
+}
+
+impl SettleStep {
+    /// `planned` are the group's slots in the plan, except those of the active move. `held` are those that it serves or has
+    /// frozen.
+    fn next(planned: &SlotSet, held: &SlotSet, leftovers: &[SlotCopy]) -> Self {
+        let returned = planned - held;
+        let foreign = &SlotCopy::slots(leftovers, |_| true) - held;
+        if !returned.is_empty() {
+            Self::TakeBack(returned)
+        } else if !foreign.is_empty() {
+            Self::Dispose(foreign)
+        } else if !leftovers.is_empty() {
+            Self::ClearLeftovers
+        } else {
+            Self::Finish
+        }
+    }
+}
+
+/// Takes the next [`SettleStep`] for `group`, which is reconciled and has this `settling` row.
 pub(super) async fn settle(
     node: &Replica,
     view: &View,
     group: u64,
     settling: Settling,
-) -> Result<(), String> {
-    let (found, layout) = (inspect(node, view, group).await?, &view.layout);
-    let holdings = found.reconciled().filter(|holdings| holdings.epoch <= layout.epoch());
-    let holdings = holdings.ok_or(format!("group {group} has changed since the plan was read"))?;
-    let (leftovers, returned) = (found.leftovers(), &layout.resting_slots_of(group) - &holdings.whole());
-    let foreign = &SlotCopy::slots(&leftovers, |_| true) - &holdings.whole();
-    let (holdings, deleted) = if !returned.is_empty() {
-        let partial = &SlotCopy::partial(&leftovers) & &returned;
-        if !partial.is_empty() {
-            check_may_delete(group, &holdings)?;
-            disposal::set_aside(node, view, group, &partial).await?;
-        }
-        // From now on, no other copy of these slots may count as newer.
-        let holdings = Holdings { epoch: layout.epoch(), ..holdings };
-        (holdings.taking_back(&returned, &found, settling.floor), partial)
-    } else if !foreign.is_empty() {
-        let deleted = dispose(node, view, (group, &holdings), &foreign).await?;
-        (holdings, deleted)
-    } else if leftovers.is_empty() {
-        let edit = view.table.edit((SETTLING, group), None).relying_on(&view.table, LAYOUT);
-        return write(node, edit.relying_on(&view.table, (GROUP, group))).await;
-    } else {
-        (holdings, SlotSet::default())
-    };
-    let leftovers = SlotCopy::without(leftovers, &(&deleted | &holdings.whole()));
-    let edits = found.edits_with(&holdings, &RowChange { deleted, ..RowChange::default() }, &leftovers);
-    survey(node, view, group, edits).await.map(drop)
+) -> Result<(), StepError> {
+    let survey = requests::inspect(node, view, group).await?;
+    let mut owned_slots = owned_slots_as_of(view, &survey).ok_or(Retry::GroupChanged { group })?;
+    let leftovers = survey.leftovers();
+
+    let deleted =
+        match SettleStep::next(&view.layout.resting_slots_of(group), &owned_slots.whole(), &leftovers) {
+            SettleStep::TakeBack(returned) => {
+                // A partial copy is never served. Such slots begin empty.
+                let partial = &SlotCopy::partial(&leftovers) & &returned;
+                if !partial.is_empty() {
+                    check_not_receiving(group, &owned_slots)?;
+                    disposal::set_aside(node, view, group, &partial).await?;
+                }
+                // With the current epoch, no other copy of these slots can count as newer.
+                owned_slots.epoch = view.layout.epoch();
+                owned_slots = owned_slots.taking_back(&returned, &survey, settling.floor);
+                partial
+            }
+            SettleStep::Dispose(foreign) => {
+                prepare_disposal(node, view, group, &owned_slots, foreign).await?
+            }
+            SettleStep::ClearLeftovers => SlotSet::default(),
+            SettleStep::Finish => {
+                let edit = view
+                    .table
+                    .edit((SETTLING, group), None)
+                    .relying_on(&view.table, LAYOUT)
+                    .relying_on(&view.table, (GROUP, group));
+                return requests::edit_plan(node, vec![edit]).await;
+            }
+        };
+    let leftovers = SlotCopy::without(leftovers, &(&deleted | &owned_slots.whole()));
+    let edits = survey.edits_with(&owned_slots, &RowChange { deleted, ..RowChange::default() }, &leftovers);
+    requests::edit_group(node, view, group, edits).await?;
+    Ok(())
 }
 
-/// Every deletion also forgets the part of a row that has arrived.
-fn check_may_delete(group: u64, holdings: &Holdings) -> Result<(), String> {
-    match holdings.transit {
-        Transit::Arriving { .. } | Transit::Staged(_) => Err(format!("group {group} is receiving slots")),
-        _ => Ok(()),
+/// A group must not delete rows while it is receiving others, because every deletion also discards a partly received row.
+fn check_not_receiving(group: u64, owned_slots: &Holdings) -> Result<(), StepError> {
+    match owned_slots.transit {
+        Transit::Arriving { .. } | Transit::Staged(_) => Err(Wait::GroupReceiving { group }.into()),
+        Transit::None | Transit::Leaving(_) => Ok(()),
     }
 }
 
-/// Returns some of the `foreign` slots whose rows `group` may delete now.
-async fn dispose(
+/// Returns those of the `foreign` slots that belong to one owner and that `group` may now delete. It sets their rows aside
+/// first, unless they are equally safe with the owner.
+async fn prepare_disposal(
     node: &Replica,
     view: &View,
-    (group, holdings): (u64, &Holdings),
-    foreign: &SlotSet,
-) -> Result<SlotSet, String> {
-    check_may_delete(group, holdings)?;
-    for (owner, owned) in view.layout.slots.owners() {
-        let slots = &(foreign & &owned) - &view.layout.moving_slots();
+    group: u64,
+    owned_slots: &Holdings,
+    foreign: SlotSet,
+) -> Result<SlotSet, StepError> {
+    check_not_receiving(group, owned_slots)?;
+    for (owner, planned) in view.layout.slots.owners() {
+        let slots = &(&foreign & &planned) - &view.layout.moving_slots();
         if slots.is_empty() || !view.is_reconciled(owner) {
             continue;
         }
-        // Until the owner serves them, they may have to return.
-        let serving = survey(node, view, owner, Vec::new()).await.ok().and_then(|found| found.reconciled());
-        let Some(serving) = serving.filter(|serving| (&slots - &serving.served).is_empty()) else { continue };
-        if may_be_the_only_copy(&slots, holdings, &serving)
-            || redundancy::check(node, view, (group, owner), Before::Deletion).await.is_err()
+        // Until the owner serves the slots, they may still have to return.
+        let Ok(owner_survey) = requests::survey(node, view, owner).await else { continue };
+        let Some(owner_slots) = owner_survey.reconciled() else { continue };
+        if !(&slots - &owner_slots.served).is_empty() {
+            continue;
+        }
+        if may_be_the_only_copy(&slots, owned_slots, &owner_slots)
+            || redundancy::check(node, view, group, owner, Before::Deletion).await.is_err()
         {
             disposal::set_aside(node, view, group, &slots).await?;
         }
         return Ok(slots);
     }
-    Err(format!("group {group} keeps old rows of slots {foreign} until their owner serves them"))
+    Err(Wait::OwnerNotServing { group, slots: foreign }.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SettleStep::{ClearLeftovers, Dispose, Finish, TakeBack};
+    use super::*;
+
+    #[test]
+    fn a_group_takes_slots_back_before_it_disposes_of_any_leftovers() {
+        let held = SlotSet::from(0..=9);
+        let table = [
+            (0..=19, Some(10..=29), TakeBack((10..=19).into())),
+            (0..=19, None, TakeBack((10..=19).into())),
+            (0..=9, Some(5..=29), Dispose((10..=29).into())),
+            (0..=9, Some(5..=9), ClearLeftovers),
+            (0..=9, None, Finish),
+            // The other slots are in the active move.
+            (0..=4, None, Finish),
+        ];
+        for (planned, leftover, expected) in table {
+            let leftover =
+                leftover.map(|slots| SlotCopy { slots: slots.into(), epoch: 1, stage: Stage::Served });
+            let leftovers = Vec::from_iter(leftover);
+            let planned = SlotSet::from(planned);
+            assert_eq!(SettleStep::next(&planned, &held, &leftovers), expected, "{planned}, {leftovers:?}");
+        }
+    }
 }

@@ -1,76 +1,74 @@
-//! `Side`: the source or the target of a move, as the driver last saw it.
-
-use std::time::Duration;
+//! The source and the target of a move, as the driver last saw them.
+//!
+//! A [`Side`] is a snapshot. An edit made through it is a compare-and-set against that snapshot, so it has no effect if
+//! anyone has written the group's owned slots since.
 
 use futures::FutureExt;
-use futures::future::join_all;
 
-use crate::budget::disk::Purpose;
+use super::error::{Retry, StepError, Wait};
+use super::requests;
 use crate::host::replica::Replica;
-use crate::plan::local::calls::survey;
-use crate::plan::local::reports::report_from;
 use crate::plan::stored::holdings::{Holdings, RowChange};
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::view::View;
 
-/// Rows are taken to need so many times their size: in the log, in the state, and for the database's own pages.
-const COST_FACTOR: u64 = 3;
-/// How long a node may take to report its disk space.
-const TOLD_WITHIN: Duration = Duration::from_millis(300);
-
 pub(super) struct Side {
     group: u64,
     pub(super) survey: Survey,
-    pub(super) holdings: Holdings,
+    /// Decoded from `survey`, and reconciled with the group's last history cut.
+    pub(super) owned_slots: Holdings,
 }
 
 impl Side {
-    fn of(group: u64, survey: Survey) -> Result<Self, String> {
-        let holdings = survey.reconciled().ok_or(format!("group {group} does not know its slots yet"))?;
-        Ok(Self { group, survey, holdings })
+    fn from_survey(group: u64, survey: Survey) -> Result<Self, StepError> {
+        let owned_slots = survey.reconciled().ok_or(Wait::SlotsUnknown { group })?;
+        Ok(Self { group, survey, owned_slots })
     }
 
-    pub(super) async fn read(node: &Replica, view: &View, group: u64) -> Result<Self, String> {
-        Self::of(group, survey(node, view, group, Vec::new()).await?)
+    pub(super) async fn read(node: &Replica, view: &View, group: u64) -> Result<Self, StepError> {
+        Self::from_survey(group, requests::survey(node, view, group).await?)
     }
 
-    /// The source and the target.
-    pub(super) async fn both(
-        node: &Replica,
-        view: &View,
-        moving: &SlotMove,
-    ) -> (Result<Self, String>, Result<Self, String>) {
-        futures::join!(Self::read(node, view, moving.from).boxed(), Self::read(node, view, moving.to).boxed())
-    }
-
-    /// Edits the group, unless its holdings were written since it was read. Fails unless it has these `holdings` afterwards.
+    /// Writes `owned_slots` and applies `change` to the rows, atomically. Returns the new snapshot.
+    ///
+    /// Fails unless the group has `owned_slots` afterwards. That is all it verifies: if the group had this value already, a
+    /// lost compare-and-set goes unnoticed.
     pub(super) async fn write(
         &self,
         node: &Replica,
         view: &View,
-        (holdings, change): (Holdings, RowChange),
-    ) -> Result<Self, String> {
+        owned_slots: Holdings,
+        change: RowChange,
+    ) -> Result<Self, StepError> {
         let group = self.group;
-        let after = Self::of(group, survey(node, view, group, self.survey.edits(&holdings, &change)).await?)?;
-        (after.holdings == holdings)
-            .then_some(after)
-            .ok_or(format!("group {group} changed since it was last checked"))
+        let edits = self.survey.edits(&owned_slots, &change);
+        let after = Self::from_survey(group, requests::edit_group(node, view, group, edits).await?)?;
+        if after.owned_slots != owned_slots {
+            return Err(Retry::EditConflict { group }.into());
+        }
+        Ok(after)
     }
 }
 
-/// Fails if a replica of `group` has no disk space for so many more bytes of rows.
-pub(super) async fn check_space(node: &Replica, view: &View, group: u64, bytes: u64) -> Result<(), String> {
-    let is_full = async |id: u64| {
-        let space = report_from(node, view, id, TOLD_WITHIN).await?.space()?;
-        (space.allowance(Purpose::Move, Some(group)) < COST_FACTOR * bytes).then_some(id)
-    };
-    let holders = view.holders(&view.group(group).unwrap_or_default());
-    let asked: Vec<_> = holders.into_iter().map(|id| is_full(id).boxed()).collect();
-    match join_all(asked).await.into_iter().flatten().next() {
-        Some(id) => {
-            Err(format!("node {id} has no space for more data in group {group}: free some space on its disk"))
-        }
-        None => Ok(()),
+/// Both sides of a move. Each has its own result, because some steps need only one of them.
+pub(super) struct Sides {
+    pub(super) source: Result<Side, StepError>,
+    pub(super) target: Result<Side, StepError>,
+}
+
+impl Sides {
+    /// Reads both groups concurrently.
+    pub(super) async fn read(node: &Replica, view: &View, moving: &SlotMove) -> Self {
+        let (source, target) = futures::join!(
+            Side::read(node, view, moving.from).boxed(),
+            Side::read(node, view, moving.to).boxed()
+        );
+        Self { source, target }
     }
+}
+
+/// The owned slots in `survey`, unless they are not reconciled, or are of a later epoch than the plan in `view`.
+pub(super) fn owned_slots_as_of(view: &View, survey: &Survey) -> Option<Holdings> {
+    survey.reconciled().filter(|owned_slots| owned_slots.epoch <= view.layout.epoch())
 }
