@@ -45,7 +45,8 @@ impl<'a> SlotInventory<'a> {
         }
         let epoch = latest_epoch(&replicas);
         let first_slots = if epoch.is_some() { find_first_slots(&replicas) } else { BTreeMap::new() };
-        let mut inventory = Self { dirs, plans, replicas, first_slots, epoch, handed_over: SlotSet::default() };
+        let mut inventory =
+            Self { dirs, plans, replicas, first_slots, epoch, handed_over: SlotSet::default() };
         inventory.handed_over = inventory.find_handed_over();
         inventory
     }

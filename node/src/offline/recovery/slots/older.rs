@@ -28,7 +28,10 @@ pub(in crate::offline::recovery) fn plans_that_keep_rows(
 
     let mut plans = BTreeMap::new();
     for (group, dir_index) in inventory.prefer_older(target, &mut kept, target_index) {
-        debug_assert_eq!(dir_index, target_index, "only the target's own replica of group {group} was offered");
+        debug_assert_eq!(
+            dir_index, target_index,
+            "only the target's own replica of group {group} was offered"
+        );
         plans.insert(group, inventory.plans[dir_index].groups[&group].clone());
     }
     plans
@@ -162,7 +165,8 @@ impl<'a> SlotInventory<'a> {
         let epochs_before = self.reached_epochs(before);
         let epochs_after = self.reached_epochs(after);
         displaced.copies.0.iter().any(|(epoch, slots)| {
-            let newly_lacking = &epochs_after.older_than(*epoch, slots) - &epochs_before.older_than(*epoch, slots);
+            let newly_lacking =
+                &epochs_after.older_than(*epoch, slots) - &epochs_before.older_than(*epoch, slots);
             !newly_lacking.is_empty()
         })
     }

@@ -99,7 +99,11 @@ impl SlotReport {
 
 impl SlotInventory<'_> {
     /// What is lost if the directory `target` becomes a cluster with the replicas `kept`.
-    pub(in crate::offline::recovery) fn report(&self, target: &Examination, kept: &Replicas<'_>) -> SlotReport {
+    pub(in crate::offline::recovery) fn report(
+        &self,
+        target: &Examination,
+        kept: &Replicas<'_>,
+    ) -> SlotReport {
         let mut report = SlotReport::default();
         if self.epoch.is_none() {
             return report;
@@ -174,7 +178,11 @@ struct NewCluster<'a> {
 }
 
 impl<'a> NewCluster<'a> {
-    fn of(inventory: &'a SlotInventory<'a>, kept: &'a Replicas<'a>, states: BTreeMap<u64, SlotState>) -> Self {
+    fn of(
+        inventory: &'a SlotInventory<'a>,
+        kept: &'a Replicas<'a>,
+        states: BTreeMap<u64, SlotState>,
+    ) -> Self {
         debug_assert!(states.keys().eq(kept.keys()), "the slots of every kept replica must be known");
         let ownership = inventory.ownership(kept);
         Self {
@@ -189,7 +197,13 @@ impl<'a> NewCluster<'a> {
     }
 
     /// Reports the rows of the `replicas` in `dir` that this cluster does not get.
-    fn compare_with(&self, dir: &Examination, replicas: &Replicas<'_>, is_target: bool, report: &mut SlotReport) {
+    fn compare_with(
+        &self,
+        dir: &Examination,
+        replicas: &Replicas<'_>,
+        is_target: bool,
+        report: &mut SlotReport,
+    ) {
         let mut lost_by_group = BTreeMap::new();
         for (group, replica) in replicas {
             let lost = self.lost_slots(replica);

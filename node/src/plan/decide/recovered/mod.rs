@@ -154,7 +154,8 @@ pub(crate) fn next_return<'a>(
     let mut returns = Vec::new();
     for (donor, copies) in donors {
         for copy in copies.iter().filter(|copy| copy.is_whole()) {
-            let as_recent = SlotCopy::slots(owner_copies, |owned| owned.is_whole() && owned.rank() >= copy.rank());
+            let as_recent =
+                SlotCopy::slots(owner_copies, |owned| owned.is_whole() && owned.rank() >= copy.rank());
             let slots = &(&copy.slots & planned) - &as_recent;
             if !slots.is_empty() {
                 returns.push((*donor, SlotCopy { slots, ..*copy }));
