@@ -191,7 +191,7 @@ impl StateOpener {
     }
 
     /// A step of an installation has ended.
-    pub(super) fn note_activity(&self) {
+    pub(super) fn record_activity(&self) {
         self.activity.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -207,7 +207,7 @@ impl StateOpener {
         let reporter = StateReporter::new(self.clone());
         let opening = Opening { group, directory: directory.to_owned(), reporter };
         let database = (self.open)(&opening)?;
-        self.note_activity();
+        self.record_activity();
         Ok((database, opening.reporter))
     }
 
@@ -234,7 +234,7 @@ impl StateOpener {
         }
         database.store(position.records(&mut sessions, true))?;
         database.sync()?;
-        self.note_activity();
+        self.record_activity();
         match database.view()?.records()? {
             Some(stored) if stored.position == position => Ok(()),
             _ => Err(StateError::new(

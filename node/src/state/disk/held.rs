@@ -11,7 +11,7 @@ use super::app::DiskApp;
 use super::error::StateError;
 use super::outgoing::{Ending, Patience, ended, until_end};
 use super::reader::{DiskReader, unavailable};
-use super::site::{Fate, Opened};
+use super::site::{Disposal, OpenDatabase};
 
 /// How many views of one group may be held.
 pub(super) const HELD_AT_ONCE: usize = 1024;
@@ -32,7 +32,7 @@ pub struct HeldView<A: DiskApp> {
 struct Holding<A: DiskApp> {
     /// It is dropped before its database.
     view: A::View,
-    opened: Arc<Opened>,
+    opened: Arc<OpenDatabase>,
     _place: OwnedSemaphorePermit,
 }
 
@@ -58,12 +58,12 @@ impl<A: DiskApp<View: Send + Sync>> HeldView<A> {
         // If the channel is full, the task learns of a use anyway.
         let _ = self.uses.try_send(());
         let (holding, uses, ending) = (self.holding.clone(), self.uses.downgrade(), self.ending.clone());
-        let answer = self.reader.in_turn(move |state| {
+        let answer = self.reader.on_query_thread(move |state| {
             state.check_fault()?;
             let is_held = uses.upgrade().is_some_and(|uses| !uses.is_closed());
             let holding = holding.upgrade().filter(|_| is_held).ok_or_else(|| ending.explain(ended()))?;
             // It was lost or fenced, and the replica has a sound state by now.
-            if matches!(*holding.opened.fate.lock(), Fate::IsSetAside) {
+            if matches!(*holding.opened.disposal.lock(), Disposal::SetAside) {
                 return Err(ended());
             }
             state.checked(&holding.opened, look(&holding.view))
@@ -81,7 +81,7 @@ impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
             reason: format!("{HELD_AT_ONCE} views are already held, which is the limit"),
         };
         let place = self.held.clone().try_acquire_owned().map_err(busy)?;
-        self.check_room_for_views()?;
+        self.check_memory_for_views()?;
         self.hold_in(place, patience).await
     }
 
@@ -101,7 +101,7 @@ impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
         _place: OwnedSemaphorePermit,
         patience: Patience,
     ) -> Result<HeldView<A>, ReadError> {
-        let opening = self.in_turn(move |state| {
+        let opening = self.on_query_thread(move |state| {
             let opened = state.current()?;
             let view = state.checked(&opened, opened.database().typed::<A>().view())?;
             Ok(Arc::new(Holding::<A> { view, opened, _place }))

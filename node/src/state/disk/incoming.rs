@@ -43,7 +43,7 @@ impl Sink {
             let made = site.make(Some((&meta, &mut input)));
             let made = made.map_err(|error| {
                 if error.is_lack_of_room() {
-                    state.drop_received_before(u64::MAX);
+                    state.discard_received_before(u64::MAX);
                 }
                 state.failed(&site, &format!("restoring snapshot {:?} as", meta.name()), &error)
             });
@@ -75,8 +75,8 @@ impl SnapshotSink for Sink {
                 disk.free >> 20
             );
             let cause = StorageError::message("receiving a snapshot", reason);
-            self.state.note_shortage(Some(cause.clone()));
-            self.state.drop_received_before(u64::MAX);
+            self.state.record_shortage(Some(cause.clone()));
+            self.state.discard_received_before(u64::MAX);
             return Err(cause);
         }
         self.offset += chunk.len() as u64;

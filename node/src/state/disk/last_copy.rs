@@ -14,9 +14,9 @@ use openraft_client::SlotSet;
 use super::app::DiskApp;
 use super::error::StateError;
 use super::machine::DiskMachine;
-use super::room::{Failure, PAUSES};
+use super::room::{ChangeError, RETRY_BACKOFF};
 use super::set_aside::Destination;
-use super::site::{Opened, Part};
+use super::site::{OpenDatabase, StagedState};
 use crate::base::any_types::AnyTypes;
 use crate::base::threads::CHANGES;
 use crate::base::types::NodeTypes;
@@ -64,7 +64,7 @@ impl<A: DiskApp> DiskMachine<A> {
     pub(super) async fn save_before_entries(
         &mut self,
         part: &EntryRange<NodeTypes<A>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ChangeError> {
         let Some(departure) = self.slot_table().and_then(|table| departure(table, part)) else {
             return Ok(());
         };
@@ -72,7 +72,10 @@ impl<A: DiskApp> DiskMachine<A> {
     }
 
     /// Call this before `part` is completed, because from then on even a restart discards the log.
-    pub(super) async fn save_before_snapshot(&mut self, part: Part) -> Result<(Part, OldRows), StorageError> {
+    pub(super) async fn save_before_snapshot(
+        &mut self,
+        part: StagedState,
+    ) -> Result<(StagedState, OldRows), StorageError> {
         if !self.has_movable_rows() {
             return Ok((part, OldRows::Saved));
         }
@@ -91,12 +94,12 @@ impl<A: DiskApp> DiskMachine<A> {
     }
 
     /// Returns once the rows are in a file, or are known to be safe.
-    async fn save(&mut self, departure: Departure, patience: Duration) -> Result<(), Failure> {
+    async fn save(&mut self, departure: Departure, patience: Duration) -> Result<(), ChangeError> {
         let (site, slots, sought) = (self.state.site()?, departure.slots.clone(), departure.slots.clone());
         if !self.change(SAVING, move |opened| has_rows(opened, &sought)).await? {
             return Ok(());
         }
-        let (answer, mut pauses) = (self.context.departures.ask(departure).boxed().shared(), PAUSES);
+        let (answer, mut pauses) = (self.context.departures.ask(departure).boxed().shared(), RETRY_BACKOFF);
         let mut rows = site.env.timeout(patience, answer.clone()).await.ok().flatten();
         while rows != Some(Rows::Safe) {
             let dir = self.context.store.upgrade().map(|store| store.dir().to_owned());
@@ -105,7 +108,7 @@ impl<A: DiskApp> DiskMachine<A> {
                 (self.group, site.budget.allowance(crate::budget::disk::Purpose::NewData));
             let to = Destination { dir, group, spare_bytes, is_provisional: rows.is_none() };
             let (state, slots) = (self.state.clone(), slots.clone());
-            let write = move |opened: &Opened| {
+            let write = move |opened: &OpenDatabase| {
                 let view = opened.database().view()?;
                 view.tables().map_or(Ok(Ok(None)), |tables| state.row_files.write(tables, &slots, &to))
             };
@@ -126,7 +129,7 @@ impl<A: DiskApp> DiskMachine<A> {
     }
 }
 
-fn has_rows(opened: &Opened, slots: &SlotSet) -> Result<bool, StateError> {
+fn has_rows(opened: &OpenDatabase, slots: &SlotSet) -> Result<bool, StateError> {
     let view = opened.database().view()?;
     let Some(tables) = view.tables() else { return Ok(false) };
     slots.ranges().try_fold(false, |found, range| Ok(found || tables.has_rows_in(&range)?))

@@ -30,8 +30,8 @@ use super::last_copy::{self, OldRows};
 use super::reader::DiskReader;
 use super::records::{Meta, Position, Stored};
 use super::reporter::NodePool;
-use super::room::{self, Failure};
-use super::site::{Fate, Opened, Part};
+use super::room::{self, ChangeError};
+use super::site::{Disposal, OpenDatabase, StagedState};
 use super::state::DiskState;
 use super::syncing::{CheckpointBuilder, Unsynced};
 use super::{outgoing, rehash};
@@ -123,15 +123,15 @@ impl<A: DiskApp> DiskMachine<A> {
     pub(super) async fn change<T: Send + 'static>(
         &mut self,
         action: &'static str,
-        work: impl FnOnce(&Opened) -> Result<T, StateError> + Send + 'static,
-    ) -> Result<T, Failure> {
+        work: impl FnOnce(&OpenDatabase) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, ChangeError> {
         let (opened, state) = (self.state.current()?, self.state.clone());
         let working = move || {
             let done = opened.reporter.check().and_then(|()| work(&opened));
             (done.map_err(|error| state.change_failed(&opened.site, action, &error)), opened)
         };
         let (done, opened) = CHANGES.run(false, working).await;
-        if let Err(Failure::NoRoom(_)) = done {
+        if let Err(ChangeError::NoSpace(_)) = done {
             self.ledger = None;
             opened.close().await;
         }
@@ -142,10 +142,10 @@ impl<A: DiskApp> DiskMachine<A> {
     async fn apply_batch(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Results<A>, StorageError> {
         self.state.lineage.lock().record_entries(entries.runs());
         let applied = self.apply_in_parts(&entries).await;
-        self.end_waiting();
+        self.clear_waiting();
         let results = applied?;
         self.state.gauges.traffic.note_commands(results.len());
-        self.state.drop_received_before(entries.end_index().unwrap_or(0));
+        self.state.discard_received_before(entries.end_index().unwrap_or(0));
         Ok(results)
     }
 
@@ -167,14 +167,16 @@ impl<A: DiskApp> DiskMachine<A> {
         &mut self,
         entries: &EntryRange<NodeTypes<A>>,
     ) -> Result<Results<A>, StorageError> {
-        let mut pauses = room::PAUSES;
+        let mut pauses = room::RETRY_BACKOFF;
         loop {
             self.state.current()?;
-            self.state.await_room("applying entries to", Purpose::Apply, self.room_for(entries)).await?;
+            self.state
+                .wait_for_space("applying entries to", Purpose::Apply, self.space_needed_for(entries))
+                .await?;
             let results = Arc::default();
             let applied = self.try_to_apply(entries.clone(), Arc::clone(&results)).await;
             let results = std::mem::take(&mut *results.lock());
-            let Err(Failure::NoRoom(cause)) = applied else { return Ok(applied.map(|()| results)?) };
+            let Err(ChangeError::NoSpace(cause)) = applied else { return Ok(applied.map(|()| results)?) };
             self.reopen(cause.clone()).await?;
             if self.position().is_some_and(|position| position.applied == entries.last_log_id()) {
                 // The commit has reached the device in spite of its error.
@@ -189,7 +191,7 @@ impl<A: DiskApp> DiskMachine<A> {
         &mut self,
         entries: EntryRange<NodeTypes<A>>,
         results: Arc<Mutex<Results<A>>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ChangeError> {
         self.sync_if_due().await?;
         self.save_before_entries(&entries).await?;
         let opened = self.state.current()?;
@@ -211,7 +213,7 @@ impl<A: DiskApp> DiskMachine<A> {
             let (sizes_before, _) = opened.reporter.sizes();
             // Readers have seen the batch, so it must not be taken back for lack of room.
             let size = match is_limited.then(|| opened.size()).transpose() {
-                Err(error) if opened.site.lacks_room(&error) => None,
+                Err(error) if opened.site.is_out_of_space(&error) => None,
                 size => size?,
             };
             Ok((ledger, time, size, sizes_before))
@@ -229,7 +231,7 @@ impl<A: DiskApp> DiskMachine<A> {
         }
         if size.zip(self.context.settings.limit).is_some_and(|(size, limit)| size >= limit) {
             // A database may count what was deleted until its next sync.
-            self.sync_beside();
+            self.start_background_sync();
         }
         Ok(())
     }
@@ -242,13 +244,17 @@ impl<A: DiskApp> DiskMachine<A> {
     }
 
     /// Uses `opened` from now on. Returns whether another state was open.
-    pub(super) async fn adopt(&mut self, opened: Opened, stored: &Stored) -> Result<bool, StorageError> {
+    pub(super) async fn adopt(
+        &mut self,
+        opened: OpenDatabase,
+        stored: &Stored,
+    ) -> Result<bool, StorageError> {
         let ledger = Ledger::of(stored).map_err(|error| opened.site.failed("opening", error))?;
         Ok(self.put_in_service(Arc::new(opened), ledger).await)
     }
 
     /// The same for a state that is as far as `ledger` says.
-    pub(super) async fn put_in_service(&mut self, opened: Arc<Opened>, ledger: Ledger<A>) -> bool {
+    pub(super) async fn put_in_service(&mut self, opened: Arc<OpenDatabase>, ledger: Ledger<A>) -> bool {
         // A state that cannot say its size says so again with the next sync.
         let (size, opened) = CHANGES.run(false, move || (opened.size().ok(), opened)).await;
         // Tables must know it before their first view. Another database may tell readers, who must find it then.
@@ -257,7 +263,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let had_one = self.state.replace(opened.clone());
         opened.reporter.enter_service(&self.state, &opened);
         (!is_told_first).then(|| app.enter_service());
-        self.keep_time();
+        self.start_table_ticker();
         self.state.gauges.note_plan(ledger.sessions.plan());
         self.state.gauges.note_cuts(ledger.sessions.cuts());
         let end = ledger.position.applied.next_index();
@@ -273,7 +279,7 @@ impl<A: DiskApp> DiskMachine<A> {
     }
 
     /// Starts the task that lets time pass for the tables of the node, if it has any.
-    fn keep_time(&self) {
+    fn start_table_ticker(&self) {
         let (NodePool { made, is_ticking, .. }, env) = (&*self.opener.pool, self.context.env.clone());
         let Some(pool) = made.get().filter(|_| is_ticking.set(()).is_ok()).cloned() else { return };
         let node = Arc::downgrade(&self.context);
@@ -287,10 +293,10 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// Puts `part` in the place of the state, if there is room for its checkpoint. After any other error the replica
     /// stops, because either may count at the next start.
-    pub(super) async fn install(&mut self, part: Part) -> Result<(), StorageError> {
+    pub(super) async fn install(&mut self, part: StagedState) -> Result<(), StorageError> {
         let site = self.state.site()?;
-        let room = site.check_room("replacing", Purpose::Checkpoint, 0);
-        room.inspect_err(|cause| self.state.note_shortage(Some(cause.clone())))?;
+        let room = site.check_space("replacing", Purpose::Checkpoint, 0);
+        room.inspect_err(|cause| self.state.record_shortage(Some(cause.clone())))?;
         let installed = async {
             let (opened, stored) = self.complete(part).await?;
             let number = opened.number;
@@ -301,8 +307,8 @@ impl<A: DiskApp> DiskMachine<A> {
             Ok(())
         };
         let installed = installed.await;
-        self.end_waiting();
-        if let Err(Failure::Fault(cause)) = &installed {
+        self.clear_waiting();
+        if let Err(ChangeError::Fault(cause)) = &installed {
             self.state.report(StateFault::Failed(cause.clone()));
         }
         Ok(installed?)
@@ -314,7 +320,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let unsaved = self.state.current().ok().filter(|_| old_rows == OldRows::Unreadable);
         self.install(part).await?;
         if let Some(old) = unsaved {
-            *old.fate.lock() = Fate::IsSetAside;
+            *old.disposal.lock() = Disposal::SetAside;
         }
         *self.state.lineage.lock() = Lineage::of(meta);
         Ok(())
@@ -359,10 +365,10 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
             // `apply` meets the same error, and reports it.
             let _ = self
                 .state
-                .await_room_unless(
+                .wait_for_space_unless(
                     "applying entries to",
                     Purpose::Apply,
-                    self.room_for(entries),
+                    self.space_needed_for(entries),
                     is_interrupted,
                 )
                 .await;
@@ -388,7 +394,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     async fn pass_cut(&mut self, cut: HistoryCut, meta: &Meta) -> Result<(), StorageError> {
         self.state.current()?;
-        self.state.await_room("recording a history cut in", Purpose::Checkpoint, 0).await?;
+        self.state.wait_for_space("recording a history cut in", Purpose::Checkpoint, 0).await?;
         *self.state.lineage.lock() = Lineage::of(meta);
         let (mut ledger, meta) =
             (self.ledger.take().expect("a state without a fault has its ledger"), meta.clone());
@@ -449,7 +455,8 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         &mut self,
         _: StoredMembershipOf<NodeTypes<A>>,
     ) -> Result<Box<dyn SnapshotBuilder<NodeTypes<A>>>, StorageError> {
-        if let Some(builder) = self.begin_checkpoint_beside()?.or_else(|| self.checkpoint_at_last_sync()) {
+        if let Some(builder) = self.begin_background_checkpoint()?.or_else(|| self.checkpoint_at_last_sync())
+        {
             return Ok(Box::new(builder));
         }
         self.sync().await?;
@@ -491,7 +498,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
             }
             return Err(error);
         }
-        self.opener.note_activity();
+        self.opener.record_activity();
         self.note_checkpoint().await;
         Ok(())
     }

@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::database::Export;
 use super::error::StateError;
-use super::site::Opened;
+use super::site::OpenDatabase;
 use super::state::DiskState;
 use crate::base::requirements::NodeTypeConfig;
 use crate::budget::VIEW_CANCELLED;
@@ -43,7 +43,7 @@ const FOR_SNAPSHOTS: Patience =
 
 /// On a full disk, a stream ends if its thread waits for the same read at two looks, unless the state is unchanged. Each write
 /// beside its view takes new room.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 struct Request {
     offset: u64,
@@ -253,7 +253,7 @@ impl<T> Producer<T> {
 pub(super) async fn stream<T: Send + 'static>(
     state: &Arc<DiskState>,
     patience: Patience,
-    work: impl FnOnce(&Opened, &mut Producer<T>) -> Result<(), StateError> + Send + 'static,
+    work: impl FnOnce(&OpenDatabase, &mut Producer<T>) -> Result<(), StateError> + Send + 'static,
 ) -> Result<(T, Source), StorageError> {
     let (current, (opened, is_open)) = (state.current()?, oneshot::channel());
     let ending = Ending::default();
@@ -281,19 +281,19 @@ pub(super) async fn stream<T: Send + 'static>(
 /// `is_idle` says whether nobody works with the view now.
 pub(super) fn until_end<R: Send + 'static, I: Fn() -> bool + Send + 'static>(
     state: &Arc<DiskState>,
-    current: &Opened,
+    current: &OpenDatabase,
     (patience, ending): (Patience, Ending),
     is_idle: I,
     mut asked: mpsc::Receiver<R>,
     passed: Option<mpsc::Sender<R>>,
 ) -> impl Future<Output = ()> + Send + use<R, I> {
     let (env, closing) = (current.site.env.clone(), state.closing());
-    let (wanted_back, budget) = (current.wanted_back(), current.site.budget.clone());
+    let (until_close_requested, budget) = (current.until_close_requested(), current.site.budget.clone());
     let (applied, state) = (state.gauges.applied(), Arc::downgrade(state));
     let has_changed = move || state.upgrade().is_none_or(|state| state.gauges.applied() != applied);
     let endangers_disk = budget.view_must_close(&env, patience.purpose, has_changed.clone());
     async move {
-        let (env, step) = (&env, LOOK_EVERY.min(patience.idle));
+        let (env, step) = (&env, CHECK_INTERVAL.min(patience.idle));
         // The reader must learn the cause before it sees the channels close.
         let (asked, passed) = (&mut asked, &passed);
         let passing = async move {
@@ -323,7 +323,7 @@ pub(super) fn until_end<R: Send + 'static, I: Fn() -> bool + Send + 'static>(
         tokio::select! {
             biased;
             () = closing => {}
-            () = wanted_back => {}
+            () = until_close_requested => {}
             () = total => {}
             () = endangers_disk => {
                 tracing::warn!(?patience.purpose, "closing a view of the state, because the disk is nearly full");
@@ -337,7 +337,7 @@ pub(super) fn until_end<R: Send + 'static, I: Fn() -> bool + Send + 'static>(
 /// Starts the task that passes reads on to the thread.
 fn supervise(
     state: &Arc<DiskState>,
-    current: &Opened,
+    current: &OpenDatabase,
     patience: Patience,
     ending: Ending,
 ) -> (mpsc::Sender<Request>, Chunks) {

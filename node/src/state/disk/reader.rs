@@ -20,7 +20,7 @@ use super::held::{BACKUPS_AT_ONCE, HELD_AT_ONCE};
 use super::outgoing::{self, Patience};
 use super::set_aside::Destination;
 use super::sharing::SharedReads;
-use super::site::Opened;
+use super::site::OpenDatabase;
 use super::state::DiskState;
 use super::unapplied;
 use crate::base::threads::{Lane, QUERIES_AT_ONCE};
@@ -110,7 +110,7 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
     async fn set_aside(self: Arc<Self>, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {
         let Some(tables) = A::TABLES else { return Ok(()) };
         let turn = self.setting_aside.clone().acquire_owned().await;
-        let written = self.in_turn(move |state| {
+        let written = self.on_query_thread(move |state| {
             let (_turn, opened) = (turn, state.current()?);
             let (group, spare_bytes) =
                 (opened.site.owner.group, opened.site.budget.allowance(Purpose::NewData));
@@ -133,7 +133,7 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
 
 impl<A: DiskApp> DiskReader<A> {
     /// Does `work` on a thread for queries, unless the state is fenced.
-    pub(super) async fn in_turn<T: Send + 'static>(
+    pub(super) async fn on_query_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce(&DiskState) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, ReadError> {
@@ -157,7 +157,7 @@ impl<A: DiskApp> DiskReader<A> {
             reason: format!("{STREAMS_AT_ONCE} streams are already open, which is the limit"),
         };
         let place = self.streams.clone().try_acquire_owned().map_err(busy)?;
-        self.check_room_for_views()?;
+        self.check_memory_for_views()?;
         let opening = outgoing::stream(&self.state, FOR_STREAMS, move |opened, producer| {
             let (_place, view, mut write) = (place, opened.database().typed::<A>().view()?, Some(write));
             producer.serve((), UNKNOWN_LENGTH, &mut |out| {
@@ -186,7 +186,7 @@ impl<A: DiskApp> DiskReader<A> {
         shrinking.await.map_err(|error| failed(error.to_string()))
     }
 
-    pub(super) fn check_room_for_views(&self) -> Result<(), ReadError> {
+    pub(super) fn check_memory_for_views(&self) -> Result<(), ReadError> {
         let site = self.state.site().map_err(unavailable)?;
         if site.opener.pool.made.get().is_some_and(|pool| !pool.has_room_for_views()) {
             let reason = "open streams and snapshots are holding half of the table memory; try again later";
@@ -200,7 +200,7 @@ impl DiskState {
     /// The outcome of a read of `opened`. Damage is reported, also if the application has ignored the error.
     pub(super) fn checked<T>(
         &self,
-        opened: &Arc<Opened>,
+        opened: &Arc<OpenDatabase>,
         answer: Result<T, StateError>,
     ) -> Result<T, StorageError> {
         opened.reporter.check().and(answer).map_err(|error| self.read_failed(opened, &error))

@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::database::StateOpener;
 use super::error::StateError;
-use super::site::{Opened, Site};
+use super::site::{OpenDatabase, Site};
 use super::state::DiskState;
 use crate::budget::disk::Purpose;
 use crate::budget::memory::Memory;
@@ -40,7 +40,7 @@ struct Inner {
     told: Mutex<Told>,
     /// Set when the database enters service. The last is only compared: a thread of the database must never be the one
     /// that closes it.
-    service: OnceLock<(Weak<DiskState>, Weak<Site>, Weak<Opened>)>,
+    service: OnceLock<(Weak<DiskState>, Weak<Site>, Weak<OpenDatabase>)>,
 }
 
 #[derive(Default)]
@@ -170,7 +170,7 @@ impl StateReporter {
         self.0.pool.migrating.lock()
     }
 
-    pub(super) fn enter_service(&self, state: &Arc<DiskState>, opened: &Arc<Opened>) {
+    pub(super) fn enter_service(&self, state: &Arc<DiskState>, opened: &Arc<OpenDatabase>) {
         self.0
             .service
             .get_or_init(|| (Arc::downgrade(state), Arc::downgrade(&opened.site), Arc::downgrade(opened)));
@@ -180,7 +180,7 @@ impl StateReporter {
     }
 
     /// `None` before the database is the state of its replica, and after that.
-    fn in_service(&self) -> Option<(Arc<DiskState>, Arc<Site>, &Weak<Opened>)> {
+    fn in_service(&self) -> Option<(Arc<DiskState>, Arc<Site>, &Weak<OpenDatabase>)> {
         let (state, site, opened) = self.0.service.get()?;
         Some((state.upgrade().filter(|state| state.is_current(opened))?, site.upgrade()?, opened))
     }
@@ -189,14 +189,14 @@ impl StateReporter {
         let (Err(error), Some((state, site, opened))) = (self.check(), self.in_service()) else { return };
         let cause = site.failed("keeping", &error);
         if error.is_damage() {
-            state.report_of(opened, StateFault::Lost(cause));
-        } else if site.lacks_room(&error) {
+            state.report_if_current(opened, StateFault::Lost(cause));
+        } else if site.is_out_of_space(&error) {
             // The disk may have room again when the error is judged next.
             self.0.told.lock().failure = Some(StateError::no_room(error.to_string()));
             state.gauges.note_database_waiting(true);
             state.wake_core();
         } else {
-            state.report_of(opened, StateFault::Failed(cause));
+            state.report_if_current(opened, StateFault::Failed(cause));
         }
     }
 

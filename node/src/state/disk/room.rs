@@ -16,44 +16,44 @@ use super::batch::Ledger;
 use super::error::StateError;
 use super::machine::DiskMachine;
 use super::records::Stored;
-use super::site::{Opened, Part, Progress, Site};
+use super::site::{OpenDatabase, Progress, Site, StagedState};
 use super::state::DiskState;
 use crate::base::threads::CHANGES;
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
 
 /// The pause before the disk is looked at again.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The pauses after calls that have failed although the disk seemed to have room, as under a quota.
-pub(super) const PAUSES: Backoff = Backoff::new(LOOK_EVERY, Duration::from_secs(30));
+pub(super) const RETRY_BACKOFF: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(30));
 /// How many bytes of entries are applied again in one batch.
 const REPLAY_BYTES: u64 = 1 << 20;
 const PAGE_BYTES: u64 = 4096;
 
 /// Why a call of the database has failed.
-pub(super) enum Failure {
+pub(super) enum ChangeError {
     /// The database is closed, or is being closed.
-    NoRoom(StorageError),
+    NoSpace(StorageError),
     /// The state has this fault from now on.
     Fault(StorageError),
 }
 
-impl From<StorageError> for Failure {
+impl From<StorageError> for ChangeError {
     fn from(cause: StorageError) -> Self {
         Self::Fault(cause)
     }
 }
 
-impl From<Failure> for StorageError {
-    fn from(failure: Failure) -> Self {
-        let (Failure::NoRoom(cause) | Failure::Fault(cause)) = failure;
+impl From<ChangeError> for StorageError {
+    fn from(failure: ChangeError) -> Self {
+        let (ChangeError::NoSpace(cause) | ChangeError::Fault(cause)) = failure;
         cause
     }
 }
 
 impl Site {
     /// Whether more room may mend `error`. Few databases pass on the system's error as it is.
-    pub(super) fn lacks_room(&self, error: &StateError) -> bool {
+    pub(super) fn is_out_of_space(&self, error: &StateError) -> bool {
         error.is_lack_of_room() || (!error.is_damage() && self.budget.lacking(Purpose::Apply, 0) > 0)
     }
 
@@ -71,7 +71,7 @@ impl Site {
     }
 
     /// Fails unless the disk has `bytes` for `purpose`.
-    pub(super) fn check_room(&self, action: &str, purpose: Purpose, bytes: u64) -> Result<(), StorageError> {
+    pub(super) fn check_space(&self, action: &str, purpose: Purpose, bytes: u64) -> Result<(), StorageError> {
         match self.lacking(purpose, bytes).div_ceil(1 << 20) {
             0 => Ok(()),
             mib => Err(self.failed(action, format!("the disk is full and needs {mib} MiB more"))),
@@ -79,9 +79,9 @@ impl Site {
     }
 }
 
-impl Opened {
+impl OpenDatabase {
     /// The error of the database, if that has failed for lack of room on a thread of its own.
-    pub(super) fn lack_of_room(&self) -> Option<StorageError> {
+    pub(super) fn out_of_space_error(&self) -> Option<StorageError> {
         let error = self.reporter.check().err().filter(StateError::is_lack_of_room)?;
         Some(self.site.failed("keeping", error))
     }
@@ -91,38 +91,38 @@ impl DiskState {
     /// `error` as a message. Notes if more room may mend it, so that a start is tried again.
     pub(super) fn failed(&self, site: &Site, action: &str, error: &StateError) -> StorageError {
         let cause = site.failed(action, error);
-        if site.lacks_room(error) {
-            self.note_shortage(Some(cause.clone()));
+        if site.is_out_of_space(error) {
+            self.record_shortage(Some(cause.clone()));
         }
         cause
     }
 
     /// A change of a database has failed, so it must not be used again.
-    pub(super) fn change_failed(&self, site: &Site, action: &str, error: &StateError) -> Failure {
-        if !site.lacks_room(error) {
-            return Failure::Fault(self.write_failed(site, action, error));
+    pub(super) fn change_failed(&self, site: &Site, action: &str, error: &StateError) -> ChangeError {
+        if !site.is_out_of_space(error) {
+            return ChangeError::Fault(self.write_failed(site, action, error));
         }
         let cause = site.failed(action, error);
         tracing::error!(group = site.owner.group, error = %cause, "the disk is full: reopening the state");
         self.withdraw(&cause);
-        Failure::NoRoom(cause)
+        ChangeError::NoSpace(cause)
     }
 
     /// Waits until the disk has `bytes` for `purpose`.
     ///
     /// # Errors
     /// If there is none, and the replica starts or ends.
-    pub(super) async fn await_room(
+    pub(super) async fn wait_for_space(
         &self,
         action: &str,
         purpose: Purpose,
         bytes: u64,
     ) -> Result<(), StorageError> {
-        self.await_room_unless(action, purpose, bytes, &|| false).await
+        self.wait_for_space_unless(action, purpose, bytes, &|| false).await
     }
 
-    /// Like [`await_room`](Self::await_room), but also returns once it `is_interrupted`.
-    pub(super) async fn await_room_unless(
+    /// Like [`wait_for_space`](Self::wait_for_space), but also returns once it `is_interrupted`.
+    pub(super) async fn wait_for_space_unless(
         &self,
         action: &str,
         purpose: Purpose,
@@ -130,7 +130,7 @@ impl DiskState {
         is_interrupted: &(dyn Fn() -> bool + Sync),
     ) -> Result<(), StorageError> {
         let site = self.site()?;
-        let Err(cause) = site.check_room(action, purpose, bytes) else { return Ok(()) };
+        let Err(cause) = site.check_space(action, purpose, bytes) else { return Ok(()) };
         self.wait(&site, cause, || is_interrupted() || site.lacking(purpose, bytes) == 0).await
     }
 
@@ -153,14 +153,14 @@ impl DiskState {
     /// If it does, and the replica starts or ends.
     pub(super) async fn unless_stuck<T>(
         &self,
-        opened: &Opened,
+        opened: &OpenDatabase,
         future: impl Future<Output = T>,
     ) -> Result<T, StorageError> {
-        let Opened { site, reporter, .. } = opened;
+        let OpenDatabase { site, reporter, .. } = opened;
         let stuck = async {
-            self.end_of_waiting().await;
+            self.until_waiting_forbidden().await;
             loop {
-                site.env.sleep(LOOK_EVERY).await;
+                site.env.sleep(CHECK_INTERVAL).await;
                 // It may wait for the memory of other groups, which wait for room.
                 if reporter.is_waiting()
                     || site.opener.pool.made.get().is_some_and(|pool| pool.waits_for_room())
@@ -173,7 +173,7 @@ impl DiskState {
             biased;
             done = future => Ok(done),
             cause = stuck => {
-                self.note_shortage(Some(cause.clone()));
+                self.record_shortage(Some(cause.clone()));
                 Err(cause)
             }
         }
@@ -194,20 +194,20 @@ impl DiskState {
         loop {
             tokio::select! {
                 biased;
-                () = self.end_of_waiting() => break,
-                () = site.env.sleep(LOOK_EVERY) => if is_over() {
+                () = self.until_waiting_forbidden() => break,
+                () = site.env.sleep(CHECK_INTERVAL) => if is_over() {
                     return Ok(());
                 },
             }
         }
-        self.note_shortage(Some(cause.clone()));
+        self.record_shortage(Some(cause.clone()));
         Err(cause)
     }
 }
 
 impl<A: DiskApp> DiskMachine<A> {
     /// About how many bytes of the disk the state needs, to make `entries` durable with what it has not synced.
-    pub(super) fn room_for(&self, entries: &EntryRange<NodeTypes<A>>) -> u64 {
+    pub(super) fn space_needed_for(&self, entries: &EntryRange<NodeTypes<A>>) -> u64 {
         match self.opener.pool.made.get() {
             // The pool knows what is not folded. Each entry may change another page.
             Some(_) => {
@@ -221,18 +221,21 @@ impl<A: DiskApp> DiskMachine<A> {
     /// The first of `entries` for which the disk has room. Deletions among them may make room for the rest.
     pub(super) fn part_that_fits(&self, entries: &EntryRange<NodeTypes<A>>) -> EntryRange<NodeTypes<A>> {
         let (first, mut part) = (entries.first_index().unwrap_or(0), entries.clone());
-        let lacks_room = |part: &_| {
-            self.state.site().is_ok_and(|site| site.lacking(Purpose::Apply, self.room_for(part)) > 0)
+        let is_out_of_space = |part: &_| {
+            self.state.site().is_ok_and(|site| site.lacking(Purpose::Apply, self.space_needed_for(part)) > 0)
         };
-        while !part.is_empty() && lacks_room(&part) {
+        while !part.is_empty() && is_out_of_space(&part) {
             part = part.slice(first..first + part.len() as u64 / 2);
         }
         part
     }
 
-    /// Makes `part` the state that counts, and opens it. With [`Failure::NoRoom`], the replica may go on as it was.
-    pub(super) async fn complete(&mut self, mut part: Part) -> Result<(Opened, Stored), Failure> {
-        let (site, mut pauses) = (self.state.site()?, PAUSES);
+    /// Makes `part` the state that counts, and opens it. With [`ChangeError::NoSpace`], the replica may go on as it was.
+    pub(super) async fn complete(
+        &mut self,
+        mut part: StagedState,
+    ) -> Result<(OpenDatabase, Stored), ChangeError> {
+        let (site, mut pauses) = (self.state.site()?, RETRY_BACKOFF);
         loop {
             let completed;
             (completed, part) = CHANGES.run(false, move || (part.complete(), part)).await;
@@ -241,19 +244,19 @@ impl<A: DiskApp> DiskMachine<A> {
                 Err(error) => error,
             };
             let cause = self.state.failed(&site, "replacing", error);
-            match (site.lacks_room(error), part.progress()) {
-                (false, _) | (_, Progress::InDoubt) => return Err(Failure::Fault(cause)),
-                (true, Progress::Apart) => return Err(Failure::NoRoom(cause)),
+            match (site.is_out_of_space(error), part.progress()) {
+                (false, _) | (_, Progress::InDoubt) => return Err(ChangeError::Fault(cause)),
+                (true, Progress::Staged) => return Err(ChangeError::NoSpace(cause)),
                 (true, Progress::Complete(_)) => {}
             }
             // A start that is tried again finds it. A state in service must not go on beside it.
-            let ended = if self.state.current().is_ok() { Failure::Fault } else { Failure::NoRoom };
+            let ended = if self.state.current().is_ok() { ChangeError::Fault } else { ChangeError::NoSpace };
             self.state.pause(cause, &mut pauses).await.map_err(ended)?;
         }
     }
 
     /// Notes that the state has what it has waited for, if it has waited.
-    pub(super) fn end_waiting(&self) {
+    pub(super) fn clear_waiting(&self) {
         if self.state.gauges.note_waiting(false) {
             tracing::info!(group = self.group, "the state is no longer waiting for free space");
         }
@@ -265,21 +268,21 @@ impl<A: DiskApp> DiskMachine<A> {
     /// # Errors
     /// If the state is lost or has failed, and if the replica starts or ends.
     pub(super) async fn reopen(&mut self, cause: StorageError) -> Result<(), StorageError> {
-        let (end, mut pauses) = (self.state.gauges.applied().map_or(0, |index| index + 1), PAUSES);
+        let (end, mut pauses) = (self.state.gauges.applied().map_or(0, |index| index + 1), RETRY_BACKOFF);
         if !self.state.may_wait() {
             return Err(cause);
         }
         loop {
             match self.try_to_reopen(end).await {
-                Err(Failure::NoRoom(cause)) => self.state.pause(cause, &mut pauses).await?,
+                Err(ChangeError::NoSpace(cause)) => self.state.pause(cause, &mut pauses).await?,
                 reopened => return Ok(reopened?),
             }
             // The first attempt does not wait: it writes what the database had room for before.
-            self.state.await_room("opening", Purpose::Apply, self.unsynced.bytes).await?;
+            self.state.wait_for_space("opening", Purpose::Apply, self.unsynced.bytes).await?;
         }
     }
 
-    async fn try_to_reopen(&mut self, end: u64) -> Result<(), Failure> {
+    async fn try_to_reopen(&mut self, end: u64) -> Result<(), ChangeError> {
         // A read may have met damage during the call that has failed.
         self.state.check_fault()?;
         let (mut opened, mut ledger) = self.open_again().await?;
@@ -300,7 +303,7 @@ impl<A: DiskApp> DiskMachine<A> {
         Ok(())
     }
 
-    async fn open_again(&mut self) -> Result<(Arc<Opened>, Ledger<A>), Failure> {
+    async fn open_again(&mut self) -> Result<(Arc<OpenDatabase>, Ledger<A>), ChangeError> {
         let (site, state, number) = (self.state.site()?, self.state.clone(), self.number);
         let opening = move || {
             let opened = site
@@ -312,7 +315,12 @@ impl<A: DiskApp> DiskMachine<A> {
     }
 
     /// Applies the entries before the index `end` that `opened` lacks, and syncs it. Their callers have their replies.
-    async fn replay(&mut self, opened: &Arc<Opened>, mut ledger: Ledger<A>, end: u64) -> Result<(), Failure> {
+    async fn replay(
+        &mut self,
+        opened: &Arc<OpenDatabase>,
+        mut ledger: Ledger<A>,
+        end: u64,
+    ) -> Result<(), ChangeError> {
         ledger.expected_cut = self.expected_cut;
         let ended = || opened.site.failed("opening", "the node has stopped");
         let log = self.context.store.upgrade().ok_or_else(ended)?.log(self.group).reader();

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::app::DiskApp;
 use super::error::StateError;
 use super::reader::{DiskReader, unavailable};
-use super::site::Opened;
+use super::site::OpenDatabase;
 use super::state::DiskState;
 
 /// The reads that no thread has taken yet, by the order of their arrival.
@@ -75,7 +75,7 @@ impl<A: DiskApp> SharedReads<A> {
 }
 
 /// The view of one thread, once a read has needed it. It is dropped before its database.
-struct SharedView<A: DiskApp>(Option<(A::View, Arc<Opened>)>);
+struct SharedView<A: DiskApp>(Option<(A::View, Arc<OpenDatabase>)>);
 
 impl<A: DiskApp> SharedView<A> {
     /// A view in which a read has failed or panicked is not used again.
@@ -133,7 +133,7 @@ impl<A: DiskApp> DiskReader<A> {
         let under_way = self.shared.under_way.clone();
         // A read that is alone would only lose time in the queue.
         if Arc::strong_count(&under_way) <= 2 || !Tuning::ShareViews.is_on() {
-            return self.in_turn(|state| Ok(SharedView::<A>(None).look(state, look))).await?;
+            return self.on_query_thread(|state| Ok(SharedView::<A>(None).look(state, look))).await?;
         }
         let (site, (tell, told)) = (self.state.site().map_err(unavailable)?, oneshot::channel());
         let read: Read<A> = Box::new(move |state, view| {

@@ -40,35 +40,35 @@ pub(super) struct Site {
 }
 
 /// An open database. It is closed when this is dropped, on a thread that may block.
-pub(super) struct Opened {
+pub(super) struct OpenDatabase {
     database: Option<Box<dyn Database>>,
     pub(super) reporter: StateReporter,
     pub(super) number: u64,
-    pub(super) fate: Mutex<Fate>,
+    pub(super) disposal: Mutex<Disposal>,
     pub(super) site: Arc<Site>,
     /// True when its streams must end. The last sender is dropped when the database is closed.
-    is_wanted_back: watch::Sender<bool>,
+    close_requested: watch::Sender<bool>,
 }
 
 /// What becomes of the files of a state once it is closed.
 #[derive(Clone, Copy)]
-pub(super) enum Fate {
-    Stays,
-    IsRemoved,
-    IsSetAside,
+pub(super) enum Disposal {
+    Keep,
+    Remove,
+    SetAside,
 }
 
 /// A new state that is not in use yet. Its files are removed when this is dropped, unless it is complete.
-pub(super) struct Part {
+pub(super) struct StagedState {
     dir: PathBuf,
     progress: Progress,
     site: Arc<Site>,
 }
 
-/// Whether a [`Part`] counts at the next start.
+/// Whether a [`StagedState`] counts at the next start.
 #[derive(Clone, Copy)]
 pub(super) enum Progress {
-    Apart,
+    Staged,
     /// It has its number, and a crash may take that back.
     InDoubt,
     Complete(u64),
@@ -81,7 +81,7 @@ impl Site {
     }
 
     /// Opens a complete state, and reads its records.
-    pub(super) fn open(self: &Arc<Self>, number: u64) -> Result<(Opened, Stored), StateError> {
+    pub(super) fn open(self: &Arc<Self>, number: u64) -> Result<(OpenDatabase, Stored), StateError> {
         let (database, reporter) =
             self.opener.open_with_reporter(self.owner.group, &self.place.state(number))?;
         // The library has stored records in every state before it gave it its number.
@@ -89,16 +89,26 @@ impl Site {
             .view()?
             .records()?
             .ok_or_else(|| StateError::damaged("its database is empty or missing"))?;
-        let (fate, is_wanted_back) = (Mutex::new(Fate::Stays), watch::Sender::new(false));
+        let (disposal, close_requested) = (Mutex::new(Disposal::Keep), watch::Sender::new(false));
         Ok((
-            Opened { database: Some(database), reporter, number, fate, site: self.clone(), is_wanted_back },
+            OpenDatabase {
+                database: Some(database),
+                reporter,
+                number,
+                disposal,
+                site: self.clone(),
+                close_requested,
+            },
             stored,
         ))
     }
 
     /// Like [`open`](Self::open), for a state that an earlier process or a failed call has left. The page cache may
     /// have more of it than the device. Many databases trust their files, and panic on damage.
-    pub(super) fn open_from_device(self: &Arc<Self>, number: u64) -> Result<(Opened, Stored), StateError> {
+    pub(super) fn open_from_device(
+        self: &Arc<Self>,
+        number: u64,
+    ) -> Result<(OpenDatabase, Stored), StateError> {
         self.place.forget_cached(number)?;
         catch_unwind(AssertUnwindSafe(|| self.open(number)))
             .unwrap_or_else(|panic| Err(StateError::damaged(format!("it panicked: {}", panic_text(&*panic)))))
@@ -108,24 +118,24 @@ impl Site {
     pub(super) fn make(
         self: &Arc<Self>,
         snapshot: Option<(&Meta, &mut dyn Read)>,
-    ) -> Result<Part, StateError> {
+    ) -> Result<StagedState, StateError> {
         let dir = self.place.begin()?;
-        let part = Part { dir: dir.clone(), progress: Progress::Apart, site: self.clone() };
+        let part = StagedState { dir: dir.clone(), progress: Progress::Staged, site: self.clone() };
         self.opener.fill(&dir, self.owner, snapshot).map(|()| part)
     }
 
     /// Moves all states aside but the one with this number. None of them may be open.
     pub(super) fn set_others_aside(&self, number: u64) {
         let others = self.place.numbers().unwrap_or_default().into_iter().filter(|other| *other != number);
-        others.for_each(|other| self.retire(other, Fate::IsSetAside));
+        others.for_each(|other| self.retire(other, Disposal::SetAside));
     }
 
     /// A failure costs only room, and the next start tries again.
-    fn retire(&self, number: u64, fate: Fate) {
-        let retired = match fate {
-            Fate::Stays => Ok(()),
-            Fate::IsRemoved => fs::remove_dir_all(&self.place.state(number)),
-            Fate::IsSetAside => self.place.set_aside(number).map(|to| {
+    fn retire(&self, number: u64, disposal: Disposal) {
+        let retired = match disposal {
+            Disposal::Keep => Ok(()),
+            Disposal::Remove => fs::remove_dir_all(&self.place.state(number)),
+            Disposal::SetAside => self.place.set_aside(number).map(|to| {
                 tracing::warn!(
                     group = self.owner.group, to = %to.display(),
                     "an old state was moved aside; keep it until the cluster serves all data without it"
@@ -141,22 +151,22 @@ impl Site {
     }
 }
 
-impl Opened {
+impl OpenDatabase {
     pub(super) fn database(&self) -> &(dyn Database + 'static) {
         self.database.as_deref().expect("only the drop takes it")
     }
 
     /// Completes when the streams of this database must end.
-    pub(super) fn wanted_back(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut is_wanted_back = self.is_wanted_back.subscribe();
+    pub(super) fn until_close_requested(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut close_requested = self.close_requested.subscribe();
         // An error means that it is closed.
-        async move { drop(is_wanted_back.wait_for(|is_wanted| *is_wanted).await) }
+        async move { drop(close_requested.wait_for(|is_wanted| *is_wanted).await) }
     }
 
     /// Ends its streams, and waits until all its users have let go of it and its files are closed.
     pub(super) async fn close(self: Arc<Self>) {
-        let mut is_open = self.is_wanted_back.subscribe();
-        self.is_wanted_back.send_replace(true);
+        let mut is_open = self.close_requested.subscribe();
+        self.close_requested.send_replace(true);
         drop(self);
         while is_open.changed().await.is_ok() {}
     }
@@ -178,19 +188,19 @@ impl Opened {
     }
 }
 
-impl Drop for Opened {
+impl Drop for OpenDatabase {
     fn drop(&mut self) {
-        let (database, site, number, fate) =
-            (self.database.take(), self.site.clone(), self.number, *self.fate.lock());
-        let is_open = self.is_wanted_back.clone();
+        let (database, site, number, disposal) =
+            (self.database.take(), self.site.clone(), self.number, *self.disposal.lock());
+        let is_open = self.close_requested.clone();
         in_background(move || {
             drop((database, is_open));
-            site.retire(number, fate);
+            site.retire(number, disposal);
         });
     }
 }
 
-impl Part {
+impl StagedState {
     fn open(&self) -> Result<(Box<dyn Database>, Stored), StateError> {
         let database = self.site.opener.open(self.site.owner.group, &self.dir)?;
         let stored = database.view()?.records()?.ok_or_else(|| StateError::new("its records are missing"))?;
@@ -210,7 +220,7 @@ impl Part {
     }
 
     /// Makes this the state that counts, also after a crash, and opens it. If only the opening fails, call this again.
-    pub(super) fn complete(&mut self) -> Result<(Opened, Stored), StateError> {
+    pub(super) fn complete(&mut self) -> Result<(OpenDatabase, Stored), StateError> {
         if let Progress::Complete(number) = self.progress {
             return self.site.open_from_device(number);
         }
@@ -219,15 +229,15 @@ impl Part {
         let completed = self.site.place.complete(&self.dir, number);
         self.progress = match completed {
             Ok(()) => Progress::Complete(number),
-            Err(_) if fs::exists(&self.dir) => Progress::Apart,
+            Err(_) if fs::exists(&self.dir) => Progress::Staged,
             Err(_) => Progress::InDoubt,
         };
-        if was_described && matches!(self.progress, Progress::Apart) {
+        if was_described && matches!(self.progress, Progress::Staged) {
             // If this fails too, a start is less strict with the log.
             let _ = self.site.place.note_checkpoint();
         }
         completed?;
-        self.site.opener.note_activity();
+        self.site.opener.record_activity();
         self.site.open(number)
     }
 
@@ -236,9 +246,9 @@ impl Part {
     }
 }
 
-impl Drop for Part {
+impl Drop for StagedState {
     fn drop(&mut self) {
-        let Progress::Apart = self.progress else { return };
+        let Progress::Staged = self.progress else { return };
         let (dir, site) = (std::mem::take(&mut self.dir), self.site.clone());
         in_background(move || {
             // Otherwise the next start removes it.

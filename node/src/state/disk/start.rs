@@ -13,7 +13,7 @@ use super::error::StateError;
 use super::incoming::Sink;
 use super::machine::DiskMachine;
 use super::records::Stored;
-use super::site::{Opened, Site};
+use super::site::{OpenDatabase, Site};
 use super::verdict::{Surroundings, Verdict};
 use crate::base::any_types::AnyTypes;
 use crate::base::pipe::CHUNK_BYTES;
@@ -48,7 +48,7 @@ impl<A: DiskApp> DiskMachine<A> {
                 })
             }
         };
-        self.state.note_shortage(None);
+        self.state.record_shortage(None);
         let mut unusable = None;
         if self.ledger.is_none() {
             let of_thread = site.clone();
@@ -95,7 +95,7 @@ impl<A: DiskApp> DiskMachine<A> {
                     tracing::error!(group = self.group, %error, "rebuilding the state from the log");
                     self.state.report(StateFault::Lost(error));
                 }
-                self.state.await_room("creating", Purpose::Checkpoint, 0).await?;
+                self.state.wait_for_space("creating", Purpose::Checkpoint, 0).await?;
                 let part = CHANGES
                     .run(false, {
                         let site = site.clone();
@@ -166,7 +166,7 @@ pub(crate) fn why_lost(is_there: bool) -> String {
 }
 
 /// Opens the state that counts, if there is one, and checks whose it is.
-fn open_newest(site: &Arc<Site>) -> Result<Option<(Opened, Stored)>, StateError> {
+fn open_newest(site: &Arc<Site>) -> Result<Option<(OpenDatabase, Stored)>, StateError> {
     let place = &site.place;
     let newest = place.numbers()?.pop();
     site.last_number.store(newest.unwrap_or(0), Ordering::Relaxed);

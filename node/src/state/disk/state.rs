@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::error::StateError;
 use super::records::Meta;
 use super::set_aside::RowFiles;
-use super::site::{Fate, Opened, Part, Site};
+use super::site::{Disposal, OpenDatabase, Site, StagedState};
 use crate::budget::disk::Purpose;
 use crate::state::Gauges;
 
@@ -34,9 +34,9 @@ pub(super) struct DiskState {
 struct Inner {
     /// `None` before the start and after the end.
     site: Option<Arc<Site>>,
-    current: Option<Arc<Opened>>,
+    current: Option<Arc<OpenDatabase>>,
     /// A snapshot that was received completely, and is not installed yet.
-    received: Option<(Meta, Part)>,
+    received: Option<(Meta, StagedState)>,
     fault: Option<StateFault>,
     /// The last call that has failed for lack of room, since the start was last tried.
     shortage: Option<StorageError>,
@@ -44,7 +44,7 @@ struct Inner {
 }
 
 impl Inner {
-    fn is_current(&self, opened: &Weak<Opened>) -> bool {
+    fn is_current(&self, opened: &Weak<OpenDatabase>) -> bool {
         self.current.as_ref().is_some_and(|current| std::ptr::eq(&**current, opened.as_ptr()))
     }
 }
@@ -81,7 +81,7 @@ impl DiskState {
     }
 
     /// The database, unless it has a fault.
-    pub(super) fn current(&self) -> Result<Arc<Opened>, StorageError> {
+    pub(super) fn current(&self) -> Result<Arc<OpenDatabase>, StorageError> {
         let inner = self.inner.lock();
         match &inner.fault {
             Some(StateFault::Lost(cause) | StateFault::Failed(cause)) => Err(cause.clone()),
@@ -90,7 +90,7 @@ impl DiskState {
     }
 
     /// Whether `opened` is the database that is in service.
-    pub(super) fn is_current(&self, opened: &Weak<Opened>) -> bool {
+    pub(super) fn is_current(&self, opened: &Weak<OpenDatabase>) -> bool {
         self.inner.lock().is_current(opened)
     }
 
@@ -101,7 +101,7 @@ impl DiskState {
         }
     }
 
-    pub(super) fn note_shortage(&self, cause: Option<StorageError>) {
+    pub(super) fn record_shortage(&self, cause: Option<StorageError>) {
         self.inner.lock().shortage = cause;
     }
 
@@ -119,30 +119,31 @@ impl DiskState {
     }
 
     /// Completes when no call may wait any more.
-    pub(super) async fn end_of_waiting(&self) {
+    pub(super) async fn until_waiting_forbidden(&self) {
         // This value has the sender.
         drop(self.may_wait.subscribe().wait_for(|may_wait| !may_wait).await);
     }
 
     /// Uses `new` from now on. The state before it is removed when its last view has ended, or moved aside if it
     /// has a fault or is fenced. Returns whether one was open.
-    pub(super) fn replace(&self, new: Arc<Opened>) -> bool {
+    pub(super) fn replace(&self, new: Arc<OpenDatabase>) -> bool {
         let mut inner = self.inner.lock();
         let was_lost = inner.fault.take_if(|fault| matches!(fault, StateFault::Lost(_))).is_some();
         let was_lost = was_lost || inner.fault.is_some() || self.gauges.raised_fence().is_some();
         let old = inner.current.replace(new);
         drop(inner);
-        old.map(|old| *old.fate.lock() = if was_lost { Fate::IsSetAside } else { Fate::IsRemoved }).is_some()
+        old.map(|old| *old.disposal.lock() = if was_lost { Disposal::SetAside } else { Disposal::Remove })
+            .is_some()
     }
 
-    pub(super) fn keep_received(&self, meta: Meta, part: Part) -> Result<(), StorageError> {
+    pub(super) fn keep_received(&self, meta: Meta, part: StagedState) -> Result<(), StorageError> {
         let mut inner = self.inner.lock();
         let before = inner.site.is_some().then(|| inner.received.replace((meta, part)));
         drop(inner);
         before.map(drop).ok_or_else(closed)
     }
 
-    pub(super) fn take_received(&self, meta: &Meta) -> Result<Part, StorageError> {
+    pub(super) fn take_received(&self, meta: &Meta) -> Result<StagedState, StorageError> {
         let missing =
             || StorageError::message(format!("using snapshot {:?}", meta.name()), "it has not been received");
         let received = self.inner.lock().received.take_if(|(received, _)| received == meta);
@@ -150,7 +151,7 @@ impl DiskState {
     }
 
     /// Deletes a received snapshot if it ends before the index `end`. The core never says that it has refused one.
-    pub(super) fn drop_received_before(&self, end: u64) {
+    pub(super) fn discard_received_before(&self, end: u64) {
         let obsolete = self.inner.lock().received.take_if(|(meta, _)| meta.last_log_id.next_index() < end);
         drop(obsolete);
     }
@@ -190,16 +191,16 @@ impl DiskState {
     }
 
     /// A read of `opened` has failed. If it has met damage, the state is lost, unless it was replaced since.
-    pub(super) fn read_failed(&self, opened: &Arc<Opened>, error: &StateError) -> StorageError {
+    pub(super) fn read_failed(&self, opened: &Arc<OpenDatabase>, error: &StateError) -> StorageError {
         let cause = opened.site.failed("reading", error);
         if error.is_damage() {
-            self.report_of(&Arc::downgrade(opened), StateFault::Lost(cause.clone()));
+            self.report_if_current(&Arc::downgrade(opened), StateFault::Lost(cause.clone()));
         }
         cause
     }
 
     /// Notes a fault of `opened`, unless that was replaced.
-    pub(super) fn report_of(&self, opened: &Weak<Opened>, fault: StateFault) {
+    pub(super) fn report_if_current(&self, opened: &Weak<OpenDatabase>, fault: StateFault) {
         self.report_if(fault, |inner| inner.is_current(opened));
     }
 
@@ -249,7 +250,7 @@ impl DurableState for DiskState {
 
     fn needs_checkpoint(&self) -> bool {
         // Only the lane that applies can open the database again.
-        self.may_wait() && self.current().is_ok_and(|opened| opened.lack_of_room().is_some())
+        self.may_wait() && self.current().is_ok_and(|opened| opened.out_of_space_error().is_some())
     }
 
     fn allow_waiting(&self, may_wait: bool) {

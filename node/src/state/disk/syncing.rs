@@ -14,8 +14,8 @@ use super::checkpoint;
 use super::error::StateError;
 use super::machine::DiskMachine;
 use super::records::Meta;
-use super::room::{Failure, PAUSES};
-use super::site::Opened;
+use super::room::{ChangeError, RETRY_BACKOFF};
+use super::site::OpenDatabase;
 use super::state::DiskState;
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
@@ -39,13 +39,13 @@ impl Unsynced {
 }
 
 impl<A: DiskApp> DiskMachine<A> {
-    pub(super) async fn sync_if_due(&mut self) -> Result<(), Failure> {
+    pub(super) async fn sync_if_due(&mut self) -> Result<(), ChangeError> {
         let is_due = self.unsynced.time >= SYNC_AFTER || self.unsynced.bytes >= scaled(SYNC_AFTER_BYTES);
-        if is_due && !self.sync_beside() { self.try_to_sync().await } else { Ok(()) }
+        if is_due && !self.start_background_sync() { self.try_to_sync().await } else { Ok(()) }
     }
 
     /// Begins a sync for which nobody waits, unless one is under way. Returns `false` if the database has none of this kind.
-    pub(super) fn sync_beside(&mut self) -> bool {
+    pub(super) fn start_background_sync(&mut self) -> bool {
         if Arc::strong_count(&self.syncing) > 1 {
             return true;
         }
@@ -67,7 +67,9 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// `None` if the sync must run on this lane. The checkpoint names the last entry before the sync, and the state may be durable
     /// beyond it.
-    pub(super) fn begin_checkpoint_beside(&mut self) -> Result<Option<CheckpointBuilder<A>>, StorageError> {
+    pub(super) fn begin_background_checkpoint(
+        &mut self,
+    ) -> Result<Option<CheckpointBuilder<A>>, StorageError> {
         let opened = self.state.current()?;
         // After a lack of room, only a sync on this lane opens the database again.
         let Some(syncing) = opened.reporter.check().ok().and_then(|()| opened.begin_sync()) else {
@@ -88,23 +90,23 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// Fails if there is no room. Entries that may still fit must not wait behind a checkpoint.
     pub(super) async fn sync(&mut self) -> Result<(), StorageError> {
-        let failure = self.state.current()?.lack_of_room();
+        let failure = self.state.current()?.out_of_space_error();
         if let Some(cause) = failure {
             // It must be opened again in any case. But it may fail again at once.
             match &mut self.pauses {
                 Some(pauses) if self.state.may_wait() => self.state.pause(cause, pauses).await?,
                 // A start has pauses of its own.
-                _ => self.pauses = Some(PAUSES),
+                _ => self.pauses = Some(RETRY_BACKOFF),
             }
         } else if self.unsynced.bytes > 0 {
             // What a start has found has its room already.
-            let room = self.state.site()?.check_room("syncing", Purpose::Apply, self.unsynced.bytes);
-            room.inspect_err(|cause| self.state.note_shortage(Some(cause.clone())))?;
+            let room = self.state.site()?.check_space("syncing", Purpose::Apply, self.unsynced.bytes);
+            room.inspect_err(|cause| self.state.record_shortage(Some(cause.clone())))?;
         }
         let synced = self.try_to_sync().await;
-        if let Err(Failure::NoRoom(cause)) = &synced {
+        if let Err(ChangeError::NoSpace(cause)) = &synced {
             let reopened = self.reopen(cause.clone()).await;
-            self.end_waiting();
+            self.clear_waiting();
             reopened?;
         }
         Ok(synced?)
@@ -113,7 +115,7 @@ impl<A: DiskApp> DiskMachine<A> {
     /// If there is no space for another sync, a checkpoint at the last one may still let the log be purged.
     pub(super) fn checkpoint_at_last_sync(&self) -> Option<CheckpointBuilder<A>> {
         let opened = self.state.current().ok().filter(|opened| opened.reporter.check().is_ok())?;
-        opened.site.check_room("syncing", Purpose::Apply, self.unsynced.bytes).err()?;
+        opened.site.check_space("syncing", Purpose::Apply, self.unsynced.bytes).err()?;
         let stored = self.snapshots.current().and_then(|stored| stored.meta.last_log_id);
         let meta = self.synced.clone().filter(|synced| synced.last_log_id > stored)?;
         Some(CheckpointBuilder {
@@ -124,15 +126,16 @@ impl<A: DiskApp> DiskMachine<A> {
         })
     }
 
-    async fn try_to_sync(&mut self) -> Result<(), Failure> {
+    async fn try_to_sync(&mut self) -> Result<(), ChangeError> {
         let opened = self.state.current()?;
         let synced = match opened.begin_sync() {
             Some(syncing) => Some(self.state.unless_stuck(&opened, syncing).await?),
             None => None,
         };
         drop(opened);
-        let finish =
-            |opened: &Opened| synced.unwrap_or_else(|| opened.database().sync()).and_then(|()| opened.size());
+        let finish = |opened: &OpenDatabase| {
+            synced.unwrap_or_else(|| opened.database().sync()).and_then(|()| opened.size())
+        };
         let size = self.change("syncing", finish).await?;
         self.synced = self.position().map(|position| position.meta());
         self.unsynced = Unsynced::default();
@@ -155,11 +158,11 @@ impl<A: DiskApp> DiskMachine<A> {
     pub(super) async fn store_checkpoint(&mut self, meta: &Meta) -> Result<(), StorageError> {
         let site = self.state.site()?;
         loop {
-            self.state.await_room("storing the checkpoint of", Purpose::Checkpoint, 0).await?;
+            self.state.wait_for_space("storing the checkpoint of", Purpose::Checkpoint, 0).await?;
             match checkpoint::write(self.snapshots.writer(meta)).await {
                 Err(_) if site.budget.lacking(Purpose::Checkpoint, 0) > 0 => {}
                 written => {
-                    self.end_waiting();
+                    self.clear_waiting();
                     return written;
                 }
             }
@@ -170,7 +173,7 @@ impl<A: DiskApp> DiskMachine<A> {
 pub(super) struct CheckpointBuilder<A: DiskApp> {
     /// The sync, and its database. `None` if the state is durable already.
     #[allow(clippy::type_complexity)]
-    pub(super) syncing: Option<(BoxFuture<'static, Result<(), StateError>>, Weak<Opened>)>,
+    pub(super) syncing: Option<(BoxFuture<'static, Result<(), StateError>>, Weak<OpenDatabase>)>,
     pub(super) state: Arc<DiskState>,
     pub(super) snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     pub(super) meta: Meta,

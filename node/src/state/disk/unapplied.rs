@@ -50,8 +50,8 @@ impl<A: DiskApp> DiskMachine<A> {
             let failed = |error: io::Error| {
                 let cause = site.failed(SAVING, &error);
                 // A replica that is starting then tries again.
-                if site.lacks_room(&error.into()) {
-                    self.state.note_shortage(Some(cause.clone()));
+                if site.is_out_of_space(&error.into()) {
+                    self.state.record_shortage(Some(cause.clone()));
                 }
                 cause
             };
