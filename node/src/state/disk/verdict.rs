@@ -1,91 +1,146 @@
-//! What a start does with the state that it finds, given the log and the stored snapshot. Without I/O.
+//! Decides at startup whether the state on disk can be used, by comparing it with the log and the stored
+//! snapshot. The offline tools use the same rules. There is no I/O here.
+//!
+//! A state is used only if the log continues from it without a gap, and no committed entry contradicts it.
 
 use openraft_adapters::LogState;
 use openraft_engine::{LogId, LogIdOptionExt, LogIds};
 
 use crate::base::requirements::NodeTypeConfig;
 
+/// The id of a last entry, or `None` if there are no entries.
 type Id = Option<LogId<u64>>;
 
-/// What the store has besides the state.
+/// What a replica's store contains apart from the state.
 pub(crate) struct Surroundings {
     pub(crate) log: LogIds<u64>,
     purged: Id,
-    /// The last entry that the log knows to be committed.
+    /// The last entry that the log has recorded as committed. This is only a hint.
     committed: Id,
-    /// The last entry that the stored snapshot covers, and what that is.
-    stored: Option<(Id, Kind)>,
+    /// The last entry that the stored snapshot covers.
+    snapshot_last: Id,
+    /// `None` if there is no stored snapshot.
+    snapshot_kind: Option<Kind>,
 }
 
+/// What a stored snapshot contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
+    /// No data: it only says how far the state on disk is durable.
     Checkpoint,
-    /// A snapshot with a state in it: from a backup, a recovery, or an application in memory.
+    /// A full state, written by a restore, a recovery, or an in-memory application.
     Whole,
+    /// It has the length of a checkpoint, but its content cannot be read.
     Unreadable,
 }
 
+/// What to do with the state at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The state and the stored checkpoint are used as they are.
+    /// Use the state and the stored checkpoint as they are.
     Continue,
-    /// The state is used. It is synced and gets a checkpoint first, because the stored one does not describe it.
+    /// Use the state, but first sync it and write a checkpoint, because the stored one does not describe it.
     Checkpoint,
-    /// The state is older than its checkpoint, and the log has all that it lacks. It is synced and used.
+    /// Sync and use the state. It is older than its checkpoint, but the log has every entry that it lacks.
     CatchUp,
-    /// The stored snapshot is restored.
+    /// Restore the state from the stored snapshot.
     Import,
-    /// An empty state is made, because the log has every entry.
+    /// Create an empty state, because the log has every entry.
     Create,
-    /// Only another member has what is missing.
+    /// Fetch the state from another member, because this node lacks some entries.
     Lost,
-    /// Committed entries of the log contradict the state.
+    /// Refuse to start, because committed log entries contradict the state.
     Foreign,
 }
 
 impl Surroundings {
-    pub(crate) fn new<C: NodeTypeConfig>(log: &LogState<C>, stored: Option<(Id, Kind)>) -> Self {
-        let ids = LogIds::new(log.purged, log.leader_starts.clone(), log.last_log_id);
-        Self { log: ids, purged: log.purged, committed: log.committed, stored }
+    /// `snapshot` is the last entry and the kind of the stored snapshot, if there is one.
+    pub(crate) fn new<C: NodeTypeConfig>(log: &LogState<C>, snapshot: Option<(Id, Kind)>) -> Self {
+        Self {
+            log: LogIds::new(log.purged, log.leader_starts.clone(), log.last_log_id),
+            purged: log.purged,
+            committed: log.committed,
+            snapshot_last: snapshot.and_then(|(last, _)| last),
+            snapshot_kind: snapshot.map(|(_, kind)| kind),
+        }
     }
 
-    /// `state` is the last applied entry of a state that can be used, if there is one.
+    /// `state` is the state's last applied entry: `Some(None)` for an empty state, and `None` if the state is
+    /// missing or corrupt.
     pub(crate) fn judge(&self, state: Option<Id>) -> Verdict {
-        let covered = self.stored.and_then(|(covered, _)| covered);
-        let kind = self.stored.map(|(_, kind)| kind);
-        let is_behind = state.is_none_or(|applied| applied.next_index() < covered.next_index());
-        if is_behind && kind == Some(Kind::Whole) {
-            return Verdict::Import;
+        let Some(applied) = state else { return self.judge_missing_state() };
+        if applied.next_index() < self.snapshot_last.next_index() {
+            self.judge_state_behind_snapshot(applied)
+        } else {
+            self.judge_state_at_or_after_snapshot(applied)
         }
-        // If the log does not lead to the stored snapshot, that was installed, and alone had its last entries.
-        let reaches_back = self.purged.next_index() <= state.flatten().next_index();
-        if !reaches_back || (is_behind && !self.leads_to(covered)) {
-            return Verdict::Lost;
+    }
+
+    fn judge_missing_state(&self) -> Verdict {
+        if self.snapshot_kind == Some(Kind::Whole) {
+            Verdict::Import
+        } else if self.can_replay_to_snapshot(None) {
+            Verdict::Create
+        } else {
+            Verdict::Lost
         }
-        let Some(applied) = state else { return Verdict::Create };
-        if is_behind {
-            return Verdict::CatchUp;
+    }
+
+    fn judge_state_behind_snapshot(&self, applied: Id) -> Verdict {
+        if self.snapshot_kind == Some(Kind::Whole) {
+            Verdict::Import
+        } else if self.can_replay_to_snapshot(applied) {
+            Verdict::CatchUp
+        } else {
+            Verdict::Lost
         }
-        let is_described = matches!(kind, None | Some(Kind::Checkpoint))
-            && self.purged <= covered
-            && (applied == covered || self.leads_to(applied));
+    }
+
+    fn judge_state_at_or_after_snapshot(&self, applied: Id) -> Verdict {
+        if self.is_purged_beyond(applied) {
+            Verdict::Lost
+        } else if !self.agrees_with_committed_entries(applied) {
+            Verdict::Foreign
+        } else if self.is_checkpoint_valid_for(applied) {
+            Verdict::Continue
+        } else {
+            Verdict::Checkpoint
+        }
+    }
+
+    /// Whether the log has all entries from `applied` up to the stored snapshot. If it lacks the snapshot's last
+    /// entry, that snapshot came from another member, and only the installed state had its last entries.
+    fn can_replay_to_snapshot(&self, applied: Id) -> bool {
+        !self.is_purged_beyond(applied) && self.log_contains(self.snapshot_last)
+    }
+
+    /// Whether the entry after `applied` has been purged.
+    fn is_purged_beyond(&self, applied: Id) -> bool {
+        self.purged.next_index() > applied.next_index()
+    }
+
+    /// Whether the state can belong to the log's history. If the log lacks the state's last entry, that entry
+    /// must follow all that are known to be committed, by log id and by index, as after a snapshot is installed.
+    fn agrees_with_committed_entries(&self, applied: Id) -> bool {
         let committed = self.committed.filter(|hint| self.log.holds(hint)).max(self.purged);
-        let may_be_true =
-            self.leads_to(applied) || (applied > committed && applied.next_index() > committed.next_index());
-        match (may_be_true, is_described) {
-            (false, _) => Verdict::Foreign,
-            (true, false) => Verdict::Checkpoint,
-            (true, true) => Verdict::Continue,
-        }
+        self.log_contains(applied) || (applied > committed && applied.next_index() > committed.next_index())
     }
 
-    /// Whether neither the log nor the stored snapshot reaches as far as a state. Unless that was just installed,
-    /// they have lost entries: only durable ones are applied.
+    /// Whether the stored checkpoint covers all purged entries, and the log connects it to the state. A log that
+    /// was never purged needs no checkpoint.
+    fn is_checkpoint_valid_for(&self, applied: Id) -> bool {
+        matches!(self.snapshot_kind, None | Some(Kind::Checkpoint))
+            && self.purged <= self.snapshot_last
+            && (applied == self.snapshot_last || self.log_contains(applied))
+    }
+
+    /// Whether a state is ahead of both the log and the stored snapshot. Only durable entries are applied, so
+    /// unless the state was just installed, the log has lost entries.
     pub(crate) fn is_outrun_by(&self, applied: Id) -> bool {
-        !self.leads_to(applied) && applied > self.stored.and_then(|(covered, _)| covered)
+        !self.log_contains(applied) && applied > self.snapshot_last
     }
 
-    fn leads_to(&self, id: Id) -> bool {
+    fn log_contains(&self, id: Id) -> bool {
         id.is_none_or(|id| self.log.holds(&id))
     }
 }
@@ -96,63 +151,65 @@ mod tests {
     use super::Verdict::*;
     use super::*;
 
-    fn at(index: u64) -> Id {
+    fn id(index: u64) -> Id {
         Some(LogId::new(2, 1, index))
     }
 
-    /// A log of one leader up to the entry 30, which is committed up to 25.
+    /// Uses a log with a single leader that ends at entry 30, and is committed up to entry 25.
     fn judge(purged: Id, stored: Option<(Id, Kind)>, state: Option<Id>) -> Verdict {
-        let log = LogIds::new(purged, at(purged.next_index()).into_iter().collect(), at(30));
-        Surroundings { log, purged, committed: at(25), stored }.judge(state)
+        let log = LogIds::new(purged, id(purged.next_index()).into_iter().collect(), id(30));
+        let snapshot_last = stored.and_then(|(last, _)| last);
+        let snapshot_kind = stored.map(|(_, kind)| kind);
+        Surroundings { log, purged, committed: id(25), snapshot_last, snapshot_kind }.judge(state)
     }
 
     #[test]
-    fn a_log_that_has_every_entry_makes_up_for_any_state() {
-        let checkpoint = Some((at(20), Kind::Checkpoint));
+    fn a_complete_log_can_rebuild_any_state() {
+        let checkpoint = Some((id(20), Kind::Checkpoint));
         assert_eq!(judge(None, None, None), Create);
         assert_eq!(judge(None, checkpoint, None), Create);
         assert_eq!(judge(None, None, Some(None)), Continue);
-        assert_eq!(judge(None, None, Some(at(7))), Continue);
+        assert_eq!(judge(None, None, Some(id(7))), Continue);
         assert_eq!(judge(None, checkpoint, Some(None)), CatchUp);
-        assert_eq!(judge(None, Some((at(40), Kind::Checkpoint)), None), Lost, "only the state had 31 to 40");
+        assert_eq!(judge(None, Some((id(40), Kind::Checkpoint)), None), Lost, "only the state had 31 to 40");
     }
 
     #[test]
     fn a_state_must_reach_the_beginning_of_a_purged_log() {
-        let checkpoint = Some((at(20), Kind::Checkpoint));
+        let checkpoint = Some((id(20), Kind::Checkpoint));
         for (state, verdict) in [
             (None, Lost),
-            (Some(at(9)), Lost),
-            (Some(at(10)), CatchUp),
-            (Some(at(20)), Continue),
-            (Some(at(30)), Continue),
+            (Some(id(9)), Lost),
+            (Some(id(10)), CatchUp),
+            (Some(id(20)), Continue),
+            (Some(id(30)), Continue),
         ] {
-            assert_eq!(judge(at(10), checkpoint, state), verdict, "{state:?}");
+            assert_eq!(judge(id(10), checkpoint, state), verdict, "{state:?}");
         }
     }
 
     #[test]
-    fn a_state_gets_a_checkpoint_if_that_is_lost_or_a_crash_came_before_it() {
-        assert_eq!(judge(at(10), None, Some(at(22))), Checkpoint);
-        assert_eq!(judge(at(10), Some((at(20), Unreadable)), Some(at(22))), Checkpoint);
-        for installed in [at(40), Some(LogId::new(3, 2, 28))] {
-            assert_eq!(judge(at(10), Some((at(20), Kind::Checkpoint)), Some(installed)), Checkpoint);
+    fn a_missing_or_outdated_checkpoint_is_rewritten() {
+        assert_eq!(judge(id(10), None, Some(id(22))), Checkpoint);
+        assert_eq!(judge(id(10), Some((id(20), Unreadable)), Some(id(22))), Checkpoint);
+        for installed in [id(40), Some(LogId::new(3, 2, 28))] {
+            assert_eq!(judge(id(10), Some((id(20), Kind::Checkpoint)), Some(installed)), Checkpoint);
         }
     }
 
     #[test]
-    fn a_state_of_another_history_gets_no_checkpoint() {
+    fn a_state_from_another_history_gets_no_checkpoint() {
         for foreign in [LogId::new(3, 2, 22), LogId::new(1, 1, 40)] {
-            assert_eq!(judge(at(10), Some((at(20), Kind::Checkpoint)), Some(Some(foreign))), Foreign);
+            assert_eq!(judge(id(10), Some((id(20), Kind::Checkpoint)), Some(Some(foreign))), Foreign);
         }
     }
 
     #[test]
-    fn a_whole_snapshot_is_restored_unless_the_state_has_it() {
-        let whole = Some((at(20), Whole));
-        assert_eq!(judge(at(20), whole, None), Import);
-        assert_eq!(judge(at(10), whole, Some(at(15))), Import);
-        assert_eq!(judge(at(20), whole, Some(at(20))), Checkpoint);
-        assert_eq!(judge(at(20), Some((at(20), Unreadable)), None), Lost);
+    fn a_full_snapshot_is_restored_unless_the_state_includes_it() {
+        let whole = Some((id(20), Whole));
+        assert_eq!(judge(id(20), whole, None), Import);
+        assert_eq!(judge(id(10), whole, Some(id(15))), Import);
+        assert_eq!(judge(id(20), whole, Some(id(20))), Checkpoint);
+        assert_eq!(judge(id(20), Some((id(20), Unreadable)), None), Lost);
     }
 }
