@@ -1,4 +1,6 @@
-//! `StateError`: why a call of a [`DiskApp`](crate::DiskApp) has failed.
+//! `StateError`: why a call to a [`DiskApp`](crate::DiskApp) has failed.
+//!
+//! An error is corruption, a full disk, or neither, and never both. That decides how the node reacts.
 
 use std::error::Error;
 use std::fmt;
@@ -18,7 +20,7 @@ type Cause = Box<dyn Error + Send + Sync>;
 #[derive(Debug)]
 pub struct StateError {
     cause: Cause,
-    is_damage: bool,
+    is_corruption: bool,
 }
 
 impl StateError {
@@ -28,7 +30,7 @@ impl StateError {
         match cause.downcast_ref().map(TableError::kind) {
             Some(TableErrorKind::Damaged) => Self::damaged(cause),
             Some(TableErrorKind::NoRoom) => Self::no_room(cause),
-            _ => Self { cause, is_damage: false },
+            _ => Self { cause, is_corruption: false },
         }
     }
 
@@ -36,7 +38,7 @@ impl StateError {
     /// might show. Do not use this for a full disk or a missing permission, where replacing the state would
     /// not help.
     pub fn damaged(cause: impl Into<Cause>) -> Self {
-        Self { cause: cause.into(), is_damage: true }
+        Self { cause: cause.into(), is_corruption: true }
     }
 
     /// Creates an error that reports a full disk or an exhausted quota. You do not need this for an
@@ -51,33 +53,34 @@ impl StateError {
     pub fn is_lack_of_room(&self) -> bool {
         let cause: &(dyn Error + 'static) = &*self.cause;
         let causes = std::iter::successors(Some(cause), |&cause| cause.source());
-        !self.is_damage && causes.filter_map(|cause| cause.downcast_ref()).any(is_shortage)
+        !self.is_corruption && causes.filter_map(|cause| cause.downcast_ref()).any(is_shortage)
     }
 
     /// Whether this error reports corruption, as created by [`damaged`](Self::damaged).
     pub fn is_damage(&self) -> bool {
-        self.is_damage
+        self.is_corruption
     }
 
-    /// An error of the same kind, with the same text.
+    /// A copy with the same kind and text, but without the chain of sources.
     pub(crate) fn duplicate(&self) -> Self {
-        match self.cause.to_string() {
-            text if self.is_lack_of_room() => Self::no_room(text),
-            text => Self { cause: text.into(), is_damage: self.is_damage },
+        let text = self.cause.to_string();
+        if self.is_lack_of_room() {
+            return Self::no_room(text);
         }
+        Self { cause: text.into(), is_corruption: self.is_corruption }
     }
 }
 
 impl fmt::Display for StateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_damage {
+        if self.is_corruption {
             f.write_str("the state is corrupt: ")?;
         }
         self.cause.fmt(f)
     }
 }
 
-// With this, the type cannot be an `Error` itself.
+// This blanket conversion is why `StateError` cannot implement `Error`: it would overlap with `From<T> for T`.
 impl<E: Error + Send + Sync + 'static> From<E> for StateError {
     fn from(cause: E) -> Self {
         Self::new(cause)

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `h` | the [`Head`], which every batch writes |
 //! | `m` | the membership in force at the last applied entry |
-//! | `s`, and the id of a session in 16 bytes | the session |
-//! | `p`, the kind of a row of the plan, and its number in 8 bytes | the row |
+//! | `s`, then a session id in 16 bytes | the session |
+//! | `p`, then the kind of a plan row, then its number in 8 bytes | the row |
 //!
-//! A value is in postcard. A byte for the format comes before it, and the CRC-32 of key and value after it.
+//! A stored value is a format byte, the content in postcard, and a CRC-32 of the key and all of that. A wrong
+//! checksum or a missing record is corruption. An intact record that we do not understand is not: it comes from a
+//! newer release, and must not get the state replaced.
 
 use openraft_adapters::{ClientSessions, PlanKey, PlanRow, RaftTypeConfig, codec};
 use openraft_engine::{BasicNode, LogId, SnapshotMeta, StoredMembership};
@@ -18,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::StateError;
 
-/// Where the library's own tables keep them.
+/// The table that has the records, if the state is in the library's tables.
 pub(crate) const RECORDS: Table = Table::local("records");
 
 const FORMAT: u8 = 1;
@@ -31,7 +33,7 @@ const PLAN: u8 = b'p';
 pub(crate) type Record = (Vec<u8>, Option<Vec<u8>>);
 pub(crate) type Meta = SnapshotMeta<u64, BasicNode>;
 
-/// Whose state a database has, and how far it is.
+/// Which replica a state belongs to, and what it has applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     pub(crate) owner: StateOwner,
@@ -39,30 +41,43 @@ pub(crate) struct Position {
     pub(crate) membership: StoredMembership<u64, BasicNode>,
 }
 
-/// It also describes the other records, so that a missing or old one is noticed. If there is a plan, the number of
-/// its rows follows.
+/// The position, and a summary of the other records, which reveals a missing or outdated one. If there is a plan,
+/// the encoded head is followed by the number of its rows.
 #[derive(Serialize, Deserialize)]
 struct Head {
     owner: StateOwner,
     applied: Option<LogId<u64>>,
     membership: Option<LogId<u64>>,
+    /// How many session records there are.
     sessions: u64,
     session_time_ms: u64,
 }
 
 impl Position {
-    /// The description of a snapshot or a checkpoint of this state.
+    /// The metadata for a snapshot or a checkpoint of this state.
     pub(crate) fn meta(&self) -> Meta {
         let snapshot_id = self.applied.map_or("empty".to_owned(), |id| id.to_string());
         Meta { last_log_id: self.applied, membership: self.membership.clone(), snapshot_id }
     }
 
-    /// The records that have changed.
+    /// The records to write: the head, and the plan rows and sessions that have changed since the last call.
     pub(crate) fn records<C: RaftTypeConfig>(
         &self,
         sessions: &mut ClientSessions<C>,
         with_membership: bool,
     ) -> Vec<Record> {
+        let mut records = vec![sealed(HEAD.to_vec(), Some(self.encode_head(sessions)))];
+        let plan_rows = sessions.take_plan_rows().into_iter();
+        records.extend(plan_rows.map(|(key, row)| sealed(key_of_row(key), row)));
+        if with_membership {
+            records.push(sealed(MEMBERSHIP.to_vec(), Some(codec::encode_value(&self.membership))));
+        }
+        let session_rows = sessions.take_rows().into_iter();
+        records.extend(session_rows.map(|(id, row)| sealed(key_of_session(id), row)));
+        records
+    }
+
+    fn encode_head<C: RaftTypeConfig>(&self, sessions: &ClientSessions<C>) -> Vec<u8> {
         let head = Head {
             owner: self.owner,
             applied: self.applied,
@@ -70,28 +85,23 @@ impl Position {
             sessions: sessions.len() as u64,
             session_time_ms: sessions.time_ms(),
         };
-        let head = match sessions.plan().rows().len() {
+        match sessions.plan().rows().len() {
             0 => codec::encode_value(&head),
-            rows => codec::encode_value(&(head, rows)),
-        };
-        let mut records = vec![(HEAD.to_vec(), Some(head))];
-        records.extend(sessions.take_plan_rows().into_iter().map(|(key, row)| (key_of_row(key), row)));
-        records.extend(
-            with_membership.then(|| (MEMBERSHIP.to_vec(), Some(codec::encode_value(&self.membership)))),
-        );
-        let session = |(id, row): (u128, _)| ([&[SESSION], &id.to_be_bytes()[..]].concat(), row);
-        records.extend(sessions.take_rows().into_iter().map(session));
-        for (key, value) in &mut records {
-            if let Some(value) = value {
-                value.insert(0, FORMAT);
-                value.extend(checksum(key, value));
-            }
+            plan_row_count => codec::encode_value(&(head, plan_row_count)),
         }
-        records
     }
 }
 
-/// The records of a database.
+/// Returns the head and the number of plan rows.
+fn decode_head(content: &[u8]) -> Result<(Head, usize), StateError> {
+    match decode::<Head>(content) {
+        Ok(head) => Ok((head, 0)),
+        // Decoding fails if bytes are left over, as they are when the number follows.
+        Err(_) => decode(content),
+    }
+}
+
+/// All records of a database, verified. The sessions and the plan rows are still encoded.
 pub(crate) struct Stored {
     pub(crate) position: Position,
     session_time_ms: u64,
@@ -105,38 +115,34 @@ impl Stored {
         if records.is_empty() {
             return Ok(None);
         }
-        let (mut head, mut membership, mut sessions) =
-            (None::<Head>, None::<StoredMembership<_, _>>, Vec::new());
-        let (mut plan, mut plan_rows) = (Vec::new(), 0);
+        let mut head = None;
+        let mut membership: Option<StoredMembership<u64, BasicNode>> = None;
+        let mut sessions = Vec::new();
+        let mut plan = Vec::new();
         for (key, value) in &records {
             let content = unseal(key, value)?;
             match &key[..] {
-                HEAD => {
-                    let (known, rows) = decode(content).map(|head| (head, 0)).or_else(|_| decode(content))?;
-                    (head, plan_rows) = (Some(known), rows);
-                }
-                [PLAN, ..] => plan.push(content.to_vec()),
+                HEAD => head = Some(decode_head(content)?),
                 MEMBERSHIP => membership = Some(decode(content)?),
                 [SESSION, ..] => sessions.push(content.to_vec()),
-                _ => return Err(of_newer_release()),
+                [PLAN, ..] => plan.push(content.to_vec()),
+                _ => return Err(from_newer_release()),
             }
         }
-        let fit = |(head, membership): &(Head, StoredMembership<_, _>)| {
-            head.membership == membership.log_id
-                && head.sessions == sessions.len() as u64
-                && plan_rows == plan.len()
-        };
-        let Some((Head { owner, applied, session_time_ms, .. }, membership)) =
-            head.zip(membership).filter(fit)
-        else {
-            return Err(StateError::damaged(
-                "the library's records are inconsistent; DiskApp::apply must store and delete all the \
-                 records that it is given",
-            ));
-        };
-        Ok(Some(Self { position: Position { owner, applied, membership }, session_time_ms, sessions, plan }))
+
+        let (head, plan_row_count) = head.ok_or_else(inconsistent)?;
+        let membership = membership.ok_or_else(inconsistent)?;
+        let matches_head = head.membership == membership.log_id
+            && head.sessions == sessions.len() as u64
+            && plan_row_count == plan.len();
+        if !matches_head {
+            return Err(inconsistent());
+        }
+        let position = Position { owner: head.owner, applied: head.applied, membership };
+        Ok(Some(Self { position, session_time_ms: head.session_time_ms, sessions, plan }))
     }
 
+    /// Decodes the sessions, which also carry the plan.
     pub(crate) fn sessions<C>(&self) -> Result<ClientSessions<C>, StateError>
     where
         C: RaftTypeConfig<R: Serialize + DeserializeOwned>,
@@ -149,12 +155,16 @@ impl Stored {
     }
 }
 
-/// The key of the record for a row of the plan.
+/// The key of the record for a plan row.
 pub(crate) fn key_of_row((kind, number): PlanKey) -> Vec<u8> {
     [&[PLAN, kind], &number.to_be_bytes()[..]].concat()
 }
 
-/// The row in such a record.
+fn key_of_session(id: u128) -> Vec<u8> {
+    [&[SESSION], &id.to_be_bytes()[..]].concat()
+}
+
+/// Verifies and decodes the record for a plan row.
 pub(super) fn row_in(key: &[u8], value: &[u8]) -> Result<PlanRow, StateError> {
     decode(unseal(key, value)?)
 }
@@ -166,19 +176,45 @@ fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
     hasher.finalize().to_le_bytes()
 }
 
+/// Adds the format byte and the checksum to `content`, unless the record is a deletion.
+fn sealed(key: Vec<u8>, mut content: Option<Vec<u8>>) -> Record {
+    if let Some(value) = &mut content {
+        value.insert(0, FORMAT);
+        value.extend(checksum(&key, value));
+    }
+    (key, content)
+}
+
+/// Verifies the checksum and the format byte of `value`, and returns the content between them.
 fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], StateError> {
-    match value.split_last_chunk().filter(|(sealed, stated)| checksum(key, sealed) == **stated) {
-        Some(([FORMAT, content @ ..], _)) => Ok(content),
-        Some(([_, ..], _)) => Err(of_newer_release()),
-        _ => Err(StateError::damaged("one of the library's records does not match its checksum")),
+    let (body, stored_checksum) = value.split_last_chunk().ok_or_else(wrong_checksum)?;
+    if checksum(key, body) != *stored_checksum {
+        return Err(wrong_checksum());
+    }
+    match body {
+        [FORMAT, content @ ..] => Ok(content),
+        [_unknown_format, ..] => Err(from_newer_release()),
+        [] => Err(wrong_checksum()),
     }
 }
 
+/// `content` has passed its checksum, so a failure is not corruption.
 fn decode<T: DeserializeOwned>(content: &[u8]) -> Result<T, StateError> {
-    codec::decode_value(content).map_err(|_| of_newer_release())
+    codec::decode_value(content).map_err(|_| from_newer_release())
 }
 
-fn of_newer_release() -> StateError {
+fn wrong_checksum() -> StateError {
+    StateError::damaged("one of the library's records does not match its checksum")
+}
+
+fn inconsistent() -> StateError {
+    StateError::damaged(
+        "the library's records are inconsistent; DiskApp::apply must store and delete all the \
+         records that it is given",
+    )
+}
+
+fn from_newer_release() -> StateError {
     StateError::new("its records were written by a newer release of the library: run that release")
 }
 
@@ -193,7 +229,8 @@ mod tests {
     type Records = Vec<(Vec<u8>, Vec<u8>)>;
 
     fn sample() -> (Position, Records) {
-        let (applied, mut sessions) = (LogId::new(2, 1, 9), ClientSessions::<AnyTypes>::new());
+        let applied = LogId::new(2, 1, 9);
+        let mut sessions = ClientSessions::<AnyTypes>::new();
         let opened =
             Entry::new(applied, EntryPayload::Blank).in_session(ClientSession { client_id: 7, sequence: 0 });
         sessions.apply(&opened, |_| ());
@@ -218,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_bit_and_any_cut_or_missing_record_is_damage() {
+    fn a_flipped_bit_or_a_truncated_or_missing_record_is_corruption() {
         let (_, records) = sample();
         let is_damage = |change: &dyn Fn(&mut Records)| {
             let mut changed = records.clone();
