@@ -157,12 +157,13 @@ pub trait DiskApp: Protocol + Sized {
         None
     }
 
-    /// Is called after [`enter_service`](Self::enter_service) and before the next batch, on a thread that may block.
+    /// Called after [`enter_service`](Self::enter_service) and before the next batch, on a thread that may block.
     #[doc(hidden)]
     #[allow(clippy::type_complexity)]
     const AFTER_ENTERING_SERVICE: Option<fn(&Self) -> Result<(), StateError>> = None;
 
-    /// The library's tables in a view, if the state is nothing else. They must be limited to the slots that the group serves.
+    /// Returns the library's tables in a view. Set only if the state consists of nothing else. The tables must be
+    /// limited to the slots that the group serves.
     #[doc(hidden)]
     #[allow(clippy::type_complexity)]
     const TABLES: Option<fn(&Self::View) -> &openraft_tables::View> = None;

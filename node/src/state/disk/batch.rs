@@ -1,8 +1,13 @@
-//! `Batch`: the commands of one transaction.
+//! `Batch`: the commands of one transaction, and `Ledger`, which tracks the library's records across batches.
+//!
+//! The application calls [`Batch::run`] inside its own transaction, and stores the returned records there. So
+//! the last applied entry, the sessions and the plan are always committed together with the commands' effects.
 
 use std::fmt;
 
-use openraft_adapters::{ClientSessions, EntryPayload, EntryRange, HistoryCut, SessionError, SessionResult};
+use openraft_adapters::{
+    ClientSessions, Entry, EntryPayload, EntryRange, HistoryCut, SessionError, SessionResult,
+};
 use openraft_client::Protocol;
 use openraft_engine::{LogId, StoredMembership};
 
@@ -17,29 +22,40 @@ use crate::state::memory::machine::{execute_with, note_cut};
 /// The commands passed to [`DiskApp::apply`]. A batch may be empty.
 pub struct Batch<'a, A: Protocol> {
     content: Content<'a, A>,
+    /// Set when the batch has run to its end. This catches an application that skips it or ignores its error.
     has_run: &'a mut bool,
 }
 
 enum Content<'a, A: Protocol> {
-    Entries {
-        entries: &'a EntryRange<NodeTypes<A>>,
-        ledger: &'a mut Ledger<A>,
-        results: &'a mut Results<A>,
-        probe: Probe<'a>,
+    Entries(EntriesToApply<'a, A>),
+    /// No commands: only the library's records change.
+    Records {
+        records: Vec<Record>,
+        cut: Option<HistoryCut>,
     },
-    Records(Vec<Record>, Option<HistoryCut>),
 }
 
-/// Is called after each entry. The conformance suite looks at the database then, or lets the batch fail.
+struct EntriesToApply<'a, A: Protocol> {
+    entries: &'a EntryRange<NodeTypes<A>>,
+    ledger: &'a mut Ledger<A>,
+    results: &'a mut Results<A>,
+    probe: Probe<'a>,
+}
+
+/// Called after each entry, so that the conformance suite can inspect the database or make the batch fail.
 type Probe<'a> = &'a mut (dyn FnMut() -> Result<(), StateError> + 'a);
 
+/// One result for each command in a batch.
 pub(crate) type Results<A> = Vec<SessionResult<NodeTypes<A>>>;
 
-/// What the records of a database say, while it is applied to.
+/// The in-memory copy of the library's records in a database.
+///
+/// A batch updates it before the transaction commits. So after any error it may be ahead of the database, and
+/// must not be used again.
 pub(crate) struct Ledger<A: Protocol> {
     pub(crate) position: Position,
     pub(crate) sessions: ClientSessions<NodeTypes<A>>,
-    /// The cut that follows the entries which are being applied, in the first start after a recovery. It is not stored.
+    /// In the first start after a recovery, the cut that will follow the entries being applied. It is not stored.
     pub(super) expected_cut: Option<HistoryCut>,
 }
 
@@ -47,13 +63,33 @@ impl<A: Protocol> Ledger<A> {
     pub(crate) fn of(stored: &Stored) -> Result<Self, StateError> {
         Ok(Self { position: stored.position.clone(), sessions: stored.sessions()?, expected_cut: None })
     }
+
+    /// Decides which keys the group accepts. `None` if it does not check keys.
+    fn gate(&self) -> Option<Gate> {
+        Gate::of(self.sessions.plan(), || self.sessions.cuts())
+    }
+
+    /// The change of rows that is attached to `entry`, if the conditions of its plan edit hold.
+    fn row_change(&self, entry: &Entry<NodeTypes<A>>) -> Result<Option<RowChange>, StateError> {
+        let Some(edits) = entry.plan_change() else { return Ok(None) };
+        let Some(attachment) = self.sessions.plan().attachment(edits) else { return Ok(None) };
+        RowChange::decode(&attachment).map(Some).map_err(StateError::new)
+    }
+
+    /// Makes `entry` the last applied one.
+    fn advance_to(&mut self, entry: &Entry<NodeTypes<A>>) {
+        if let EntryPayload::Membership(membership) = &entry.payload {
+            self.position.membership = StoredMembership::new(entry.log_id, (**membership).clone());
+        }
+        self.position.applied = Some(entry.log_id);
+    }
 }
 
 impl<A: Protocol> fmt::Debug for Batch<'_, A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.content {
-            Content::Entries { entries, .. } => write!(f, "Batch({entries:?})"),
-            Content::Records(..) => f.write_str("Batch()"),
+            Content::Entries(to_apply) => write!(f, "Batch({:?})", to_apply.entries),
+            Content::Records { .. } => f.write_str("Batch()"),
         }
     }
 }
@@ -67,16 +103,16 @@ impl<A: Protocol> Batch<'_, A> {
     /// a snapshot.
     pub fn history_cut(&self) -> Option<HistoryCut> {
         match self.content {
-            Content::Records(_, cut) => cut,
-            Content::Entries { .. } => None,
+            Content::Records { cut, .. } => cut,
+            Content::Entries(_) => None,
         }
     }
 
     /// The cut that will follow these commands, in the first start after a recovery.
     pub(crate) fn expected_cut(&self) -> Option<HistoryCut> {
         match &self.content {
-            Content::Entries { ledger, .. } => ledger.expected_cut,
-            Content::Records(..) => None,
+            Content::Entries(to_apply) => to_apply.ledger.expected_cut,
+            Content::Records { .. } => None,
         }
     }
 
@@ -104,9 +140,11 @@ impl<A: Protocol> Batch<'_, A> {
         )
     }
 
-    /// The same for `tables` whose slots can move. `execute` returns `None` for a command that it has taken back, because that
-    /// has left its scope. `change_rows` returns whether the edit that has brought the change may take effect.
-    /// `hash_rows` restarts the hash of the tables.
+    /// Like [`run`](Self::run), for `tables` whose slots can move.
+    ///
+    /// - `execute` returns `None` if it has rolled the command back for touching rows outside its scope.
+    /// - `change_rows` applies the attachment of a plan edit, and returns whether the edit may take effect.
+    /// - `hash_rows` restarts the hash of the tables from their rows.
     pub(crate) fn run_on<T>(
         self,
         tables: &mut T,
@@ -114,52 +152,67 @@ impl<A: Protocol> Batch<'_, A> {
         change_rows: impl Fn(&mut T, RowChange) -> Result<bool, StateError>,
         hash_rows: impl Fn(&mut T) -> Result<(), StateError>,
     ) -> Result<Vec<Record>, StateError> {
-        let records = match self.content {
-            Content::Records(records, _) => records,
-            Content::Entries { entries, ledger: Ledger { position, sessions, .. }, results, probe } => {
-                let stated = position.membership.log_id;
-                let mut gate = Gate::of(sessions.plan(), || sessions.cuts());
-                for entry in entries.iter() {
-                    let log_id = entry.log_id;
-                    let counts =
-                        match entry.plan_change().and_then(|change| sessions.plan().attachment(change)) {
-                            Some(change) => {
-                                change_rows(tables, RowChange::decode(&change).map_err(StateError::new)?)?
-                            }
-                            None => true,
-                        };
-                    let execute = |command: &_| match admit::<A>(gate.as_ref(), log_id.index, command) {
-                        Ok(scope) => execute_with("DiskApp", log_id, command, |log_id, command| {
-                            execute(tables, log_id, command, scope)
-                        })
-                        .map(|reply| reply.ok_or(SessionError::OtherSlot)),
-                        Err(refusal) => Ok(Err(refusal)),
-                    };
-                    if counts {
-                        results.extend(sessions.apply_or_refuse(entry, execute)?);
-                    }
-                    if entry.plan_change().is_some() {
-                        gate = Gate::of(sessions.plan(), || sessions.cuts());
-                    }
-                    if let EntryPayload::Membership(membership) = &entry.payload {
-                        position.membership = StoredMembership::new(log_id, (**membership).clone());
-                    }
-                    position.applied = Some(log_id);
-                    if entry.plan_change().is_some() && rehash::is_due(position, sessions.plan()) {
-                        hash_rows(tables)?;
-                    }
-                    probe()?;
-                }
-                position.records(sessions, position.membership.log_id != stated)
+        let EntriesToApply { entries, ledger, results, probe } = match self.content {
+            Content::Entries(to_apply) => to_apply,
+            Content::Records { records, .. } => {
+                *self.has_run = true;
+                return Ok(records);
             }
         };
+        let membership_before = ledger.position.membership.log_id;
+        let mut gate = ledger.gate();
+        for entry in entries.iter() {
+            let takes_effect = match ledger.row_change(entry)? {
+                Some(change) => change_rows(tables, change)?,
+                None => true,
+            };
+            if takes_effect {
+                // The session is consulted before the slot, so a retry gets its original result even if the
+                // slot has moved since.
+                let result = ledger.sessions.apply_or_refuse(entry, |command| {
+                    execute_if_admitted::<A>(gate.as_ref(), entry.log_id, command, |scope| {
+                        execute(tables, entry.log_id, command, scope)
+                    })
+                })?;
+                if let Some(result) = result {
+                    results.push(result);
+                }
+            }
+            ledger.advance_to(entry);
+            if entry.plan_change().is_some() {
+                // The next entry must already see a freeze, even within the same batch.
+                gate = ledger.gate();
+                if rehash::is_due(&ledger.position, ledger.sessions.plan()) {
+                    hash_rows(tables)?;
+                }
+            }
+            probe()?;
+        }
+        let has_new_membership = ledger.position.membership.log_id != membership_before;
+        let records = ledger.position.records(&mut ledger.sessions, has_new_membership);
         *self.has_run = true;
         Ok(records)
     }
 }
 
+/// Calls `execute` if the group serves the slot of `command`. The inner error is a refusal, which goes to the
+/// client. The outer one is a failure of the database.
+fn execute_if_admitted<A: Protocol>(
+    gate: Option<&Gate>,
+    log_id: LogId<u64>,
+    command: &A::Command,
+    execute: impl FnOnce(Scope) -> Result<Option<A::Reply>, StateError>,
+) -> Result<Result<A::Reply, SessionError>, StateError> {
+    let scope = match admit::<A>(gate, log_id.index, command) {
+        Ok(scope) => scope,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let reply = execute_with("DiskApp", log_id, command, |_, _| execute(scope))?;
+    Ok(reply.ok_or(SessionError::OtherSlot))
+}
+
 impl<A: DiskApp> Ledger<A> {
-    /// Applies `entries` to `app`. After an error, this value must not be used again.
+    /// Applies `entries` to `app` in one transaction.
     pub(crate) fn apply(
         &mut self,
         app: &A,
@@ -168,6 +221,7 @@ impl<A: DiskApp> Ledger<A> {
         self.apply_with(app, entries, &mut || Ok(()))
     }
 
+    /// Like [`apply`](Self::apply), but calls `probe` after each entry.
     pub(crate) fn apply_with(
         &mut self,
         app: &A,
@@ -175,10 +229,11 @@ impl<A: DiskApp> Ledger<A> {
         probe: Probe<'_>,
     ) -> Result<Results<A>, StateError> {
         let mut results = Vec::with_capacity(entries.len());
-        self.apply_into(app, entries, probe, &mut results).map(|()| results)
+        self.apply_into(app, entries, probe, &mut results)?;
+        Ok(results)
     }
 
-    /// Like [`apply_with`](Self::apply_with). If the database fails in its commit, `results` are complete anyway.
+    /// Like [`apply_with`](Self::apply_with). If only the commit fails, `results` is still complete.
     pub(super) fn apply_into(
         &mut self,
         app: &A,
@@ -186,34 +241,47 @@ impl<A: DiskApp> Ledger<A> {
         probe: Probe<'_>,
         results: &mut Results<A>,
     ) -> Result<(), StateError> {
+        // Wrapping the probe shortens its lifetime to that of the other borrows.
         let probe = &mut || probe();
-        let (content, mut has_run) = (Content::Entries { entries, ledger: self, results, probe }, false);
+        let mut has_run = false;
+        let content = Content::Entries(EntriesToApply { entries, ledger: self, results, probe });
         app.apply(Batch { content, has_run: &mut has_run })?;
-        check_has_run(has_run)
+        check_has_run(has_run)?;
+        debug_assert!(
+            entries.is_empty() || self.position.applied == entries.last_log_id(),
+            "the ledger is at {:?} after applying {entries:?}",
+            self.position.applied
+        );
+        Ok(())
     }
 
-    /// Moves `app` over `cut`, to the position of `meta`. After an error, this value must not be used again.
+    /// Records `cut` in `app`, and moves its last applied entry to that of `meta`.
     pub(super) fn pass_cut(&mut self, app: &A, cut: HistoryCut, meta: &Meta) -> Result<(), StateError> {
         note_cut(&mut self.sessions, cut, meta);
         self.position.applied = meta.last_log_id;
-        store_at(app, self.position.records(&mut self.sessions, false), Some(cut))
+        let records = self.position.records(&mut self.sessions, false);
+        store_with_cut(app, records, Some(cut))
     }
 }
 
 /// Stores records without any command.
 pub(crate) fn store<A: DiskApp>(app: &A, records: Vec<Record>) -> Result<(), StateError> {
-    store_at(app, records, None)
+    store_with_cut(app, records, None)
 }
 
-fn store_at<A: DiskApp>(app: &A, records: Vec<Record>, cut: Option<HistoryCut>) -> Result<(), StateError> {
+fn store_with_cut<A: DiskApp>(
+    app: &A,
+    records: Vec<Record>,
+    cut: Option<HistoryCut>,
+) -> Result<(), StateError> {
     let mut has_run = false;
-    app.apply(Batch { content: Content::Records(records, cut), has_run: &mut has_run })?;
+    app.apply(Batch { content: Content::Records { records, cut }, has_run: &mut has_run })?;
     check_has_run(has_run)
 }
 
 fn check_has_run(has_run: bool) -> Result<(), StateError> {
-    match has_run {
-        true => Ok(()),
-        false => Err(StateError::new("DiskApp::apply returned Ok without a successful call to Batch::run")),
+    if !has_run {
+        return Err(StateError::new("DiskApp::apply returned Ok without a successful call to Batch::run"));
     }
+    Ok(())
 }

@@ -42,25 +42,28 @@ type SnapshotFn = fn(&View, &mut dyn Write) -> Result<(), StateError>;
 /// That requires the default `hash` and `snapshot`, which this recognizes by calling them on empty tables. Another
 /// snapshot format would lose the hash again, and need not reproduce the rows byte for byte.
 pub(crate) fn would_help(tables: &View, hash: HashFn, snapshot: SnapshotFn) -> bool {
-    let uses_defaults = || {
-        let probe = tables.empty_with_hash(PROBE_HASH);
-        let (mut own, mut standard) = (Vec::<u8>::new(), Vec::<u8>::new());
-        matches!(hash(&probe), Ok(Some(PROBE_HASH)))
-            && snapshot(&probe, &mut own).is_ok()
-            && probe.export(&mut standard).is_ok()
-            && own == standard
-    };
-    // An application that always starts from an import may not expect empty tables.
-    tables.hash_of_writes().is_none()
-        && matches!(hash(tables), Ok(None))
-        && catch_unwind(AssertUnwindSafe(uses_defaults)).unwrap_or(false)
+    if tables.hash_of_writes().is_some() || !matches!(hash(tables), Ok(None)) {
+        return false;
+    }
+    // An application that always starts from an import may panic on empty tables.
+    catch_unwind(AssertUnwindSafe(|| uses_defaults(tables, hash, snapshot))).unwrap_or(false)
+}
+
+fn uses_defaults(tables: &View, hash: HashFn, snapshot: SnapshotFn) -> bool {
+    let probe = tables.empty_with_hash(PROBE_HASH);
+    let mut app_snapshot = Vec::<u8>::new();
+    let mut default_snapshot = Vec::<u8>::new();
+    matches!(hash(&probe), Ok(Some(PROBE_HASH)))
+        && snapshot(&probe, &mut app_snapshot).is_ok()
+        && probe.export(&mut default_snapshot).is_ok()
+        && app_snapshot == default_snapshot
 }
 
 fn is_enabled(position: &Position) -> bool {
     position.membership.membership.version() >= ClusterVersion::SAFE_RECOVERY
 }
 
-/// Whether the entry that was just applied orders a rehash.
+/// Whether the entry that was just applied requests a rehash.
 pub(super) fn is_due(position: &Position, plan: &PlanTable) -> bool {
     is_enabled(position) && position.applied.is_some_and(|last| plan.generation(REHASH) == Some(last.index))
 }
@@ -68,12 +71,14 @@ pub(super) fn is_due(position: &Position, plan: &PlanTable) -> bool {
 /// What to report if the tables have no hash at `position`. The edit has no effect after any later rehash, so the rows
 /// are read only once, however many replicas ask and however often they retry.
 pub(super) fn missing_at(position: &Position, plan: &PlanTable) -> MissingHash {
-    match is_enabled(position) {
-        // Whatever lost the first hash would lose another one too.
-        true if plan.get(REHASH).is_some() => Gap::NoHash.into(),
-        true => MissingHash { gap: Gap::AwaitsRehash, remedy: Some(plan.edit(REHASH, Some(Vec::new()))) },
-        false => Gap::AwaitsVersion.into(),
+    if !is_enabled(position) {
+        return Gap::AwaitsVersion.into();
     }
+    if plan.get(REHASH).is_some() {
+        // Whatever lost the first hash would lose another one too.
+        return Gap::NoHash.into();
+    }
+    MissingHash { gap: Gap::AwaitsRehash, remedy: Some(plan.edit(REHASH, Some(Vec::new()))) }
 }
 
 /// Starts the task that requests a rehash for each replica that needs one. It checks after every `pause`.
