@@ -23,43 +23,56 @@ const PACKED: &str = "packed-files";
 
 type Open<'a> = &'a dyn Fn(&Opening) -> Result<Box<dyn Database>, StateError>;
 
-/// The paths below a directory, with the content of those that are files. A directory comes before what is in it.
+/// The relative paths below a directory, with the content of those that are files. A directory precedes its entries.
 pub(crate) type Files = Vec<(PathBuf, Option<Bytes>)>;
 
 struct Mirrored {
     database: Box<dyn Database>,
-    real: TempDir,
-    simulated: PathBuf,
+    real_dir: TempDir,
+    simulated_dir: PathBuf,
 }
 
 pub(crate) fn open(opening: &Opening, open: Open<'_>) -> Result<Box<dyn Database>, StateError> {
-    let real = tempfile::tempdir()?;
+    let real_dir = tempfile::tempdir()?;
     match fs::read(&opening.directory.join(PACKED)) {
+        Ok(packed) => unpack(&decode(&packed)?, real_dir.path())?,
+        // The database has never been synced.
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        packed => {
-            let packed = packed.map_err(StateError::damaged)?;
-            let sealed = packed
-                .split_last_chunk()
-                .filter(|(files, stated)| crc32fast::hash(files).to_le_bytes() == **stated);
-            let (files, _) =
-                sealed.ok_or_else(|| StateError::damaged("its files do not match their checksum"))?;
-            unpack(&codec::decode_value(files).map_err(StateError::damaged)?, real.path())?;
-        }
+        Err(error) => return Err(StateError::damaged(error)),
     }
-    let database = open(&Opening { directory: real.path().to_owned(), ..opening.clone() })?;
-    Ok(Box::new(Mirrored { database, real, simulated: opening.directory.clone() }))
+    let database = open(&Opening { directory: real_dir.path().to_owned(), ..opening.clone() })?;
+    Ok(Box::new(Mirrored { database, real_dir, simulated_dir: opening.directory.clone() }))
 }
 
-/// Reads a directory of the real file system.
+/// The content of the file on the simulated disk: the encoded files, followed by their checksum.
+fn encode(files: &Files) -> Vec<u8> {
+    let mut packed = codec::encode_value(files);
+    packed.extend(crc32fast::hash(&packed).to_le_bytes());
+    packed
+}
+
+fn decode(packed: &[u8]) -> Result<Files, StateError> {
+    match packed.split_last_chunk() {
+        Some((encoded, checksum)) if crc32fast::hash(encoded).to_le_bytes() == *checksum => {
+            codec::decode_value(encoded).map_err(StateError::damaged)
+        }
+        _ => Err(StateError::damaged("its files do not match their checksum")),
+    }
+}
+
+/// Reads a directory of the real file system, in a deterministic order.
 pub(crate) fn pack(dir: &Path) -> io::Result<Files> {
-    let (mut files, mut unread) = (Files::new(), vec![PathBuf::new()]);
-    while let Some(below) = unread.pop() {
-        let names = std::fs::read_dir(dir.join(&below))?.map(|entry| Ok(below.join(entry?.file_name())));
-        let mut paths = names.collect::<io::Result<Vec<_>>>()?;
+    let mut files = Files::new();
+    let mut unread_dirs = vec![PathBuf::new()];
+    while let Some(subdir) = unread_dirs.pop() {
+        let mut paths = Vec::new();
+        for entry in std::fs::read_dir(dir.join(&subdir))? {
+            paths.push(subdir.join(entry?.file_name()));
+        }
         paths.sort();
         for path in paths {
             if dir.join(&path).is_dir() {
-                unread.push(path.clone());
+                unread_dirs.push(path.clone());
                 files.push((path, None));
             } else {
                 let content = std::fs::read(dir.join(&path))?;
@@ -70,11 +83,15 @@ pub(crate) fn pack(dir: &Path) -> io::Result<Files> {
     Ok(files)
 }
 
+/// Recreates `files` in an existing directory of the real file system.
 pub(crate) fn unpack(files: &Files, dir: &Path) -> io::Result<()> {
-    files.iter().try_for_each(|(path, content)| match content {
-        Some(content) => std::fs::write(dir.join(path), content),
-        None => std::fs::create_dir(dir.join(path)),
-    })
+    for (path, content) in files {
+        match content {
+            Some(content) => std::fs::write(dir.join(path), content)?,
+            None => std::fs::create_dir(dir.join(path))?,
+        }
+    }
+    Ok(())
 }
 
 impl Database for Mirrored {
@@ -92,14 +109,14 @@ impl Database for Mirrored {
 
     fn sync(&self) -> Result<(), StateError> {
         self.database.sync()?;
-        let mut packed = codec::encode_value(&pack(self.real.path())?);
-        packed.extend(crc32fast::hash(&packed).to_le_bytes());
-        let new = self.simulated.join(PACKED).with_extension("new");
-        let mut file = File::create(&new)?;
+        let packed = encode(&pack(self.real_dir.path())?);
+        let path = self.simulated_dir.join(PACKED);
+        let new_path = path.with_extension("new");
+        let mut file = File::create(&new_path)?;
         file.write_all(&packed)?;
         file.sync_all()?;
-        fs::rename(&new, &self.simulated.join(PACKED))?;
-        Ok(fs::sync_dir(&self.simulated)?)
+        fs::rename(&new_path, &path)?;
+        Ok(fs::sync_dir(&self.simulated_dir)?)
     }
 
     /// Only [`sync`](Self::sync) reaches the simulated disk.
