@@ -1,4 +1,7 @@
-//! `Database`: an open [`DiskApp`] without its type, and what the library does with one.
+//! `Database` and `View`: a [`DiskApp`] with its type erased, so that most of the library is compiled only once.
+//!
+//! Also converts between a database and a snapshot. A snapshot has the same format as that of an
+//! [`App`](crate::App): the client sessions, followed by the application's data.
 
 use std::any::Any;
 use std::fmt;
@@ -19,10 +22,11 @@ use super::reporter::{NodePool, StateReporter};
 use crate::base::any_types::AnyTypes;
 use crate::budget::Budget;
 
-/// [`DiskApp`] explains the methods.
+/// An open database. See [`DiskApp`] for the methods that are not described here.
 pub(crate) trait Database: Send + Sync {
     /// The value that implements [`DiskApp`].
     fn app(&self) -> &dyn Any;
+    /// Commits a batch that has only these records, and no commands.
     fn store(&self, records: Vec<Record>) -> Result<(), StateError>;
     /// Applies entries to a database that is not in service.
     fn replay(&self, entries: &EntryRange<AnyTypes>) -> Result<(), StateError>;
@@ -34,15 +38,23 @@ pub(crate) trait Database: Send + Sync {
     fn view(&self) -> Result<Box<dyn View + '_>, StateError>;
 }
 
+/// A read transaction. See [`DiskApp`] for the methods that are not described here.
 pub(crate) trait View {
+    /// `None` if the database has no records yet.
     fn records(&self) -> Result<Option<Stored>, StateError>;
     fn snapshot(&self, out: &mut dyn Write) -> Result<(), StateError>;
     fn size(&self) -> Result<Option<u64>, StateError>;
     fn hash(&self) -> Result<Option<u64>, StateError>;
     fn needs_rehash(&self) -> bool;
+    /// `None` unless the state is in the library's tables.
     fn tables(&self) -> Option<&openraft_tables::View>;
     /// Whether the state is in the library's tables, and `hash` is their hash of writes.
     fn is_table_hash(&self, hash: Option<u64>) -> bool;
+}
+
+/// The records of a state that must have them. They are stored when it is created, so their absence is corruption.
+pub(super) fn required_records(view: &dyn View) -> Result<Stored, StateError> {
+    view.records()?.ok_or_else(|| StateError::damaged("the library's records are missing"))
 }
 
 struct ViewOf<A: DiskApp>(A::View);
@@ -57,12 +69,12 @@ impl<A: DiskApp> Database for A {
     }
 
     fn replay(&self, entries: &EntryRange<AnyTypes>) -> Result<(), StateError> {
-        let stored = Database::view(self)?
-            .records()?
-            .ok_or_else(|| StateError::damaged("the library's records are missing"))?;
+        let stored = required_records(&*Database::view(self)?)?;
         let mut ledger = batch::Ledger::<A>::of(&stored)?;
-        let typed = EntryBatch::decode(entries.encoded().concat().into()).map_err(StateError::new)?;
-        ledger.apply(self, &EntryRange::from_batch(typed)).map(drop)
+        // The caller does not know the type of the commands, so they are decoded again here.
+        let typed_entries = EntryBatch::decode(entries.encoded().concat().into()).map_err(StateError::new)?;
+        ledger.apply(self, &EntryRange::from_batch(typed_entries))?;
+        Ok(())
     }
 
     fn sync(&self) -> Result<(), StateError> {
@@ -121,31 +133,31 @@ impl<A: DiskApp> View for ViewOf<A> {
 }
 
 impl dyn Database {
-    /// `A` must be the type with which this was opened.
+    /// Downcasts to the application's type, which must be the one that opened this database.
     pub(crate) fn typed<A: DiskApp>(&self) -> &A {
         self.app().downcast_ref().expect("all databases of a node have the type of its handle")
     }
 }
 
-/// A view as a snapshot. Its content has the form of an [`App`](crate::App)'s: the sessions, then the state.
+/// A view that can be written as a snapshot.
 pub(crate) struct Export<'a> {
     view: Box<dyn View + 'a>,
     pub(crate) position: Position,
-    sessions: Vec<u8>,
+    encoded_sessions: Vec<u8>,
 }
 
 impl<'a> Export<'a> {
-    /// Opens a view, and reads in it how far it is.
+    /// Opens a view, and reads the position and the sessions from it, so that they match its data.
     pub(crate) fn of(database: &'a dyn Database) -> Result<Self, StateError> {
         let view = database.view()?;
-        let stored =
-            view.records()?.ok_or_else(|| StateError::damaged("the library's records are missing"))?;
-        let sessions = stored.sessions::<AnyTypes>()?.encode(stored.position.membership.membership.version());
-        Ok(Self { view, position: stored.position, sessions })
+        let stored = required_records(&*view)?;
+        let cluster_version = stored.position.membership.membership.version();
+        let encoded_sessions = stored.sessions::<AnyTypes>()?.encode(cluster_version);
+        Ok(Self { view, position: stored.position, encoded_sessions })
     }
 
     pub(crate) fn write(&self, out: &mut dyn Write) -> Result<(), StateError> {
-        out.write_all(&self.sessions)?;
+        out.write_all(&self.encoded_sessions)?;
         self.view.snapshot(out)
     }
 }
@@ -158,9 +170,12 @@ pub(crate) type Open = dyn Fn(&Opening) -> Result<Box<dyn Database>, StateError>
 pub struct StateOpener {
     pub(crate) open: Arc<Open>,
     pub(crate) pool: Arc<NodePool>,
+    /// `None` in offline tools.
     pub(crate) budget: Option<Arc<Budget>>,
-    /// Grows whenever a database of one replica writes or syncs. It tells the leader that an installation is advancing.
+    /// Increases whenever a database of this replica writes or syncs. That shows the leader that a snapshot
+    /// installation is making progress.
     pub(crate) activity: Arc<AtomicU64>,
+    /// Set if this opens the library's tables just to inspect them, so that tools need not copy them first.
     pub(crate) only_inspects_tables: bool,
 }
 
@@ -174,29 +189,34 @@ impl StateOpener {
     /// Creates an opener from the same function that you pass to
     /// [`Node::builder_on_disk`](crate::Node::builder_on_disk).
     pub fn new<A: DiskApp>(open: impl Fn(&Opening) -> Result<A, StateError> + Send + Sync + 'static) -> Self {
-        let open = move |opening: &Opening| {
-            #[cfg(feature = "testing")]
-            if openraft_adapters::system::is_simulated() && !A::USES_SIMULATED_FILES {
-                return super::mirror::open(opening, &|opening| Ok(Box::new(open(opening)?)));
-            }
-            Ok(Box::new(open(opening)?) as Box<dyn Database>)
-        };
-        let (pool, activity) = Default::default();
-        Self { open: Arc::new(open), pool, budget: None, activity, only_inspects_tables: false }
+        Self {
+            open: Arc::new(move |opening: &Opening| {
+                #[cfg(feature = "testing")]
+                if openraft_adapters::system::is_simulated() && !A::USES_SIMULATED_FILES {
+                    return super::mirror::open(opening, &|opening| Ok(Box::new(open(opening)?)));
+                }
+                Ok(Box::new(open(opening)?) as Box<dyn Database>)
+            }),
+            pool: Arc::default(),
+            budget: None,
+            activity: Arc::default(),
+            only_inspects_tables: false,
+        }
     }
 
-    /// The same, for one replica of a node that has this `budget`.
-    pub(super) fn on(&self, budget: Arc<Budget>) -> Self {
+    /// A copy for one replica of a running node, with its own activity counter.
+    pub(super) fn for_replica(&self, budget: Arc<Budget>) -> Self {
         Self { budget: Some(budget), activity: Arc::default(), ..self.clone() }
     }
 
-    /// A step of an installation has ended.
+    /// Call this after each step of an installation. See [`activity`](Self::activity).
     pub(super) fn record_activity(&self) {
         self.activity.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn open(&self, group: u64, directory: &Path) -> Result<Box<dyn Database>, StateError> {
-        self.open_with_reporter(group, directory).map(|(database, _)| database)
+        let (database, _reporter) = self.open_with_reporter(group, directory)?;
+        Ok(database)
     }
 
     pub(super) fn open_with_reporter(
@@ -211,7 +231,8 @@ impl StateOpener {
         Ok((database, opening.reporter))
     }
 
-    /// Makes a state in the empty directory `dir`, from a snapshot or else an empty one. Syncs and closes it.
+    /// Creates a state in the empty directory `dir`, syncs it and closes it. Without a `snapshot`, the state is
+    /// empty.
     pub(crate) fn fill(
         &self,
         dir: &Path,
@@ -224,22 +245,31 @@ impl StateOpener {
         if let Some((meta, input)) = snapshot {
             sessions.read(meta.membership.membership.version(), input)?;
             database.restore(input)?;
-            let unread = io::copy(input, &mut io::sink())?;
-            if unread > 0 {
-                return Err(StateError::new(format!(
-                    "DiskApp::restore left {unread} bytes of the snapshot unread"
-                )));
-            }
-            (position.applied, position.membership) = (meta.last_log_id, meta.membership.clone());
+            check_fully_read(input)?;
+            position.applied = meta.last_log_id;
+            position.membership = meta.membership.clone();
         }
         database.store(position.records(&mut sessions, true))?;
         database.sync()?;
         self.record_activity();
-        match database.view()?.records()? {
-            Some(stored) if stored.position == position => Ok(()),
-            _ => Err(StateError::new(
-                "DiskApp::records does not return the records that DiskApp::apply was given",
-            )),
-        }
+        check_position(&*database, &position)
     }
+}
+
+/// Reads `input` to its end, and fails if the application has left any of it.
+fn check_fully_read(input: &mut dyn Read) -> Result<(), StateError> {
+    let unread = io::copy(input, &mut io::sink())?;
+    if unread > 0 {
+        return Err(StateError::new(format!("DiskApp::restore left {unread} bytes of the snapshot unread")));
+    }
+    Ok(())
+}
+
+/// Reads the records back, to catch an application that does not store them before its state is used.
+fn check_position(database: &dyn Database, expected: &Position) -> Result<(), StateError> {
+    let stored = database.view()?.records()?;
+    if stored.is_some_and(|stored| stored.position == *expected) {
+        return Ok(());
+    }
+    Err(StateError::new("DiskApp::records does not return the records that DiskApp::apply was given"))
 }

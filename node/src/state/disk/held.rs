@@ -1,4 +1,7 @@
-//! `HeldView`: a read view that stays open between calls, without a thread.
+//! `HeldView`: a read view that stays open between calls, without occupying a thread.
+//!
+//! A task owns the view, and the handle has only a weak reference. So the view expires even if its handle is
+//! forgotten.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -9,36 +12,35 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::app::DiskApp;
 use super::error::StateError;
-use super::outgoing::{Ending, Patience, ended, until_end};
+use super::outgoing::{EndReason, Patience, Supervisor, view_ended};
 use super::reader::{DiskReader, unavailable};
 use super::site::{Disposal, OpenDatabase};
 
 /// How many views of one group may be held.
-pub(super) const HELD_AT_ONCE: usize = 1024;
+pub(super) const MAX_HELD_VIEWS: usize = 1024;
 /// How many more may be held for backups, so that other readers cannot lock them out.
-pub(super) const BACKUPS_AT_ONCE: usize = 4;
+pub(super) const MAX_BACKUP_VIEWS: usize = 4;
 
 /// A consistent view of a replica's state, for reading a result in several steps. See
 /// [`Group::hold_view`](crate::Group::hold_view), which creates it, for when it expires.
 pub struct HeldView<A: DiskApp> {
     reader: Arc<DiskReader<A>>,
-    /// A task owns it, so that it ends also if this handle is forgotten.
-    holding: Weak<Holding<A>>,
-    /// Tells that task of each use. It is closed when the view has ended.
-    uses: mpsc::Sender<()>,
-    ending: Ending,
+    view: Weak<OpenView<A>>,
+    /// Tells the task that owns the view about each use. It is closed once the view has ended.
+    use_tx: mpsc::Sender<()>,
+    end_reason: EndReason,
 }
 
-struct Holding<A: DiskApp> {
-    /// It is dropped before its database.
+struct OpenView<A: DiskApp> {
+    /// Declared first, so that it is dropped before its database.
     view: A::View,
     opened: Arc<OpenDatabase>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl<A: DiskApp> fmt::Debug for HeldView<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HeldView").field("has_ended", &self.uses.is_closed()).finish_non_exhaustive()
+        f.debug_struct("HeldView").field("has_ended", &self.use_tx.is_closed()).finish_non_exhaustive()
     }
 }
 
@@ -55,69 +57,90 @@ impl<A: DiskApp<View: Send + Sync>> HeldView<A> {
         &self,
         look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        // If the channel is full, the task learns of a use anyway.
-        let _ = self.uses.try_send(());
-        let (holding, uses, ending) = (self.holding.clone(), self.uses.downgrade(), self.ending.clone());
-        let answer = self.reader.on_query_thread(move |state| {
+        self.reset_idle_timer();
+        let view = self.view.clone();
+        let use_tx = self.use_tx.downgrade();
+        let end_reason = self.end_reason.clone();
+        let reading = self.reader.on_query_thread(move |state| {
             state.check_fault()?;
-            let is_held = uses.upgrade().is_some_and(|uses| !uses.is_closed());
-            let holding = holding.upgrade().filter(|_| is_held).ok_or_else(|| ending.explain(ended()))?;
-            // It was lost or fenced, and the replica has a sound state by now.
-            if matches!(*holding.opened.disposal.lock(), Disposal::SetAside) {
-                return Err(ended());
+            // Another read may be keeping the view alive although it has ended.
+            let has_ended = use_tx.upgrade().is_none_or(|use_tx| use_tx.is_closed());
+            let open_view = match view.upgrade() {
+                Some(open_view) if !has_ended => open_view,
+                _ => return Err(end_reason.explain(view_ended())),
+            };
+            // The replica is healthy again, but this view still shows the state that was lost or fenced.
+            if matches!(*open_view.opened.disposal.lock(), Disposal::SetAside) {
+                return Err(view_ended());
             }
-            state.checked(&holding.opened, look(&holding.view))
+            state.check_read(&open_view.opened, look(&open_view.view))
         });
-        let answer = answer.await;
-        let _ = self.uses.try_send(());
+        let answer = reading.await;
+        self.reset_idle_timer();
         answer
+    }
+
+    fn reset_idle_timer(&self) {
+        // If the channel is full, the task is about to learn of a use anyway.
+        let _ = self.use_tx.try_send(());
     }
 }
 
 impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
     /// See [`Group::hold_view`](crate::Group::hold_view).
     pub(crate) async fn hold(self: Arc<Self>, patience: Patience) -> Result<HeldView<A>, ReadError> {
-        let busy = |_| ReadError::Unavailable {
-            reason: format!("{HELD_AT_ONCE} views are already held, which is the limit"),
+        let Ok(permit) = self.held_view_permits.clone().try_acquire_owned() else {
+            let reason = format!("{MAX_HELD_VIEWS} views are already held, which is the limit");
+            return Err(ReadError::Unavailable { reason });
         };
-        let place = self.held.clone().try_acquire_owned().map_err(busy)?;
         self.check_memory_for_views()?;
-        self.hold_in(place, patience).await
+        self.hold_with_permit(permit, patience).await
     }
 
-    /// See [`Node::hold_backup`](crate::Node::hold_backup). Further backups compete with other views.
+    /// See [`Node::hold_backup`](crate::Node::hold_backup). Once the permits for backups are taken, further
+    /// backups compete with other views.
     pub(crate) async fn hold_for_backup(
         self: Arc<Self>,
         patience: Patience,
     ) -> Result<HeldView<A>, ReadError> {
-        match self.backups.clone().try_acquire_owned() {
-            Ok(place) => self.hold_in(place, patience).await,
+        match self.backup_permits.clone().try_acquire_owned() {
+            Ok(permit) => self.hold_with_permit(permit, patience).await,
             Err(_) => self.hold(patience).await,
         }
     }
 
-    async fn hold_in(
+    async fn hold_with_permit(
         self: Arc<Self>,
-        _place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
         patience: Patience,
     ) -> Result<HeldView<A>, ReadError> {
         let opening = self.on_query_thread(move |state| {
             let opened = state.current()?;
-            let view = state.checked(&opened, opened.database().typed::<A>().view())?;
-            Ok(Arc::new(Holding::<A> { view, opened, _place }))
+            let view = state.check_read(&opened, opened.database().typed::<A>().view())?;
+            Ok(Arc::new(OpenView::<A> { view, opened, _permit: permit }))
         });
-        let kept = opening.await?;
-        // The replica may have ended meanwhile, and its tasks with it.
+        let open_view = opening.await?;
+        // This fails if the replica has stopped in the meantime, in which case the task might never run.
         let env = self.state.site().map_err(unavailable)?.env.clone();
-        let ((uses, used), holding) = (mpsc::channel(1), Arc::downgrade(&kept));
-        let users = holding.clone();
-        let is_idle = move || users.strong_count() == 1;
-        let ending = Ending::default();
-        let end = until_end(&self.state, &kept.opened, (patience, ending.clone()), is_idle, used, None);
+
+        let (use_tx, use_rx) = mpsc::channel(1);
+        let view = Arc::downgrade(&open_view);
+        let watched_view = view.clone();
+        let end_reason = EndReason::default();
+        let supervisor = Supervisor {
+            patience,
+            end_reason: end_reason.clone(),
+            // The task has one reference, and each running read has another.
+            is_idle: move || watched_view.strong_count() == 1,
+            use_rx,
+            forward_tx: None,
+        };
+        let until_end = supervisor.until_view_ends(&self.state, &open_view.opened);
         env.spawn("view", async move {
-            end.await;
-            in_background(move || drop(kept));
+            until_end.await;
+            // Closing a view may block.
+            in_background(move || drop(open_view));
         });
-        Ok(HeldView { reader: self, holding, uses, ending })
+        Ok(HeldView { reader: self, view, use_tx, end_reason })
     }
 }

@@ -1,4 +1,8 @@
-//! Restores a snapshot into a new database while it arrives. The state that is in use stays as it is.
+//! Restores a snapshot into a new database while it is being received. The state in service is not touched.
+//!
+//! A [`Sink`] passes the chunks to a thread that runs [`DiskApp::restore`](crate::DiskApp::restore). That thread
+//! sees the end of its input only if the sink is finished. If the transfer is abandoned, it gets an error
+//! instead, so a truncated snapshot is never mistaken for a complete one.
 
 use std::io;
 use std::sync::Arc;
@@ -13,84 +17,101 @@ use openraft_adapters::{SnapshotSink, StorageError};
 use tokio::sync::{mpsc, oneshot};
 
 use super::records::Meta;
+use super::site::Site;
 use super::state::DiskState;
 use crate::base::pipe::ChunkReader;
 use crate::budget::Budget;
 use crate::budget::disk::Purpose;
 
-/// How many chunks may wait for the database.
-const WAITING_CHUNKS: usize = 2;
+/// How many chunks may be queued for the restoring thread.
+const MAX_QUEUED_CHUNKS: usize = 2;
 
-/// If it is dropped before it has finished, the new database is removed.
+const RECEIVING: &str = "receiving a snapshot";
+
+/// What the sink sends to the restoring thread.
+enum Message {
+    Chunk(Bytes),
+    End,
+}
+
+/// Receives one snapshot. Dropping it before it is finished removes the new database.
 pub(super) struct Sink {
-    offset: u64,
+    next_offset: u64,
     budget: Arc<Budget>,
     activity: Arc<AtomicU64>,
     state: Arc<DiskState>,
-    /// `None` is the end of the content.
-    chunks: mpsc::Sender<Option<Bytes>>,
-    restored: oneshot::Receiver<Result<(), StorageError>>,
+    message_tx: mpsc::Sender<Message>,
+    result_rx: oneshot::Receiver<Result<(), StorageError>>,
 }
 
 impl Sink {
-    /// Starts the thread that restores the snapshot `meta`, and leaves the result with `state`.
+    /// Starts the thread that restores the snapshot `meta`. If that succeeds, `state` keeps the new database until
+    /// it is [taken](DiskState::take_received).
     pub(super) fn open(state: &Arc<DiskState>, meta: &Meta) -> Result<Box<Self>, StorageError> {
-        let ((chunks, arriving), (tell, restored)) = (mpsc::channel(WAITING_CHUNKS), oneshot::channel());
-        let mut input = content(arriving, state.closing().boxed());
-        let (site, state, meta) = (state.site()?, state.clone(), meta.clone());
-        let (budget, activity, of_sink) = (site.budget.clone(), site.opener.activity.clone(), state.clone());
-        let thread = move || {
-            let made = site.make(Some((&meta, &mut input)));
-            let made = made.map_err(|error| {
-                if error.is_lack_of_room() {
-                    state.discard_received_before(u64::MAX);
-                }
-                state.failed(&site, &format!("restoring snapshot {:?} as", meta.name()), &error)
-            });
+        let (message_tx, message_rx) = mpsc::channel(MAX_QUEUED_CHUNKS);
+        let (result_tx, result_rx) = oneshot::channel();
+        let mut content = Content { status: Status::Receiving, closing: state.closing().boxed(), message_rx };
+        let mut input = ChunkReader::new(move || content.next_chunk());
+
+        let site = state.site()?;
+        let budget = site.budget.clone();
+        let activity = site.opener.activity.clone();
+        let meta = meta.clone();
+        let thread_state = state.clone();
+        let work = Box::new(move || {
+            let result = restore(&site, meta, &mut input, &thread_state);
             // The sink may have been dropped.
-            let _ = tell.send(made.and_then(|part| state.keep_received(meta, part)));
-        };
-        let started = Thread::start("raft-restore", Box::new(thread));
-        started.map_err(|error| StorageError::new("receiving a snapshot", &error))?;
-        Ok(Box::new(Self { offset: 0, budget, activity, state: of_sink, chunks, restored }))
+            let _ = result_tx.send(result);
+        });
+        Thread::start("raft-restore", work).map_err(|error| StorageError::new(RECEIVING, &error))?;
+        Ok(Box::new(Self { next_offset: 0, budget, activity, state: state.clone(), message_tx, result_rx }))
     }
 
-    async fn result(&mut self) -> Result<(), StorageError> {
-        let panicked = |_| Err(StorageError::message("receiving a snapshot", "DiskApp::restore panicked"));
-        (&mut self.restored).await.unwrap_or_else(panicked)
+    /// Fails rather than let the snapshot use up the reserve, which the log and the other states need.
+    fn check_space(&self) -> Result<(), StorageError> {
+        let Some(disk) = self.budget.disk() else { return Ok(()) };
+        if disk.lacking(Purpose::Checkpoint, 0) == 0 {
+            return Ok(());
+        }
+        let reason = format!(
+            "the disk has only {} MiB left, and needs space for both the old and the new state",
+            disk.free >> 20
+        );
+        let cause = StorageError::message(RECEIVING, reason);
+        self.state.record_shortage(&cause);
+        self.state.discard_received();
+        Err(cause)
+    }
+
+    /// Waits for the result of the restoring thread.
+    async fn wait_for_result(&mut self) -> Result<(), StorageError> {
+        match (&mut self.result_rx).await {
+            Ok(result) => result,
+            Err(_) => Err(StorageError::message(RECEIVING, "DiskApp::restore panicked")),
+        }
     }
 }
 
 #[async_trait]
 impl SnapshotSink for Sink {
     async fn write_at(&mut self, offset: u64, chunk: Bytes) -> Result<(), StorageError> {
-        if offset != self.offset {
-            let reason = format!("got a chunk at byte {offset}, but expected byte {}", self.offset);
-            return Err(StorageError::message("receiving a snapshot", reason));
+        if offset != self.next_offset {
+            let reason = format!("got a chunk at byte {offset}, but expected byte {}", self.next_offset);
+            return Err(StorageError::message(RECEIVING, reason));
         }
-        // The log and the other states need the reserve.
-        if let Some(disk) = self.budget.disk().filter(|disk| disk.lacking(Purpose::Checkpoint, 0) > 0) {
-            let reason = format!(
-                "the disk has only {} MiB left, and needs space for both the old and the new state",
-                disk.free >> 20
-            );
-            let cause = StorageError::message("receiving a snapshot", reason);
-            self.state.record_shortage(Some(cause.clone()));
-            self.state.discard_received_before(u64::MAX);
-            return Err(cause);
-        }
-        self.offset += chunk.len() as u64;
-        match self.chunks.send(Some(chunk)).await {
+        self.check_space()?;
+        self.next_offset += chunk.len() as u64;
+        match self.message_tx.send(Message::Chunk(chunk)).await {
             Ok(()) => Ok(()),
-            // Before the end of the content, the thread ends only with an error.
-            Err(_) => self.result().await,
+            // The thread has stopped before the end of the snapshot, so it has an error to report.
+            Err(_) => self.wait_for_result().await,
         }
     }
 
     async fn finish(mut self: Box<Self>) -> Result<(), StorageError> {
-        // If this fails, the result says why.
-        let _ = self.chunks.send(None).await;
-        self.result().await
+        // If the thread has already stopped, its result says why.
+        let _ = self.message_tx.send(Message::End).await;
+        self.wait_for_result().await
     }
 
     async fn abort(self: Box<Self>) {}
@@ -100,33 +121,63 @@ impl SnapshotSink for Sink {
     }
 }
 
-/// The content, for the thread. Only a sink that finishes gives it an end: otherwise reads fail.
-fn content(mut arriving: mpsc::Receiver<Option<Bytes>>, mut closing: BoxFuture<'static, ()>) -> ChunkReader {
-    let mut end = None;
-    ChunkReader::new(move || {
-        if end.is_none() {
-            let next = block_on(async {
-                tokio::select! {
-                    biased;
-                    () = &mut closing => None,
-                    next = arriving.recv() => next,
-                }
-            });
-            match next {
-                Some(Some(chunk)) => return Ok(Some(chunk)),
-                Some(None) => end = Some(End::Whole),
-                None => end = Some(End::Cut),
+/// Builds a staged state from `input`, and hands it to `state`. This blocks.
+fn restore(
+    site: &Arc<Site>,
+    meta: Meta,
+    input: &mut ChunkReader,
+    state: &DiskState,
+) -> Result<(), StorageError> {
+    match site.stage(Some((&meta, input))) {
+        Ok(staged) => state.keep_received(meta, staged),
+        Err(error) => {
+            if error.is_lack_of_room() {
+                // An earlier snapshot may be taking up the space that the next attempt needs.
+                state.discard_received();
             }
+            Err(state.record_error(site, &format!("restoring snapshot {:?} as", meta.name()), &error))
         }
-        match end {
-            Some(End::Whole) => Ok(None),
-            _ => Err(io::Error::other("the transfer was abandoned")),
-        }
-    })
+    }
+}
+
+/// The restoring thread's end of the channel.
+struct Content {
+    status: Status,
+    /// Completes when the replica stops.
+    closing: BoxFuture<'static, ()>,
+    message_rx: mpsc::Receiver<Message>,
 }
 
 #[derive(Clone, Copy)]
-enum End {
-    Whole,
-    Cut,
+enum Status {
+    Receiving,
+    Complete,
+    /// The sink was dropped before it was finished, or the replica is stopping.
+    Abandoned,
+}
+
+impl Content {
+    /// Blocks until there is a chunk. The end, or an error, is repeated on every later call.
+    fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
+        loop {
+            match self.status {
+                Status::Receiving => {}
+                Status::Complete => return Ok(None),
+                Status::Abandoned => return Err(io::Error::other("the transfer was abandoned")),
+            }
+            match block_on(self.receive()) {
+                Some(Message::Chunk(chunk)) => return Ok(Some(chunk)),
+                Some(Message::End) => self.status = Status::Complete,
+                None => self.status = Status::Abandoned,
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> Option<Message> {
+        tokio::select! {
+            biased;
+            () = &mut self.closing => None,
+            message = self.message_rx.recv() => message,
+        }
+    }
 }

@@ -1,7 +1,10 @@
-//! Keeps a replica from deleting the last copy of moved rows, whether by a log entry or by a snapshot.
+//! Keeps a replica from deleting the last copy of moved rows, whether through a log entry or a snapshot.
 //!
-//! The rows go into a file unless their owner promptly confirms that it has them. If it does so later, the file is removed.
-//! None of this changes the replicated state.
+//! A replica may apply a deletion long after it was proposed, when the group that took over the rows has lost
+//! them. So it first asks that group, their *owner*. Unless the owner promptly confirms that it has the rows,
+//! they are written to a file. If the confirmation arrives later, the file is removed.
+//!
+//! None of this changes the replicated state. See "Late deletions" in `docs/internals/slots.md`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,131 +18,232 @@ use super::app::DiskApp;
 use super::error::StateError;
 use super::machine::DiskMachine;
 use super::room::{ChangeError, RETRY_BACKOFF};
-use super::set_aside::Destination;
-use super::site::{OpenDatabase, StagedState};
+use super::set_aside::{Destination, RowsOutcome};
+use super::site::{OpenDatabase, Site, StagedState};
 use crate::base::any_types::AnyTypes;
 use crate::base::threads::CHANGES;
 use crate::base::types::NodeTypes;
+use crate::budget::disk::Purpose;
 use crate::plan::local::departures::{Departure, Rows};
 
-/// How long an entry waits for the owner. Clients of the group wait too, and the rows are usually those of one move.
-const ENTRY_WAITS: Duration = Duration::from_millis(500);
-/// A snapshot waits longer, because it may cover a whole resize.
-pub(super) const SNAPSHOT_WAITS: Duration = Duration::from_secs(10);
+/// How long an entry waits for the owner's answer. This is short because the group's clients wait too, and the
+/// file would usually have the rows of only one move.
+const OWNER_TIMEOUT_FOR_ENTRY: Duration = Duration::from_millis(500);
+/// A snapshot waits longer, because it may span a whole resize.
+pub(super) const OWNER_TIMEOUT_FOR_SNAPSHOT: Duration = Duration::from_secs(10);
 
 const SAVING: &str = "setting aside moved rows of";
 
-/// What has become of the moved rows in a state that a snapshot replaces.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// What happened to the moved rows of a state that a snapshot is about to replace.
+#[derive(Clone, Copy)]
 pub(super) enum OldRows {
-    /// They are in a file or at their owner, or there are none.
+    /// They are in a file, their owner has them, or there are none.
     Saved,
-    /// The state is corrupt, missing or fenced. What is left of it must be set aside.
+    /// They could not be saved, usually because the state is corrupt, missing or fenced. Whatever is left of
+    /// the state must be set aside.
     Unreadable,
 }
 
-/// Splits `entries` so that only the first entry of a part can delete slots.
+/// Splits `entries` before each plan change, so that only the first entry of a part can delete slots.
 pub(super) fn split<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Vec<EntryRange<C>> {
-    let edits = entries.iter().skip(1).filter(|it| it.plan_change().is_some()).map(|it| it.log_id.index);
-    let bounds: Vec<u64> =
-        entries.first_index().into_iter().chain(edits).chain(entries.end_index()).collect();
-    bounds.windows(2).map(|pair| entries.slice(pair[0]..pair[1])).collect()
+    let mut parts = Vec::new();
+    let Some(mut start) = entries.first_index() else { return parts };
+    let Some(end) = entries.end_index() else { return parts };
+    for entry in entries.iter().skip(1) {
+        if entry.plan_change().is_some() {
+            parts.push(entries.slice(start..entry.log_id.index));
+            start = entry.log_id.index;
+        }
+    }
+    parts.push(entries.slice(start..end));
+    parts
 }
 
-/// What such a part deletes in a state with this `table`.
+/// The slots that `part` deletes from a state whose plan table is `table`. `part` must come from [`split`].
 pub(super) fn departure<C: RaftTypeConfig>(table: &PlanTable, part: &EntryRange<C>) -> Option<Departure> {
-    Departure::by_entry(table, part.iter().next()?.plan_change()?)
+    let first_entry = part.iter().next()?;
+    Departure::by_entry(table, first_entry.plan_change()?)
 }
 
 impl<A: DiskApp> DiskMachine<A> {
+    /// Only rows in the library's tables can move, and only if the application has keys. Group 0 owns no slots.
     pub(super) fn has_movable_rows(&self) -> bool {
         A::TABLES.is_some() && self.group != 0 && A::keys().is_some()
     }
 
-    fn slot_table(&self) -> Option<&PlanTable> {
-        self.ledger.as_ref().filter(|_| self.has_movable_rows()).map(|ledger| ledger.sessions.plan())
-    }
-
-    /// Call this before applying one of the parts that [`split`] returns.
+    /// Saves the rows that `part` is about to delete. It must be one of the parts that [`split`] returns.
     pub(super) async fn save_before_entries(
         &mut self,
         part: &EntryRange<NodeTypes<A>>,
     ) -> Result<(), ChangeError> {
-        let Some(departure) = self.slot_table().and_then(|table| departure(table, part)) else {
+        let Some(ledger) = &self.ledger else { return Ok(()) };
+        if !self.has_movable_rows() {
             return Ok(());
-        };
-        self.save(departure, ENTRY_WAITS).boxed().await
+        }
+        debug_assert!(
+            part.iter().skip(1).all(|entry| entry.plan_change().is_none()),
+            "only the first entry of {part:?} may change the plan"
+        );
+        let Some(departure) = departure(ledger.sessions.plan(), part) else { return Ok(()) };
+        self.save_rows(departure, OWNER_TIMEOUT_FOR_ENTRY).boxed().await
     }
 
-    /// Call this before `part` is completed, because from then on even a restart discards the log.
+    /// Saves the rows and the log entries that installing `staged` would discard, and hands `staged` back.
+    ///
+    /// Call this before `staged` is completed, because from then on even a restart discards the log.
     pub(super) async fn save_before_snapshot(
         &mut self,
-        part: StagedState,
+        staged: StagedState,
     ) -> Result<(StagedState, OldRows), StorageError> {
         if !self.has_movable_rows() {
-            return Ok((part, OldRows::Saved));
+            return Ok((staged, OldRows::Saved));
         }
         let site = self.state.site()?;
-        let (new, part) = CHANGES.run(false, move || (part.records(), part)).await;
-        let new = new.and_then(|new| new.sessions::<AnyTypes>());
-        let new = new.map_err(|error| self.state.failed(&site, SAVING, &error))?;
-        let is_usable = self.state.current().is_ok() && self.state.gauges.raised_fence().is_none();
-        let table = self.slot_table().filter(|_| is_usable);
-        let is_saved = match table.and_then(|table| Departure::by_snapshot(table, new.plan())) {
-            Some(departure) => self.save(departure, SNAPSHOT_WAITS).await.is_ok(),
-            None => is_usable,
-        };
-        let old = if is_saved { OldRows::Saved } else { OldRows::Unreadable };
-        self.save_log(new.plan(), old).await.map(|()| (part, old))
+        let (records, staged) = CHANGES.run(false, move || (staged.records(), staged)).await;
+        let new_sessions = records
+            .and_then(|records| records.sessions::<AnyTypes>())
+            .map_err(|error| self.state.record_error(&site, SAVING, &error))?;
+        let new_table = new_sessions.plan();
+
+        let old_rows = self.save_rows_missing_from(new_table).await;
+        self.save_log(new_table, old_rows).await?;
+        Ok((staged, old_rows))
     }
 
-    /// Returns once the rows are in a file, or are known to be safe.
-    async fn save(&mut self, departure: Departure, patience: Duration) -> Result<(), ChangeError> {
-        let (site, slots, sought) = (self.state.site()?, departure.slots.clone(), departure.slots.clone());
-        if !self.change(SAVING, move |opened| has_rows(opened, &sought)).await? {
+    /// Saves the rows that the state would give up for a snapshot whose plan table is `new_table`.
+    async fn save_rows_missing_from(&mut self, new_table: &PlanTable) -> OldRows {
+        let is_usable = self.state.current().is_ok() && self.state.gauges.raised_fence().is_none();
+        if !is_usable {
+            return OldRows::Unreadable;
+        }
+        let Some(ledger) = &self.ledger else { return OldRows::Saved };
+        let Some(departure) = Departure::by_snapshot(ledger.sessions.plan(), new_table) else {
+            return OldRows::Saved;
+        };
+        match self.save_rows(departure, OWNER_TIMEOUT_FOR_SNAPSHOT).await {
+            Ok(()) => OldRows::Saved,
+            Err(_) => OldRows::Unreadable,
+        }
+    }
+
+    /// Returns once the departing rows are in a file, or their owner has confirmed that it has them.
+    async fn save_rows(&mut self, departure: Departure, owner_timeout: Duration) -> Result<(), ChangeError> {
+        let site = self.state.site()?;
+        let slots = departure.slots.clone();
+        let thread_slots = slots.clone();
+        if !self.change(SAVING, move |opened| has_rows(opened, &thread_slots)).await? {
             return Ok(());
         }
-        let (answer, mut pauses) = (self.context.departures.ask(departure).boxed().shared(), RETRY_BACKOFF);
-        let mut rows = site.env.timeout(patience, answer.clone()).await.ok().flatten();
-        while rows != Some(Rows::Safe) {
-            let dir = self.context.store.upgrade().map(|store| store.dir().to_owned());
-            let dir = dir.ok_or_else(|| site.failed(SAVING, "the node has stopped"))?;
-            let (group, spare_bytes) =
-                (self.group, site.budget.allowance(crate::budget::disk::Purpose::NewData));
-            let to = Destination { dir, group, spare_bytes, is_provisional: rows.is_none() };
-            let (state, slots) = (self.state.clone(), slots.clone());
-            let write = move |opened: &OpenDatabase| {
-                let view = opened.database().view()?;
-                view.tables().map_or(Ok(Ok(None)), |tables| state.row_files.write(tables, &slots, &to))
-            };
-            match self.change(SAVING, write).await? {
-                Ok(Some(file)) if rows.is_none() => {
-                    site.env.spawn("unconfirmed-rows", remove_if_safe(file, answer));
-                    break;
+
+        let pending_answer = self.context.departures.ask(departure).boxed().shared();
+        let mut answer = site.env.timeout(owner_timeout, pending_answer.clone()).await.ok().flatten();
+        let mut backoff = RETRY_BACKOFF;
+        while answer != Some(Rows::Safe) {
+            let destination = self.destination_for_rows(&site, answer)?;
+            let error = match self.write_rows(slots.clone(), destination).await? {
+                RowsOutcome::Written(file) => {
+                    if answer.is_none() {
+                        site.env.spawn("unconfirmed-rows", remove_if_safe(file, pending_answer));
+                    }
+                    return Ok(());
                 }
-                Ok(_) => break,
-                Err(reason) => tokio::select! {
-                    biased;
-                    Some(late) = answer.clone(), if rows.is_none() => rows = Some(late),
-                    paused = self.state.pause(site.failed(SAVING, reason), &mut pauses) => paused?,
-                },
+                RowsOutcome::NoFileNeeded => return Ok(()),
+                RowsOutcome::NotWritten(error) => error,
+            };
+            // Retry after a pause. Meanwhile a late answer may make the file unnecessary.
+            tokio::select! {
+                biased;
+                Some(late_answer) = pending_answer.clone(), if answer.is_none() => answer = Some(late_answer),
+                paused = self.state.back_off(site.error(SAVING, error), &mut backoff) => paused?,
             }
         }
         Ok(())
+    }
+
+    /// The file is provisional if the owner has not given an `answer` yet.
+    fn destination_for_rows(&self, site: &Site, answer: Option<Rows>) -> Result<Destination, StorageError> {
+        let Some(dir) = self.context.store.upgrade().map(|store| store.dir().to_owned()) else {
+            return Err(site.error(SAVING, "the node has stopped"));
+        };
+        Ok(Destination {
+            dir,
+            group: self.group,
+            max_bytes: site.budget.allowance(Purpose::NewData),
+            is_provisional: answer.is_none(),
+        })
+    }
+
+    async fn write_rows(
+        &mut self,
+        slots: SlotSet,
+        destination: Destination,
+    ) -> Result<RowsOutcome, ChangeError> {
+        let state = self.state.clone();
+        let writing = self.change(SAVING, move |opened| {
+            let view = opened.database().view()?;
+            let Some(tables) = view.tables() else { return Ok(RowsOutcome::NoFileNeeded) };
+            state.row_files.write(tables, &slots, &destination)
+        });
+        writing.await
     }
 }
 
 fn has_rows(opened: &OpenDatabase, slots: &SlotSet) -> Result<bool, StateError> {
     let view = opened.database().view()?;
     let Some(tables) = view.tables() else { return Ok(false) };
-    slots.ranges().try_fold(false, |found, range| Ok(found || tables.has_rows_in(&range)?))
+    for range in slots.ranges() {
+        if tables.has_rows_in(&range)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
-/// If the node stops first, the file stays.
+/// Removes `file` if the owner confirms that it has the rows. If the node stops first, the file stays.
 pub(super) async fn remove_if_safe(file: PathBuf, answer: impl Future<Output = Option<Rows>>) {
     if answer.await == Some(Rows::Safe) {
         tracing::info!(file = %file.display(), "removing rows that were set aside, because their owner has them");
-        // A file that stays only takes up space.
+        // If this fails, the file merely takes up space.
         drop(CHANGES.run(false, move || fs::remove_file(&file)).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use openraft_adapters::{Entry, EntryPayload};
+    use openraft_engine::LogId;
+
+    use super::*;
+
+    /// Entries 1 to `count`.
+    fn entries(count: u64, plan_changes: &[u64]) -> EntryRange<AnyTypes> {
+        let mut entries = Vec::new();
+        for index in 1..=count {
+            let log_id = LogId::new(1, 1, index);
+            if plan_changes.contains(&index) {
+                entries.push(Entry::changing_plan(log_id, Bytes::from(vec![0])));
+            } else {
+                entries.push(Entry::new(log_id, EntryPayload::Blank));
+            }
+        }
+        EntryRange::from_entries(entries)
+    }
+
+    #[test]
+    fn each_plan_change_starts_a_new_part() {
+        let table = [
+            (0, vec![], vec![]),
+            (3, vec![], vec![vec![1, 2, 3]]),
+            (3, vec![1], vec![vec![1, 2, 3]]),
+            (3, vec![3], vec![vec![1, 2], vec![3]]),
+            (4, vec![1, 2, 3], vec![vec![1], vec![2], vec![3, 4]]),
+        ];
+        for (count, plan_changes, expected) in table {
+            let parts = split(&entries(count, &plan_changes));
+            let indexes: Vec<Vec<u64>> =
+                parts.iter().map(|part| part.iter().map(|entry| entry.log_id.index).collect()).collect();
+            assert_eq!(indexes, expected, "{count} entries, plan changes at {plan_changes:?}");
+        }
     }
 }

@@ -1,26 +1,30 @@
-//! Runs a [`DiskApp`]: an application that keeps its state in a database of its own.
+//! Runs a [`DiskApp`](crate::DiskApp): an application that keeps its state in its own database.
 //!
-//! - `app` is the trait, with its `batch` and its `error`. `records` are what the library keeps in the
-//!   database.
-//! - `machine` is the state machine. `start` opens its database, and `verdict` decides what to do with it.
-//!   `syncing` makes it durable, and `room` waits for a full disk. `reporter` is how a database speaks first.
-//! - `state` is what the machine shares with readers, peers and the core. `site` opens and creates databases,
-//!   and `database` hides their type.
-//! - `outgoing` streams from a read view, and `incoming` into a new database.
-//! - `checkpoint` is what stands in the store in the place of a snapshot.
-//! - `reader` answers queries, `sharing` lets them share a view, and `held` keeps one between them.
-//!   `slots` reads the rows that are listed or moved, and `set_aside` saves those that a recovery deletes.
-//!   `last_copy` decides when a replica must do that on its own, and `unapplied` saves the entries that they lack.
-//! - `rehash` gives a hash to tables that have none.
-//! - `offline` reads the state of a node that does not run, and `salvage` extracts rows from it.
+//! | area | modules |
+//! |---|---|
+//! | What an application sees | `app` is the trait, which uses `batch`, `error` and `reporter` |
+//! | What is stored | `records` are the library's data in the database. A `checkpoint` takes the place of a snapshot |
+//! | Databases | `site` creates, opens and disposes of them, and `database` erases their type. `state` has the one that is in service |
+//! | The state machine | `machine`, with `applying`, `syncing` and `installing` |
+//! | Startup | `start` opens the database, and `verdict` decides what to do with it |
+//! | A full disk | `room` waits for free space, and `reopening` recovers from a failed write |
+//! | Transfers | `outgoing` streams from a read view through `chunks`. `incoming` restores into a new database |
+//! | Reads | `reader` answers queries, `sharing` lets them share a view, and `held` keeps a view between calls |
+//! | Moving slots | `slots` reads their rows. `last_copy` decides when rows must be saved before a deletion, `set_aside` writes them to a file, and `unapplied` saves the log entries that they lack |
+//! | Comparing replicas | `rehash` gives a hash to tables that have none |
+//! | Offline tools | `offline` reads the state of a stopped node, and `salvage` extracts rows from it |
+//! | Simulation | `mirror` runs a database that uses real files on a simulated disk |
 
 pub(crate) mod app;
+mod applying;
 pub(crate) mod batch;
 pub(crate) mod checkpoint;
+mod chunks;
 pub(crate) mod database;
 pub(crate) mod error;
 pub(crate) mod held;
 mod incoming;
+mod installing;
 mod last_copy;
 pub(crate) mod machine;
 #[cfg(feature = "testing")]
@@ -30,6 +34,7 @@ pub(crate) mod outgoing;
 pub(crate) mod reader;
 pub(crate) mod records;
 pub(crate) mod rehash;
+mod reopening;
 pub(crate) mod reporter;
 mod room;
 pub(crate) mod salvage;

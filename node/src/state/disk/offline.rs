@@ -1,19 +1,21 @@
-//! Reads the state on disk of a node that does not run. All calls block.
+//! Reads the on-disk state of a node that is not running. All calls block.
 //!
-//! A database may write when it is opened, so whatever only looks opens a temporary copy.
+//! A database may write to its files when it is opened. So anything that only reads works on a temporary copy,
+//! unless the opener is known not to write.
 
 use std::io::{self, Write};
 
 use openraft_adapters::PlanTable;
 use openraft_storage_sled::{StateCopy, StateOwner, StatePlace};
 
-use super::database::{Database, Export, StateOpener};
+use super::database::{Database, Export, StateOpener, required_records};
 use super::error::StateError;
 use super::records::{Meta, Position};
+use super::start::wrong_owner_message;
 pub(crate) use super::start::{OF_ANOTHER_HISTORY, why_lost};
 use crate::base::any_types::AnyTypes;
 
-/// The state that counts in one place, and how to open it.
+/// A replica's newest state, and how to open it.
 #[derive(Clone)]
 pub(crate) struct StoredState {
     pub(crate) opener: StateOpener,
@@ -22,31 +24,42 @@ pub(crate) struct StoredState {
 }
 
 impl StoredState {
+    /// A temporary copy of the state's files. Unreadable blocks count as corruption.
     pub(super) fn copy(&self) -> Result<StateCopy, StateError> {
-        match self.place.temporary_copy(self.number)? {
-            (copy, 0) => Ok(copy),
-            (_, blocks) => Err(StateError::damaged(format!("the disk cannot read {blocks} of its blocks"))),
+        let (copy, unreadable_blocks) = self.place.temporary_copy(self.number)?;
+        if unreadable_blocks > 0 {
+            return Err(StateError::damaged(format!(
+                "the disk cannot read {unreadable_blocks} of its blocks"
+            )));
         }
+        Ok(copy)
     }
 
+    /// Calls `read` with the database, without changing the original files.
     fn read<T>(&self, read: impl FnOnce(&dyn Database) -> Result<T, StateError>) -> Result<T, StateError> {
-        let copy = (!self.opener.only_inspects_tables).then(|| self.copy()).transpose()?;
-        let dir = copy.as_ref().map_or_else(|| self.place.state(self.number), |copy| copy.path().to_owned());
+        let copy = if self.opener.only_inspects_tables { None } else { Some(self.copy()?) };
+        let dir = match &copy {
+            Some(copy) => copy.path().to_owned(),
+            None => self.place.state(self.number),
+        };
         let database = self.opener.open(self.place.group(), &dir)?;
         read(&*database)
     }
 
-    /// Writes the whole state as a snapshot. `begin` gets its description first, and says where to write.
+    /// Verifies the state and writes it as a snapshot. `begin` gets the metadata, and returns the writer.
     pub(crate) fn export<W: Write>(&self, begin: impl FnOnce(Meta) -> W) -> Result<(), StateError> {
         self.read(|database| export(database, begin))
     }
 
-    /// Reads the whole state, and returns what [`records`](Self::records) does.
+    /// Like [`records`](Self::records), but first reads the whole state to check that it is intact.
     pub(crate) fn examine(&self, owner: Option<StateOwner>) -> Result<(Position, PlanTable), StateError> {
-        self.read(|database| export(database, |_| io::sink()).and_then(|()| self.records_in(database, owner)))
+        self.read(|database| {
+            export(database, |_| io::sink())?;
+            self.records_in(database, owner)
+        })
     }
 
-    /// How far the state is, and its plan table. Fails unless it belongs to `owner`.
+    /// The position and the plan table of the state. If an `owner` is given, fails unless the state belongs to it.
     pub(crate) fn records(&self, owner: Option<StateOwner>) -> Result<(Position, PlanTable), StateError> {
         self.read(|database| self.records_in(database, owner))
     }
@@ -54,20 +67,22 @@ impl StoredState {
     fn records_in(
         &self,
         database: &dyn Database,
-        owner: Option<StateOwner>,
+        expected_owner: Option<StateOwner>,
     ) -> Result<(Position, PlanTable), StateError> {
-        let stored = database.view()?.records()?;
-        let stored = stored.ok_or_else(|| StateError::damaged("the library's records are missing"))?;
-        let (plan, position) = (stored.sessions::<AnyTypes>()?.plan().clone(), stored.position);
-        match owner.filter(|owner| *owner != position.owner) {
-            Some(owner) if !self.place.was_owned_by(position.owner)? => {
-                Err(StateError::damaged(super::start::foreign(position.owner, owner)))
-            }
-            _ => Ok((position, plan)),
+        let stored = required_records(&*database.view()?)?;
+        let plan = stored.sessions::<AnyTypes>()?.plan().clone();
+        let recorded_owner = stored.position.owner;
+        // After a recovery, the records name the former owner until the next start.
+        if let Some(expected_owner) = expected_owner
+            && expected_owner != recorded_owner
+            && !self.place.was_owned_by(recorded_owner)?
+        {
+            return Err(StateError::damaged(wrong_owner_message(recorded_owner, expected_owner)));
         }
+        Ok((stored.position, plan))
     }
 
-    /// Opens the state itself, and makes it durable.
+    /// Opens the original files, makes them durable, and returns the position of the state.
     pub(crate) fn sync(&self) -> Result<Position, StateError> {
         self.place.forget_cached(self.number)?;
         let database = self.opener.open(self.place.group(), &self.place.state(self.number))?;

@@ -1,4 +1,7 @@
-//! `DiskReader`: answers queries from read views, beside the writes.
+//! `DiskReader`: answers queries and opens streams, from read views that run concurrently with writes.
+//!
+//! The application's code runs on query threads, with a limit on how many reads of one group run at a time. A
+//! state that is fenced or has a fault answers no queries.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -10,19 +13,18 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{BoxStream, try_unfold};
 use openraft_adapters::{DurableState, SnapshotSource, StorageError, UNKNOWN_LENGTH};
-use openraft_client::{ReadError, SlotSet};
+use openraft_client::{Key, ReadError, SlotSet};
 use openraft_storage_sled::SledStore;
 use tokio::sync::Semaphore;
 
 use super::app::DiskApp;
 use super::error::StateError;
-use super::held::{BACKUPS_AT_ONCE, HELD_AT_ONCE};
+use super::held::{MAX_BACKUP_VIEWS, MAX_HELD_VIEWS};
 use super::outgoing::{self, Patience};
-use super::set_aside::Destination;
+use super::set_aside::{Destination, RowsOutcome};
 use super::sharing::SharedReads;
-use super::site::OpenDatabase;
 use super::state::DiskState;
-use super::unapplied;
+use super::{slots, unapplied};
 use crate::base::threads::{Lane, QUERIES_AT_ONCE};
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
@@ -30,9 +32,9 @@ use crate::plan::local::keyed::{moved, without_tables};
 use crate::plan::stored::messages::Look;
 use crate::state::{AnyState, Gauges};
 
-/// How many streams of one group may be open. Each has a thread, a view and 1 MiB.
-const STREAMS_AT_ONCE: usize = 16;
-const FOR_STREAMS: Patience = Patience {
+/// How many streams of one group may be open. Each takes a thread, a view and a 1 MiB buffer.
+const MAX_STREAMS: usize = 16;
+const STREAM_LIMITS: Patience = Patience {
     idle: Duration::from_secs(30),
     total: Some(Duration::from_secs(600)),
     purpose: Purpose::ClientView,
@@ -40,33 +42,39 @@ const FOR_STREAMS: Patience = Patience {
 
 pub(crate) struct DiskReader<A: DiskApp> {
     pub(super) state: Arc<DiskState>,
-    /// It has the replica's log.
+    /// The store that has the replica's log.
     pub(super) store: OnceLock<Weak<SledStore<NodeTypes<A>>>>,
-    pub(super) queries: Arc<Semaphore>,
+    pub(super) query_permits: Arc<Semaphore>,
     pub(super) lane: Lane,
-    streams: Arc<Semaphore>,
-    pub(super) held: Arc<Semaphore>,
-    pub(super) backups: Arc<Semaphore>,
+    stream_permits: Arc<Semaphore>,
+    pub(super) held_view_permits: Arc<Semaphore>,
+    pub(super) backup_permits: Arc<Semaphore>,
     pub(super) shared: SharedReads<A>,
-    /// Held while rows are set aside. That may take longer than its caller waits, who then asks again.
-    setting_aside: Arc<Semaphore>,
+    /// Held while rows are being set aside. That may take so long that the caller gives up and retries, and the
+    /// retries should wait here rather than on query threads.
+    set_aside_permit: Arc<Semaphore>,
 }
 
 impl<A: DiskApp> DiskReader<A> {
     pub(super) fn new() -> Self {
-        let (queries, streams) = (Semaphore::new(QUERIES_AT_ONCE as usize), Semaphore::new(STREAMS_AT_ONCE));
         Self {
             state: Arc::new(DiskState::new()),
             store: OnceLock::new(),
-            queries: queries.into(),
+            query_permits: Semaphore::new(QUERIES_AT_ONCE as usize).into(),
             lane: Lane::new(),
-            streams: streams.into(),
-            held: Semaphore::new(HELD_AT_ONCE).into(),
-            backups: Semaphore::new(BACKUPS_AT_ONCE).into(),
+            stream_permits: Semaphore::new(MAX_STREAMS).into(),
+            held_view_permits: Semaphore::new(MAX_HELD_VIEWS).into(),
+            backup_permits: Semaphore::new(MAX_BACKUP_VIEWS).into(),
             shared: SharedReads::new(),
-            setting_aside: Semaphore::new(1).into(),
+            set_aside_permit: Semaphore::new(1).into(),
         }
     }
+}
+
+/// Whether the slot of `key` is no longer served in `view`.
+fn has_slot_left<A: DiskApp>(view: &A::View, key: Option<Key>) -> bool {
+    let served = A::TABLES.and_then(|tables| tables(view).slots());
+    key.zip(served).is_some_and(|(key, served)| !served.contains(key.slot()))
 }
 
 pub(super) fn unavailable(cause: StorageError) -> ReadError {
@@ -81,71 +89,87 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
 
     fn check(&self) -> Result<(), ReadError> {
         self.state.gauges.check_fence()?;
-        self.state.loss().map_or(Ok(()), |cause| Err(unavailable(cause)))
+        match self.state.loss() {
+            Some(cause) => Err(unavailable(cause)),
+            None => Ok(()),
+        }
     }
 
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
         let key = self.state.gauges.admit::<A>(&query)?;
-        // The slot may have left since. Only the view itself can tell.
-        let has_left = move |view: &A::View| {
-            let served = A::TABLES.and_then(|tables| tables(view).slots());
-            key.zip(served).is_some_and(|(key, served)| !served.contains(key.slot()))
-        };
-        self.look(move |view| if has_left(view) { Ok(Err(moved())) } else { A::query(view, query).map(Ok) })
-            .await?
+        let answering = self.look(move |view| {
+            // The slot may have moved since the query was admitted. Only the view itself can tell.
+            if has_slot_left::<A>(view, key) {
+                return Ok(Err(moved()));
+            }
+            A::query(view, query).map(Ok)
+        });
+        answering.await?
     }
 
     fn has_tables(&self) -> bool {
         A::TABLES.is_some()
     }
 
-    async fn look_at_slots(self: Arc<Self>, look: Look) -> Result<Vec<u8>, ReadError> {
-        let Some(tables) = A::TABLES else { return without_tables(&look) };
-        if matches!(look, Look::List(_)) {
+    async fn look_at_slots(self: Arc<Self>, request: Look) -> Result<Vec<u8>, ReadError> {
+        let Some(tables) = A::TABLES else { return without_tables(&request) };
+        if matches!(request, Look::List(_)) {
             self.state.gauges.check_slot(None)?;
         }
-        self.look(move |view| super::slots::look::<A>(view, tables(view), look)).await?
+        self.look(move |view| slots::answer::<A>(view, tables(view), request)).await?
     }
 
     async fn set_aside(self: Arc<Self>, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {
         let Some(tables) = A::TABLES else { return Ok(()) };
-        let turn = self.setting_aside.clone().acquire_owned().await;
-        let written = self.on_query_thread(move |state| {
-            let (_turn, opened) = (turn, state.current()?);
-            let (group, spare_bytes) =
-                (opened.site.owner.group, opened.site.budget.allowance(Purpose::NewData));
-            let to = Destination { dir, group, spare_bytes, is_provisional: false };
+        let permit = self.set_aside_permit.clone().acquire_owned().await;
+        let writing = self.on_query_thread(move |state| {
+            let _permit = permit;
+            let opened = state.current()?;
+            let destination = Destination {
+                dir,
+                group: opened.site.owner.group,
+                max_bytes: opened.site.budget.allowance(Purpose::NewData),
+                is_provisional: false,
+            };
             let view = opened.database().typed::<A>().view();
-            state.checked(&opened, view.and_then(|view| state.row_files.write(tables(&view), &slots, &to)))
+            let outcome = view.and_then(|view| state.row_files.write(tables(&view), &slots, &destination));
+            state.check_read(&opened, outcome)
         });
-        written.await?.map(drop).map_err(|reason| ReadError::Refused { reason })
+        match writing.await? {
+            RowsOutcome::Written(_) | RowsOutcome::NoFileNeeded => Ok(()),
+            RowsOutcome::NotWritten(error) => Err(ReadError::Refused { reason: error.to_string() }),
+        }
     }
 
-    async fn set_aside_entries(&self, group: u64, first: u64) -> Result<(), String> {
+    async fn set_aside_entries(&self, group: u64, first_index: u64) -> Result<(), String> {
         let store = self.store.get().and_then(Weak::upgrade).ok_or("the node has stopped")?;
         let site = self.state.site().map_err(|error| error.to_string())?;
-        let spare_bytes = unapplied::space_for_entries(&site);
-        let to = Destination { dir: store.dir().to_owned(), group, spare_bytes, is_provisional: false };
-        let saved = unapplied::save(&*store.log(group), first, to).await;
+        let destination = Destination {
+            dir: store.dir().to_owned(),
+            group,
+            max_bytes: unapplied::space_for_entries(&site),
+            is_provisional: false,
+        };
+        let saved = unapplied::save(&*store.log(group), first_index, destination).await;
         saved.map(drop).map_err(|error| format!("its unapplied entries cannot be set aside: {error}"))
     }
 }
 
 impl<A: DiskApp> DiskReader<A> {
-    /// Does `work` on a thread for queries, unless the state is fenced.
+    /// Waits for a query permit, and runs `work` on a query thread. Fails if the state is fenced.
     pub(super) async fn on_query_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce(&DiskState) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        let turn = self.queries.clone().acquire_owned().await;
+        let permit = self.query_permits.clone().acquire_owned().await;
         self.state.gauges.check_fence()?;
         let state = self.state.clone();
-        let work = move || {
-            // The work holds the turn, because it goes on if the caller gives up.
-            let _turn = turn;
+        let running = self.lane.run(false, move || {
+            // The thread holds the permit, because it keeps running if the caller gives up.
+            let _permit = permit;
             work(&state)
-        };
-        self.lane.run(false, work).await.map_err(unavailable)
+        });
+        running.await.map_err(unavailable)
     }
 
     /// See [`Group::stream`](crate::Group::stream).
@@ -153,42 +177,44 @@ impl<A: DiskApp> DiskReader<A> {
         &self,
         write: impl FnOnce(&A::View, &mut dyn Write) -> Result<(), StateError> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<Bytes, ReadError>>, ReadError> {
-        let busy = |_| ReadError::Unavailable {
-            reason: format!("{STREAMS_AT_ONCE} streams are already open, which is the limit"),
+        let Ok(permit) = self.stream_permits.clone().try_acquire_owned() else {
+            let reason = format!("{MAX_STREAMS} streams are already open, which is the limit");
+            return Err(ReadError::Unavailable { reason });
         };
-        let place = self.streams.clone().try_acquire_owned().map_err(busy)?;
         self.check_memory_for_views()?;
-        let opening = outgoing::stream(&self.state, FOR_STREAMS, move |opened, producer| {
-            let (_place, view, mut write) = (place, opened.database().typed::<A>().view()?, Some(write));
+        let opening = outgoing::stream(&self.state, STREAM_LIMITS, move |opened, producer| {
+            let _permit = permit;
+            let view = opened.database().typed::<A>().view()?;
+            // `next_chunk` only reads forwards, so there is a single pass.
+            let mut pending_write = Some(write);
             producer.serve((), UNKNOWN_LENGTH, &mut |out| {
-                let written = write.take().expect("no read goes back")(&view, out);
+                let write = pending_write.take().expect("no read goes back");
+                let written = write(&view, out);
                 opened.reporter.check().and(written)
             })
         });
         let ((), source) = opening.await.map_err(unavailable)?;
-        let next = async |(source, offset): (outgoing::Source, u64)| {
-            let chunk = source.read_at(offset, usize::MAX).await.map_err(unavailable)?;
-            let end = offset + chunk.len() as u64;
-            Ok((end > offset).then_some((chunk, (source, end))))
-        };
-        Ok(try_unfold((source, 0), next).boxed())
+        Ok(try_unfold(StreamCursor { source, offset: 0 }, StreamCursor::next_chunk).boxed())
     }
 
     /// See [`Group::shrink_state`](crate::Group::shrink_state).
     pub(crate) async fn shrink(self: Arc<Self>) -> Result<(), StorageError> {
         let opened = self.state.current()?;
-        let (shrinking, dir) = (opened.database().typed::<A>().shrink(), opened.site.place.dir());
-        drop((opened, self));
-        let failed =
-            |cause| StorageError::message(format!("shrinking the state in {}", dir.display()), cause);
-        let shrinking =
-            shrinking.ok_or_else(|| failed("its database does not support shrinking".to_owned()))?;
-        shrinking.await.map_err(|error| failed(error.to_string()))
+        let shrinking = opened.database().typed::<A>().shrink();
+        let action = format!("shrinking the state in {}", opened.site.place.dir().display());
+        // Shrinking may take long, and must not keep the database or the replica from closing.
+        drop(opened);
+        drop(self);
+        match shrinking {
+            Some(shrinking) => shrinking.await.map_err(|error| StorageError::message(action, error)),
+            None => Err(StorageError::message(action, "its database does not support shrinking")),
+        }
     }
 
+    /// Fails if long-lived views already pin too much of the table memory.
     pub(super) fn check_memory_for_views(&self) -> Result<(), ReadError> {
         let site = self.state.site().map_err(unavailable)?;
-        if site.opener.pool.made.get().is_some_and(|pool| !pool.has_room_for_views()) {
+        if site.opener.pool.tables.get().is_some_and(|tables| !tables.has_room_for_views()) {
             let reason = "open streams and snapshots are holding half of the table memory; try again later";
             return Err(ReadError::Unavailable { reason: reason.to_owned() });
         }
@@ -196,13 +222,20 @@ impl<A: DiskApp> DiskReader<A> {
     }
 }
 
-impl DiskState {
-    /// The outcome of a read of `opened`. Damage is reported, also if the application has ignored the error.
-    pub(super) fn checked<T>(
-        &self,
-        opened: &Arc<OpenDatabase>,
-        answer: Result<T, StateError>,
-    ) -> Result<T, StorageError> {
-        opened.reporter.check().and(answer).map_err(|error| self.read_failed(opened, &error))
+/// How far a client has read a stream.
+struct StreamCursor {
+    source: outgoing::Source,
+    offset: u64,
+}
+
+impl StreamCursor {
+    /// `None` at the end of the stream.
+    async fn next_chunk(mut self) -> Result<Option<(Bytes, Self)>, ReadError> {
+        let chunk = self.source.read_at(self.offset, usize::MAX).await.map_err(unavailable)?;
+        if chunk.is_empty() {
+            return Ok(None);
+        }
+        self.offset += chunk.len() as u64;
+        Ok(Some((chunk, self)))
     }
 }

@@ -1,4 +1,8 @@
-//! `StateReporter`: what one open database tells its node outside the node's calls, and what it gets from the node.
+//! `StateReporter`: lets an open database report events outside the node's calls, and gives it its share of the
+//! node's memory.
+//!
+//! Reports are remembered, but affect the replica only while the database is in service. A reported failure is
+//! permanent: it lasts until the database is closed.
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -22,7 +26,7 @@ use crate::state::Pages;
 
 /// The default of `NodeBuilder::table_memory`.
 const TABLE_MEMORY_BYTES: u64 = 64 << 20;
-/// Loads may hold this many times as much. By default that covers an index of a million keys.
+/// Bulk loads may use this many times the table memory. By default, that covers an index of a million keys.
 const LOAD_FACTOR: u64 = 4;
 
 /// Lets a database report events from its own threads to the node. It is cheap to clone, and its methods
@@ -31,33 +35,56 @@ const LOAD_FACTOR: u64 = 4;
 pub struct StateReporter(Arc<AssertUnwindSafe<Inner>>);
 
 struct Inner {
-    /// That of the node, which is made when the first database asks for it.
     pool: Arc<NodePool>,
-    /// `None` in tools.
+    /// `None` in offline tools.
     budget: Option<Arc<Budget>>,
+    /// This database's share of the node's page cache, which is returned when the reporter is dropped.
     cache: OnceLock<GroupCache>,
     activity: Arc<AtomicU64>,
-    told: Mutex<Told>,
-    /// Set when the database enters service. The last is only compared: a thread of the database must never be the one
-    /// that closes it.
-    service: OnceLock<(Weak<DiskState>, Weak<Site>, Weak<OpenDatabase>)>,
+    reports: Mutex<Reports>,
+    /// Set when the database enters service.
+    service: OnceLock<Service>,
 }
 
+/// The replica that a database serves.
+struct Service {
+    state: Weak<DiskState>,
+    site: Weak<Site>,
+    /// Only compared, never upgraded: one of the database's own threads must not end up closing it.
+    database: Weak<OpenDatabase>,
+}
+
+/// A [`Service`] whose database is still the one in service.
+struct LiveService<'a> {
+    state: Arc<DiskState>,
+    site: Arc<Site>,
+    database: &'a Weak<OpenDatabase>,
+}
+
+/// What the database has reported so far.
 #[derive(Default)]
-struct Told {
+struct Reports {
     failure: Option<StateError>,
-    waits_for_room: bool,
+    is_waiting_for_space: bool,
     pages: Pages,
-    /// How many sizes were told, and the last one.
-    sizes: (u64, u64),
+    sizes: SizeReports,
 }
 
-/// The memory and the threads of all tables of a node.
+/// The calls to [`StateReporter::resized`].
+#[derive(Clone, Copy, Default)]
+pub(super) struct SizeReports {
+    pub(super) count: u64,
+    pub(super) last_bytes: u64,
+}
+
+/// What all tables of a node share.
 #[derive(Default)]
 pub(crate) struct NodePool {
+    /// The table memory, if the application has configured it.
     pub(crate) budget_bytes: OnceLock<u64>,
-    pub(crate) made: OnceLock<Pool>,
-    /// Set when the task runs that lets its time pass.
+    /// Their memory and threads. Created when the first database asks for them, so unset if there are no tables.
+    pub(crate) tables: OnceLock<Pool>,
+    /// Set once the task that drives their timers has been started.
     pub(super) is_ticking: OnceLock<()>,
     migrating: SlowMutex<()>,
 }
@@ -81,35 +108,40 @@ impl StateReporter {
     /// Reports that the database has failed, as if a method had returned `error`. From now on, the node does
     /// not use any answer from it.
     pub fn failed(&self, error: StateError) {
-        self.0.told.lock().failure.get_or_insert(error);
-        self.pass_failure_on();
+        self.0.reports.lock().failure.get_or_insert(error);
+        self.forward_failure();
     }
 
     /// Reports that the database has started or stopped waiting for free disk space. While it is waiting, the
     /// node reports this in its health status, and does not wait for it during shutdown.
     pub fn waits_for_room(&self, waits: bool) {
-        self.0.told.lock().waits_for_room = waits;
-        if let Some((state, site, _)) = self.in_service() {
-            state.gauges.note_database_waiting(waits);
-            let group = site.owner.group;
-            match waits {
-                true => tracing::error!(group, "the disk is full: the state is waiting for free space"),
-                false => tracing::info!(group, "the state is no longer waiting for free space"),
-            }
+        self.0.reports.lock().is_waiting_for_space = waits;
+        let Some(service) = self.live_service() else { return };
+        service.state.gauges.note_database_waiting(waits);
+        let group = service.site.owner.group;
+        if waits {
+            tracing::error!(group, "the disk is full: the state is waiting for free space");
+        } else {
+            tracing::info!(group, "the state is no longer waiting for free space");
         }
     }
 
     /// Reports that [`DiskApp::size`](crate::DiskApp::size) has changed to `bytes` outside a batch.
     pub fn resized(&self, bytes: u64) {
-        let mut told = self.0.told.lock();
-        told.sizes = (told.sizes.0 + 1, bytes);
-        drop(told);
-        self.in_service().inspect(|(state, ..)| state.gauges.note_size(bytes));
+        let mut reports = self.0.reports.lock();
+        reports.sizes = SizeReports { count: reports.sizes.count + 1, last_bytes: bytes };
+        drop(reports);
+        if let Some(service) = self.live_service() {
+            service.state.gauges.note_size(bytes);
+        }
     }
 
+    /// Reports how the file of the tables is used.
     pub(crate) fn has_pages(&self, pages: Pages) {
-        self.0.told.lock().pages = pages;
-        self.in_service().inspect(|(state, ..)| state.gauges.note_pages(pages));
+        self.0.reports.lock().pages = pages;
+        if let Some(service) = self.live_service() {
+            service.state.gauges.note_pages(pages);
+        }
     }
 
     /// Whether the disk has `bytes` of free space beyond the node's reserve. Always `true` outside a running
@@ -134,25 +166,30 @@ impl StateReporter {
             budget,
             cache: OnceLock::new(),
             activity,
-            told: Mutex::default(),
+            reports: Mutex::default(),
             service: OnceLock::new(),
         })))
     }
 
+    /// The memory and threads that all tables of the node share.
     pub(crate) fn pool(&self) -> &Pool {
-        let NodePool { budget_bytes, made, .. } = &*self.0.pool;
-        made.get_or_init(|| {
-            let wanted = budget_bytes.get().copied().unwrap_or(TABLE_MEMORY_BYTES);
-            let of_tool = || Memory::divide(memory_limit(), 0);
-            let memory = self.0.budget.as_ref().map_or_else(of_tool, |budget| budget.memory);
-            let (bytes, for_loads) =
-                (wanted.min(memory.tables), wanted.saturating_mul(LOAD_FACTOR).min(memory.loads));
-            let new = || Pool::new(bytes).with_load_memory(for_loads);
-            self.0
-                .budget
-                .as_ref()
-                .map_or_else(new, |budget| budget.tables.get_or_init(|| (new(), bytes)).0.clone())
-        })
+        self.0.pool.tables.get_or_init(|| self.create_pool())
+    }
+
+    fn create_pool(&self) -> Pool {
+        let wanted_bytes = self.0.pool.budget_bytes.get().copied().unwrap_or(TABLE_MEMORY_BYTES);
+        let memory = match &self.0.budget {
+            Some(budget) => budget.memory,
+            None => Memory::divide(memory_limit(), 0),
+        };
+        let table_bytes = wanted_bytes.min(memory.tables);
+        let load_bytes = wanted_bytes.saturating_mul(LOAD_FACTOR).min(memory.loads);
+
+        let Some(budget) = &self.0.budget else { return Pool::new(table_bytes).with_load_memory(load_bytes) };
+        // The budget keeps the pool too, so that it can account for unflushed data.
+        let (pool, _bytes) =
+            budget.tables.get_or_init(|| (Pool::new(table_bytes).with_load_memory(load_bytes), table_bytes));
+        pool.clone()
     }
 
     /// Takes up to `wanted` bytes of the node's memory for the page cache of `group`, until the database is closed.
@@ -165,52 +202,64 @@ impl StateReporter {
         allowed.min(wanted as u64) as usize
     }
 
-    /// Blocks while another state of the node moves into tables.
+    /// Blocks while another state of the node is being migrated to tables.
     pub(crate) fn turn_to_migrate(&self) -> MutexGuard<'_, ()> {
         self.0.pool.migrating.lock()
     }
 
+    /// Connects this reporter to its replica, and passes on what the database has already reported.
     pub(super) fn enter_service(&self, state: &Arc<DiskState>, opened: &Arc<OpenDatabase>) {
-        self.0
-            .service
-            .get_or_init(|| (Arc::downgrade(state), Arc::downgrade(&opened.site), Arc::downgrade(opened)));
+        self.0.service.get_or_init(|| Service {
+            state: Arc::downgrade(state),
+            site: Arc::downgrade(&opened.site),
+            database: Arc::downgrade(opened),
+        });
         state.gauges.note_database_waiting(self.is_waiting());
-        state.gauges.note_pages(self.0.told.lock().pages);
-        self.pass_failure_on();
+        state.gauges.note_pages(self.0.reports.lock().pages);
+        self.forward_failure();
     }
 
-    /// `None` before the database is the state of its replica, and after that.
-    fn in_service(&self) -> Option<(Arc<DiskState>, Arc<Site>, &Weak<OpenDatabase>)> {
-        let (state, site, opened) = self.0.service.get()?;
-        Some((state.upgrade().filter(|state| state.is_current(opened))?, site.upgrade()?, opened))
+    /// `None` before the database enters service, and after it has left.
+    fn live_service(&self) -> Option<LiveService<'_>> {
+        let Service { state, site, database } = self.0.service.get()?;
+        let state = state.upgrade()?;
+        if !state.is_current(database) {
+            return None;
+        }
+        Some(LiveService { state, site: site.upgrade()?, database })
     }
 
-    fn pass_failure_on(&self) {
-        let (Err(error), Some((state, site, opened))) = (self.check(), self.in_service()) else { return };
-        let cause = site.failed("keeping", &error);
+    /// Passes a reported failure on to the replica, if the database is in service.
+    fn forward_failure(&self) {
+        let Err(error) = self.check() else { return };
+        let Some(LiveService { state, site, database }) = self.live_service() else { return };
+        let cause = site.error("keeping", &error);
         if error.is_damage() {
-            state.report_if_current(opened, StateFault::Lost(cause));
+            state.report_if_current(database, StateFault::Lost(cause));
         } else if site.is_out_of_space(&error) {
-            // The disk may have room again when the error is judged next.
-            self.0.told.lock().failure = Some(StateError::no_room(error.to_string()));
+            // Store the diagnosis, because the disk may have space again when the error is next examined.
+            self.0.reports.lock().failure = Some(StateError::no_room(error.to_string()));
             state.gauges.note_database_waiting(true);
             state.wake_core();
         } else {
-            state.report_if_current(opened, StateFault::Failed(cause));
+            state.report_if_current(database, StateFault::Failed(cause));
         }
     }
 
     /// Fails if the database has reported a failure.
     pub(super) fn check(&self) -> Result<(), StateError> {
-        self.0.told.lock().failure.as_ref().map_or(Ok(()), |error| Err(error.duplicate()))
+        match &self.0.reports.lock().failure {
+            Some(error) => Err(error.duplicate()),
+            None => Ok(()),
+        }
     }
 
+    /// Whether the database has reported that it is waiting for disk space.
     pub(super) fn is_waiting(&self) -> bool {
-        self.0.told.lock().waits_for_room
+        self.0.reports.lock().is_waiting_for_space
     }
 
-    /// How many sizes were told, and the last one.
-    pub(super) fn sizes(&self) -> (u64, u64) {
-        self.0.told.lock().sizes
+    pub(super) fn size_reports(&self) -> SizeReports {
+        self.0.reports.lock().sizes
     }
 }

@@ -1,4 +1,7 @@
-//! `Salvage`: replays a stopped replica's log on a temporary copy of its state, to write some slots to files. All calls block.
+//! `Salvage`: saves the rows of some slots from a stopped replica that a recovery does not use. All calls block.
+//!
+//! It replays the replica's log on a temporary copy of its state, so the original files are not changed. Rows are
+//! written to a file before each entry that deletes them, and once more at the end.
 
 use std::path::PathBuf;
 
@@ -10,49 +13,63 @@ use super::database::Database;
 use super::error::StateError;
 use super::last_copy;
 use super::offline::StoredState;
-use super::set_aside::{self, Destination};
+use super::set_aside::{self, Destination, RowsOutcome};
 use crate::base::any_types::AnyTypes;
 
 pub(crate) struct Salvage {
     database: Box<dyn Database>,
-    /// Dropped after the database.
+    /// Declared after the database, so that the files are removed only once it is closed.
     _copy: StateCopy,
     group: u64,
-    slots: SlotSet,
+    wanted_slots: SlotSet,
     dir: PathBuf,
 }
 
 impl Salvage {
     /// The rows of `slots` will go into files in `dir`.
     pub(crate) fn begin(state: &StoredState, slots: SlotSet, dir: PathBuf) -> Result<Self, StateError> {
-        let (copy, group) = (state.copy()?, state.place.group());
-        Ok(Self { database: state.opener.open(group, copy.path())?, _copy: copy, group, slots, dir })
+        let copy = state.copy()?;
+        let group = state.place.group();
+        let database = state.opener.open(group, copy.path())?;
+        Ok(Self { database, _copy: copy, group, wanted_slots: slots, dir })
     }
 
     /// Applies the next entries, and saves the wanted rows that they delete.
     pub(crate) fn replay(self, entries: &EntryRange<AnyTypes>) -> Result<Self, StateError> {
         for part in last_copy::split(entries) {
-            let stored = self.database.view()?.records()?;
-            let sessions = stored.map(|stored| stored.sessions::<AnyTypes>()).transpose()?;
-            if let Some(departure) = sessions.and_then(|it| last_copy::departure(it.plan(), &part)) {
-                self.save(&(&departure.slots & &self.slots))?;
+            if let Some(deleted) = self.slots_deleted_by(&part)? {
+                self.save(&(&deleted & &self.wanted_slots))?;
             }
             self.database.replay(&part)?;
         }
-        // This frees the memory of the writes.
-        self.database.sync().map(|()| self)
+        // The copy need not be durable, but syncing frees the memory that the writes take.
+        self.database.sync()?;
+        Ok(self)
     }
 
     /// Saves the wanted rows that are left.
     pub(crate) fn finish(self) -> Result<(), StateError> {
-        self.save(&self.slots)
+        self.save(&self.wanted_slots)
+    }
+
+    fn slots_deleted_by(&self, part: &EntryRange<AnyTypes>) -> Result<Option<SlotSet>, StateError> {
+        let Some(stored) = self.database.view()?.records()? else { return Ok(None) };
+        let sessions = stored.sessions::<AnyTypes>()?;
+        Ok(last_copy::departure(sessions.plan(), part).map(|departure| departure.slots))
     }
 
     fn save(&self, slots: &SlotSet) -> Result<(), StateError> {
         let view = self.database.view()?;
         let Some(tables) = view.tables() else { return Ok(()) };
-        let spare_bytes = Some(StatePlace::room_in(&self.dir));
-        let to = Destination { dir: self.dir.clone(), group: self.group, spare_bytes, is_provisional: false };
-        set_aside::write(tables, slots, &to)?.map(drop).map_err(StateError::new)
+        let destination = Destination {
+            dir: self.dir.clone(),
+            group: self.group,
+            max_bytes: Some(StatePlace::room_in(&self.dir)),
+            is_provisional: false,
+        };
+        match set_aside::write(tables, slots, &destination)? {
+            RowsOutcome::Written(_) | RowsOutcome::NoFileNeeded => Ok(()),
+            RowsOutcome::NotWritten(error) => Err(StateError::new(error.to_string())),
+        }
     }
 }

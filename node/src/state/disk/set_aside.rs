@@ -1,7 +1,7 @@
-//! Writes the rows of some slots to a file in the node's directory, before a recovery deletes them.
+//! Writes the rows of some slots to a file in the node's directory, before they are deleted.
 //!
-//! The file is JSON Lines, with one object for each row: `table`, and `routing_key`, `key` and `value` in hexadecimal. It
-//! gets its name only when it is complete and durable.
+//! The file is in JSON Lines format, with one object for each row: `table`, and `routing_key`, `key` and `value`
+//! in hexadecimal. It gets its final name only once it is complete and durable.
 
 use std::fmt::Write as _;
 use std::io::{self, BufWriter, Write};
@@ -17,120 +17,220 @@ use super::error::StateError;
 use super::records::{HEAD, RECORDS, key_of_row, row_in};
 use crate::plan::stored::holdings::HOLDINGS;
 
-/// A row takes at most this many times its weight in the file.
-const GROWTH: u64 = 3;
+/// In the file, a row takes at most this many times its weight in the tables.
+const MAX_EXPANSION: u64 = 3;
 
-/// The outer error is a failed read of the tables. The inner one says why the file could not be written. There is no path if
-/// no new file was needed.
-pub(super) type Written = Result<Result<Option<PathBuf>, String>, StateError>;
+/// The outcome of setting rows aside. A failed read of the tables is a [`StateError`] instead, because that
+/// concerns the state and not the file.
+pub(super) enum RowsOutcome {
+    Written(PathBuf),
+    /// There are no such rows, or the previous file already has them.
+    NoFileNeeded,
+    NotWritten(FileError),
+}
 
-/// Where a file goes.
+/// Why the file could not be written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FileError {
+    #[error("{} has no space for them: free some disk space", .dir.display())]
+    NoSpace { dir: PathBuf },
+    #[error("writing {}: {error}", .path.display())]
+    Io { path: PathBuf, error: io::Error },
+}
+
+/// What a file contains.
+#[derive(Clone, Copy)]
+pub(super) enum FileKind {
+    Rows,
+    Entries,
+}
+
+impl FileKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Rows => "rows",
+            Self::Entries => "entries",
+        }
+    }
+}
+
+/// Where to write a file, and how large it may be.
 pub(super) struct Destination {
     pub(super) dir: PathBuf,
     pub(super) group: u64,
-    pub(super) spare_bytes: Option<u64>,
-    /// A provisional file is removed if its rows turn out to be safe, so it never shares its name with another kind.
+    /// `None` if the free space is unknown. There is no limit then.
+    pub(super) max_bytes: Option<u64>,
+    /// A provisional file is removed if the owner of its rows turns out to have them. Its name has a suffix, so
+    /// that it never replaces a file that must stay.
     pub(super) is_provisional: bool,
 }
 
 impl Destination {
-    /// Where a file of this `kind`, rows or entries, is written until it is complete.
-    pub(super) fn partial(&self, kind: &str) -> PathBuf {
-        self.dir.join(format!("{SET_ASIDE}{kind}-group-{}.partial", self.group))
+    /// Where a file is written until it is complete.
+    pub(super) fn partial_path(&self, kind: FileKind) -> PathBuf {
+        self.dir.join(format!("{SET_ASIDE}{}-group-{}.partial", kind.name(), self.group))
     }
 
-    /// Gives the synced partial file its name, durably. The name includes a checksum of the content, so a file replaces
-    /// only an earlier attempt.
-    pub(super) fn give_name(&self, kind: &str, index: u64, checksum: u32) -> io::Result<PathBuf> {
-        let (group, suffix) = (self.group, if self.is_provisional { "-unconfirmed" } else { "" });
-        let path =
-            self.dir.join(format!("{SET_ASIDE}{kind}-group-{group}-{index}-{checksum:08x}{suffix}.jsonl"));
-        fs::rename(&self.partial(kind), &path)?;
-        fs::sync_dir(&self.dir).map(|()| path)
+    /// Durably renames the partial file, which must have been synced. The new name includes a checksum of the
+    /// content, so a file can only replace an earlier attempt to write the same data.
+    pub(super) fn publish(&self, kind: FileKind, index: u64, checksum: u32) -> io::Result<PathBuf> {
+        let suffix = if self.is_provisional { "-unconfirmed" } else { "" };
+        let name =
+            format!("{SET_ASIDE}{}-group-{}-{index}-{checksum:08x}{suffix}.jsonl", kind.name(), self.group);
+        let path = self.dir.join(name);
+        fs::rename(&self.partial_path(kind), &path)?;
+        fs::sync_dir(&self.dir)?;
+        Ok(path)
     }
 }
 
-/// Writes the files of one replica, one at a time, and remembers the last for retries. That a file exists proves nothing:
-/// after a failed sync, the next one may succeed without storing its name.
+/// Writes the row files of one replica, one at a time.
 #[derive(Default)]
-pub(super) struct RowFiles(SlowMutex<Option<SavedRows>>);
+pub(super) struct RowFiles {
+    /// What was last saved for good, so that a retry need not write it again. Checking whether the file exists
+    /// would prove nothing: after a failed sync, the next one may succeed without making its name durable.
+    last_saved: SlowMutex<Option<RowsVersion>>,
+}
 
-/// The generation of the holdings, the slots, and the head record if writes can change them.
-type SavedRows = (u64, SlotSet, Option<Vec<u8>>);
+/// Identifies the content of a file without reading the rows.
+#[derive(PartialEq)]
+struct RowsVersion {
+    owned_slots_generation: u64,
+    slots: SlotSet,
+    /// The head record, which changes with every batch. `None` if the group serves none of the slots, because
+    /// their rows then change only together with its owned slots.
+    head: Option<Vec<u8>>,
+}
 
 impl RowFiles {
-    pub(super) fn write(&self, tables: &View, slots: &SlotSet, to: &Destination) -> Written {
-        // The rows of slots that a group does not serve change only with its holdings.
-        let is_served = tables.slots().is_none_or(|served| !(served & slots).is_empty());
-        let head = if is_served { tables.get(RECORDS, HEAD)? } else { None };
-        let (mut last, rows) = (self.0.lock(), Some((generation(tables)?, slots.clone(), head)));
-        if *last == rows {
-            return Ok(Ok(None));
+    /// Like [`write()`], but does nothing if the previous call has saved the same rows.
+    pub(super) fn write(
+        &self,
+        tables: &View,
+        slots: &SlotSet,
+        destination: &Destination,
+    ) -> Result<RowsOutcome, StateError> {
+        let is_any_served = tables.slots().is_none_or(|served| !(served & slots).is_empty());
+        let head = if is_any_served { tables.get(RECORDS, HEAD)? } else { None };
+
+        let mut last_saved = self.last_saved.lock();
+        let version = RowsVersion {
+            owned_slots_generation: owned_slots_generation(tables)?,
+            slots: slots.clone(),
+            head,
+        };
+        if last_saved.as_ref() == Some(&version) {
+            return Ok(RowsOutcome::NoFileNeeded);
         }
-        let written = write(tables, slots, to)?;
-        if written.is_ok() && !to.is_provisional {
-            *last = rows;
+        let outcome = write(tables, slots, destination)?;
+        let is_saved = !matches!(outcome, RowsOutcome::NotWritten(_));
+        if is_saved && !destination.is_provisional {
+            *last_saved = Some(version);
         }
-        Ok(written)
+        Ok(outcome)
     }
 }
 
-fn generation(tables: &View) -> Result<u64, StateError> {
+/// The index of the entry that last changed the group's owned slots, or 0.
+fn owned_slots_generation(tables: &View) -> Result<u64, StateError> {
     let key = key_of_row(HOLDINGS);
-    let holdings = tables.get(RECORDS, &key)?.map(|record| row_in(&key, &record)).transpose()?;
-    Ok(holdings.map_or(0, |row| row.generation))
+    let Some(record) = tables.get(RECORDS, &key)? else { return Ok(0) };
+    Ok(row_in(&key, &record)?.generation)
 }
 
-pub(super) fn write(tables: &View, slots: &SlotSet, to: &Destination) -> Written {
-    let (Destination { dir, group, spare_bytes, .. }, index) = (to, generation(tables)?);
-    let (most, mut weight) = (spare_bytes.map_or(u64::MAX, |spare| spare / GROWTH), 0);
-    for range in slots.ranges() {
-        let (fitting, of_range) = tables.weigh_slots(&range, most - weight)?;
-        if usize::from(fitting) < range.len() {
-            return Ok(Err(format!("{} has no space for them: free some disk space", dir.display())));
-        }
-        weight += of_range;
-    }
+/// Durably writes the rows of `slots` to a new file, if there are any.
+pub(super) fn write(
+    tables: &View,
+    slots: &SlotSet,
+    destination: &Destination,
+) -> Result<RowsOutcome, StateError> {
+    let generation = owned_slots_generation(tables)?;
+    let max_weight = destination.max_bytes.map_or(u64::MAX, |bytes| bytes / MAX_EXPANSION);
+    let Some(weight) = weigh(tables, slots, max_weight)? else {
+        return Ok(RowsOutcome::NotWritten(FileError::NoSpace { dir: destination.dir.clone() }));
+    };
     if weight == 0 {
-        return Ok(Ok(None));
+        return Ok(RowsOutcome::NoFileNeeded);
     }
-    let partial = to.partial("rows");
-    let give_name = |checksum| to.give_name("rows", index, checksum).map(Some);
-    let failed = |error: io::Error| format!("writing {}: {error}", partial.display());
-    let written =
-        write_rows(tables, slots, &partial).map(|written| written.and_then(give_name).map_err(failed));
-    match &written {
-        Ok(Ok(Some(path))) => {
-            tracing::warn!(group, %slots, file = %path.display(), "set aside rows that may be the only copy");
+
+    let partial_path = destination.partial_path(FileKind::Rows);
+    let written = match write_rows(tables, slots, &partial_path) {
+        Ok(written) => written,
+        Err(read_error) => {
+            discard(&partial_path);
+            return Err(read_error);
         }
-        // It only takes up space.
-        _ => drop(fs::remove_file(&partial)),
+    };
+    match written.and_then(|checksum| destination.publish(FileKind::Rows, generation, checksum)) {
+        Ok(path) => {
+            let group = destination.group;
+            tracing::warn!(group, %slots, file = %path.display(), "set aside rows that may be the only copy");
+            Ok(RowsOutcome::Written(path))
+        }
+        Err(error) => {
+            discard(&partial_path);
+            Ok(RowsOutcome::NotWritten(FileError::Io { path: partial_path, error }))
+        }
     }
-    written
 }
 
-/// Returns the checksum of the file.
+/// The weight of the rows in `slots`, or `None` if it exceeds `max_weight`.
+fn weigh(tables: &View, slots: &SlotSet, max_weight: u64) -> Result<Option<u64>, StateError> {
+    let mut total = 0;
+    for range in slots.ranges() {
+        let (slots_that_fit, weight) = tables.weigh_slots(&range, max_weight - total)?;
+        if usize::from(slots_that_fit) < range.len() {
+            return Ok(None);
+        }
+        total += weight;
+    }
+    Ok(Some(total))
+}
+
+/// Removes a partial file. If that fails, the file merely takes up space.
+fn discard(partial_path: &Path) {
+    drop(fs::remove_file(partial_path));
+}
+
+/// Writes and syncs the file, and returns its checksum. The outer error is a failed read of the tables, and the
+/// inner one a failed write of the file.
 fn write_rows(tables: &View, slots: &SlotSet, path: &Path) -> Result<io::Result<u32>, StateError> {
     let mut out = match File::private(path, Open::Emptied) {
         Ok(file) => BufWriter::new(file),
         Err(error) => return Ok(Err(error)),
     };
-    let (mut written, mut hasher) = (Ok(()), crc32fast::Hasher::new());
+    let mut hasher = crc32fast::Hasher::new();
+    let mut written = Ok(());
     tables.visit_slots(slots, |table, routing_key, key, value| {
-        let (routing_key, key, value) = (hex(routing_key), hex(key), hex(value));
-        let row =
-            serde_json::json!({ "table": table, "routing_key": routing_key, "key": key, "value": value });
-        let line = format!("{row}\n");
+        let line = json_line(table, routing_key, key, value);
         hasher.update(line.as_bytes());
         written = out.write_all(line.as_bytes());
         written.is_ok()
     })?;
-    Ok(written.and_then(|()| out.flush()).and_then(|()| out.get_ref().sync_all()).map(|()| hasher.finalize()))
+    let synced = written.and_then(|()| flush_and_sync(&mut out));
+    Ok(synced.map(|()| hasher.finalize()))
+}
+
+fn flush_and_sync(out: &mut BufWriter<File>) -> io::Result<()> {
+    out.flush()?;
+    out.get_ref().sync_all()
+}
+
+fn json_line(table: &str, routing_key: &[u8], key: &[u8], value: &[u8]) -> String {
+    let row = serde_json::json!({
+        "table": table,
+        "routing_key": hex(routing_key),
+        "key": hex(key),
+        "value": hex(value),
+    });
+    format!("{row}\n")
 }
 
 pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
+    let mut text = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
+        // Writing to a string cannot fail.
         let _ = write!(text, "{byte:02x}");
-        text
-    })
+    }
+    text
 }

@@ -1,7 +1,8 @@
-//! Reads that wait together share a thread and a view.
+//! Lets reads that are waiting at the same time share a thread and a view.
 //!
-//! A thread takes only the reads that were there when it began, and opens its view after that. So no read gets a view that is older
-//! than itself. While reads wait, another thread is always on its way, so a slow read holds up none of them.
+//! - A thread takes only the reads that were queued when it began, and opens its view after that. So a read never
+//!   gets a view that is older than the read itself.
+//! - Whenever reads are queued, another thread has been requested. So a slow read does not hold up the others.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -18,45 +19,53 @@ use super::reader::{DiskReader, unavailable};
 use super::site::OpenDatabase;
 use super::state::DiskState;
 
-/// The reads that no thread has taken yet, by the order of their arrival.
+/// The reads that no thread has taken yet.
 struct Queue<R> {
+    /// By ticket, which is the order of arrival.
     reads: BTreeMap<u64, R>,
-    arrived: u64,
-    /// Whether a thread is on its way.
-    is_called: bool,
+    last_ticket: u64,
+    /// Whether a thread has been requested, and has not begun yet.
+    is_thread_requested: bool,
 }
 
 impl<R> Queue<R> {
     fn new() -> Self {
-        Self { reads: BTreeMap::new(), arrived: 0, is_called: false }
+        Self { reads: BTreeMap::new(), last_ticket: 0, is_thread_requested: false }
     }
 
-    /// Returns the number of the read.
+    /// Returns the ticket of the read.
     fn add(&mut self, read: R) -> u64 {
-        self.arrived += 1;
-        self.reads.insert(self.arrived, read);
-        self.arrived
+        self.last_ticket += 1;
+        self.reads.insert(self.last_ticket, read);
+        self.last_ticket
     }
 
-    /// Whether the caller must call a thread. Ask after `add` and after `take`.
-    fn calls(&mut self) -> bool {
-        !self.reads.is_empty() && !std::mem::replace(&mut self.is_called, true)
+    /// Returns `true` if the caller must request a thread, because reads are queued and nobody else has. Call this
+    /// after each `add` and `take`.
+    fn claim_thread_request(&mut self) -> bool {
+        if self.reads.is_empty() || self.is_thread_requested {
+            return false;
+        }
+        self.is_thread_requested = true;
+        true
     }
 
-    /// Whether the thread that was called is still needed.
-    fn is_needed(&mut self) -> bool {
-        self.is_called = !self.reads.is_empty();
-        self.is_called
+    /// Returns whether the requested thread is still needed, and cancels the request if it is not.
+    fn confirm_thread_request(&mut self) -> bool {
+        self.is_thread_requested = !self.reads.is_empty();
+        self.is_thread_requested
     }
 
-    /// That thread begins. Returns the number of the last read that it may take.
-    fn begin(&mut self) -> u64 {
-        self.is_called = false;
-        self.arrived
+    /// Records that the requested thread has begun, and returns the last ticket that it may take.
+    fn begin_thread(&mut self) -> u64 {
+        self.is_thread_requested = false;
+        self.last_ticket
     }
 
-    fn take(&mut self, last: u64) -> Option<R> {
-        self.reads.first_entry().filter(|read| *read.key() <= last).map(|read| read.remove())
+    /// Takes the oldest read, unless it arrived after the one with `max_ticket`.
+    fn take(&mut self, max_ticket: u64) -> Option<R> {
+        let oldest = self.reads.first_entry()?;
+        if *oldest.key() <= max_ticket { Some(oldest.remove()) } else { None }
     }
 }
 
@@ -64,121 +73,170 @@ type Read<A> = Box<dyn FnOnce(&DiskState, &mut SharedView<A>) + Send>;
 
 pub(super) struct SharedReads<A: DiskApp> {
     queue: Mutex<Queue<Read<A>>>,
-    /// Each read has a clone until it ends.
-    under_way: Arc<()>,
+    /// Each read holds a clone until it ends, so the reference count is one more than the number of reads.
+    in_progress: Arc<()>,
 }
 
 impl<A: DiskApp> SharedReads<A> {
     pub(super) fn new() -> Self {
-        Self { queue: Mutex::new(Queue::new()), under_way: Arc::default() }
+        Self { queue: Mutex::new(Queue::new()), in_progress: Arc::default() }
     }
 }
 
-/// The view of one thread, once a read has needed it. It is dropped before its database.
-struct SharedView<A: DiskApp>(Option<(A::View, Arc<OpenDatabase>)>);
+/// The view that the reads on one thread share. The first read opens it.
+struct SharedView<A: DiskApp> {
+    cached: Option<CachedView<A>>,
+}
+
+struct CachedView<A: DiskApp> {
+    /// Declared first, so that it is dropped before its database.
+    view: A::View,
+    opened: Arc<OpenDatabase>,
+}
 
 impl<A: DiskApp> SharedView<A> {
-    /// A view in which a read has failed or panicked is not used again.
-    fn look<T>(
+    fn new() -> Self {
+        Self { cached: None }
+    }
+
+    fn read<T>(
         &mut self,
         state: &DiskState,
-        look: impl FnOnce(&A::View) -> Result<T, StateError>,
+        read: impl FnOnce(&A::View) -> Result<T, StateError>,
     ) -> Result<T, ReadError> {
         state.gauges.check_fence()?;
         let opened = state.current().map_err(unavailable)?;
-        let kept = self.0.take().filter(|(_, of)| Arc::ptr_eq(of, &opened));
-        let view = kept.map_or_else(|| opened.database().typed::<A>().view(), |(view, _)| Ok(view));
-        let answer = view.and_then(|view| look(&view).inspect(|_| self.0 = Some((view, opened.clone()))));
-        state.checked(&opened, answer).map_err(unavailable)
+        let answer = self.take_view_of(&opened).and_then(|view| {
+            let answer = read(&view)?;
+            // The view is put back only now, so it is not reused after an error or a panic.
+            self.cached = Some(CachedView { view, opened: opened.clone() });
+            Ok(answer)
+        });
+        state.check_read(&opened, answer).map_err(unavailable)
+    }
+
+    /// Takes the cached view if it belongs to `opened`, and otherwise opens a new one.
+    fn take_view_of(&mut self, opened: &Arc<OpenDatabase>) -> Result<A::View, StateError> {
+        let reusable = self.cached.take().filter(|cached| Arc::ptr_eq(&cached.opened, opened));
+        match reusable {
+            Some(cached) => Ok(cached.view),
+            None => opened.database().typed::<A>().view(),
+        }
     }
 }
 
-/// Takes a read out of the queue if its caller gives up. Otherwise a disk that hangs would let the queue grow.
-struct Queued<'a, R>(&'a Mutex<Queue<R>>, u64);
+/// Removes a read from the queue if its caller gives up. Otherwise the queue would keep growing while a disk hangs.
+struct QueuedRead<'a, R> {
+    queue: &'a Mutex<Queue<R>>,
+    ticket: u64,
+}
 
-impl<R> Drop for Queued<'_, R> {
+impl<R> Drop for QueuedRead<'_, R> {
     fn drop(&mut self) {
-        let read = self.0.lock().reads.remove(&self.1);
+        let read = self.queue.lock().reads.remove(&self.ticket);
+        // It owns values of the application, so it is dropped after the lock is released.
         drop(read);
     }
 }
 
-/// A thread that is on its way. If the node's runtime ends first, the reads that wait for it fail.
-struct Called<A: DiskApp>(Option<Arc<DiskReader<A>>>);
+/// A request for a thread. If it is dropped unresolved, because the runtime has shut down, all queued reads fail.
+struct ThreadRequest<A: DiskApp> {
+    reader: Option<Arc<DiskReader<A>>>,
+}
 
-impl<A: DiskApp> Drop for Called<A> {
+impl<A: DiskApp> Drop for ThreadRequest<A> {
     fn drop(&mut self) {
-        let Some(reader) = &self.0 else { return };
+        let Some(reader) = &self.reader else { return };
         let mut queue = reader.shared.queue.lock();
         let reads = std::mem::take(&mut queue.reads);
-        queue.is_called = false;
+        queue.is_thread_requested = false;
         drop(queue);
         drop(reads);
     }
 }
 
-impl<A: DiskApp> Called<A> {
-    fn arrive(mut self) -> Arc<DiskReader<A>> {
-        self.0.take().expect("it arrives once")
+impl<A: DiskApp> ThreadRequest<A> {
+    /// Call this when the thread has begun, or is no longer needed.
+    fn resolve(mut self) -> Arc<DiskReader<A>> {
+        self.reader.take().expect("it arrives once")
     }
 }
 
 impl<A: DiskApp> DiskReader<A> {
-    /// Calls `look` on a thread for queries, with a view that was opened after this call.
+    /// Calls `read` on a query thread, with a view that was opened after this call.
     pub(crate) async fn look<T: Send + 'static>(
         self: Arc<Self>,
-        look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
+        read: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
         self.state.gauges.traffic.note_query();
-        let under_way = self.shared.under_way.clone();
-        // A read that is alone would only lose time in the queue.
-        if Arc::strong_count(&under_way) <= 2 || !Tuning::ShareViews.is_on() {
-            return self.on_query_thread(|state| Ok(SharedView::<A>(None).look(state, look))).await?;
+        let in_progress = self.shared.in_progress.clone();
+        // With nothing to share, the queue would only add latency.
+        let is_only_read = Arc::strong_count(&in_progress) <= 2;
+        if is_only_read || !Tuning::ShareViews.is_on() {
+            return self.on_query_thread(|state| Ok(SharedView::<A>::new().read(state, read))).await?;
         }
-        let (site, (tell, told)) = (self.state.site().map_err(unavailable)?, oneshot::channel());
-        let read: Read<A> = Box::new(move |state, view| {
+
+        let site = self.state.site().map_err(unavailable)?;
+        let (answer_tx, answer_rx) = oneshot::channel();
+        let boxed_read: Read<A> = Box::new(move |state, view| {
             // The caller may have given up.
-            drop(tell.send(catch_unwind(AssertUnwindSafe(|| view.look(state, look)))));
+            drop(answer_tx.send(catch_unwind(AssertUnwindSafe(|| view.read(state, read)))));
         });
-        let _queued = self.enqueue(read, &site.env);
+        let _queued = self.enqueue(boxed_read, &site.env);
+        // Shutdown waits for the site, and must not depend on the caller polling this future.
         drop(site);
-        let stopped = |_| ReadError::Unavailable { reason: "the node's runtime has shut down".to_owned() };
-        told.await.map_err(stopped)?.unwrap_or_else(|panic| resume_unwind(panic))
+        match answer_rx.await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(panic)) => resume_unwind(panic),
+            Err(_) => Err(ReadError::Unavailable { reason: "the node's runtime has shut down".to_owned() }),
+        }
     }
 
-    fn enqueue<'a>(self: &'a Arc<Self>, read: Read<A>, env: &Env) -> Queued<'a, Read<A>> {
+    fn enqueue<'a>(self: &'a Arc<Self>, read: Read<A>, env: &Env) -> QueuedRead<'a, Read<A>> {
         let mut queue = self.shared.queue.lock();
-        let (number, calls) = (queue.add(read), queue.calls());
+        let ticket = queue.add(read);
+        let must_request_thread = queue.claim_thread_request();
         drop(queue);
-        calls.then(|| self.call_thread(env));
-        Queued(&self.shared.queue, number)
+        if must_request_thread {
+            self.request_thread(env);
+        }
+        QueuedRead { queue: &self.shared.queue, ticket }
     }
 
-    /// A task waits for the thread, because a caller may stop polling its future.
-    fn call_thread(self: &Arc<Self>, env: &Env) {
-        let (reader, called, of_thread) = (self.clone(), Called(Some(self.clone())), env.clone());
+    /// A separate task waits for the thread, because any one caller may stop polling its future.
+    fn request_thread(self: &Arc<Self>, env: &Env) {
+        let reader = self.clone();
+        let request = ThreadRequest { reader: Some(self.clone()) };
+        let thread_env = env.clone();
         env.spawn("reads", async move {
-            // The leader confirms many reads at once. This lets the others arrive.
+            // The leader confirms many reads at once. Yielding lets the rest of them join the queue.
             tokio::task::yield_now().await;
-            let turn = reader.queries.clone().acquire_owned().await;
-            if !reader.shared.queue.lock().is_needed() {
-                return drop(called.arrive());
+            let permit = reader.query_permits.clone().acquire_owned().await;
+            if !reader.shared.queue.lock().confirm_thread_request() {
+                drop(request.resolve());
+                return;
             }
-            let work = move || {
-                let _turn = turn;
-                called.arrive().answer_waiting(&of_thread);
-            };
-            reader.lane.run(false, work).await;
+            let answering = reader.lane.run(false, move || {
+                let _permit = permit;
+                request.resolve().answer_queued_reads(&thread_env);
+            });
+            answering.await;
         });
     }
 
-    fn answer_waiting(self: &Arc<Self>, env: &Env) {
-        let (last, mut view) = (self.shared.queue.lock().begin(), SharedView(None));
+    /// Runs on a query thread.
+    fn answer_queued_reads(self: &Arc<Self>, env: &Env) {
+        let max_ticket = self.shared.queue.lock().begin_thread();
+        let mut view = SharedView::new();
         loop {
             let mut queue = self.shared.queue.lock();
-            let (read, calls) = (queue.take(last), queue.calls());
+            let read = queue.take(max_ticket);
+            // This read may be slow, so the remaining ones need another thread.
+            let needs_another_thread = queue.claim_thread_request();
             drop(queue);
-            calls.then(|| self.call_thread(env));
+            if needs_another_thread {
+                self.request_thread(env);
+            }
             let Some(read) = read else { return };
             read(&self.state, &mut view);
         }
@@ -190,28 +248,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_takes_the_reads_that_came_before_it_and_another_is_called_while_any_waits() {
+    fn a_thread_takes_only_earlier_reads_and_another_is_requested_while_any_are_queued() {
         let mut queue = Queue::new();
-        let calls = ["a", "b"].map(|read| (queue.add(read), queue.calls()));
-        assert_eq!(calls, [(1, true), (2, false)]);
-        let last = queue.begin();
-        assert_eq!((queue.take(last), queue.calls()), (Some("a"), true), "a may be slow");
+        let requests = ["a", "b"].map(|read| (queue.add(read), queue.claim_thread_request()));
+        assert_eq!(requests, [(1, true), (2, false)]);
+        let last = queue.begin_thread();
+        assert_eq!((queue.take(last), queue.claim_thread_request()), (Some("a"), true), "a may be slow");
         queue.add("c");
-        assert_eq!((queue.take(last), queue.take(last), queue.calls()), (Some("b"), None, false));
-        assert!(queue.is_needed());
-        let last = queue.begin();
-        assert_eq!((queue.take(last), queue.calls()), (Some("c"), false));
+        assert_eq!(
+            (queue.take(last), queue.take(last), queue.claim_thread_request()),
+            (Some("b"), None, false)
+        );
+        assert!(queue.confirm_thread_request());
+        let last = queue.begin_thread();
+        assert_eq!((queue.take(last), queue.claim_thread_request()), (Some("c"), false));
     }
 
     #[test]
-    fn a_read_that_is_given_up_leaves_the_queue_and_needs_no_thread() {
+    fn an_abandoned_read_leaves_the_queue_and_needs_no_thread() {
         let queue = Mutex::new(Queue::new());
-        let number = queue.lock().add("a");
-        assert!(queue.lock().calls());
-        drop(Queued(&queue, number));
+        let ticket = queue.lock().add("a");
+        assert!(queue.lock().claim_thread_request());
+        drop(QueuedRead { queue: &queue, ticket });
         let mut queue = queue.into_inner();
-        assert!(!queue.is_needed());
+        assert!(!queue.confirm_thread_request());
         queue.add("b");
-        assert!(queue.calls());
+        assert!(queue.claim_thread_request());
     }
 }

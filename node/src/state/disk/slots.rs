@@ -1,6 +1,11 @@
-//! Reads the slots of a state in the library's tables: to list them, to move them, and to follow their feeds.
+//! Reads the slots of a state in the library's tables: to list their rows, to move them, and to follow their feeds.
+//!
+//! Each answer comes from a single view. Where a request depends on which slots the group serves or has frozen, that
+//! is checked in the same view.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use openraft_adapters::codec::{decode_value, encode_value};
@@ -13,152 +18,193 @@ use super::app::DiskApp;
 use super::error::StateError;
 use super::records::{RECORDS, key_of_row, row_in};
 use crate::plan::local::keyed::moved;
-use crate::plan::stored::copying::Position;
+use crate::plan::stored::copying::{Cursor, Position};
 use crate::plan::stored::holdings::{Content, HOLDINGS, Holdings, Transit};
 use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look, Part, Sizes, Update, UpdateRequest};
 
-/// The largest part of an export, and about the largest page.
+/// The size limit for one part of an export or an update.
 const PART_BYTES: u64 = 4 << 20;
+/// A page of a listing ends with the row that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 const FEED_PAGE_BYTES: u64 = 256 << 10;
-/// How far the last row or command may take an update beyond the size that was asked for. An answer must fit into a forwarded reply.
-const MOST_EXCESS_BYTES: u64 = 40 << 20;
-/// How much one read measures.
-const MEASURED_BYTES: u64 = 16 << 20;
-/// So many bytes at the beginning of a snapshot tell whether it has the library's form. They include the hash.
-const HEAD_BYTES: usize = 10;
+/// How far the last row or command may take an update beyond the requested size. The rest is cut off, because
+/// an answer must fit into a forwarded reply.
+const MAX_EXCESS_BYTES: u64 = 40 << 20;
+/// How many bytes of rows one request measures.
+const MEASURE_PAGE_BYTES: u64 = 16 << 20;
+/// This many bytes at the start of a snapshot show whether it has the library's format. They include the hash.
+const SNAPSHOT_HEADER_BYTES: usize = 10;
 
-/// The holdings as of this very view.
+/// The group's owned slots, as of this view.
 pub(crate) fn holdings_in(tables: &View) -> Result<Option<Holdings>, StateError> {
     let key = key_of_row(HOLDINGS);
-    let decode = |record: Vec<u8>| decode_value(&row_in(&key, &record)?.value).map_err(StateError::damaged);
-    tables.get(RECORDS, &key)?.map(decode).transpose()
+    let Some(record) = tables.get(RECORDS, &key)? else { return Ok(None) };
+    let row = row_in(&key, &record)?;
+    decode_value(&row.value).map(Some).map_err(StateError::damaged)
 }
 
-/// `tables` are those of `view`.
-pub(super) fn look<A: DiskApp>(
+/// Returns the encoded answer to `request`. `tables` must be those of `view`.
+///
+/// The inner error says that the slots have moved. The outer one is a failed read.
+pub(super) fn answer<A: DiskApp>(
     view: &A::View,
     tables: &View,
-    look: Look,
+    request: Look,
 ) -> Result<Result<Vec<u8>, ReadError>, StateError> {
-    let encoded = match look {
-        Look::Obstacle => Some(encode_value(&obstacle::<A>(view, tables)?)),
+    let encoded = match request {
+        Look::Obstacle => Some(encode_value(&resize_blocker::<A>(view, tables)?)),
         Look::HasRows(slots) => Some(encode_value(&tables.has_rows_in(&slots)?)),
-        Look::Weigh(slots, most) => Some(encode_value(&tables.weigh_slots(&slots, most)?)),
-        Look::Export { epoch, offset } => export(tables, epoch, offset)?.as_ref().map(encode_value),
+        Look::Weigh(slots, max_bytes) => Some(encode_value(&tables.weigh_slots(&slots, max_bytes)?)),
+        Look::Export { epoch, offset } => export_frozen(tables, epoch, offset)?.as_ref().map(encode_value),
         Look::List(listing) => list(tables, listing)?.as_ref().map(encode_value),
-        Look::HashesWrites => {
-            let of_writes = tables.hash_of_writes();
-            Some(encode_value(&(of_writes.is_some() && A::hash(view)? == of_writes)))
-        }
-        Look::Measure(slots, cursor) => {
-            let mut page = Sizes::default();
-            page.1 = tables.measure_page(&slots, &cursor, scaled(MEASURED_BYTES), &mut page.0)?;
-            Some(encode_value(&page))
-        }
-        Look::Feed(request) => events(tables, &request)?.as_ref().map(encode_value),
-        Look::FeedHas(FeedRequest { table, routing_key, after }) => {
-            let feed = (&*table, routing_key.as_deref());
-            serves(tables, feed.1)
-                .then(|| tables.feed_has(feed, after))
-                .transpose()?
-                .as_ref()
-                .map(encode_value)
-        }
+        Look::HashesWrites => Some(encode_value(&uses_hash_of_writes::<A>(view, tables)?)),
+        Look::Measure(slots, cursor) => Some(encode_value(&measure(tables, &slots, &cursor)?)),
+        Look::Feed(request) => feed_events(tables, &request)?.as_ref().map(encode_value),
+        Look::FeedHas(request) => feed_has(tables, &request)?.as_ref().map(encode_value),
         Look::Update(request) => Some(encode_value(&update(tables, request)?)),
     };
     Ok(encoded.ok_or_else(moved))
 }
 
-fn obstacle<A: DiskApp>(view: &A::View, tables: &View) -> Result<Option<String>, StateError> {
+/// Why the slots of this state cannot move, if there is a reason.
+fn resize_blocker<A: DiskApp>(view: &A::View, tables: &View) -> Result<Option<String>, StateError> {
     if let Some(name) = tables.plain_table()? {
         return Ok(Some(format!(
             "table {name} has rows but is not slotted, so the groups cannot be resized: use `Table::slotted`"
         )));
     }
-    // Both fail when they have written so much.
-    let (mut own, mut usual) = ([0; HEAD_BYTES], [0; HEAD_BYTES]);
-    drop((A::snapshot(view, &mut &mut own[..]), tables.export(&mut &mut usual[..])));
-    let reason = "the application has its own snapshot format, which would miss rows in transit, so the \
-                  groups cannot be resized";
-    Ok((own != usual).then(|| reason.to_owned()))
+    // Both calls fail once their buffer is full, which keeps them from reading the whole state.
+    let mut app_header = [0; SNAPSHOT_HEADER_BYTES];
+    let mut default_header = [0; SNAPSHOT_HEADER_BYTES];
+    let _ = A::snapshot(view, &mut app_header.as_mut_slice());
+    let _ = tables.export(&mut default_header.as_mut_slice());
+    if app_header != default_header {
+        let reason = "the application has its own snapshot format, which would miss rows in transit, so the \
+                      groups cannot be resized";
+        return Ok(Some(reason.to_owned()));
+    }
+    Ok(None)
 }
 
-/// `None` unless rows are frozen in this `epoch`.
-fn export(tables: &View, epoch: u64, offset: u64) -> Result<Option<Part>, StateError> {
-    let Some(Holdings { transit: Transit::Leaving(slots), .. }) =
-        holdings_in(tables)?.filter(|it| it.epoch == epoch)
-    else {
+/// Whether the application's hash is the tables' hash of all writes.
+fn uses_hash_of_writes<A: DiskApp>(view: &A::View, tables: &View) -> Result<bool, StateError> {
+    let Some(hash_of_writes) = tables.hash_of_writes() else { return Ok(false) };
+    Ok(A::hash(view)? == Some(hash_of_writes))
+}
+
+fn measure(tables: &View, slots: &RangeInclusive<u16>, cursor: &Cursor) -> Result<Sizes, StateError> {
+    let mut bytes_by_slot = BTreeMap::new();
+    let next_cursor = tables.measure_page(slots, cursor, scaled(MEASURE_PAGE_BYTES), &mut bytes_by_slot)?;
+    Ok((bytes_by_slot, next_cursor))
+}
+
+/// The part of the frozen rows that starts at byte `offset`, with the length and checksum of all of them.
+/// `None` unless the group has frozen slots in this `epoch`.
+fn export_frozen(tables: &View, epoch: u64, offset: u64) -> Result<Option<Part>, StateError> {
+    let Some(owned_slots) = holdings_in(tables)? else { return Ok(None) };
+    if owned_slots.epoch != epoch {
         return Ok(None);
-    };
-    let mut window = Window { offset, length: 0, hasher: crc32fast::Hasher::new(), bytes: Vec::new() };
-    slots.ranges().try_for_each(|range| tables.export_slots(&range, &mut window))?;
-    Ok(Some(Part {
-        content: Content { length: window.length, checksum: window.hasher.finalize() },
-        bytes: window.bytes.into(),
-    }))
+    }
+    let Transit::Leaving(frozen) = owned_slots.transit else { return Ok(None) };
+
+    let mut window = Window::starting_at(offset);
+    for range in frozen.ranges() {
+        tables.export_slots(&range, &mut window)?;
+    }
+    let content = Content { length: window.stream_length, checksum: window.hasher.finalize() };
+    Ok(Some(Part { content, bytes: window.kept.into() }))
 }
 
+/// The next part of an early copy: changes from the journal, followed by rows. `None` if that journal is gone, or
+/// does not contain the requested position.
 fn update(tables: &View, request: UpdateRequest) -> Result<Option<Update>, StateError> {
-    let UpdateRequest { journal: id, at, change_bytes, row_bytes, offset } = request;
-    let (change_bytes, row_bytes) = (change_bytes.min(PART_BYTES), row_bytes.min(PART_BYTES));
-    let Some(journal) =
-        tables.journal()?.filter(|it| it.id == id && (it.start..=it.end).contains(&at.changes))
-    else {
+    let Some(journal) = tables.journal()? else { return Ok(None) };
+    let from = request.at;
+    // A copy must never continue over a gap.
+    if journal.id != request.journal || !(journal.start..=journal.end).contains(&from.changes) {
         return Ok(None);
-    };
+    }
+    let change_bytes = request.change_bytes.min(PART_BYTES);
+    let row_bytes = request.row_bytes.min(PART_BYTES);
+
     let mut bytes = Vec::new();
-    let changes = tables.export_journal(at.changes, change_bytes, &mut bytes)?;
-    let rows = match at.rows {
-        Some(cursor) if row_bytes > 0 && bytes.len() as u64 <= PART_BYTES => {
+    let changes = tables.export_journal(from.changes, change_bytes, &mut bytes)?;
+    let has_space_for_rows = row_bytes > 0 && bytes.len() as u64 <= PART_BYTES;
+    let rows = match from.rows {
+        Some(cursor) if has_space_for_rows => {
             tables.export_page(&journal.slots, &cursor, row_bytes, &mut bytes)?
         }
-        rows => rows,
+        unchanged => unchanged,
     };
-    let (length, end) =
-        (bytes.len() as u64, offset.saturating_add(change_bytes + row_bytes + scaled(MOST_EXCESS_BYTES)));
+
+    let length = bytes.len() as u64;
+    let max_answer_bytes = change_bytes + row_bytes + scaled(MAX_EXCESS_BYTES);
+    let start = request.offset.min(length);
+    let end = request.offset.saturating_add(max_answer_bytes).min(length);
     Ok(Some(Update {
-        bytes: Bytes::from(bytes).slice(offset.min(length) as usize..end.min(length) as usize),
+        bytes: Bytes::from(bytes).slice(start as usize..end as usize),
         is_truncated: end < length,
         at: Position { changes, rows },
         journal: journal.start..journal.end,
     }))
 }
 
-fn serves(tables: &View, routing_key: Option<&[u8]>) -> bool {
-    routing_key.zip(tables.slots()).is_none_or(|(key, served)| served.contains(slot_of(key)))
+/// Whether the group serves a feed. One without a routing key is not tied to a slot.
+fn serves_feed(tables: &View, routing_key: Option<&[u8]>) -> bool {
+    let Some(key) = routing_key else { return true };
+    tables.slots().is_none_or(|served| served.contains(slot_of(key)))
 }
 
 /// `None` unless the group serves the feed's slot.
-fn events(
-    tables: &View,
-    FeedRequest { table, routing_key, after }: &FeedRequest,
-) -> Result<Option<FeedAnswer>, StateError> {
-    let routing_key = routing_key.as_deref();
-    if !serves(tables, routing_key) {
+fn feed_events(tables: &View, request: &FeedRequest) -> Result<Option<FeedAnswer>, StateError> {
+    let routing_key = request.routing_key.as_deref();
+    if !serves_feed(tables, routing_key) {
         return Ok(None);
     }
-    Ok(Some(match tables.feed_page((table, routing_key), *after, scaled(FEED_PAGE_BYTES))? {
-        FeedPage::Events(events) => FeedAnswer::Events(events),
-        FeedPage::Trimmed(position) => FeedAnswer::Trimmed(position),
-    }))
+    let answer =
+        match tables.feed_page((&request.table, routing_key), request.after, scaled(FEED_PAGE_BYTES))? {
+            FeedPage::Events(events) => FeedAnswer::Events(events),
+            FeedPage::Trimmed(position) => FeedAnswer::Trimmed(position),
+        };
+    Ok(Some(answer))
 }
 
-/// Measures a stream, and keeps one part of it.
+/// Whether the feed has the requested position. `None` unless the group serves the feed's slot.
+fn feed_has(tables: &View, request: &FeedRequest) -> Result<Option<bool>, StateError> {
+    let routing_key = request.routing_key.as_deref();
+    if !serves_feed(tables, routing_key) {
+        return Ok(None);
+    }
+    Ok(Some(tables.feed_has((&request.table, routing_key), request.after)?))
+}
+
+/// Computes the length and checksum of a whole stream, but keeps only [`PART_BYTES`] of it.
 struct Window {
+    /// Where in the stream the kept bytes start.
     offset: u64,
-    length: u64,
+    stream_length: u64,
     hasher: crc32fast::Hasher,
-    bytes: Vec<u8>,
+    kept: Vec<u8>,
+}
+
+impl Window {
+    fn starting_at(offset: u64) -> Self {
+        Self { offset, stream_length: 0, hasher: crc32fast::Hasher::new(), kept: Vec::new() }
+    }
+
+    /// Converts an offset in the stream to an index into the next write, clamped to the bounds of that write.
+    fn index_in(&self, next_write: &[u8], stream_offset: u64) -> usize {
+        stream_offset.saturating_sub(self.stream_length).min(next_write.len() as u64) as usize
+    }
 }
 
 impl Write for Window {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let within = |place: u64| place.saturating_sub(self.length).min(bytes.len() as u64) as usize;
-        self.bytes
-            .extend_from_slice(&bytes[within(self.offset)..within(self.offset.saturating_add(PART_BYTES))]);
+        let start = self.index_in(bytes, self.offset);
+        let end = self.index_in(bytes, self.offset.saturating_add(PART_BYTES));
+        self.kept.extend_from_slice(&bytes[start..end]);
         self.hasher.update(bytes);
-        self.length += bytes.len() as u64;
+        self.stream_length += bytes.len() as u64;
         Ok(bytes.len())
     }
 
@@ -167,28 +213,39 @@ impl Write for Window {
     }
 }
 
-/// `None` unless the group serves the slot in which the page begins.
-fn list(tables: &View, listing: Listing) -> Result<Option<Page>, StateError> {
-    let Some(range) =
-        tables.slots().zip(first_slot(&listing)).and_then(|(served, slot)| served.range_of(slot))
-    else {
-        return Ok(None);
-    };
-    let (mut page, mut bytes) = (Page::default(), 0);
-    let behind =
-        tables.list_slots(&listing.table, &listing.from, *range.end(), |routing_key, key, value| {
-            let mut row = ListedRow::default();
-            (row.routing_key, row.key, row.value) = (routing_key.to_vec(), key.to_vec(), value.to_vec());
-            page.rows.push(row);
-            bytes += routing_key.len() + key.len() + value.len();
-            page.rows.len() < listing.limit as usize && bytes < PAGE_BYTES
+/// One page of a listing. It stays within one range of served slots. `None` unless the group serves the slot in
+/// which the page begins.
+fn list(tables: &View, mut listing: Listing) -> Result<Option<Page>, StateError> {
+    let Some(served) = tables.slots() else { return Ok(None) };
+    let Some(range) = first_slot(&listing).and_then(|slot| served.range_of(slot)) else { return Ok(None) };
+    let last_slot = *range.end();
+
+    let mut page = Page::default();
+    let mut page_bytes = 0;
+    let next_key =
+        tables.list_slots(&listing.table, &listing.from, last_slot, |routing_key, key, value| {
+            page.rows.push(listed_row(routing_key, key, value));
+            page_bytes += routing_key.len() + key.len() + value.len();
+            page.rows.len() < listing.limit as usize && page_bytes < PAGE_BYTES
         })?;
-    let next_slot =
-        Some(range.end() + 1).filter(|slot| *slot < SLOTS).map(|slot| slot.to_be_bytes().to_vec());
-    page.next = behind.or(next_slot).map(|from| {
-        let mut next = listing;
-        next.from = from;
-        next
-    });
+
+    if let Some(from) = next_key.or_else(|| start_of_slot_after(last_slot)) {
+        listing.from = from;
+        page.next = Some(listing);
+    }
     Ok(Some(page))
+}
+
+fn listed_row(routing_key: &[u8], key: &[u8], value: &[u8]) -> ListedRow {
+    let mut row = ListedRow::default();
+    row.routing_key = routing_key.to_vec();
+    row.key = key.to_vec();
+    row.value = value.to_vec();
+    row
+}
+
+/// The stored key at which the next slot begins. `None` after the last slot.
+fn start_of_slot_after(slot: u16) -> Option<Vec<u8>> {
+    let next_slot = slot + 1;
+    if next_slot < SLOTS { Some(next_slot.to_be_bytes().to_vec()) } else { None }
 }

@@ -1,5 +1,9 @@
 //! `DiskState`: what the state machine of a [`DiskApp`](crate::DiskApp) shares with its readers, with the tasks
-//! that exchange snapshots, and with the core.
+//! that transfer snapshots, and with the core.
+//!
+//! - While the state has a fault, its database is not handed out. A loss lasts until the state is replaced, and a
+//!   failure is final.
+//! - The core is notified, and replaced databases and snapshots are dropped, only after the lock is released.
 
 use std::sync::{Arc, Weak};
 
@@ -16,40 +20,69 @@ use super::site::{Disposal, OpenDatabase, Site, StagedState};
 use crate::budget::disk::Purpose;
 use crate::state::Gauges;
 
-/// Handles of the node keep this after its end. It has no file open then.
+/// The node's handles may keep this after the replica has stopped. It has no open files then.
 pub(super) struct DiskState {
     pub(super) gauges: Gauges,
-    /// Checkpoints store it. It may reach beyond the applied entries.
+    /// Stored with each checkpoint. It may extend beyond the applied entries.
     pub(super) lineage: Mutex<Lineage<u64>>,
     pub(super) row_files: RowFiles,
     inner: Mutex<Inner>,
-    /// The [`Site`] has its receiver.
+    /// The [`Site`] has the only receiver, so this channel closes once no files are in use.
     in_use: watch::Sender<()>,
     is_closing: watch::Sender<bool>,
-    /// Whether the core runs.
+    /// Whether calls may wait for disk space. They may while the core runs, but not while it starts or stops.
     may_wait: watch::Sender<bool>,
 }
 
 #[derive(Default)]
 struct Inner {
-    /// `None` before the start and after the end.
+    /// `None` before the replica starts and after it stops.
     site: Option<Arc<Site>>,
+    /// The database that is in service.
     current: Option<Arc<OpenDatabase>>,
-    /// A snapshot that was received completely, and is not installed yet.
-    received: Option<(Meta, StagedState)>,
+    received: Option<Received>,
     fault: Option<StateFault>,
-    /// The last call that has failed for lack of room, since the start was last tried.
+    /// The error of the last call that failed on a full disk, since the last attempt to start.
     shortage: Option<StorageError>,
-    tell: Option<Arc<dyn Fn() + Send + Sync>>,
+    notify_core: Option<Arc<dyn Fn() + Send + Sync>>,
+}
+
+/// A snapshot that has been received completely, but not installed yet.
+struct Received {
+    meta: Meta,
+    staged: StagedState,
+}
+
+/// Whether another database was open when a new one entered service.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Predecessor {
+    Open,
+    NotOpen,
 }
 
 impl Inner {
     fn is_current(&self, opened: &Weak<OpenDatabase>) -> bool {
         self.current.as_ref().is_some_and(|current| std::ptr::eq(&**current, opened.as_ptr()))
     }
+
+    fn check_fault(&self) -> Result<(), StorageError> {
+        match &self.fault {
+            Some(StateFault::Lost(cause) | StateFault::Failed(cause)) => Err(cause.clone()),
+            _ => Ok(()),
+        }
+    }
 }
 
-fn closed() -> StorageError {
+/// A failure replaces a loss. Otherwise the first fault is kept.
+fn supersedes(new: &StateFault, old: Option<&StateFault>) -> bool {
+    match old {
+        None => true,
+        Some(StateFault::Lost(_)) => matches!(new, StateFault::Failed(_)),
+        Some(_) => false,
+    }
+}
+
+fn not_running() -> StorageError {
     StorageError::message("using the state", "its replica is not running")
 }
 
@@ -66,26 +99,30 @@ impl DiskState {
         }
     }
 
-    /// Adds the lineage to the description of a snapshot or checkpoint of this state.
+    /// Adds the lineage to the metadata of a snapshot or checkpoint of this state.
     pub(super) fn with_lineage(&self, meta: Meta) -> Meta {
         Meta { snapshot_id: self.lineage.lock().snapshot_id(meta.last_log_id), ..meta }
     }
 
-    /// Begins to use the files. `site` must keep the receiver that it gets.
-    pub(super) fn settle(&self, site: impl FnOnce(watch::Receiver<()>) -> Site) -> Arc<Site> {
-        self.inner.lock().site.insert(Arc::new(site(self.in_use.subscribe()))).clone()
+    /// Starts using the replica's files. The new site must keep the receiver that `make_site` is given.
+    pub(super) fn set_site(&self, make_site: impl FnOnce(watch::Receiver<()>) -> Site) -> Arc<Site> {
+        let mut inner = self.inner.lock();
+        let site = Arc::new(make_site(self.in_use.subscribe()));
+        inner.site = Some(site.clone());
+        site
     }
 
     pub(super) fn site(&self) -> Result<Arc<Site>, StorageError> {
-        self.inner.lock().site.clone().ok_or_else(closed)
+        self.inner.lock().site.clone().ok_or_else(not_running)
     }
 
-    /// The database, unless it has a fault.
+    /// The database that is in service. Fails if there is none, or if the state has a fault.
     pub(super) fn current(&self) -> Result<Arc<OpenDatabase>, StorageError> {
         let inner = self.inner.lock();
-        match &inner.fault {
-            Some(StateFault::Lost(cause) | StateFault::Failed(cause)) => Err(cause.clone()),
-            _ => inner.current.clone().ok_or_else(|| inner.shortage.clone().unwrap_or_else(closed)),
+        inner.check_fault()?;
+        match &inner.current {
+            Some(current) => Ok(current.clone()),
+            None => Err(inner.shortage.clone().unwrap_or_else(not_running)),
         }
     }
 
@@ -95,17 +132,19 @@ impl DiskState {
     }
 
     pub(super) fn check_fault(&self) -> Result<(), StorageError> {
-        match &self.inner.lock().fault {
-            Some(StateFault::Lost(cause) | StateFault::Failed(cause)) => Err(cause.clone()),
-            _ => Ok(()),
-        }
+        self.inner.lock().check_fault()
     }
 
-    pub(super) fn record_shortage(&self, cause: Option<StorageError>) {
-        self.inner.lock().shortage = cause;
+    /// Records that a call has failed on a full disk. See [`DurableState::has_lacked_room`].
+    pub(super) fn record_shortage(&self, cause: &StorageError) {
+        self.inner.lock().shortage = Some(cause.clone());
     }
 
-    /// A change of the database has failed for lack of room. From now on, reads fail with `cause`.
+    pub(super) fn clear_shortage(&self) {
+        self.inner.lock().shortage = None;
+    }
+
+    /// Takes the database out of service because the disk is full. Reads fail with `cause` until it is reopened.
     pub(super) fn withdraw(&self, cause: &StorageError) {
         let mut inner = self.inner.lock();
         inner.shortage = Some(cause.clone());
@@ -114,114 +153,153 @@ impl DiskState {
         drop(withdrawn);
     }
 
+    /// Whether calls may wait for disk space.
     pub(super) fn may_wait(&self) -> bool {
         *self.may_wait.borrow()
     }
 
-    /// Completes when no call may wait any more.
     pub(super) async fn until_waiting_forbidden(&self) {
-        // This value has the sender.
+        // This cannot fail, because `self` has the sender.
         drop(self.may_wait.subscribe().wait_for(|may_wait| !may_wait).await);
     }
 
-    /// Uses `new` from now on. The state before it is removed when its last view has ended, or moved aside if it
-    /// has a fault or is fenced. Returns whether one was open.
-    pub(super) fn replace(&self, new: Arc<OpenDatabase>) -> bool {
+    /// Puts `new` into service, which ends a loss.
+    ///
+    /// The old state is removed once its last view has ended. If it had a fault or is fenced, it is moved aside
+    /// instead.
+    pub(super) fn replace(&self, new: Arc<OpenDatabase>) -> Predecessor {
         let mut inner = self.inner.lock();
-        let was_lost = inner.fault.take_if(|fault| matches!(fault, StateFault::Lost(_))).is_some();
-        let was_lost = was_lost || inner.fault.is_some() || self.gauges.raised_fence().is_some();
+        let is_old_suspect = inner.fault.is_some() || self.gauges.raised_fence().is_some();
+        if let Some(StateFault::Lost(_)) = inner.fault {
+            inner.fault = None;
+        }
         let old = inner.current.replace(new);
         drop(inner);
-        old.map(|old| *old.disposal.lock() = if was_lost { Disposal::SetAside } else { Disposal::Remove })
-            .is_some()
+
+        let Some(old) = old else { return Predecessor::NotOpen };
+        *old.disposal.lock() = if is_old_suspect { Disposal::SetAside } else { Disposal::Remove };
+        Predecessor::Open
     }
 
-    pub(super) fn keep_received(&self, meta: Meta, part: StagedState) -> Result<(), StorageError> {
+    /// Keeps a received snapshot until it is installed, and deletes any earlier one.
+    pub(super) fn keep_received(&self, meta: Meta, staged: StagedState) -> Result<(), StorageError> {
         let mut inner = self.inner.lock();
-        let before = inner.site.is_some().then(|| inner.received.replace((meta, part)));
+        if inner.site.is_none() {
+            drop(inner);
+            return Err(not_running());
+        }
+        let earlier = inner.received.replace(Received { meta, staged });
         drop(inner);
-        before.map(drop).ok_or_else(closed)
+        drop(earlier);
+        Ok(())
     }
 
     pub(super) fn take_received(&self, meta: &Meta) -> Result<StagedState, StorageError> {
-        let missing =
-            || StorageError::message(format!("using snapshot {:?}", meta.name()), "it has not been received");
-        let received = self.inner.lock().received.take_if(|(received, _)| received == meta);
-        received.map(|(_, part)| part).ok_or_else(missing)
+        let received = self.inner.lock().received.take_if(|received| received.meta == *meta);
+        match received {
+            Some(received) => Ok(received.staged),
+            None => {
+                let action = format!("using snapshot {:?}", meta.name());
+                Err(StorageError::message(action, "it has not been received"))
+            }
+        }
     }
 
-    /// Deletes a received snapshot if it ends before the index `end`. The core never says that it has refused one.
+    /// Deletes the received snapshot if a state that is applied up to index `end`, exclusive, is ahead of it. This
+    /// is needed because the core does not tell us when it has decided against installing one.
     pub(super) fn discard_received_before(&self, end: u64) {
-        let obsolete = self.inner.lock().received.take_if(|(meta, _)| meta.last_log_id.next_index() < end);
+        let obsolete =
+            self.inner.lock().received.take_if(|received| received.meta.last_log_id.next_index() < end);
         drop(obsolete);
     }
 
-    /// Lets the core ask whether the state [needs a checkpoint](DurableState::needs_checkpoint).
-    pub(super) fn wake_core(&self) {
-        let tell = self.inner.lock().tell.clone();
-        tell.inspect(|tell| tell());
+    /// Deletes the received snapshot, if there is one.
+    pub(super) fn discard_received(&self) {
+        self.discard_received_before(u64::MAX);
     }
 
-    /// Notes a fault, and tells the core. A failure replaces a loss, and nothing replaces a failure.
+    /// Makes the core check whether the state has a fault or [needs a checkpoint](DurableState::needs_checkpoint).
+    pub(super) fn wake_core(&self) {
+        let notify_core = self.inner.lock().notify_core.clone();
+        if let Some(notify_core) = notify_core {
+            notify_core();
+        }
+    }
+
+    /// Records `fault` and notifies the core, unless the state already has a fault that is at least as bad.
     pub(super) fn report(&self, fault: StateFault) {
         self.report_if(fault, |_| true);
     }
 
-    fn report_if(&self, fault: StateFault, applies: impl FnOnce(&Inner) -> bool) {
+    /// Like [`report`](Self::report), for a fault of `opened`. It is ignored if that is no longer in service.
+    pub(super) fn report_if_current(&self, opened: &Weak<OpenDatabase>, fault: StateFault) {
+        self.report_if(fault, |inner| inner.is_current(opened));
+    }
+
+    fn report_if(&self, fault: StateFault, is_relevant: impl FnOnce(&Inner) -> bool) {
         let mut inner = self.inner.lock();
-        let is_worse =
-            matches!((&inner.fault, &fault), (None, _) | (Some(StateFault::Lost(_)), StateFault::Failed(_)));
-        if is_worse && applies(&inner) {
-            inner.fault = Some(fault);
-            let tell = inner.tell.clone();
-            drop(inner);
-            tell.inspect(|tell| tell());
+        if !supersedes(&fault, inner.fault.as_ref()) || !is_relevant(&inner) {
+            return;
+        }
+        inner.fault = Some(fault);
+        let notify_core = inner.notify_core.clone();
+        drop(inner);
+        if let Some(notify_core) = notify_core {
+            notify_core();
         }
     }
 
-    /// A change of the database has failed, so it must not be used again.
+    /// Reports a failed change of the database. A corrupt state can be replaced; any other error stops the replica.
     pub(super) fn write_failed(&self, site: &Site, action: &str, error: &StateError) -> StorageError {
-        let cause = site.failed(action, error);
-        self.report(if error.is_damage() {
+        let cause = site.error(action, error);
+        let fault = if error.is_damage() {
             StateFault::Lost(cause.clone())
         } else {
             StateFault::Failed(cause.clone())
-        });
+        };
+        self.report(fault);
         cause
     }
 
-    /// A read of `opened` has failed. If it has met damage, the state is lost, unless it was replaced since.
+    /// Handles a failed read of `opened`. Corruption means that the state is lost, unless it has been replaced
+    /// since. Any other error concerns only the caller.
     pub(super) fn read_failed(&self, opened: &Arc<OpenDatabase>, error: &StateError) -> StorageError {
-        let cause = opened.site.failed("reading", error);
+        let cause = opened.site.error("reading", error);
         if error.is_damage() {
             self.report_if_current(&Arc::downgrade(opened), StateFault::Lost(cause.clone()));
         }
         cause
     }
 
-    /// Notes a fault of `opened`, unless that was replaced.
-    pub(super) fn report_if_current(&self, opened: &Weak<OpenDatabase>, fault: StateFault) {
-        self.report_if(fault, |inner| inner.is_current(opened));
+    /// Returns the `result` of a read of `opened`, unless the database has reported a failure. So corruption is
+    /// noticed even if the application has ignored the error.
+    pub(super) fn check_read<T>(
+        &self,
+        opened: &Arc<OpenDatabase>,
+        result: Result<T, StateError>,
+    ) -> Result<T, StorageError> {
+        opened.reporter.check().and(result).map_err(|error| self.read_failed(opened, &error))
     }
 
-    /// Completes when the replica ends.
+    /// Completes when the replica stops.
     pub(super) fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut is_closing = self.is_closing.subscribe();
-        // An error means that this value was dropped.
+        // An error means that the state was dropped.
         async move { drop(is_closing.wait_for(|is_closing| *is_closing).await) }
     }
 
-    /// Begins to close all files.
-    pub(super) fn shut(&self) {
+    /// Ends all transfers and views, and lets go of the files. They are closed in the background.
+    pub(super) fn begin_close(&self) {
         self.is_closing.send_replace(true);
         let mut inner = self.inner.lock();
-        let files = (inner.site.take(), inner.current.take(), inner.received.take(), inner.tell.take());
+        let released =
+            (inner.site.take(), inner.current.take(), inner.received.take(), inner.notify_core.take());
         drop(inner);
-        // A handle may keep the gauges.
+        // A handle may keep reading the gauges.
         self.gauges.note_waiting(false);
         self.gauges.note_database_waiting(false);
         self.gauges.note_pages(Default::default());
-        drop(files);
+        drop(released);
     }
 }
 
@@ -231,12 +309,13 @@ impl DurableState for DiskState {
         self.inner.lock().fault.clone()
     }
 
-    fn on_fault(&self, tell: Box<dyn Fn() + Send + Sync>) {
-        self.inner.lock().tell = Some(tell.into());
+    fn on_fault(&self, notify: Box<dyn Fn() + Send + Sync>) {
+        self.inner.lock().notify_core = Some(notify.into());
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        self.site().ok().and_then(|site| site.budget.allowance(Purpose::Move)) > Some(bytes)
+        let Ok(site) = self.site() else { return false };
+        site.budget.allowance(Purpose::Move).is_some_and(|allowance| allowance > bytes)
     }
 
     fn backlog_limit(&self) -> u64 {
@@ -249,7 +328,7 @@ impl DurableState for DiskState {
     }
 
     fn needs_checkpoint(&self) -> bool {
-        // Only the lane that applies can open the database again.
+        // Only the state machine can reopen the database, and a checkpoint makes it do so even without new entries.
         self.may_wait() && self.current().is_ok_and(|opened| opened.out_of_space_error().is_some())
     }
 
@@ -261,7 +340,29 @@ impl DurableState for DiskState {
     }
 
     async fn close(&self) {
-        self.shut();
+        self.begin_close();
         self.in_use.closed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_worse_fault_replaces_an_earlier_one() {
+        let lost = StateFault::Lost(not_running());
+        let failed = StateFault::Failed(not_running());
+        let table = [
+            (None, &lost, true),
+            (None, &failed, true),
+            (Some(&lost), &lost, false),
+            (Some(&lost), &failed, true),
+            (Some(&failed), &lost, false),
+            (Some(&failed), &failed, false),
+        ];
+        for (old, new, expected) in table {
+            assert_eq!(supersedes(new, old), expected, "{old:?}, then {new:?}");
+        }
     }
 }

@@ -1,0 +1,182 @@
+//! Applies committed entries to the database of a [`DiskMachine`].
+//!
+//! A full disk delays a batch instead of failing it. If the database runs out of space during a batch, it is
+//! reopened, and its records show whether the batch was committed. So no entry takes effect twice.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_adapters::system::timed;
+use openraft_adapters::{EntryRange, StorageError};
+use openraft_engine::LogIdOptionExt;
+use parking_lot::Mutex;
+
+use super::app::DiskApp;
+use super::batch::Results;
+use super::error::StateError;
+use super::last_copy;
+use super::machine::DiskMachine;
+use super::reporter::StateReporter;
+use super::room::{ChangeError, RETRY_BACKOFF};
+use super::site::OpenDatabase;
+use super::state::DiskState;
+use crate::base::types::NodeTypes;
+use crate::budget::disk::Purpose;
+
+pub(super) const APPLYING: &str = "applying entries to";
+
+/// What was measured when a batch was applied.
+struct Measurements {
+    duration: Duration,
+    /// The size of the state after the batch. `None` without a state limit, or if the disk is full.
+    size_bytes: Option<u64>,
+    /// How many sizes the database had reported just before `size_bytes` was measured.
+    size_report_count: u64,
+}
+
+impl<A: DiskApp> DiskMachine<A> {
+    /// Applies `entries`, waiting for disk space if necessary.
+    pub(super) async fn apply_batch(
+        &mut self,
+        entries: EntryRange<NodeTypes<A>>,
+    ) -> Result<Results<A>, StorageError> {
+        self.state.lineage.lock().record_entries(entries.runs());
+        let applied = self.apply_in_parts(&entries).await;
+        self.clear_waiting();
+        let results = applied?;
+        self.state.gauges.traffic.note_commands(results.len());
+        self.state.discard_received_before(entries.end_index().unwrap_or(0));
+        Ok(results)
+    }
+
+    /// Starts a new transaction at each entry that may delete moved rows, so that they can be saved first.
+    async fn apply_in_parts(
+        &mut self,
+        entries: &EntryRange<NodeTypes<A>>,
+    ) -> Result<Results<A>, StorageError> {
+        let may_delete_rows =
+            self.has_movable_rows() && entries.iter().any(|entry| entry.plan_change().is_some());
+        if !may_delete_rows {
+            return self.apply_with_retries(entries).await;
+        }
+        let mut results = Vec::new();
+        for part in last_copy::split(entries) {
+            results.extend(self.apply_with_retries(&part).await?);
+        }
+        Ok(results)
+    }
+
+    /// Applies `entries` in one transaction, and retries for as long as the disk is full.
+    async fn apply_with_retries(
+        &mut self,
+        entries: &EntryRange<NodeTypes<A>>,
+    ) -> Result<Results<A>, StorageError> {
+        let mut backoff = RETRY_BACKOFF;
+        loop {
+            self.state.current()?;
+            self.state.wait_for_space(APPLYING, Purpose::Apply, self.space_needed_for(entries)).await?;
+
+            let results_out = Arc::default();
+            let attempt = self.try_to_apply(entries.clone(), Arc::clone(&results_out)).await;
+            let results = std::mem::take(&mut *results_out.lock());
+            let cause = match attempt {
+                Ok(()) => return Ok(results),
+                Err(ChangeError::Fault(cause)) => return Err(cause),
+                Err(ChangeError::NoSpace(cause)) => cause,
+            };
+
+            self.reopen(cause.clone()).await?;
+            if self.position().is_some_and(|position| position.applied == entries.last_log_id()) {
+                // The commit reached the device although it returned an error.
+                return Ok(results);
+            }
+            self.state.back_off(cause, &mut backoff).await?;
+        }
+    }
+
+    /// Makes one attempt. It fills `results_out` even if the commit fails, because the commit may still have
+    /// taken effect.
+    async fn try_to_apply(
+        &mut self,
+        entries: EntryRange<NodeTypes<A>>,
+        results_out: Arc<Mutex<Results<A>>>,
+    ) -> Result<(), ChangeError> {
+        self.sync_if_due().await?;
+        self.save_before_entries(&entries).await?;
+        let reporter = wait_until_ready(&self.state).await?;
+        // A fault may have been reported during the wait.
+        self.state.current()?;
+
+        let mut ledger = self.take_ledger();
+        ledger.expected_cut = self.expected_cut;
+        let batch_bytes = entries.weight();
+        let applied_end = entries.last_log_id().next_index();
+        let size_limit = self.context.settings.limit;
+        let applying = self.change(APPLYING, move |opened| {
+            let app = opened.database().typed();
+            let mut results = Vec::with_capacity(entries.len());
+            let (applied, duration) =
+                timed(|| ledger.apply_into(app, &entries, &mut || Ok(()), &mut results));
+            *results_out.lock() = results;
+            applied?;
+            Ok((ledger, measure(opened, duration, size_limit)?))
+        });
+        let (ledger, measurements) = applying.await?;
+
+        self.unsynced.add(measurements.duration, batch_bytes);
+        self.state.gauges.note_plan(ledger.sessions.plan());
+        self.ledger = Some(ledger);
+        self.reopen_backoff = None;
+        publish_progress(&self.state, &reporter, applied_end, &measurements);
+        if let Some(limit) = size_limit
+            && measurements.size_bytes.is_some_and(|size| size >= limit)
+        {
+            // A database may keep counting deleted data until its next sync.
+            self.start_background_sync();
+        }
+        Ok(())
+    }
+}
+
+/// Waits until the database accepts another batch (see [`DiskApp::ready`]), and returns its reporter.
+async fn wait_until_ready(state: &DiskState) -> Result<StateReporter, StorageError> {
+    let opened = state.current()?;
+    if let Some(ready) = opened.database().ready() {
+        state.unless_stuck(&opened, ready).await?;
+    }
+    Ok(opened.reporter.clone())
+}
+
+/// Call this on the applying thread, right after a batch was committed.
+fn measure(
+    opened: &OpenDatabase,
+    duration: Duration,
+    size_limit: Option<u64>,
+) -> Result<Measurements, StateError> {
+    let size_report_count = opened.reporter.size_reports().count;
+    let mut size_bytes = None;
+    if size_limit.is_some() {
+        match opened.size() {
+            Ok(bytes) => size_bytes = Some(bytes),
+            // Readers have already seen the batch, so a full disk must not roll it back.
+            Err(error) if opened.site.is_out_of_space(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Measurements { duration, size_bytes, size_report_count })
+}
+
+/// Updates the gauges after a batch, which wakes the readers that wait for it.
+fn publish_progress(
+    state: &DiskState,
+    reporter: &StateReporter,
+    applied_end: u64,
+    measurements: &Measurements,
+) {
+    state.gauges.note(applied_end, measurements.size_bytes);
+    // If the database has reported a size since the measurement, that one is newer.
+    let reports = reporter.size_reports();
+    if reports.count != measurements.size_report_count {
+        state.gauges.note_size(reports.last_bytes);
+    }
+}
