@@ -14,14 +14,15 @@ use tokio::time::timeout;
 
 use crate::client::Client;
 use crate::download::download_checked;
+use crate::endpoints::{is_of_an_earlier_release, node_status};
 use crate::exit::Failure;
 use crate::groups::groups_of;
 use crate::http::Call;
 use crate::options::{BackupOptions, RestoreOptions};
+pub use crate::program::Restored;
 use crate::program::with_final_newline;
 use crate::progress::Progress;
 use crate::spoken::utc;
-use crate::status::{is_of_an_earlier_release, node_status};
 use crate::wire;
 
 /// How long an endpoint may take to list its groups.
@@ -85,19 +86,6 @@ async fn refuse_groups(client: &Client, serving: &str) -> Result<(), String> {
              contain only group 0: upgrade that node first"
         )),
     }
-}
-
-/// The only node of a new cluster, which was restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restored {
-    /// The id of the node.
-    pub id: u64,
-    /// Its directory.
-    pub data: PathBuf,
-    /// Where others find it.
-    pub address: String,
-    /// The name of its cluster.
-    pub cluster: String,
 }
 
 /// Checks a backup, and makes the directory of a new node from it if one is named. `start` says how to start

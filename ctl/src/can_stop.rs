@@ -9,12 +9,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
 use crate::doctor::text;
+use crate::endpoints::{Found, node_status};
 use crate::exit::Failure;
 use crate::health::{CHECK_TIMEOUT, PAUSE, groups_health};
 use crate::names::names_of;
+use crate::one_cluster::check_one_cluster;
 use crate::options::HealthOptions;
-use crate::status::{check_one_cluster, node_status};
-use crate::table::Found;
 
 #[derive(Serialize)]
 struct Answer<'a> {

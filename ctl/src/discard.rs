@@ -5,11 +5,12 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Answered, CallError, Repeat};
+use crate::endpoints::answering;
 use crate::exit::Failure;
 use crate::http::Call;
+use crate::one_cluster::check_one_cluster;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
-use crate::status::{answering, check_one_cluster};
 use crate::verdict::{Verdict, judge};
 use crate::wire::GROUPS_PATH;
 

@@ -15,11 +15,11 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use self::replacement::Replacement;
 use crate::client::Client;
+use crate::endpoints::answering;
 use crate::exit::Failure;
 use crate::http::{Call, Http};
 use crate::options::ClusterOptions;
 use crate::progress::Progress;
-use crate::status::answering;
 use crate::wire::{self, ErrorBody};
 
 /// Reads a file that was just written, and says what it holds.

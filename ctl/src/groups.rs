@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::client::Client;
+use crate::endpoints::{ANSWER_WITHIN, answering, node_status};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::{names_of, statuses};
 use crate::options::GroupsOptions;
 use crate::output::say;
-use crate::status::{ANSWER_WITHIN, answering, node_status};
 use crate::wire::{ErrorBody, GROUPS_PATH, MAP_PATH};
 
 /// Scripts count the columns, so a new one goes to the end, and no cell has a space.

@@ -11,12 +11,13 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::Client;
+use crate::endpoints::{FIRST_BATCH_WITHIN, Found, in_arrival_order, node_status};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::names_of;
+use crate::one_cluster::check_one_cluster;
 use crate::options::HealthOptions;
-use crate::status::{FIRST_BATCH_WITHIN, check_one_cluster, fitted, in_arrival_order, node_status};
-use crate::table::Found;
+use crate::spoken::fitted;
 use crate::wire::{self, ErrorBody};
 
 /// How long a group may be without a leader. An election takes less.

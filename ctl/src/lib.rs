@@ -52,6 +52,8 @@
 //! The other modules carry out the commands, and are not shown here. What release 0.2.0 had in them stays
 //! public.
 //!
+//! - `endpoints` asks the nodes for their status, `names` reads the members' names from it, and `one_cluster` checks that
+//!   they belong together. `member_arguments` lets a command line use those names.
 //! - `status`, with the `table` of nodes, `health` and `resources`. `members`: who is in the cluster;
 //!   `replace` brings one back.
 //! - `groups`: the groups; `resize` changes their number, `move_group` places one, and `discard` drops a replica of one.
@@ -79,6 +81,7 @@ pub mod doctor;
 #[doc(hidden)]
 pub mod download;
 mod drain;
+mod endpoints;
 pub mod exit;
 #[doc(hidden)]
 pub mod go_back;
@@ -87,10 +90,12 @@ pub mod groups;
 mod health;
 pub mod http;
 pub mod input;
+mod member_arguments;
 #[doc(hidden)]
 pub mod members;
 mod move_group;
 mod names;
+mod one_cluster;
 pub mod options;
 #[doc(hidden)]
 pub mod orders;
@@ -122,5 +127,5 @@ pub mod wire;
 pub use backup::Restored;
 pub use command::Command;
 pub use commands::Commands;
-pub use names::with_ids;
+pub use member_arguments::with_ids;
 pub use program::{Environment, Program};

@@ -7,13 +7,13 @@ use serde::Serialize;
 
 use crate::client::{Answered, CallError, Client, Repeat};
 use crate::commands::MemberTree;
+use crate::endpoints::{answering, is_of_an_earlier_release, node_status};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::{self, names_in};
 use crate::options::{ForceOption, MemberCommand};
 use crate::output::{OutputOptions, say};
 use crate::replace::replace;
-use crate::status::{answering, is_of_an_earlier_release, node_status};
 use crate::table::{aligned, joined, widths_of};
 use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
 

@@ -1,33 +1,10 @@
-//! The names of members: what the nodes say of them, and how a command line comes to take them for ids.
+//! The names of members, as the nodes report them.
 
-use std::collections::BTreeSet;
-use std::ffi::OsString;
-
-use clap::error::ErrorKind;
-use clap::{ArgMatches, Command, FromArgMatches};
 use openraft_logs::Names;
 use openraft_node::NodeStatus;
 use openraft_node::api::MEMBER_NAMES;
 
-use crate::exit::Failure;
-use crate::options::ClusterOptions;
-use crate::status::{answering, check_one_cluster};
-use crate::table::Found;
-
-/// The commands that take the id of a member, each with that argument.
-const TAKE_AN_ID: [(&[&str], &str); 9] = [
-    (&["transfer-leader"], "to"),
-    (&["member", "remove"], "id"),
-    (&["member", "promote"], "id"),
-    (&["member", "replace"], "id"),
-    (&["drain"], "id"),
-    (&["discard"], "node"),
-    (&["groups", "move"], "from"),
-    (&["groups", "move"], "to"),
-    (&["groups", "move"], "leader"),
-];
-/// Those of them for which a name may mean a node that is no member any more.
-const TAKE_A_REMOVED_NODE: [&[&str]; 2] = [&["member", "replace"], &["discard"]];
+use crate::endpoints::Found;
 
 pub(crate) fn statuses(found: &[Found]) -> impl Iterator<Item = &NodeStatus> {
     found.iter().filter_map(|(_, status)| status.as_ref().ok())
@@ -57,131 +34,8 @@ pub(crate) fn cells(names: &Names, id: Option<u64>) -> [String; 2] {
     }
 }
 
-/// Lets the operator's commands take a member's [name](openraft_node::NodeBuilder::member_names), or its id in hexadecimal with
-/// or without `0x`, where they take an id. Returns `arguments` with the decimal id in its place, for `command` to parse.
-/// `command` must be [prepared](crate::Program::prepare).
-///
-/// Digits alone are always a decimal id. Only for another word, this asks the endpoints. If a value cannot be parsed, and the
-/// line is wrong besides or asks for help, it ends the process as clap does.
-///
-/// # Errors
-/// [`Failure::Usage`] if the word means no member, or several. Another failure if no endpoint answers, or if they belong to
-/// different clusters.
-pub async fn with_ids(command: &Command, arguments: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
-    let parsed = command.clone().try_get_matches_from(&arguments);
-    if !parsed.is_err_and(|error| error.kind() == ErrorKind::ValueValidation) {
-        return Ok(arguments);
-    }
-    let lenient = lenient(command);
-    // The program's own parser would blame the name for whatever else is wrong.
-    let matches = lenient.clone().try_get_matches_from(&arguments).unwrap_or_else(|error| error.exit());
-    let may_be_removed = TAKE_A_REMOVED_NODE.iter().any(|path| matches_of(&matches, path).is_some());
-    let named: Vec<_> = members_in(&matches).filter(|(word, _)| !is_decimal(word)).collect();
-    let Some(&(_, matches)) = named.first() else { return Ok(arguments) };
-    let cluster =
-        ClusterOptions::from_arg_matches(matches).map_err(|error| Failure::Usage(error.to_string()))?;
-    let found = answering(&cluster.client()?).await;
-    check_one_cluster(&found)?;
-    named.into_iter().try_fold(arguments, |arguments, (word, _)| {
-        let id = id_of(word, &found, may_be_removed)?;
-        Ok(replaced(&lenient, &arguments, word, id).unwrap_or(arguments))
-    })
-}
-
-/// The arguments of the subcommand at `path`, if that one was chosen.
-fn matches_of<'a>(matches: &'a ArgMatches, path: &[&str]) -> Option<&'a ArgMatches> {
-    path.iter().try_fold(matches, |matches, name| {
-        matches.subcommand().filter(|(chosen, _)| chosen == name).map(|(_, matches)| matches)
-    })
-}
-
-fn is_decimal(word: &str) -> bool {
-    word.strip_prefix('+').unwrap_or(word).bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// `command`, with any word allowed for a member.
-fn lenient(command: &Command) -> Command {
-    TAKE_AN_ID.into_iter().fold(command.clone(), |command, (path, id)| with_any_word(command, path, id))
-}
-
-fn with_any_word(command: Command, path: &[&str], id: &str) -> Command {
-    match path {
-        [first, rest @ ..] => command
-            .mut_subcommands(|it| if it.get_name() == *first { with_any_word(it, rest, id) } else { it }),
-        [] => command
-            .mut_args(|it| if it.get_id() == id { it.value_parser(clap::value_parser!(String)) } else { it }),
-    }
-}
-
-/// Each word for a member, with the arguments of its command.
-fn members_in(matches: &ArgMatches) -> impl Iterator<Item = (&str, &ArgMatches)> {
-    TAKE_AN_ID.into_iter().filter_map(move |(path, id)| {
-        let matches = matches_of(matches, path)?;
-        // A program may have a command of its own with such a name.
-        matches.try_get_raw("timeout_ms").ok()??;
-        Some((matches.try_get_one::<String>(id).ok()??.as_str(), matches))
-    })
-}
-
-/// The word may also be a command or the value of another option. So the parser says which place is the right one.
-fn replaced(lenient: &Command, arguments: &[OsString], word: &str, id: u64) -> Option<Vec<OsString>> {
-    let members = |arguments: &[OsString]| -> Option<Vec<String>> {
-        let matches = lenient.clone().try_get_matches_from(arguments).ok()?;
-        Some(members_in(&matches).map(|(word, _)| word.to_owned()).collect())
-    };
-    let mut expected = members(arguments)?;
-    *expected.iter_mut().find(|member| member.as_str() == word)? = id.to_string();
-    (0..arguments.len()).find_map(|at| {
-        let flag = arguments[at].to_str()?.strip_suffix(word)?;
-        let mut changed = arguments.to_vec();
-        changed[at] = format!("{flag}{id}").into();
-        (members(&changed)? == expected).then_some(changed)
-    })
-}
-
-fn id_of(word: &str, found: &[Found], may_be_removed: bool) -> Result<u64, Failure> {
-    if statuses(found).next().is_none() {
-        let reason = found.iter().find_map(|(_, status)| status.as_ref().err());
-        let reason = reason.map_or("no endpoint responded in time", String::as_str);
-        return Err(Failure::error(format!("cannot look up member {word:?}: {reason}")));
-    }
-    // A node that was removed, or lags, may still have the name for an earlier id.
-    let leader = statuses(found).filter(|it| it.leader == Some(it.id)).max_by_key(|it| it.term);
-    let mut ids = leader.map(|leader| meant(word, leader, may_be_removed)).unwrap_or_default();
-    if ids.is_empty() {
-        ids = statuses(found).flat_map(|status| meant(word, status, may_be_removed)).collect();
-    }
-    let problem = match Vec::from_iter(ids)[..] {
-        [id] => return Ok(id),
-        [] => "is not the name or id of a member",
-        _ => "matches several members, so use the decimal id",
-    };
-    let known: Vec<String> = names_of(found).iter().map(|(id, name)| format!("{name} is {id}")).collect();
-    let known = if known.is_empty() { "the members have no names".to_owned() } else { known.join(", ") };
-    Err(Failure::Usage(format!("{word:?} {problem}: {known}")))
-}
-
-/// The ids that `word` may mean for this node. It may know names of nodes that are no members, and a member may have the same.
-fn meant(word: &str, status: &NodeStatus, may_be_removed: bool) -> BTreeSet<u64> {
-    let digits = word.strip_prefix("0x").unwrap_or(word);
-    let hex = u64::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'));
-    let names = names_in([status]);
-    let members = status.members.iter().map(|member| member.id);
-    let members: BTreeSet<_> =
-        members.filter(|id| Some(*id) == hex || names.get(*id) == Some(word)).collect();
-    if !members.is_empty() {
-        return members;
-    }
-    names
-        .iter()
-        .filter(|(id, name)| Some(*id) == hex || may_be_removed && *name == word)
-        .map(|(id, _)| id)
-        .collect()
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
-    use clap::Subcommand;
     use openraft_node::MemberStatus;
 
     use super::*;
@@ -199,91 +53,5 @@ pub(crate) mod tests {
             ..Default::default()
         };
         (format!("a:{id}"), Ok(status))
-    }
-
-    fn id_of(word: &str, found: &[Found]) -> Result<u64, Failure> {
-        super::id_of(word, found, false)
-    }
-
-    fn command() -> Command {
-        crate::Commands::augment_subcommands(Command::new("shop"))
-    }
-
-    fn words(line: &str) -> Vec<OsString> {
-        ["shop"].into_iter().chain(line.split(' ')).map(OsString::from).collect()
-    }
-
-    #[test]
-    fn a_word_means_the_one_member_with_that_name_or_hexadecimal_id() {
-        let found = [node(1, 1, &[(1, "one"), (10, "twin"), (11, "twin"), (16, "a"), (255, "")])];
-        for (word, id) in [("one", 1), ("ff", 255), ("0xFF", 255), ("0x10", 16), ("0xa", 10)] {
-            assert_eq!(id_of(word, &found), Ok(id), "{word}");
-        }
-        for word in ["two", "One", "fe", "0x", "+ff", "twin", "a"] {
-            let said = id_of(word, &found);
-            assert!(matches!(&said, Err(Failure::Usage(why)) if why.contains("one is 1, ")), "{said:?}");
-        }
-        assert!(matches!(id_of("one", &[("a:1".into(), Err("down".into()))]), Err(Failure::Error(_))));
-    }
-
-    #[test]
-    fn the_leader_says_which_member_has_a_name_now() {
-        let (old, new) = (node(2, 1, &[(2, "b")]), node(3, 1, &[(3, "b")]));
-        assert!(id_of("b", &[old.clone(), new]).is_err());
-        assert_eq!(id_of("b", &[old, node(1, 1, &[(1, "a"), (3, "b")])]), Ok(3));
-    }
-
-    #[test]
-    fn a_name_means_a_removed_node_only_where_one_is_wanted_and_no_member_has_it() {
-        let mut found = [node(1, 1, &[(1, "one"), (2, "one"), (3, "gone")])];
-        found[0].1.as_mut().unwrap().members.truncate(1);
-        assert_eq!([id_of("one", &found), super::id_of("one", &found, true)], [Ok(1), Ok(1)]);
-        assert!(matches!(id_of("gone", &found), Err(Failure::Usage(_))));
-        assert_eq!(super::id_of("gone", &found, true), Ok(3));
-    }
-
-    #[test]
-    fn only_the_word_for_the_member_is_replaced() {
-        for (line, word, expected) in [
-            ("transfer-leader --to=b --json", "b", "transfer-leader --to=7 --json"),
-            ("member remove --token-file b b", "b", "member remove --token-file b 7"),
-            ("member promote e", "e", "member promote 7"),
-            ("member replace member", "member", "member replace 7"),
-            ("drain drain --cancel", "drain", "drain 7 --cancel"),
-            ("discard --node b 3", "b", "discard --node 7 3"),
-            (
-                "groups move 3 --from 7 --token-file b --to b",
-                "b",
-                "groups move 3 --from 7 --token-file b --to 7",
-            ),
-            ("groups move 3 --leader b", "b", "groups move 3 --leader 7"),
-        ] {
-            let changed = replaced(&lenient(&command()), &words(line), word, 7);
-            assert_eq!(changed, Some(words(expected)));
-            command().try_get_matches_from(words(expected)).unwrap();
-        }
-    }
-
-    #[tokio::test]
-    async fn digits_are_left_to_the_parser_and_nobody_is_asked() {
-        for line in
-            ["member remove 10", "drain 0", "drain 99999999999999999999", "status", "--help", "nonsense"]
-        {
-            assert_eq!(with_ids(&command(), words(line)).await, Ok(words(line)));
-        }
-    }
-
-    #[test]
-    fn any_id_is_found_by_its_hexadecimal_form_and_no_other_is() {
-        let mut state = 1_u64;
-        for shift in (0..64).cycle().take(640) {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let id = state >> shift;
-            let found = [node(id, id, &[(id, "")])];
-            for word in [format!("{id:x}"), format!("0x{id:016X}")] {
-                assert_eq!(id_of(&word, &found), Ok(id));
-            }
-            assert!(id_of(&format!("0x{:x}", id ^ 1), &found).is_err());
-        }
     }
 }

@@ -1,8 +1,7 @@
 //! `Program`: whose commands they are.
 
+use std::path::PathBuf;
 use std::sync::OnceLock;
-
-use crate::backup::Restored;
 
 /// It is no field of [`Program`], because programs write that as a literal.
 static WAY_TO_JOIN: OnceLock<&str> = OnceLock::new();
@@ -30,6 +29,19 @@ pub struct Program {
     /// Returns the text that tells operators how to start a restored or recovered node. A missing final
     /// newline is added.
     pub start: fn(&Restored) -> String,
+}
+
+/// The only node of a new cluster, which was restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// The id of the node.
+    pub id: u64,
+    /// Its directory.
+    pub data: PathBuf,
+    /// Where others find it.
+    pub address: String,
+    /// The name of its cluster.
+    pub cluster: String,
 }
 
 /// The names of environment variables.

@@ -13,7 +13,7 @@ use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::{OutputOptions, say};
-use crate::status::fitted;
+use crate::spoken::fitted;
 use crate::wire::{ErrorBody, ErrorCode};
 
 /// How many groups one request names.

@@ -11,14 +11,14 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::client::{CallError, Client};
+use crate::endpoints::{Found, answering, is_of_an_earlier_release, node_status};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::members::leader_status_via_follower;
+use crate::one_cluster::check_one_cluster;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::program::way_to_join;
-use crate::status::{answering, check_one_cluster, is_of_an_earlier_release, node_status};
-use crate::table::Found;
 use crate::wire::{GROUPS_PATH, MEMBERS_PATH};
 
 const ABOUT: &str = "Let a node rejoin with a new store";

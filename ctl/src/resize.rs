@@ -14,7 +14,7 @@ use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::progress::pace_at;
-use crate::status::fitted;
+use crate::spoken::fitted;
 
 /// The pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -6,11 +6,11 @@ use openraft_node::status::{DiskResources, FileResources, MemoryResources, Resou
 use serde_json::json;
 
 use crate::client::Client;
+use crate::endpoints::node_status;
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::names_of;
 use crate::options::StatusOptions;
-use crate::status::node_status;
 use crate::wire::{ErrorBody, RESOURCES_PATH};
 
 /// Fails if one of the endpoints does not answer.

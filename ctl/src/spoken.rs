@@ -1,10 +1,17 @@
 //! How messages fit a terminal.
 
+use std::io::IsTerminal;
+
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 /// The width of a terminal that nobody has made wider.
 pub const COLUMNS: usize = 80;
+
+/// Breaks long lines on a terminal. A program that reads the output gets whole lines.
+pub(crate) fn fitted(text: String) -> String {
+    if std::io::stdout().is_terminal() { wrapped(&text) } else { text }
+}
 
 /// The text with its long lines broken at spaces. What follows a break is indented.
 pub fn wrapped(text: &str) -> String {

@@ -1,63 +1,31 @@
 //! `status`: asks every endpoint about itself, and shows each answer without waiting for nodes that do not
 //! answer.
 
-use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::stream::{self, FuturesUnordered};
-use futures::{FutureExt, Stream, StreamExt};
-use http::Method;
-use openraft_node::{GroupsHealth, HumanTime, NodeStatus};
+use futures::{FutureExt, StreamExt};
+use openraft_node::{GroupsHealth, NodeStatus};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
+pub use crate::endpoints::node_status;
+use crate::endpoints::{
+    ANSWER_WITHIN, FIRST_BATCH_WITHIN, Found, in_arrival_order, is_refusal, unless_silent,
+};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
-use crate::http::{Answer, Call};
 use crate::names::names_of;
+use crate::one_cluster::check_one_cluster;
 use crate::options::{HealthOptions, StatusOptions};
 use crate::output::{pretty, say};
-use crate::program::way_to_join;
 use crate::progress::pace;
-use crate::spoken;
-use crate::table::{self, Found, Table};
-use crate::wire::{self, ErrorBody};
+use crate::spoken::fitted;
+use crate::table::{self, Table};
 
-use crate::client::Client;
-
-/// Answers that come within this time are shown together, in the order of the endpoints.
-pub(crate) const FIRST_BATCH_WITHIN: Duration = Duration::from_millis(300);
-/// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may
-/// hang. `status` waits at least as long for the other endpoints when one has answered.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
-const REFUSED_WORDS: &str = "shows no status";
-const NO_ANSWER_WORDS: &str = "gave no answer";
 /// How often `--watch` shows the nodes.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-
-/// Returns the results of `asked`: first those that come within the time `together`, in order, and then each
-/// as it comes.
-pub(crate) fn in_arrival_order<T>(
-    asked: impl Iterator<Item = impl Future<Output = T>>,
-    together: impl Future,
-) -> impl Stream<Item = Vec<T>> {
-    let asked: FuturesUnordered<_> =
-        asked.enumerate().map(|(place, answer)| answer.map(move |answer| (place, answer))).collect();
-    stream::unfold((asked, Some(together)), |(mut asked, together)| async {
-        let mut group: Vec<_> = match together {
-            Some(together) => asked.by_ref().take_until(together).collect().await,
-            None => Vec::new(),
-        };
-        if group.is_empty() {
-            group.push(asked.next().await?);
-        }
-        group.sort_by_key(|(place, _)| *place);
-        Some((group.into_iter().map(|(_, answer)| answer).collect(), (asked, None)))
-    })
-}
 
 /// Prints the status of every endpoint. `program` is the name of the command with which an operator can raise
 /// the version. Fails if none answers, or if they belong to different clusters.
@@ -95,7 +63,7 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     }
     if found.iter().all(|(_, status)| status.is_err()) {
         let mut reasons = found.iter().filter_map(|(_, status)| status.as_ref().err());
-        return Err(Failure::error(match reasons.find(|reason| reason.contains(REFUSED_WORDS)) {
+        return Err(Failure::error(match reasons.find(|reason| is_refusal(reason)) {
             Some(reason) => format!("no endpoint returned its status; {reason}"),
             None => "no endpoint responded; are the nodes running, and is --endpoints correct?".to_owned(),
         }));
@@ -126,116 +94,6 @@ fn transfers(found: &[Found]) -> String {
     text
 }
 
-/// Awaits `asked`, but gives up `patience` after another endpoint has `answered`.
-async fn unless_silent(
-    endpoint: &str,
-    asked: impl Future<Output = Found>,
-    answered: &watch::Sender<bool>,
-    patience: Duration,
-) -> Found {
-    let silent = async {
-        let _ = answered.subscribe().wait_for(|answered| *answered).await;
-        sleep(patience).await;
-    };
-    let found = tokio::select! {
-        biased;
-        found = asked => found,
-        () = silent => {
-            let reason = format!("{endpoint} {NO_ANSWER_WORDS} within {} of the first node's \
-                                  response", HumanTime(patience));
-            (endpoint.to_owned(), Err(reason))
-        }
-    };
-    if found.1.is_ok() {
-        answered.send_replace(true);
-    }
-    found
-}
-
-/// What the table shows as the role of an endpoint that has no status for this reason.
-pub(crate) fn role_without_status(reason: &str) -> &'static str {
-    match reason {
-        _ if reason.contains(REFUSED_WORDS) => "refuses",
-        _ if reason.contains(NO_ANSWER_WORDS) => "silent",
-        _ => "down",
-    }
-}
-
-/// Fails if the nodes that answer belong to different clusters.
-pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
-    let mut clusters: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (endpoint, status) in found {
-        if let Ok(NodeStatus { cluster_id: Some(id), .. }) = status {
-            clusters.entry(id).or_default().push(endpoint);
-        }
-    }
-    if clusters.len() < 2 {
-        return check_no_split_brain(found);
-    }
-    check_none_formed_again(found)?;
-    let each: Vec<String> =
-        clusters.iter().map(|(id, endpoints)| format!("{} in {id}", endpoints.join(", "))).collect();
-    Err(Failure::error(format!(
-        "the endpoints belong to {} different clusters, each with its own data: {}. `restore` and `recover` \
-         create a new cluster from one directory, and the other nodes must join that cluster",
-        clusters.len(),
-        each.join("; ")
-    )))
-}
-
-/// Fails if an endpoint is in another cluster than a node that has it as a member, under another store.
-fn check_none_formed_again(found: &[Found]) -> Result<(), Failure> {
-    let answered = || found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
-    for ((first, one), (second, duplicate)) in
-        answered().flat_map(|one| answered().map(move |other| (one, other)))
-    {
-        let is_named = one.members.iter().any(|member| {
-            (member.id, &member.address) == (duplicate.id, &duplicate.address)
-                && member.store_id.as_ref().is_some_and(|store| *store != duplicate.store_id)
-        });
-        let is_apart = one.cluster_id.is_some()
-            && duplicate.cluster_id.is_some()
-            && one.cluster_id != duplicate.cluster_id;
-        // A cluster that was restored or recovered is meant to have new stores.
-        let is_new = [one, duplicate].iter().all(|status| !status.details.contains_key("replaces"));
-        if is_named && is_apart && is_new && one.cluster == duplicate.cluster {
-            return Err(Failure::error(names_of(found).annotate(&format!(
-                "the endpoints belong to 2 different clusters, each with its own data: {first} knows node \
-                 {0} by a different store id than the one it has at {second}. If node {0} lost its \
-                 directory, it has bootstrapped a second cluster: stop that cluster's nodes, keep their \
-                 directories for the writes that they accepted, run `member replace {0}` in the original \
-                 cluster, and {1}",
-                duplicate.id,
-                way_to_join().unwrap_or("start them on new directories with --join")
-            ))));
-        }
-    }
-    Ok(())
-}
-
-/// Fails on a split brain: two leaders do not have each other's stores as members. Up to release 0.3.0, a list of one node formed
-/// a cluster with the same id each time.
-fn check_no_split_brain(found: &[Found]) -> Result<(), Failure> {
-    let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
-    let leaders: Vec<_> = answered.filter(|(_, status)| status.role == "leader").collect();
-    let knows = |one: &NodeStatus, other: &NodeStatus| {
-        one.store_id == other.store_id
-            || one.members.iter().any(|member| member.store_id.as_ref() == Some(&other.store_id))
-    };
-    for (first, one) in &leaders {
-        if let Some((second, _)) = leaders.iter().find(|(_, other)| !knows(one, other) && !knows(other, one))
-        {
-            return Err(Failure::error(format!(
-                "{first} and {second} lead 2 different clusters with the same id: one was bootstrapped again \
-                 on a new directory. Stop that node, keep its directory for the writes that it accepted, and \
-                 {}",
-                way_to_join().unwrap_or("start it on a new one with --join")
-            )));
-        }
-    }
-    Ok(())
-}
-
 /// Shows the table every second. A node that does not answer within a second counts as silent.
 async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure> {
     options.cluster.timeout_ms = options.cluster.timeout_ms.min(WATCH_EVERY.as_millis() as u64);
@@ -253,38 +111,6 @@ async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure>
         let verdict = health::verdict_now(&client, &found).await;
         say(format!("{begin}{}\n", fitted(text + &apart + &verdict)))?;
     }
-}
-
-/// Breaks long lines on a terminal. A program that reads the output gets whole lines.
-pub(crate) fn fitted(text: String) -> String {
-    if std::io::stdout().is_terminal() { spoken::wrapped(&text) } else { text }
-}
-
-/// The status of one endpoint, or why there is none.
-pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<NodeStatus, String>) {
-    let call = Call::new(Method::GET, wire::STATUS_PATH);
-    let status = match client.ask(endpoint, &call).await {
-        Ok(Answer { status, body, .. }) if status.is_success() => serde_json::from_slice(&body)
-            .map_err(|e| format!("cannot parse the response from {endpoint}: {e}")),
-        Ok(Answer { status, body, .. }) => {
-            Err(format!("{endpoint} {REFUSED_WORDS}: {}", ErrorBody::message_of(status, &body)))
-        }
-        Err(error) => Err(error.to_string()),
-    };
-    (endpoint.to_owned(), status)
-}
-
-/// The status of the endpoints that answer soon.
-pub(crate) async fn answering(client: &Client) -> Vec<Found> {
-    client.look_up_all().await;
-    let asked =
-        client.endpoints().iter().map(|endpoint| timeout(ANSWER_WITHIN, node_status(client, endpoint)));
-    join_all(asked).await.into_iter().flatten().collect()
-}
-
-/// Whether the node runs a release that knows nothing of the groups of other members.
-pub(crate) fn is_of_an_earlier_release(status: &NodeStatus) -> bool {
-    ["0.1.", "0.2."].iter().any(|earlier| status.version.starts_with(earlier))
 }
 
 /// The output is an array of these, so each has the verdict on the cluster. That is null if no endpoint gives one.
@@ -305,9 +131,8 @@ pub async fn health(options: HealthOptions) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::oneshot;
-
     use super::*;
+    use crate::client::Client;
 
     #[test]
     fn a_snapshot_transfer_is_shown_once() {
@@ -325,38 +150,6 @@ mod tests {
         assert_eq!(transfers(&found[..1]), format!("node 1 is sending a snapshot to node 2: {pace}\n"));
     }
 
-    #[test]
-    fn two_leaders_are_of_one_cluster_only_if_one_knows_the_store_of_the_other() {
-        let leader = |store: &str, known: &str| -> Found {
-            let member =
-                openraft_node::MemberStatus { store_id: Some(known.to_owned()), ..Default::default() };
-            let (role, store_id) = ("leader".to_owned(), store.to_owned());
-            (store.to_owned(), Ok(NodeStatus { role, store_id, members: vec![member], ..Default::default() }))
-        };
-        assert_eq!(check_one_cluster(&[leader("a", "b"), leader("b", "b")]), Ok(()));
-        assert!(check_one_cluster(&[leader("a", "a"), leader("b", "b")]).is_err());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_node_that_hangs_is_waited_for_only_shortly_after_the_first_status() {
-        let (answered, began) = (watch::Sender::new(false), tokio::time::Instant::now());
-        let after = |seconds, status| {
-            let asked = sleep(Duration::from_secs(seconds)).map(|()| (String::new(), status));
-            unless_silent("a:1", asked, &answered, ANSWER_WITHIN)
-        };
-        let status = || Ok(NodeStatus::default());
-        let found = join_all([
-            after(0, Err(String::new())),
-            after(5, status()),
-            after(6, status()),
-            after(60, status()),
-        ])
-        .await;
-        let roles = found.iter().map(|(_, status)| status.as_ref().err().map(|why| role_without_status(why)));
-        assert!(roles.eq([Some("down"), None, None, Some("silent")]));
-        assert_eq!(began.elapsed().as_secs(), 7);
-    }
-
     #[tokio::test]
     async fn a_node_that_wants_its_token_or_says_nothing_is_not_called_down() {
         use openraft_node::axum::{Router, serve};
@@ -372,36 +165,5 @@ mod tests {
             let table = Table::default().lines(&[node_status(&client, &endpoint).await]);
             assert!(table.contains(role), "{table}");
         }
-    }
-
-    #[tokio::test]
-    async fn what_comes_at_once_is_in_order_and_nothing_waits_for_what_comes_late() {
-        let (answers, asked): (Vec<_>, Vec<_>) = (0..4).map(|_| oneshot::channel()).unzip();
-        let mut answers: Vec<_> = answers.into_iter().map(Some).collect();
-        let mut answer = |node: usize| answers[node].take().unwrap().send(node).unwrap();
-        let (over, together) = oneshot::channel();
-        let mut come = std::pin::pin!(in_arrival_order(asked.into_iter(), together));
-        answer(2);
-        assert_eq!(come.next().now_or_never(), None);
-        answer(0);
-        assert_eq!(come.next().now_or_never(), None);
-        over.send(()).unwrap();
-        assert_eq!(come.next().await, Some(vec![Ok(0), Ok(2)]));
-        for late in [3, 1] {
-            assert_eq!(come.next().now_or_never(), None);
-            answer(late);
-            assert_eq!(come.next().await, Some(vec![Ok(late)]));
-        }
-        assert_eq!(come.next().await, None);
-    }
-
-    #[tokio::test]
-    async fn nothing_is_shown_before_the_first_answer_or_after_the_last() {
-        let (answer, asked) = oneshot::channel();
-        let mut come = std::pin::pin!(in_arrival_order([asked].into_iter(), std::future::ready(())));
-        assert_eq!(come.next().now_or_never(), None);
-        answer.send("late").unwrap();
-        assert_eq!(come.next().await, Some(vec![Ok("late")]));
-        assert_eq!(come.next().await, None);
     }
 }

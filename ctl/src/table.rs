@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+pub use crate::endpoints::Found;
+use crate::endpoints::role_without_status;
 use crate::names::{self, names_in, names_of, statuses};
 use crate::spoken::COLUMNS;
-use crate::status::role_without_status;
 use openraft_node::NodeStatus;
 
 /// The order must stay the same, because scripts select columns by their number.
@@ -13,9 +14,6 @@ const HEADINGS: [&str; 10] =
     ["id", "pid", "role", "term", "leader", "log", "commit", "applied", "snapshot", "address"];
 /// With the two columns that follow if members have names.
 const ALL: usize = HEADINGS.len() + 2;
-
-/// An endpoint, and the status of the node there or why there is none.
-pub type Found = (String, Result<NodeStatus, String>);
 
 /// Shows nodes a few at a time. The first ones determine how wide the columns are.
 #[derive(Default)]

@@ -1,0 +1,174 @@
+//! Asks the endpoints for their status, without waiting for nodes that do not answer. Most commands begin with this.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{self, FuturesUnordered};
+use futures::{FutureExt, Stream, StreamExt};
+use http::Method;
+use openraft_node::{HumanTime, NodeStatus};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::client::Client;
+use crate::http::{Answer, Call};
+use crate::wire::{self, ErrorBody};
+
+/// Answers that come within this time are shown together, in the order of the endpoints.
+pub(crate) const FIRST_BATCH_WITHIN: Duration = Duration::from_millis(300);
+/// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may
+/// hang. `status` waits at least as long for the other endpoints when one has answered.
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
+const REFUSED_WORDS: &str = "shows no status";
+const NO_ANSWER_WORDS: &str = "gave no answer";
+
+/// An endpoint, and the status of the node there or why there is none.
+pub type Found = (String, Result<NodeStatus, String>);
+
+/// The status of one endpoint, or why there is none.
+pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<NodeStatus, String>) {
+    let call = Call::new(Method::GET, wire::STATUS_PATH);
+    let status = match client.ask(endpoint, &call).await {
+        Ok(Answer { status, body, .. }) if status.is_success() => serde_json::from_slice(&body)
+            .map_err(|e| format!("cannot parse the response from {endpoint}: {e}")),
+        Ok(Answer { status, body, .. }) => {
+            Err(format!("{endpoint} {REFUSED_WORDS}: {}", ErrorBody::message_of(status, &body)))
+        }
+        Err(error) => Err(error.to_string()),
+    };
+    (endpoint.to_owned(), status)
+}
+
+/// The status of the endpoints that answer soon.
+pub(crate) async fn answering(client: &Client) -> Vec<Found> {
+    client.look_up_all().await;
+    let asked =
+        client.endpoints().iter().map(|endpoint| timeout(ANSWER_WITHIN, node_status(client, endpoint)));
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Whether the node runs a release that knows nothing of the groups of other members.
+pub(crate) fn is_of_an_earlier_release(status: &NodeStatus) -> bool {
+    ["0.1.", "0.2."].iter().any(|earlier| status.version.starts_with(earlier))
+}
+
+/// Returns the results of `asked`: first those that come within the time `together`, in order, and then each
+/// as it comes.
+pub(crate) fn in_arrival_order<T>(
+    asked: impl Iterator<Item = impl Future<Output = T>>,
+    together: impl Future,
+) -> impl Stream<Item = Vec<T>> {
+    let asked: FuturesUnordered<_> =
+        asked.enumerate().map(|(place, answer)| answer.map(move |answer| (place, answer))).collect();
+    stream::unfold((asked, Some(together)), |(mut asked, together)| async {
+        let mut group: Vec<_> = match together {
+            Some(together) => asked.by_ref().take_until(together).collect().await,
+            None => Vec::new(),
+        };
+        if group.is_empty() {
+            group.push(asked.next().await?);
+        }
+        group.sort_by_key(|(place, _)| *place);
+        Some((group.into_iter().map(|(_, answer)| answer).collect(), (asked, None)))
+    })
+}
+
+/// Awaits `asked`, but gives up `patience` after another endpoint has `answered`.
+pub(crate) async fn unless_silent(
+    endpoint: &str,
+    asked: impl Future<Output = Found>,
+    answered: &watch::Sender<bool>,
+    patience: Duration,
+) -> Found {
+    let silent = async {
+        let _ = answered.subscribe().wait_for(|answered| *answered).await;
+        sleep(patience).await;
+    };
+    let found = tokio::select! {
+        biased;
+        found = asked => found,
+        () = silent => {
+            let reason = format!("{endpoint} {NO_ANSWER_WORDS} within {} of the first node's \
+                                  response", HumanTime(patience));
+            (endpoint.to_owned(), Err(reason))
+        }
+    };
+    if found.1.is_ok() {
+        answered.send_replace(true);
+    }
+    found
+}
+
+/// Whether an endpoint that has no status for this reason has answered with an error. [`Found`] is a released type and
+/// carries only text, so this module recognizes the words that it has written there.
+pub(crate) fn is_refusal(reason: &str) -> bool {
+    reason.contains(REFUSED_WORDS)
+}
+
+/// What the table shows as the role of an endpoint that has no status for this reason.
+pub(crate) fn role_without_status(reason: &str) -> &'static str {
+    match reason {
+        _ if is_refusal(reason) => "refuses",
+        _ if reason.contains(NO_ANSWER_WORDS) => "silent",
+        _ => "down",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_hangs_is_waited_for_only_shortly_after_the_first_status() {
+        let (answered, began) = (watch::Sender::new(false), tokio::time::Instant::now());
+        let after = |seconds, status| {
+            let asked = sleep(Duration::from_secs(seconds)).map(|()| (String::new(), status));
+            unless_silent("a:1", asked, &answered, ANSWER_WITHIN)
+        };
+        let status = || Ok(NodeStatus::default());
+        let found = join_all([
+            after(0, Err(String::new())),
+            after(5, status()),
+            after(6, status()),
+            after(60, status()),
+        ])
+        .await;
+        let roles = found.iter().map(|(_, status)| status.as_ref().err().map(|why| role_without_status(why)));
+        assert!(roles.eq([Some("down"), None, None, Some("silent")]));
+        assert_eq!(began.elapsed().as_secs(), 7);
+    }
+
+    #[tokio::test]
+    async fn what_comes_at_once_is_in_order_and_nothing_waits_for_what_comes_late() {
+        let (answers, asked): (Vec<_>, Vec<_>) = (0..4).map(|_| oneshot::channel()).unzip();
+        let mut answers: Vec<_> = answers.into_iter().map(Some).collect();
+        let mut answer = |node: usize| answers[node].take().unwrap().send(node).unwrap();
+        let (over, together) = oneshot::channel();
+        let mut come = std::pin::pin!(in_arrival_order(asked.into_iter(), together));
+        answer(2);
+        assert_eq!(come.next().now_or_never(), None);
+        answer(0);
+        assert_eq!(come.next().now_or_never(), None);
+        over.send(()).unwrap();
+        assert_eq!(come.next().await, Some(vec![Ok(0), Ok(2)]));
+        for late in [3, 1] {
+            assert_eq!(come.next().now_or_never(), None);
+            answer(late);
+            assert_eq!(come.next().await, Some(vec![Ok(late)]));
+        }
+        assert_eq!(come.next().await, None);
+    }
+
+    #[tokio::test]
+    async fn nothing_is_shown_before_the_first_answer_or_after_the_last() {
+        let (answer, asked) = oneshot::channel();
+        let mut come = std::pin::pin!(in_arrival_order([asked].into_iter(), std::future::ready(())));
+        assert_eq!(come.next().now_or_never(), None);
+        answer.send("late").unwrap();
+        assert_eq!(come.next().await, Some(vec![Ok("late")]));
+        assert_eq!(come.next().await, None);
+    }
+}
