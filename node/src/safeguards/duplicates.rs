@@ -1,10 +1,11 @@
 //! Stops a split-brain duplicate: a member that lost its directory and bootstrapped a second cluster on a new one.
 //!
 //! 1. The leader of the original cluster asks who is at the address of each member that does not respond.
-//! 2. The node there is a duplicate if it is alone, has a different store, and shares the cluster's name or the
-//!    member's name. Its node id may differ. The leader confirms its own membership with a quorum, and sends a [`Claim`].
+//! 2. The node there is a duplicate if it is alone, advertises that address, has a different store, and shares the
+//!    cluster's name or the member's name. Its node id may differ. The leader confirms its own membership with a quorum,
+//!    and sends a [`Claim`].
 //! 3. The duplicate stops serving, writes a [`RejoinNote`], and stops. Its next start moves its files aside and waits for
-//!    `member replace`. A node that has not bootstrapped yet just writes the record and waits.
+//!    `member replace`. A node that has not bootstrapped yet just writes that marker and waits.
 //!
 //! A node that has a cluster accepts a claim only if it bootstrapped that cluster alone on an empty directory, and is still
 //! the only voter. A cluster that has grown, or was restored or recovered, may be the one that the operator wants to keep.

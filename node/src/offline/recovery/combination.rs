@@ -60,8 +60,8 @@ pub struct Combination {
     /// The last entry that the new cluster keeps of each group.
     #[serde(skip)]
     kept: BTreeMap<u64, LogId<u64>>,
-    /// Whether the target may lose data that `losses` does not list: it has rows that the new cluster cannot use, or
-    /// one of its replicas is replaced by an older one, or by one with another group id.
+    /// Whether the target may lose data that `losses` does not list: its slots were compared, or one of its replicas is
+    /// replaced by an older one or by one with another group id.
     #[serde(skip)]
     replaces_more: bool,
 }
@@ -170,7 +170,7 @@ impl Combination {
             || !(&other.lost_slots - &self.lost_slots).is_empty()
     }
 
-    /// Whether the target needs a safety copy, because a replaced replica may have data that the new cluster lacks.
+    /// Whether the target needs a safety copy, because it may have data that the new cluster lacks.
     pub(super) fn needs_a_copy(&self) -> bool {
         self.replaces_more || !self.losses.is_empty()
     }

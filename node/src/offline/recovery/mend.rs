@@ -43,7 +43,7 @@ pub(super) async fn write_safety_marks(plan: &RecoveryPlan, store: &Store) -> Re
     Ok(())
 }
 
-/// Leaves each group of `store` with a snapshot and a log without a gap, or removes it.
+/// Leaves each group of `store` with a history that has no gap, or removes the group.
 pub(super) async fn execute(
     plan: &RecoveryPlan,
     store: &Store,

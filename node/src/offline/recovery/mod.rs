@@ -1,8 +1,8 @@
 //! Recovery after a majority is permanently lost: reads the surviving directories, and turns one into a new cluster.
 //!
 //! [`Survivor::prepare`] and [`Survivor::combine`] decide everything without changing a directory. Only
-//! [`Recovery::carry_out`] modifies one: the directory that becomes the node. An interrupted recovery does not resume
-//! its plan: the next run makes a new one from what it finds.
+//! [`Recovery::carry_out`] modifies one: the directory that becomes the node. After an interruption, the next run
+//! continues with a new plan, made from what it finds.
 //!
 //! These modules are pure:
 //!
@@ -460,7 +460,7 @@ pub struct Recovery {
     /// [`Combination`] reports them.
     pub slot_warnings: Vec<String>,
     /// Where the whole directory is copied before anything is changed. A copy is made if the directory is
-    /// corrupt, or has data that the new cluster may lack.
+    /// corrupt, has data that the new cluster may lack, or belongs to a cluster that routes by key.
     pub copy: Option<PathBuf>,
     /// The rows that the new cluster cannot use. They are written to files first.
     unused: Vec<UnusedRows>,
@@ -519,7 +519,7 @@ impl Recovery {
         }
     }
 
-    /// What the plan does to the slots. This is not meant for a combination, because it ignores copied replicas.
+    /// What the plan does to the slots. This function ignores copied replicas, so a combination makes its own report.
     fn slot_report(&self) -> SlotReport {
         let target = &self.survivor.examination;
         let mut dirs = examinations(&self.sources);

@@ -241,7 +241,7 @@ struct NodeLoads<'a> {
     zones: Zones,
     /// The size of all replicas, on each node that is up and answers.
     bytes: BTreeMap<u64, u64>,
-    /// The requests per second to the groups that it leads, for the same nodes.
+    /// For each of those nodes, the requests per second to the groups that it leads.
     requests: BTreeMap<u64, u64>,
 }
 

@@ -5,7 +5,7 @@
 //!
 //! - The target receives its last chunk, and starts serving, only after the source has stopped serving the slots.
 //! - The source deletes its rows only after the target serves the slots and the plan names the target.
-//! - No step is taken under a plan that is older than either group's last step.
+//! - No step is taken under a plan that is older than the last step of a group that has answered.
 //! - The target continues above the source's versions, and inherits the record of lost versions.
 
 use bytes::Bytes;
@@ -93,7 +93,7 @@ pub(crate) fn next(
         return None;
     }
 
-    // Clients cannot reach the slots until the plan names the target, so this step does not wait for the source.
+    // Requests are routed to the source until the plan names the target, so this step does not wait for the source.
     let target_state = TargetState::of(target, moving);
     if target_state == TargetState::Serving && layout.slots.group_of(moving.first) != moving.to {
         return Some(Step::Record);

@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //!
-//! - A complete group is never created again, even if all its replicas are gone.
+//! - A complete group is never created again, even if all its replicas are gone, unless an operator lets it restart empty.
 //! - A pass changes at most one desired node of a complete group, and none while a viable successor is still joining.
 //! - A node is replaced for being dead only while no other node that a group needs is silent.
 //! - Every edit fails if the row of one of the group's desired nodes has changed, so a draining node gets no new replica.

@@ -1,7 +1,7 @@
 //! Decides which nodes vote in group 0 of a cluster with a plan. Everything here is a pure function.
 //!
 //! Each change adds, removes or replaces one voter, and none starts during a joint membership. A dead voter is removed only
-//! if it has a successor, or if there are too many voters.
+//! if it has a successor, if it is being drained, or if there are too many voters.
 
 use std::collections::BTreeSet;
 

@@ -4,8 +4,8 @@
 //! It works in rounds. A round reads the local replicas ([`replicas`]), selects a step for each group ([`selection`]), and
 //! executes the steps ([`work`]). These rules make that safe:
 //!
-//! - It is the only task of the plan that creates, halts or removes replicas. So once it has marked its node as drained, no
-//!   replica is created there under an older plan.
+//! - It is the only task of the plan that creates replicas. So once it has marked its node as drained, no replica is
+//!   created there under an older plan.
 //! - It acts only on a plan that was confirmed *after* it read the replicas. That plan has the claim of every member that it
 //!   has seen, so it never mistakes a new member for a void one.
 //! - It creates a replica only after a confirmed plan shows its claim.

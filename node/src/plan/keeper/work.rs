@@ -1,6 +1,7 @@
 //! Turns the steps of a round into edits of the plan and actions on local replicas.
 //!
-//! Nothing takes effect here. The reconciler submits the edits first, and runs the actions only if that succeeds.
+//! Nothing takes effect here. The reconciler submits the edits first, and runs the actions only if they were committed.
+//! A committed edit may still have failed its compare-and-set.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;

@@ -59,7 +59,6 @@ pub(crate) async fn write_along(
             }
             result => return result,
         }
-        debug_assert!(!attempts.in_doubt(), "a write in doubt must not change groups: {attempts:?}");
         env.sleep(PAUSE.min(deadline.since(env.now()))).await;
         attempts.check_time(deadline.since(env.now()))?;
     }

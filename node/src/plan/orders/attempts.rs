@@ -3,7 +3,7 @@
 //! An edit is a compare-and-set, and submitting it does not reveal whether it took effect. So each attempt reads a confirmed
 //! plan, returns if that already has the desired state, and otherwise submits an edit for the next attempt to verify.
 //!
-//! Failures are reported truthfully: once an edit may have been submitted, a failed read makes the outcome unknown.
+//! Once an edit may have been submitted, a failed read makes the outcome unknown.
 
 use openraft_adapters::PlanEdit;
 use openraft_client::WriteError;

@@ -5,7 +5,7 @@
 //!
 //! - The operator has accepted that writes may be lost.
 //! - The best survivor has at least as much as a dry run or an earlier attempt has shown.
-//! - Rows that only the other survivors have are [saved to files](super::unchosen).
+//! - The rows of slots that only the other survivors have are [saved to files](super::unchosen).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -167,7 +167,7 @@ pub(crate) enum Stage {
     Planned,
     /// The first node has chosen this id. The group accepts no data yet, so it can still restart under another id.
     Created(ClusterId),
-    /// All wanted nodes have been voters at the same time. The group may have data, and is never created again.
+    /// All wanted nodes have been voters at the same time. The group may have data, so only a recovery can restart it.
     Complete(ClusterId),
 }
 

@@ -1,7 +1,7 @@
 //! Detects diverged replicas by comparing hashes of their states. A majority of the voters decides which state is right.
 //!
-//! - Each node judges its own replicas, from the hashes that the voters report. The leader has no special say, and no
-//!   replica is fenced on one node's word.
+//! - Each node judges its own replicas, from the hashes that the voters report. The leader has no special say: a
+//!   replica is fenced only if a majority of the voters agrees on another state.
 //! - A replica that knows it differs from the majority reports no hashes, so it cannot help to outvote another one.
 //! - Nothing here sends a message to a core, so a quiescent group stays quiescent.
 //!

@@ -203,7 +203,7 @@ fn judge_state(
     let Some(record) = records.get_mut(&group) else { return };
     let finding = match witnesses.judge(me, hashes) {
         Some(finding) => finding,
-        // Too few members have reported. The leader's heartbeats carry its hashes too, which is enough for a dispute.
+        // Too few reports are comparable. The leader's heartbeats carry its hashes too, which is enough for a dispute.
         None => {
             let Some(index) = differed_from_leader_at else { return };
             let dispute = Finding::Disputed { index };

@@ -1,7 +1,7 @@
 //! Decides whether a leader transfers its leadership because the others cannot dial it, and to whom. There is no I/O here.
 //!
-//! A leader transfers if a quorum of voters, not counting itself, has failed to dial it for five seconds and has recently
-//! connected to the target. So a fault on one follower moves no leadership, and neither does a fault that affects all nodes.
+//! A leader transfers if other voters have failed to dial it for five seconds, have recently connected to the target, and
+//! form a quorum without it. So a fault on one follower moves no leadership, and neither does a fault that affects all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The task that dials the leaders, collects the peers' reports, and transfers leaderships.
 //!
-//! The task holds the node only weakly, so that it does not keep it running. A report affects free space and leadership
-//! decisions only if it comes from the expected node of this cluster.
+//! The task holds the node only weakly, so that it does not keep it running. An answer from anyone but the expected
+//! node of this cluster counts as silence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

@@ -9,7 +9,7 @@
 //! A refusal tells the client that nothing was written. So a write in a session is refused only once the leader knows that
 //! no other attempt of it has been executed or is in flight here.
 //!
-//! [`Request::of`] and [`Request::admit_now`] are on the path of every write, and never wait for a peer.
+//! [`Request::of`] and [`Request::admit_now`] are on the hot path of writes, and never wait for a peer.
 
 use std::any::Any;
 use std::time::Duration;

@@ -24,7 +24,7 @@ impl Epochs {
         epochs
     }
 
-    /// Records a copy of `slots` from `epoch`. Returns whether it is the latest copy of any slot.
+    /// Records a copy of `slots` from `epoch`. Returns whether any slot's epoch rose.
     pub(super) fn raise(&mut self, epoch: u64, slots: &SlotSet) -> bool {
         let mut has_changed = false;
         for slot in slots.ranges().flatten() {

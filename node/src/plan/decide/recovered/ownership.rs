@@ -4,7 +4,7 @@
 //! group claims the slots of which it has all rows, and the claim with the highest [`Rank`] wins.
 //!
 //! The new cluster assigns its slots with [`Ownership::decide`], and `recover` calls the same function to preview what
-//! it will lose. No other code may rank the groups against each other, or the preview could differ from the outcome.
+//! it will lose. Keep every rule about that choice here, or the preview could differ from the outcome.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

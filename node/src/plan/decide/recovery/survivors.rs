@@ -3,7 +3,7 @@
 //! Normally these are the replicas with valid claims. But members may also have older replicas: ones that the group removed
 //! while their nodes were away, or that an earlier recovery halted. If those rank higher, they become the survivors.
 //!
-//! Invariant: a group is reported as having nothing left only if every member of the cluster answered, and none may have data.
+//! Invariant: the search reports that nothing is left only if every member of the cluster answered, and none may have data.
 
 use std::collections::BTreeMap;
 

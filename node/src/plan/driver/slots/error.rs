@@ -92,7 +92,7 @@ pub(super) enum Wait {
     GroupNotEmpty { group: u64 },
 
     // New and recovered groups.
-    /// The group's own table says so.
+    /// The group has no owned slots that fit the plan, or the plan that this node has read is stale.
     #[error("group {group} does not know its slots yet")]
     SlotsUnknown { group: u64 },
     /// The plan says so.

@@ -152,7 +152,7 @@ async fn adopt_slots_of_groups(
     let mut survivors = inventory.groups();
     survivors.retain(|group| may_have_slots(layout, cluster, group));
     if let Some(last_group) = last_group_beyond(layout, &survivors) {
-        // The reconcilers enter these groups into the plan once it has their numbers.
+        // The nodes that have these groups enter them into the plan once it has their numbers.
         return Ok(vec![view.set_layout(&layout.with_groups(last_group))]);
     }
 

@@ -3,7 +3,7 @@
 //!
 //! Each round takes one step of the active move, or else carries out the [`Task`] that `schedule` picks.
 //!
-//! - There is at most one move and one early copy at a time, and nothing else happens until the move has ended.
+//! - There is at most one move and one early copy at a time, and no other work begins until the move has ended.
 //! - This node's copy of the plan is only a hint that there is work. Every step is based on a confirmed plan.
 //! - Adding or removing a group raises the epoch, in an edit that fails if a backup has begun.
 //! - A group is removed only after it was closed to all commands, and then found to be empty.
@@ -169,7 +169,7 @@ impl<'a> Resizer<'a> {
         }
     }
 
-    /// Leaves the first slot of `wanted` in its group, until the next admin request.
+    /// Leaves the first slot of `wanted` in its group, until the next resize or split begins.
     async fn skip_first_slot(&self, view: &View, wanted: SlotMove) -> Result<(), StepError> {
         tracing::warn!(
             slot = wanted.first,

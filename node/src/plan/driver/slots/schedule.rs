@@ -163,7 +163,7 @@ impl Schedule {
     }
 }
 
-/// The edits after which the reconcilers delete the replicas of removed groups. The pins of those groups are deleted too, or a
+/// The edits after which the nodes delete their replicas of removed groups. The pins of those groups are deleted too, or a
 /// later group with the same number would inherit them.
 fn clear_removed_groups(view: &View) -> Vec<PlanEdit> {
     let mut edits = Vec::new();
