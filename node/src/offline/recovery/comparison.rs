@@ -327,7 +327,7 @@ impl KeptLog<'_> {
             Some(Loss::DifferentGroup)
         } else if !ours.is_of_same_group(theirs) {
             Some(Loss::BothGroupIdsLost)
-        } else if their_last > self.last && theirs.holds(self.last) {
+        } else if their_last > self.last && their_last.index > self.last.index && theirs.holds(self.last) {
             Some(Loss::LaterEntries(Some(self.last).next_index()..Some(their_last).next_index()))
         } else if their_last > self.last {
             Some(Loss::LaterLog { their_last })
@@ -374,7 +374,7 @@ enum Loss {
     BothGroupIdsLost,
     /// These entries, which continue the kept log.
     LaterEntries(Range<u64>),
-    /// The other log is further ahead, but does not show the last kept entry.
+    /// The other replica is further ahead, but does not visibly continue from the last kept entry.
     LaterLog { their_last: LogId<u64> },
     /// The other log is not further ahead, but may have different committed entries.
     Contradiction,

@@ -108,6 +108,14 @@ fn a_log_is_cut_at_the_first_damaged_entry_that_nobody_has() {
 }
 
 #[test]
+fn a_newer_snapshot_below_the_end_of_a_replaced_log_is_described_as_a_later_log() {
+    let with_newer_snapshot = GroupExamination { snapshot: Some(id(2, 15)), ..log(0, 20) };
+    let comparison = compare([log(0, 20)], [with_newer_snapshot]);
+    let losses = comparison.choices[0].losses.join("; ");
+    assert!(losses.contains("15") && !losses.contains("21"), "{losses}");
+}
+
+#[test]
 fn a_cut_in_the_group_0_says_that_settings_of_the_cluster_may_be_lost() {
     let changes =
         RecoveryPlan::of(&dir("a", [log(0, 20).damaged(5..6), log(7, 20).damaged(5..6)]), &[]).describe();
