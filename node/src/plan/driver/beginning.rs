@@ -89,8 +89,9 @@ async fn start_unless_started(
     if let Err(error) = node.confirmed(Consistency::Linearizable).await {
         return Err(WriteError::NotWritten { reason: error.to_string() });
     }
-    if planning.present_view(node).is_none() {
-        let table = planning.tables.table(0);
+    // The edits rely on the layout's generation in this table, so the same table must show that there is no layout.
+    let table = planning.tables.table(0);
+    if Layout::of(&table).is_none() {
         let edits = first_edits(node, &table, size, existing)
             .await
             .map_err(|error| WriteError::Refused { reason: error.to_string() })?;
