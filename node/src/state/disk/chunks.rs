@@ -158,7 +158,7 @@ impl ChunkServer {
         request
     }
 
-    /// The extent of the current chunk, if more follow.
+    /// The extent of the current chunk, which is not the last one.
     fn extent(&self) -> Extent {
         let start = self.chunk_index as u64 * self.chunk_bytes as u64;
         Extent { start, length: self.chunk.len() as u64, is_last: false }

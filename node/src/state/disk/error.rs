@@ -20,7 +20,7 @@ type Cause = Box<dyn Error + Send + Sync>;
 #[derive(Debug)]
 pub struct StateError {
     cause: Cause,
-    is_corruption: bool,
+    is_damage: bool,
 }
 
 impl StateError {
@@ -30,7 +30,7 @@ impl StateError {
         match cause.downcast_ref().map(TableError::kind) {
             Some(TableErrorKind::Damaged) => Self::damaged(cause),
             Some(TableErrorKind::NoRoom) => Self::no_room(cause),
-            _ => Self { cause, is_corruption: false },
+            _ => Self { cause, is_damage: false },
         }
     }
 
@@ -38,7 +38,7 @@ impl StateError {
     /// might show. Do not use this for a full disk or a missing permission, where replacing the state would
     /// not help.
     pub fn damaged(cause: impl Into<Cause>) -> Self {
-        Self { cause: cause.into(), is_corruption: true }
+        Self { cause: cause.into(), is_damage: true }
     }
 
     /// Creates an error that reports a full disk or an exhausted quota. You do not need this for an
@@ -53,12 +53,12 @@ impl StateError {
     pub fn is_lack_of_room(&self) -> bool {
         let cause: &(dyn Error + 'static) = &*self.cause;
         let causes = std::iter::successors(Some(cause), |&cause| cause.source());
-        !self.is_corruption && causes.filter_map(|cause| cause.downcast_ref()).any(is_shortage)
+        !self.is_damage && causes.filter_map(|cause| cause.downcast_ref()).any(is_shortage)
     }
 
     /// Whether this error reports corruption, as created by [`damaged`](Self::damaged).
     pub fn is_damage(&self) -> bool {
-        self.is_corruption
+        self.is_damage
     }
 
     /// A copy with the same kind and text, but without the chain of sources.
@@ -67,13 +67,13 @@ impl StateError {
         if self.is_lack_of_room() {
             return Self::no_room(text);
         }
-        Self { cause: text.into(), is_corruption: self.is_corruption }
+        Self { cause: text.into(), is_damage: self.is_damage }
     }
 }
 
 impl fmt::Display for StateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_corruption {
+        if self.is_damage {
             f.write_str("the state is corrupt: ")?;
         }
         self.cause.fmt(f)

@@ -68,7 +68,8 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// Replaces the state with `staged`, provided that the disk has space for its checkpoint.
     ///
-    /// Any error other than a full disk stops the replica, because a restart might find either state.
+    /// Most errors stop the replica, because a restart might find either state. After a full disk it waits instead,
+    /// unless the rename is in doubt or the replica cannot wait.
     pub(super) async fn install(&mut self, staged: StagedState) -> Result<(), StorageError> {
         let site = self.state.site()?;
         self.state.require_space(&site, REPLACING, Purpose::Checkpoint, 0)?;

@@ -99,7 +99,8 @@ pub(super) struct DiskMachine<A: DiskApp> {
     pub(super) opener: StateOpener,
     pub(super) group: u64,
     pub(super) snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
-    /// `None` while no database is in service, during a batch, and after a batch has failed.
+    /// `None` while the database is closed, during a batch, and after a batch has failed. It can be `Some` although the
+    /// state has a fault, so check `state.current()` too.
     pub(super) ledger: Option<Ledger<A>>,
     /// The directory number of the state that was last in service, for reopening it.
     pub(super) state_number: u64,

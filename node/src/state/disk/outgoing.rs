@@ -230,8 +230,8 @@ impl<R: Send + 'static, I: Fn() -> bool + Send + 'static> Supervisor<R, I> {
         }
     }
 
-    /// Forwards uses of the view until either side has gone, or the view has been unused for too long. That time
-    /// is short if the view `holds_needed_space`.
+    /// Forwards uses of the view until either side has gone, or the view has been unused for too long. A view
+    /// that `holds_needed_space` gets a shorter idle timeout.
     async fn forward_while_used(&mut self, env: &Env, holds_needed_space: impl Fn() -> bool) {
         let interval = CHECK_INTERVAL.min(self.patience.idle);
         let mut unused_for = Duration::ZERO;

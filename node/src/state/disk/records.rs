@@ -8,8 +8,8 @@
 //! | `p`, then the kind of a plan row, then its number in 8 bytes | the row |
 //!
 //! A stored value is a format byte, the content in postcard, and a CRC-32 of the key and all of that. A wrong
-//! checksum or a missing record is corruption. An intact record that we do not understand is not: it comes from a
-//! newer release, and must not get the state replaced.
+//! checksum or a missing record is corruption. An intact record with an unknown format byte is not: it comes from
+//! a newer release, and must not get the state replaced.
 
 use openraft_adapters::{ClientSessions, PlanKey, PlanRow, RaftTypeConfig, codec};
 use openraft_engine::{BasicNode, LogId, SnapshotMeta, StoredMembership};

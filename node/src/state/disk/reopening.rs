@@ -3,7 +3,7 @@
 //! The failed call is never retried on the same handle: after a failed sync, the next one may succeed without
 //! the pages that were lost. Instead the database is closed, and then:
 //!
-//! 1. It is opened again from the device, bypassing the page cache.
+//! 1. Its files are evicted from the page cache, so that opening it again reads the device.
 //! 2. If it lacks entries that readers have seen, they are replayed from the log and synced. The database is
 //!    then closed and opened once more.
 //! 3. It serves reads again. Readers therefore never see the state go backwards.

@@ -205,7 +205,7 @@ impl DiskState {
         }
     }
 
-    /// Deletes the received snapshot if a state that is applied up to index `end`, exclusive, is ahead of it. This
+    /// Deletes the received snapshot if the state has overtaken it by applying all entries before `end`. This
     /// is needed because the core does not tell us when it has decided against installing one.
     pub(super) fn discard_received_before(&self, end: u64) {
         let obsolete =
