@@ -22,21 +22,21 @@ pub use crate::offline::backup::Restore;
 pub use crate::offline::backup::origin::BackupOrigin;
 pub use crate::offline::backup::{Backup, BackupError};
 #[cfg(feature = "sled")]
+pub use crate::offline::downgrade::go_back;
+#[cfg(feature = "sled")]
 pub use crate::offline::examination::entries::ListedEntry;
 #[cfg(feature = "sled")]
 pub use crate::offline::examination::group::{GroupExamination, LogFault, StateExamination};
 #[cfg(feature = "sled")]
 pub use crate::offline::examination::{Examination, ExaminationError};
 #[cfg(feature = "sled")]
-pub use crate::offline::going_back::go_back;
-#[cfg(feature = "sled")]
 pub use crate::offline::recovery::combination::Combination;
 #[cfg(feature = "sled")]
 pub use crate::offline::recovery::comparison::{Choice, Comparison, GroupComparison};
 #[cfg(feature = "sled")]
 pub use crate::offline::recovery::{Recovery, RecoveryError, Survivor};
+pub use crate::plan::admin::recover::GroupRecovery;
 pub use crate::plan::decide::recovery::lost::{LostGroup, LostState};
-pub use crate::plan::orders::recover::GroupRecovery;
 pub use crate::safeguards::succession::resume_old_cluster;
 #[cfg(feature = "routes")]
 #[doc(hidden)]

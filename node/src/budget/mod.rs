@@ -1,7 +1,7 @@
 //! `Budget`: the one owner of a node's disk space, log size, memory and open files.
 //!
 //! The decisions are pure functions in `disk`, `memory` and `files`. `probe` measures the store, and this file connects
-//! the two. Whatever needs a resource asks here; `safeguards::room` acts on the answers for the whole node.
+//! the two. Whatever needs a resource asks here; `safeguards::space` acts on the answers for the whole node.
 
 pub(crate) mod disk;
 pub(crate) mod files;

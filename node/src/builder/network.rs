@@ -10,8 +10,8 @@ use openraft_engine::BasicNode;
 use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, TokenSet, Traffic, Troubles};
 
 use super::settings::Settings;
-use crate::arrival::alone::Call;
 use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
+use crate::bootstrap::alone::Call;
 use crate::erased::bootstrap::TokenNetwork;
 
 pub(super) struct Network<C: NodeTypeConfig> {

@@ -13,8 +13,8 @@ use openraft_network_http::{
 use serde_json::Map;
 use tokio::net::TcpListener;
 
-use crate::arrival::alone::LISTENS_FOR;
 use crate::base::status::Details;
+use crate::bootstrap::alone::LISTENS_FOR;
 use crate::budget::{Budget, Limits};
 use crate::cluster::expected::IsExpected;
 use crate::host::MemberNames;
@@ -25,7 +25,7 @@ use crate::plan::local::Planning;
 use crate::plan::local::settings::PlanSettings;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::{Comparisons, USUAL_PAUSE};
-use crate::safeguards::room::StateSizes;
+use crate::safeguards::space::StateSizes;
 
 /// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
 pub(super) type Condition = Box<dyn Fn(&u64, &BasicNode) -> Result<(), String> + Send + Sync>;

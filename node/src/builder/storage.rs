@@ -12,12 +12,12 @@ use openraft_client::Protocol;
 #[cfg(feature = "sled")]
 use openraft_storage_sled::{OpenError, SledOptions, SledStore};
 
-#[cfg(feature = "sled")]
-use crate::arrival::rejoining::RejoinNote;
 use crate::base::error::StartError;
 #[cfg(feature = "sled")]
 use crate::base::requirements::{GROUP, NodeTypeConfig};
 use crate::base::types::NodeTypes;
+#[cfg(feature = "sled")]
+use crate::bootstrap::rejoining::RejoinNote;
 use crate::budget::probe::AnyDisk;
 
 /// Where an application's node stores its data.

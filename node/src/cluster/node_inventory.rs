@@ -18,8 +18,8 @@ use crate::peers::whois::Found;
 use crate::safeguards::comparison::advice::{Differences, differences};
 use crate::safeguards::comparison::gaps::{Gaps, gaps};
 use crate::safeguards::dials::knowledge::Dials;
-use crate::safeguards::room::Capacity;
-use crate::safeguards::room::shortages::{self, Shortages};
+use crate::safeguards::space::Capacity;
+use crate::safeguards::space::shortages::{self, Shortages};
 
 /// Where a node tells its [`NodeInventory`]. Releases 0.1.0 and 0.2.0 do not have this path.
 pub(crate) const NODE_INVENTORY_PATH: &str = "/node/v1/holdings";

@@ -9,8 +9,8 @@ use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::node_inventory;
-use crate::arrival::rejoining::RejoinNote;
 use crate::base::message::{Address, LeaderRequest};
+use crate::bootstrap::rejoining::RejoinNote;
 use crate::host::replica::Replica;
 
 /// Where a node takes a [`RejoinRequest`].

@@ -29,10 +29,10 @@ use crate::cluster::inventory::health::GroupsHealth;
 use crate::cluster::removal::Removal;
 use crate::cluster::replacement::Replacement;
 use crate::offline::backup::BackupError;
+use crate::plan::admin::drain::Drain;
+use crate::plan::admin::recover::GroupRecovery;
+use crate::plan::admin::status::PlanStatus;
 use crate::plan::decide::recovery::lost::LostGroup;
-use crate::plan::orders::drain::Drain;
-use crate::plan::orders::recover::GroupRecovery;
-use crate::plan::orders::status::PlanStatus;
 
 impl<A: Protocol> Node<A> {
     /// Returns this node's id.

@@ -3,8 +3,8 @@
 use openraft_client::{Protocol, WriteError};
 
 use super::node::Node;
-use crate::plan::orders::pins::{self, GroupMove};
-use crate::plan::orders::resize::{Resize, ResizeOrder, resize};
+use crate::plan::admin::pins::{self, GroupMove};
+use crate::plan::admin::resize::{Resize, ResizeOrder, resize};
 
 impl<A: Protocol> Node<A> {
     /// Starts moving slots until they are spread evenly over groups 1 to `groups`, and no other group has

@@ -29,9 +29,9 @@ use tokio::sync::{oneshot, watch};
 
 use self::counters::Counters;
 use self::features::Features;
-use crate::arrival::rejoining::Rejoining;
-use crate::arrival::versions::Versions;
 use crate::base::bodies::room::BodyMemory;
+use crate::bootstrap::rejoining::Rejoining;
+use crate::bootstrap::versions::Versions;
 use crate::budget::Budget;
 use crate::erased::bootstrap::{AnyBootstrap, TokenNetwork};
 use crate::erased::groups::{AnyGroupStatus, AnyGroups};

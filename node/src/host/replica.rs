@@ -11,9 +11,9 @@ use openraft_multi::Standing;
 use tokio::sync::watch;
 
 use super::{Host, Phase};
-use crate::arrival::waiting::Waiting;
 use crate::base::bodies::{self, BodyError};
 use crate::base::status::Details;
+use crate::bootstrap::waiting::Waiting;
 use crate::erased::raft::AnyRaft;
 
 pub(crate) struct Replica {

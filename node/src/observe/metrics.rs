@@ -29,7 +29,7 @@ use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::{self, replaced_states};
 use crate::safeguards::comparison::gaps::gaps;
 use crate::safeguards::dials::knowledge::Dials;
-use crate::safeguards::room::Capacity;
+use crate::safeguards::space::Capacity;
 
 /// The `content-type` header value for the output of [`RaftNode::prometheus`](crate::RaftNode::prometheus).
 pub const PROMETHEUS: &str = prometheus_text::CONTENT_TYPE;

@@ -8,7 +8,7 @@ use crate::budget::disk::Purpose;
 use crate::budget::memory::Memory;
 use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::safeguards::room::{Capacity, shortages};
+use crate::safeguards::space::{Capacity, shortages};
 
 /// A node's resource budget: what uses each resource, and how much is left.
 ///

@@ -10,21 +10,21 @@ use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::Standing;
 
 use super::failing_snapshots::waits_for_snapshots;
-use crate::arrival::waiting::Waiting;
 use crate::base::at_address::may_name_peers;
 use crate::base::status::{Details, DiskStatus, FoundNode, MemberStatus, NodeStatus};
+use crate::bootstrap::waiting::Waiting;
 use crate::erased::metrics::Metrics;
 use crate::host::MemberNames;
 use crate::host::reasons::waits_for_state;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
-use crate::plan::orders::status::waits_for_plan;
+use crate::plan::admin::status::waits_for_plan;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::advice::{advice, differences};
 use crate::safeguards::comparison::gaps::{self, gaps};
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::report::why_cut_off;
-use crate::safeguards::room::shortages::waits_for_room;
+use crate::safeguards::space::shortages::waits_for_room;
 use crate::safeguards::token::requirement::requires_token;
 
 /// How long a member may take to send its status.

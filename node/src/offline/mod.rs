@@ -5,12 +5,12 @@
 //! | `backup` | Reads, writes and restores backup files |
 //! | `examination` | Reports what a stopped node's directory holds, and what is corrupt |
 //! | `recovery` | Creates a new cluster from surviving directories, after the loss of a quorum |
-//! | `going_back` | Prepares a directory for a downgrade |
+//! | `downgrade` | Prepares a directory for a downgrade |
 
 pub(crate) mod backup;
 #[cfg(feature = "sled")]
-pub(crate) mod examination;
+pub(crate) mod downgrade;
 #[cfg(feature = "sled")]
-pub(crate) mod going_back;
+pub(crate) mod examination;
 #[cfg(feature = "sled")]
 pub(crate) mod recovery;

@@ -15,25 +15,25 @@
 // 1. `stored`: the rows and messages.
 // 2. `decide`: pure decisions.
 // 3. `local`: what every node does to read the plan, guard its replicas and answer calls.
-// 4. `driver` edits the plan on group 0's leader. `keeper`, the reconciler, makes each node's replicas follow it.
-// 5. `orders`: admin requests.
+// 4. `driver` edits the plan on group 0's leader. `reconciler`, the reconciler, makes each node's replicas follow it.
+// 5. `admin`: admin requests.
 
+pub(crate) mod admin;
 pub(crate) mod decide;
 pub(crate) mod driver;
-mod keeper;
 pub(crate) mod local;
-pub(crate) mod orders;
+mod reconciler;
 pub(crate) mod stored;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use futures::FutureExt;
 
+pub use self::admin::drain::Drain;
+pub use self::admin::pins::GroupMove;
+pub use self::admin::resize::Resize;
+pub use self::admin::status::{PlanStatus, PlannedGroup, PlannedNode};
 pub use self::local::settings::GroupPlan;
-pub use self::orders::drain::Drain;
-pub use self::orders::pins::GroupMove;
-pub use self::orders::resize::Resize;
-pub use self::orders::status::{PlanStatus, PlannedGroup, PlannedNode};
 pub use self::stored::moves::SlotMove;
 pub use self::stored::rows::NodeState;
 
@@ -66,7 +66,7 @@ async fn run_plan(node: &Replica, planning: &Planning) {
     }
     futures::join!(
         driver::run(node, planning).boxed(),
-        keeper::run(node, planning).boxed(),
+        reconciler::run(node, planning).boxed(),
         replaced::watch(node, planning).boxed()
     );
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft_adapters::{ClientSession, Env};
 use openraft_core::ReadPolicy;
 
-use super::carry_out::Calls;
+use super::execute::Calls;
 use crate::base::message::{Outcome, Proposal};
 use crate::erased::raft::AnyRaft;
 

@@ -1,9 +1,9 @@
 //! Requests that only a leader carries out, and their way to it.
 //!
 //! A call hands its request to `submit`. If another node leads, the forwarder sends it there, and `receive` takes it. On the
-//! leader, `carry_out` calls Raft. `sessions` lends the node's own client sessions to writes.
+//! leader, `execute` calls Raft. `sessions` lends the node's own client sessions to writes.
 
-pub(crate) mod carry_out;
+pub(crate) mod execute;
 pub(crate) mod hears;
 mod keys;
 pub(crate) mod receive;

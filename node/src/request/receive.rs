@@ -12,7 +12,7 @@ use hyper::{Method, Request, Response};
 use openraft_client::api::POSTCARD;
 use openraft_engine::ClusterId;
 
-use super::carry_out::{Calls, carry_out};
+use super::execute::{Calls, execute};
 use crate::base::answers::{only_for_nodes, unread};
 use crate::base::bodies::BodyError;
 use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome};
@@ -57,10 +57,10 @@ async fn in_group(
     body: &[u8],
 ) -> Outcome {
     match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
-        None => check_and_carry_out(&node.host, &*node.raft, 0, node.cluster_id(), caller, body).await,
+        None => check_and_execute(&node.host, &*node.raft, 0, node.cluster_id(), caller, body).await,
         Some(Ok(group)) => match node.host.groups().and_then(|groups| groups.replica(group)) {
             Some(replica) => {
-                check_and_carry_out(&node.host, &*replica.raft, group, replica.group_id, caller, body).await
+                check_and_execute(&node.host, &*replica.raft, group, replica.group_id, caller, body).await
             }
             None => Outcome::NotTaken(format!("the node has no replica of group {group}")),
         },
@@ -70,7 +70,7 @@ async fn in_group(
 
 /// Carries out the request in `body`, if it is meant for this node and for the group with the id `cluster_id`,
 /// whose replica is `raft`.
-async fn check_and_carry_out(
+async fn check_and_execute(
     host: &Arc<Host>,
     raft: &dyn AnyRaft,
     group: u64,
@@ -115,7 +115,7 @@ async fn check_and_carry_out(
                 tracing::info!(id = me, group, ?order, by = %caller, "an admin request was forwarded");
             }
             let within = Duration::from_millis(address.within_ms);
-            carry_out(raft, host, group, order, body.len(), within).await
+            execute(raft, host, group, order, body.len(), within).await
         }
         Err(cause) => not_understood(cause),
     }

@@ -17,7 +17,7 @@ use crate::peers::whois;
 pub(crate) const EARLIER_RELEASE: &str = "it runs an earlier release, which sends no token: upgrade it first";
 
 /// Carries out `LeaderRequest::SetTokenRequired` on the leader `raft`, in about `within`.
-pub(crate) async fn carry_out(raft: &dyn AnyRaft, host: &Host, required: bool, within: Duration) -> Outcome {
+pub(crate) async fn execute(raft: &dyn AnyRaft, host: &Host, required: bool, within: Duration) -> Outcome {
     let (begun, me) = (host.env.now(), raft.replica().node_id);
     let metrics = raft.metrics();
     let stored = &metrics.membership;

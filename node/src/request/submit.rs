@@ -13,7 +13,7 @@ use openraft_engine::LogId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::carry_out::carry_out;
+use super::execute::execute;
 use crate::base::deadline::{self, PAUSE};
 use crate::base::message::{Address, LeaderRequest, Outcome, Proposal, REQUEST_OVERHEAD_BYTES};
 use crate::base::requirements::NodeTypeConfig;
@@ -125,7 +125,7 @@ async fn try_request(
             })?,
         };
         let group = node.group().unwrap_or(0);
-        return Ok(carry_out(&*node.raft, &node.host, group, order, encoded.len(), within).await);
+        return Ok(execute(&*node.raft, &node.host, group, order, encoded.len(), within).await);
     }
     let (Some(to), Some(target), Some(cluster_id)) =
         (metrics.current_leader, metrics.leader_address(), node.cluster_id())

@@ -15,7 +15,7 @@ use openraft_engine::ClusterId;
 
 use self::replicas::Failures;
 use crate::host::replica::Replica;
-use crate::request::carry_out::Calls;
+use crate::request::execute::Calls;
 
 /// Where the replicas of a planned group are, according to this node's plan.
 #[derive(Clone, Debug, Default)]

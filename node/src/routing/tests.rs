@@ -51,7 +51,7 @@ use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::plan::local::once;
 use crate::plan::stored::messages::Call as Message;
-use crate::request::carry_out::Calls;
+use crate::request::execute::Calls;
 use crate::testing::compiled_once::Sum;
 
 const SLOTS: [u16; 3] = [10, 20, 30];

@@ -2,7 +2,7 @@
 //!
 //! | module | protects against |
 //! |---|---|
-//! | `room` | Full disks |
+//! | `space` | Full disks |
 //! | `dials` | A leader that the other nodes cannot connect to |
 //! | `comparison` | Replicas whose states have diverged |
 //! | `shutdown` | An outage when a node stops, whether on request or because a safeguard stops it |
@@ -16,8 +16,8 @@ pub(crate) mod app_version;
 pub(crate) mod comparison;
 pub(crate) mod dials;
 pub(crate) mod duplicates;
-pub(crate) mod room;
 pub(crate) mod shutdown;
+pub(crate) mod space;
 pub(crate) mod succession;
 pub(crate) mod token;
 #[cfg(feature = "routes")]

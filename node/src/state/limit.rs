@@ -14,7 +14,7 @@ use openraft_engine::Timestamp;
 use super::groups::GroupStates;
 use super::{Gauges, SharedState, StateSettings};
 use crate::host::group_info::GroupLoad;
-use crate::safeguards::room::{Estimate, StateSizes};
+use crate::safeguards::space::{Estimate, StateSizes};
 
 /// Counts the disk space that one command needs in a state. `None` if the state cannot be read.
 type Count<A> = Box<dyn FnOnce(SharedState<A>) -> BoxFuture<'static, Option<u64>> + Send>;

@@ -30,8 +30,8 @@ use tokio::sync::Notify;
 
 use crate::base::types::NodeTypes;
 use crate::plan::local::keyed::{moved, without_tables};
-use crate::plan::stored::holdings::Gate;
 use crate::plan::stored::messages::Look;
+use crate::plan::stored::owned_slots::Gate;
 use crate::safeguards::comparison::Comparisons;
 
 /// The state of one replica, as its readers see it.

@@ -8,7 +8,7 @@ use openraft_core::{Objection, Raft};
 use crate::base::types::NodeTypes;
 use crate::plan::local::Planning;
 use crate::safeguards::app_version::AppVersion;
-use crate::safeguards::room::StateSizes;
+use crate::safeguards::space::StateSizes;
 
 /// Lets `raft` refuse a command that needs a later version of the application, belongs to another group, or passes the limit.
 pub(crate) fn screen_writes<A: Protocol>(

@@ -8,7 +8,7 @@ use crate::host::replica::Replica;
 #[cfg(feature = "routes")]
 use crate::plan::local::keyed::moved;
 #[cfg(feature = "routes")]
-use crate::plan::stored::holdings::Gate;
+use crate::plan::stored::owned_slots::Gate;
 
 /// Waits until the state with these gauges has the entry at `index`, and returns the last one that it has.
 /// Fails if this node should no longer be waited for: another one may have the entry long before. Also fails

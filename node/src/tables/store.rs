@@ -15,7 +15,7 @@ use openraft_tables::{Error, Observer, Sizes, View, Writer};
 use super::TableApp;
 use super::migration::check_nothing_is_left;
 use crate::plan::stored::copying::CopyStep;
-use crate::plan::stored::holdings::{HOLDINGS, RowChange, Scope};
+use crate::plan::stored::owned_slots::{HOLDINGS, RowChange, Scope};
 use crate::state::Pages;
 use crate::state::disk::app::{DiskApp, Opening};
 use crate::state::disk::batch::Batch;

@@ -59,7 +59,7 @@ pub(super) async fn run(mut options: Options, service: &Service) -> Result<(), F
         return Err(Failure::Usage(refusal));
     }
     directory::prepare(&options.data, takeover.as_ref())?;
-    twins::refuse_marked(&options.data)?;
+    split_brain::refuse_marked(&options.data)?;
     let (client_tls, peer_tls) = Certificates::open(&options)?;
     if client_tls.is_some() || peer_tls.is_some() {
         let (client_tls, peer_tls) = (client_tls.clone(), peer_tls.clone());
@@ -183,15 +183,15 @@ impl Process {
         tokio::select! {
             biased;
             failure = failure_of(&node, "member") => Err(failure),
-            reason = guard.until_second_cluster(&node) => Err(twins::mark(&options.data, reason)),
+            reason = guard.until_second_cluster(&node) => Err(split_brain::mark(&options.data, reason)),
             () = until_back(&node, &shared) => Ok(Next::Restart),
             () = until_awaited(&node, peers, options), if matches!(options.arrival, Ok(Arrival::Forms)) => Ok(Next::Restart),
             never = call_expected_members(&node, peers) => never,
         }
     }
 
-    fn guard(&self) -> twins::Guard<'_> {
-        twins::Guard { peers: &self.peers, options: &self.options, origin: &self.origin }
+    fn guard(&self) -> split_brain::Guard<'_> {
+        split_brain::Guard { peers: &self.peers, options: &self.options, origin: &self.origin }
     }
 
     async fn open_entrances(&self) -> Result<Vec<Entrance>, Failure> {
@@ -297,7 +297,7 @@ impl Process {
             return Ok(node);
         };
         drop(node.shutdown().await);
-        Err(twins::mark(&options.data, reason))
+        Err(split_brain::mark(&options.data, reason))
     }
 }
 

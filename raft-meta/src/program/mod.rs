@@ -6,7 +6,7 @@
 //!   `config_file`: the same in a file, which `yaml` reads.
 //! - `options`: what the used ones mean. `certificates`: those about TLS. `listen`: binds their addresses.
 //! - `member`: the process of a member. `directory`: what may lie beside its store. `place`: under which id it joins.
-//!   `origin`: how its cluster began. `twins`: when it must not serve. `demo`: three members.
+//!   `origin`: how its cluster began. `split_brain`: when it must not serve. `demo`: three members.
 //!   `takeover`: a start on a directory that etcd's tool has restored. `token_uses`: what it remembers of tokens.
 //! - `restore`: a new cluster from a backup, or from a snapshot of etcd, which `database_file` reads.
 //!   `recover`: one from what is left of the old one.
@@ -27,7 +27,7 @@ mod recover;
 mod restore;
 mod takeover;
 mod token_uses;
-mod twins;
+mod split_brain;
 mod yaml;
 
 use std::ffi::OsString;

@@ -13,7 +13,7 @@ use crate::host::group_info::GroupInfo;
 use crate::observe::resources::{Resources, resources};
 use crate::observe::{metrics, readiness, status};
 use crate::safeguards::dials::report;
-use crate::safeguards::room::shortages;
+use crate::safeguards::space::shortages;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// Returns this node's view of itself and its cluster.

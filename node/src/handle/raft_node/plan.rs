@@ -4,12 +4,12 @@ use openraft_client::WriteError;
 
 use super::RaftNode;
 use crate::base::requirements::NodeTypeConfig;
+use crate::plan::admin::drain::{Drain, set_draining};
+use crate::plan::admin::recover::{self, GroupRecovery};
+use crate::plan::admin::status::{PlanStatus, plan_status};
 use crate::plan::decide::recovery::lost::LostGroup;
 use crate::plan::driver::beginning::{self, Existing};
 use crate::plan::local::settings::Size;
-use crate::plan::orders::drain::{Drain, set_draining};
-use crate::plan::orders::recover::{self, GroupRecovery};
-use crate::plan::orders::status::{PlanStatus, plan_status};
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// Returns the [group plan](crate::NodeBuilder::plan) as far as this node has applied it, or `None` if

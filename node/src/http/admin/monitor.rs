@@ -24,7 +24,7 @@ use crate::observe::recent::{recent, recent_of_all};
 use crate::observe::resources::{Resources, resources, resources_of_all};
 use crate::observe::status::{self, cluster_status, leader_elsewhere, members};
 use crate::observe::verdicts::refresh_verdict;
-use crate::plan::orders::status::{PlanStatus, plan_status};
+use crate::plan::admin::status::{PlanStatus, plan_status};
 
 pub(super) async fn status(State(weak): State<WeakNode>) -> Result<Json<NodeStatus>, AdminError> {
     let mut status = status::of(&*weak.node()?);

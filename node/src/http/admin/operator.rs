@@ -30,12 +30,12 @@ use crate::cluster::token::set_token_required;
 use crate::host::replica::Replica;
 use crate::observe::status::leader_elsewhere;
 use crate::offline::backup::BackupError;
+use crate::plan::admin::drain::{Drain, set_draining};
+use crate::plan::admin::pins;
+use crate::plan::admin::recover::{self};
+use crate::plan::admin::resize::{self, Resize, ResizeOrder};
+use crate::plan::admin::status::{PlannedGroup, plan_status};
 use crate::plan::decide::recovery::lost::LostGroup;
-use crate::plan::orders::drain::{Drain, set_draining};
-use crate::plan::orders::pins;
-use crate::plan::orders::recover::{self};
-use crate::plan::orders::resize::{self, Resize, ResizeOrder};
-use crate::plan::orders::status::{PlannedGroup, plan_status};
 use crate::request::submit;
 
 /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.

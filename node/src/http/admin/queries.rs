@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 
 use super::error::{AdminError, AdminErrorCode};
 use crate::base::check;
-use crate::plan::orders::pins::GroupMove;
-use crate::plan::orders::recover::GroupRecovery;
+use crate::plan::admin::pins::GroupMove;
+use crate::plan::admin::recover::GroupRecovery;
 
 /// The query string of `uri`. `usage` describes it in the error.
 pub(super) fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<T, AdminError> {

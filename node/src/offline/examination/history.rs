@@ -10,7 +10,7 @@ use openraft_adapters::{ClientSessions, Entry, EntryPayload, PlanKey, PlanTable,
 use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt};
 
 use crate::base::any_types::AnyTypes;
-use crate::plan::stored::holdings::{HOLDINGS, Holdings, RowChange};
+use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, RowChange};
 use crate::state::memory::snapshots;
 
 /// The stored form of a `PlanEdit`: its conditions, its key and its value. It borrows the value, which may be large.

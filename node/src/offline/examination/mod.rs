@@ -26,9 +26,9 @@ use serde::Serialize;
 
 use self::group::{GroupExamination, LogFault};
 use self::reading::{describe_fault, examine, has_ended};
-use crate::arrival::rejoining::RejoinNote;
 use crate::base::any_types::Store;
 use crate::base::requirements::GROUP;
+use crate::bootstrap::rejoining::RejoinNote;
 use crate::safeguards::succession;
 use crate::state::disk::database::StateOpener;
 

@@ -16,16 +16,16 @@
 //! - `probe` checks that no member of the old cluster is running.
 //! - `unused_rows` saves the rows that the new cluster cannot use, and `keep` makes a safety copy of the directory.
 //! - `token` records whether the new cluster must require the token.
-//! - `mend` executes the plan in the store, with `states` for the states on disk.
+//! - `repair` executes the plan in the store, with `states` for the states on disk.
 
 pub(crate) mod combination;
 pub(crate) mod comparison;
 mod extent;
 mod keep;
 mod lineage;
-mod mend;
 mod plan;
 mod probe;
+mod repair;
 mod slots;
 mod states;
 #[cfg(test)]
@@ -499,11 +499,11 @@ impl Recovery {
 
         // Record what the repairs may erase, so that the next run still knows it after a crash.
         let requires_token = token::record_requirement(&store).await?;
-        mend::write_safety_marks(&plan, &store).await?;
+        repair::write_safety_marks(&plan, &store).await?;
 
         states::prepare(&plan, &examination, &store, opener.as_ref()).await?;
-        mend::execute(&plan, &store, &sources).await?;
-        mend::remove_old_markers(&store).await?;
+        repair::execute(&plan, &store, &sources).await?;
+        repair::remove_old_markers(&store).await?;
 
         store.found_new_cluster_with(BasicNode::new(address), requires_token).await?;
         if requires_token {

@@ -9,8 +9,8 @@ use openraft_engine::LogId;
 use openraft_storage_sled::{SnapshotWriter, StateOwner, StatePlace};
 use tokio::sync::oneshot;
 
-use super::mend::replacement_snapshot_writer;
 use super::plan::{GroupPlan, RecoveryPlan, SnapshotStep};
+use super::repair::replacement_snapshot_writer;
 use crate::base::any_types::{AnyTypes, Store};
 use crate::base::pipe::{self, Chunks};
 use crate::offline::examination::Examination;

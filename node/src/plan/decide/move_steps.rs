@@ -12,11 +12,11 @@ use bytes::Bytes;
 use openraft_client::SlotSet;
 
 use crate::plan::stored::copying::Staged;
-use crate::plan::stored::holdings::{Clock, Content, Holdings, RowChange, Transit};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::losses::Losses;
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
+use crate::plan::stored::owned_slots::{Clock, Content, Holdings, RowChange, Transit};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {

@@ -15,7 +15,7 @@ use openraft_adapters::PlanEdit;
 use openraft_engine::ClusterId;
 use openraft_multi::preferred_leader;
 
-use super::hindrances::Hindrances;
+use super::blockers::Hindrances;
 use super::recovery;
 use super::silence::{Presence, Presences};
 use super::zones::Zones;

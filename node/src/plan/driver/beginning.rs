@@ -20,7 +20,7 @@ use crate::plan::local::settings::Size;
 use crate::plan::local::{Planning, submit};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::rows::{self, Claim, GROUP, GroupRow, LAYOUT, Seat, Stage};
-use crate::safeguards::room::shortages::report_of;
+use crate::safeguards::space::shortages::report_of;
 
 /// What to do about groups that the application has created with numbers that the plan needs.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -28,7 +28,7 @@ use crate::base::message::VoterCheck;
 use crate::erased::error::ChangeError;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::plan::decide::hindrances::Hindrances;
+use crate::plan::decide::blockers::Hindrances;
 use crate::plan::decide::pace::pause_of_a_round;
 use crate::plan::decide::silence::{Presence, Presences, Silences};
 use crate::plan::decide::{placing, voters};
@@ -119,7 +119,7 @@ struct Driver<'a> {
     leader_entry: Option<LogId<u64>>,
     silences: Silences,
     watch: Watch,
-    /// The plan in which the last decision found nothing to do. It is cleared when `presences` or `hindrances` change,
+    /// The plan in which the last decision found nothing to do. It is cleared when `presences` or `blockers` change,
     /// which are the decision's other inputs.
     idle_view: Option<View>,
     presences: Presences,

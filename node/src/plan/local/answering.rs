@@ -21,10 +21,10 @@ use crate::erased::metrics::Metrics;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::LEFTOVERS;
-use crate::plan::stored::holdings::{HOLDINGS, Holdings, last_cut};
 use crate::plan::stored::messages::{Call, Survey};
+use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, last_cut};
 use crate::plan::stored::rows;
-use crate::request::carry_out::Calls;
+use crate::request::execute::Calls;
 use crate::request::submit;
 
 #[async_trait]

@@ -18,7 +18,7 @@ use super::Planning;
 use super::calls::survey;
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::SlotCopy;
-use crate::plan::stored::holdings::{HOLDINGS, Holdings, RowChange, may_be_the_only_copy};
+use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, RowChange, may_be_the_only_copy};
 use crate::plan::stored::rows;
 
 /// The pauses between attempts to reach an owner.

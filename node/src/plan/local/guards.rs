@@ -16,15 +16,15 @@ use openraft_multi::GroupError;
 
 use super::Planning;
 use super::own_groups::may_have_own_groups;
-use crate::arrival::waiting::Waiting;
 use crate::base::sets::named;
+use crate::bootstrap::waiting::Waiting;
 use crate::cluster::inventory::{Inventory, Planned};
 use crate::cluster::placement::Placement;
 use crate::erased::groups::AnyGroupReplica;
 use crate::erased::metrics::Metrics;
 use crate::host::Host;
 use crate::host::replica::{Replica, WhichGroup};
-use crate::plan::stored::holdings::{Gate, HOLDINGS};
+use crate::plan::stored::owned_slots::{Gate, HOLDINGS};
 use crate::plan::stored::rows::{self, NodeState, OPEN, Stage, is_marked};
 use crate::plan::stored::view::View;
 

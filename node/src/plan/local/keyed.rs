@@ -16,9 +16,9 @@ use openraft_engine::ClusterId;
 use super::Planning;
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::Copies;
-use crate::plan::stored::holdings::HOLDINGS;
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look};
+use crate::plan::stored::owned_slots::HOLDINGS;
 use crate::plan::stored::rows::LAYOUT;
 
 /// The error for a request that has no key and does not name a group.

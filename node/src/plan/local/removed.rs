@@ -21,7 +21,7 @@ use super::keyed::Keyed;
 use crate::cluster::discard::{Discard, drop_replica};
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::SlotCopy;
-use crate::plan::stored::holdings::{HOLDINGS, Holdings};
+use crate::plan::stored::owned_slots::{HOLDINGS, Holdings};
 use crate::plan::stored::rows;
 use crate::plan::stored::view::View;
 

@@ -6,7 +6,7 @@ use crate::host::replica::Replica;
 use crate::peers::report::Report;
 use crate::plan::stored::view::View;
 use crate::safeguards::dials::report::dial_report;
-use crate::safeguards::room::shortages::report_of;
+use crate::safeguards::space::shortages::report_of;
 
 /// The report of node `node_id`, which may be this node. `None` if `view` lacks its address, or it does not answer in time.
 pub(crate) async fn report_from(

@@ -12,9 +12,9 @@ use openraft_client::SlotMap;
 use openraft_client::SlotSet;
 use serde::{Deserialize, Serialize};
 
-use super::holdings::{HOLDINGS, Holdings};
 #[cfg(feature = "sled")]
 use super::layout::Layout;
+use super::owned_slots::{HOLDINGS, Holdings};
 use super::rows;
 
 /// The key of a group's *leftovers* in its own table: the copies that a recovery brought back, although the plan assigns
@@ -41,7 +41,7 @@ pub(crate) enum Stage {
 }
 
 impl SlotCopy {
-    /// All copies in a group with these `holdings` and `leftovers`. Some of them may have no slots.
+    /// All copies in a group with these `owned_slots` and `leftovers`. Some of them may have no slots.
     pub(crate) fn all(holdings: &Holdings, leftovers: Vec<Self>) -> Vec<Self> {
         let arriving = holdings.arriving();
         let whole = holdings.whole();

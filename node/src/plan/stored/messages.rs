@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::copies::{LEFTOVERS, SlotCopy};
 use super::copying::{Cursor, Position};
-use super::holdings::{Content, HOLDINGS, Holdings, RowChange};
 use super::losses::Gap;
+use super::owned_slots::{Content, HOLDINGS, Holdings, RowChange};
 
 /// A request to a planned group. The sender does not need a replica of that group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -155,7 +155,7 @@ pub(crate) struct Part {
 pub(crate) struct Survey {
     /// The [`HOLDINGS`] row. `None` if the group does not check keys.
     pub(crate) row: Option<PlanRow>,
-    /// The group's [last history cut](super::holdings::last_cut).
+    /// The group's [last history cut](super::owned_slots::last_cut).
     pub(crate) cut: u64,
     /// The index of an applied entry that is not older than `row`.
     pub(crate) applied: u64,
@@ -192,7 +192,7 @@ impl Survey {
         codec::decode_value(&row.value).unwrap_or_default()
     }
 
-    /// The edits that write `holdings` and apply `change`. They have no effect if the group's holdings were written after
+    /// The edits that write `owned_slots` and apply `change`. They have no effect if the group's holdings were written after
     /// this survey.
     pub(crate) fn edits(&self, holdings: &Holdings, change: &RowChange) -> Vec<PlanEdit> {
         let table = PlanTable::of(self.row.iter().cloned().collect()).expect("one row is there once");

@@ -5,7 +5,7 @@
 //! | [`rows`] | group 0 | The row keys, and the rows of nodes and groups |
 //! | [`layout`], [`moves`] | group 0 | Which group owns each slot, and which slots are moving |
 //! | [`view`] | | The plan's rows together with the cluster's members |
-//! | [`holdings`], [`losses`] | each planned group | The slots that it owns, and the versions that recoveries lost |
+//! | [`owned_slots`], [`losses`] | each planned group | The slots that it owns, and the versions that recoveries lost |
 //! | [`copies`] | each planned group | All slots whose rows it has, whether or not it owns them |
 //! | [`copying`] | both | The state of an early copy of large slots |
 //! | [`messages`] | | Requests to a group, and their responses |
@@ -15,10 +15,10 @@
 
 pub(crate) mod copies;
 pub(crate) mod copying;
-pub(crate) mod holdings;
 pub(crate) mod layout;
 pub(crate) mod losses;
 pub(crate) mod messages;
 pub(crate) mod moves;
+pub(crate) mod owned_slots;
 pub(crate) mod rows;
 pub(crate) mod view;

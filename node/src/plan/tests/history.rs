@@ -21,10 +21,10 @@ use crate::plan::decide::move_steps::Shipment;
 use crate::plan::decide::recovered;
 use crate::plan::stored::copies::SlotCopy;
 use crate::plan::stored::copying::{Position, Staged};
-use crate::plan::stored::holdings::{Content, HOLDINGS, Holdings, RowChange};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
+use crate::plan::stored::owned_slots::{Content, HOLDINGS, Holdings, RowChange};
 
 /// The groups that can own slots. Group 3 starts without any.
 pub(crate) const GROUPS: [u64; 3] = [1, 2, 3];

@@ -19,7 +19,7 @@ use openraft_engine::{BasicNode, ClusterId, LogId, Membership, StoreId, StoredMe
 
 use crate::cluster::inventory::tests::cluster;
 use crate::cluster::node_inventory::{Checked, HeldReplica, Readable};
-use crate::plan::decide::hindrances::Hindrances;
+use crate::plan::decide::blockers::Hindrances;
 use crate::plan::decide::recovery::findings::Findings;
 use crate::plan::decide::recovery::steps::{self as recovering, Halted, RecoveryStep};
 use crate::plan::decide::retirement::Retirement;

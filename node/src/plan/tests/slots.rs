@@ -11,11 +11,11 @@ use crate::plan::decide::recovered;
 use crate::plan::driver::slots::cancelling;
 use crate::plan::stored::copies::{LEFTOVERS, SlotCopy, Stage};
 use crate::plan::stored::copying::{CopyStep, EarlyCopy, Position, Progress, Staged};
-use crate::plan::stored::holdings::{Clock, Content, HOLDINGS, Holdings, RowChange, Transit};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::losses::{Gap, Losses};
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::{Goal, Obstacle, SlotMove};
+use crate::plan::stored::owned_slots::{Clock, Content, HOLDINGS, Holdings, RowChange, Transit};
 
 fn layout(groups: u16) -> Layout {
     Layout { slots: SlotMap::even(groups), replicas: 3, begun_by: None, is_adopted: false, moves: None }

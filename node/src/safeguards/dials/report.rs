@@ -6,12 +6,12 @@ use openraft_core::formation;
 use openraft_engine::BasicNode;
 
 use super::knowledge::Dials;
-use crate::arrival::alone::FirstStart;
+use crate::bootstrap::alone::FirstStart;
 use crate::budget::disk::Space;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::peers::report::{Place, Report};
-use crate::safeguards::room::{Capacity, shortages};
+use crate::safeguards::space::{Capacity, shortages};
 
 /// See [`RaftNode::undialled_nodes`](crate::RaftNode::undialled_nodes).
 pub(crate) fn undialled_nodes(node: &Replica) -> BTreeSet<u64> {

@@ -24,7 +24,7 @@ use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
 use crate::peers::forward::Forwarder;
 use crate::peers::report::{Dial, Report};
-use crate::safeguards::room::{Capacity, shortages};
+use crate::safeguards::space::{Capacity, shortages};
 
 /// The time from the start of one round to the start of the next, while all dials succeed.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use openraft_engine::LogId;
 
-use crate::arrival::versions::Versions;
+use crate::bootstrap::versions::Versions;
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;

@@ -16,7 +16,7 @@ use super::error::StateError;
 use super::records::{Meta, Position, Record, Stored};
 use super::rehash;
 use crate::base::types::NodeTypes;
-use crate::plan::stored::holdings::{Gate, NEEDS_TABLES, RowChange, Scope, admit};
+use crate::plan::stored::owned_slots::{Gate, NEEDS_TABLES, RowChange, Scope, admit};
 use crate::state::memory::machine::{execute_with, note_cut};
 
 /// The commands passed to [`DiskApp::apply`]. A batch may be empty.

@@ -7,7 +7,7 @@
 //! | Databases | `site` creates, opens and disposes of them, and `database` erases their type. `state` has the one that is in service |
 //! | The state machine | `machine`, with `applying`, `syncing` and `installing` |
 //! | Startup | `start` opens the database, and `verdict` decides what to do with it |
-//! | A full disk | `room` waits for free space, and `reopening` recovers from a failed write |
+//! | A full disk | `space` waits for free space, and `reopening` recovers from a failed write |
 //! | Transfers | `outgoing` streams from a read view through `chunks`. `incoming` restores into a new database |
 //! | Reads | `reader` answers queries, `sharing` lets them share a view, and `held` keeps a view between calls |
 //! | Moving slots | `slots` reads their rows. `last_copy` decides when rows must be saved before a deletion, `set_aside` writes them to a file, and `unapplied` saves the log entries that they lack |
@@ -36,12 +36,12 @@ pub(crate) mod records;
 pub(crate) mod rehash;
 mod reopening;
 pub(crate) mod reporter;
-mod room;
 pub(crate) mod salvage;
 mod set_aside;
 mod sharing;
 mod site;
 pub(crate) mod slots;
+mod space;
 mod start;
 mod state;
 mod syncing;

@@ -17,8 +17,8 @@ use super::app::DiskApp;
 use super::applying::APPLYING;
 use super::batch::Ledger;
 use super::machine::DiskMachine;
-use super::room::{ChangeError, RETRY_BACKOFF};
 use super::site::OpenDatabase;
+use super::space::{ChangeError, RETRY_BACKOFF};
 use crate::base::threads::CHANGES;
 use crate::budget::disk::Purpose;
 

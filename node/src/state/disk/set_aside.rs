@@ -15,7 +15,7 @@ use openraft_tables::View;
 
 use super::error::StateError;
 use super::records::{HEAD, RECORDS, key_of_row, row_in};
-use crate::plan::stored::holdings::HOLDINGS;
+use crate::plan::stored::owned_slots::HOLDINGS;
 
 /// In the file, a row takes at most this many times its weight in the tables.
 const MAX_EXPANSION: u64 = 3;

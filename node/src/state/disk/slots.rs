@@ -19,8 +19,8 @@ use super::error::StateError;
 use super::records::{RECORDS, key_of_row, row_in};
 use crate::plan::local::keyed::moved;
 use crate::plan::stored::copying::{Cursor, Position};
-use crate::plan::stored::holdings::{Content, HOLDINGS, Holdings, Transit};
 use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look, Part, Sizes, Update, UpdateRequest};
+use crate::plan::stored::owned_slots::{Content, HOLDINGS, Holdings, Transit};
 
 /// The size limit for one part of an export or an update.
 const PART_BYTES: u64 = 4 << 20;

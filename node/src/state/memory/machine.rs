@@ -33,7 +33,7 @@ use super::shared::SharedApp;
 use super::snapshots::{self, CheckContent, WriteContent};
 use crate::base::threads::{CHANGES, LOOKS};
 use crate::base::types::NodeTypes;
-use crate::plan::stored::holdings::{Gate, HOLDINGS, NEEDS_TABLES, admit};
+use crate::plan::stored::owned_slots::{Gate, HOLDINGS, NEEDS_TABLES, admit};
 use crate::safeguards::comparison::gaps::Gap;
 use crate::state::{Context, SharedState, StateKind};
 
@@ -113,7 +113,7 @@ impl<A: App> AppMachine<A> {
     async fn wait_if_full(&mut self) -> bool {
         #[cfg(feature = "sled")]
         if let Some((context, group @ 0)) = self.of_node.clone() {
-            return super::room::wait_if_full(self.state.view().await, group, &context.budget, &context.env)
+            return super::space::wait_if_full(self.state.view().await, group, &context.budget, &context.env)
                 .await;
         }
         false
@@ -130,7 +130,7 @@ impl<A: App> AppMachine<A> {
         if let Some((context, group)) = self.of_node.clone().filter(|_| is_needed) {
             // An attempt that fills the disk would stop the logs of all groups.
             #[cfg(feature = "sled")]
-            if let Some(lacking) = super::room::lack_of_room(self.state.view().await, &context.budget).await
+            if let Some(lacking) = super::space::lack_of_room(self.state.view().await, &context.budget).await
                 && let bytes @ 1.. = lacking()
             {
                 return Err(StorageError::message(

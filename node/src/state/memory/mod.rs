@@ -1,9 +1,9 @@
 //! Runs an [`App`](crate::App): an application that keeps its state in memory.
 //!
-//! `machine` is the state machine. It keeps the state in `shared`, and writes `snapshots`. `room` waits for a full disk.
+//! `machine` is the state machine. It keeps the state in `shared`, and writes `snapshots`. `space` waits for a full disk.
 
 pub(crate) mod machine;
-#[cfg(feature = "sled")]
-mod room;
 pub(crate) mod shared;
 pub(crate) mod snapshots;
+#[cfg(feature = "sled")]
+mod space;

@@ -15,7 +15,7 @@ use crate::base::requirements::GROUP;
 use crate::offline::examination::group::GroupExamination;
 use crate::offline::examination::history::{Change, Replay};
 use crate::plan::stored::copies::planned_slots;
-use crate::plan::stored::holdings::{HOLDINGS, Holdings, Transit};
+use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, Transit};
 use crate::plan::stored::rows;
 
 /// The slots of one group in one directory.

@@ -15,8 +15,8 @@ use crate::offline::examination::history::Replay;
 use crate::offline::recovery::plan::RecoveryPlan;
 use crate::plan::decide::recovered::ownership::{GroupSlots, Ownership, PlanKnowledge};
 use crate::plan::stored::copies::{LEFTOVERS, first_slots, first_slots_of_any_plan};
-use crate::plan::stored::holdings::HOLDINGS;
 use crate::plan::stored::layout::Layout;
+use crate::plan::stored::owned_slots::HOLDINGS;
 use crate::plan::stored::rows;
 
 /// The rows that all directories have. `dirs`, `plans` and `replicas` have one element for each directory.

@@ -12,7 +12,7 @@ use crate::offline::examination::group::GroupExamination;
 use crate::offline::examination::history::Replay;
 use crate::offline::recovery::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use crate::plan::stored::copies::Copies;
-use crate::plan::stored::holdings::{HOLDINGS, Holdings};
+use crate::plan::stored::owned_slots::{HOLDINGS, Holdings};
 use crate::plan::stored::rows;
 
 /// A replica as a recovery would leave it.

@@ -14,7 +14,7 @@ use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::recovery::unused_rows::UnusedRows;
-use crate::plan::stored::holdings::Holdings;
+use crate::plan::stored::owned_slots::Holdings;
 
 /// What a recovery does to the slots. It is empty for an application without keys.
 #[derive(Default)]

@@ -11,8 +11,8 @@ use super::*;
 use crate::offline::examination::group::StateExamination;
 use crate::offline::examination::history::Replay;
 use crate::offline::recovery::slots::plans_that_keep_rows;
-use crate::plan::stored::holdings::{HOLDINGS, Holdings, Transit};
 use crate::plan::stored::losses::Gap;
+use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, Transit};
 
 type Slots = RangeInclusive<u16>;
 

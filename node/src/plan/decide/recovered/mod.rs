@@ -15,11 +15,11 @@ use openraft_client::{SlotMap, SlotSet};
 
 use self::ownership::{GroupSlots, Ownership, PlanKnowledge};
 use crate::plan::stored::copies::SlotCopy;
-use crate::plan::stored::holdings::{Clock, Holdings};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::losses::{Gap, Losses};
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
+use crate::plan::stored::owned_slots::{Clock, Holdings};
 
 /// What `group` owns according to its own table. Until it checks keys, it owns the slots that it began with.
 fn owned_before(layout: &Layout, group: u64, survey: &Survey) -> Holdings {
@@ -193,7 +193,7 @@ mod tests {
     use openraft_adapters::{PlanEdit, PlanTable, codec};
 
     use super::*;
-    use crate::plan::stored::holdings::{HOLDINGS, Transit};
+    use crate::plan::stored::owned_slots::{HOLDINGS, Transit};
 
     const EPOCH: u64 = 3;
     const MOVE: SlotMove = SlotMove { first: 0, last: 99, from: 1, to: 2 };

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use openraft_client::SlotSet;
 
 use crate::plan::stored::copies::{SlotCopy, Stage};
-use crate::plan::stored::holdings::Holdings;
+use crate::plan::stored::owned_slots::Holdings;
 
 /// What one group brings to the new cluster.
 pub(crate) enum GroupSlots {
@@ -152,8 +152,8 @@ fn recorded_claims(group: u64, owned: &Holdings, copies: &[SlotCopy]) -> Vec<Cla
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::stored::holdings::{Content, Transit};
     use crate::plan::stored::losses::Gap;
+    use crate::plan::stored::owned_slots::{Content, Transit};
 
     fn slots() -> SlotSet {
         (0..=99).into()

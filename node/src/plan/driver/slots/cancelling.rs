@@ -14,9 +14,9 @@ use super::{disposal, requests};
 use crate::host::replica::Replica;
 use crate::plan::decide::recovered;
 use crate::plan::stored::copies::{SlotCopy, Stage};
-use crate::plan::stored::holdings::{Holdings, RowChange, Transit};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::moves::SlotMove;
+use crate::plan::stored::owned_slots::{Holdings, RowChange, Transit};
 use crate::plan::stored::rows::{GROUP, RECONCILED, SETTLING};
 use crate::plan::stored::view::View;
 

@@ -20,9 +20,9 @@ use crate::plan::decide::move_steps::Shipment;
 use crate::plan::local::settings::GroupPlan;
 use crate::plan::stored::copies::SlotCopy;
 use crate::plan::stored::copying::{COPY, CopyStep, Position, Staged};
-use crate::plan::stored::holdings::{Content, Holdings, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::messages::{Update, UpdateRequest};
 use crate::plan::stored::moves::SlotMove;
+use crate::plan::stored::owned_slots::{Content, Holdings, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::rows::{self, LAYOUT};
 use crate::plan::stored::view::View;
 

@@ -33,8 +33,8 @@ use crate::host::replica::Replica;
 use crate::plan::decide::move_steps::{self, Shipment, Step};
 use crate::plan::local::settings::GroupPlan;
 use crate::plan::stored::copying::{COPY, CopyStep, EarlyCopy};
-use crate::plan::stored::holdings::{Content, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::moves::SlotMove;
+use crate::plan::stored::owned_slots::{Content, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::rows::{self, GROUP, HOLD, LAYOUT, SETTLING};
 use crate::plan::stored::view::View;
 

@@ -17,7 +17,7 @@ use crate::plan::local::reports::report_from;
 use crate::plan::local::settings::GroupPlan;
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::view::View;
-use crate::safeguards::room::Capacity;
+use crate::safeguards::space::Capacity;
 
 /// Without an early copy, the frozen slots may be up to this many times the size of a move.
 const OVERSIZE_FACTOR: u64 = 8;

@@ -21,10 +21,10 @@ use crate::host::replica::Replica;
 use crate::plan::decide::pace::pause_of_a_round;
 use crate::plan::decide::recovered;
 use crate::plan::local::Planning;
-use crate::plan::stored::holdings::RowChange;
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::Obstacle;
+use crate::plan::stored::owned_slots::RowChange;
 use crate::plan::stored::rows::{self, LAYOUT, RECONCILED};
 use crate::plan::stored::view::View;
 

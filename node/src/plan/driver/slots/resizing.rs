@@ -30,8 +30,8 @@ use crate::plan::local::Planning;
 use crate::plan::local::own_groups::may_have_own_groups;
 use crate::plan::local::settings::GroupPlan;
 use crate::plan::stored::copying::{COPY, EarlyCopy};
-use crate::plan::stored::holdings::{Holdings, RowChange};
 use crate::plan::stored::moves::{Goal, Moves, Obstacle, SlotMove};
+use crate::plan::stored::owned_slots::{Holdings, RowChange};
 use crate::plan::stored::rows::{self, GroupRow, HOLD, LAYOUT};
 use crate::plan::stored::view::View;
 

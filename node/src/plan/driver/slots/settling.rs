@@ -23,8 +23,8 @@ use super::{AT_ONCE, cancelling, disposal, group_id, requests};
 use crate::host::replica::Replica;
 use crate::plan::decide::recovered;
 use crate::plan::stored::copies::{SlotCopy, Stage};
-use crate::plan::stored::holdings::{Holdings, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::messages::Survey;
+use crate::plan::stored::owned_slots::{Holdings, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::rows::{self, GROUP, GroupRow, LAYOUT, RECONCILED, SETTLING, Settling};
 use crate::plan::stored::view::View;
 

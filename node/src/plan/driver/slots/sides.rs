@@ -8,9 +8,9 @@ use futures::FutureExt;
 use super::error::{Retry, StepError, Wait};
 use super::requests;
 use crate::host::replica::Replica;
-use crate::plan::stored::holdings::{Holdings, RowChange};
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
+use crate::plan::stored::owned_slots::{Holdings, RowChange};
 use crate::plan::stored::view::View;
 
 pub(super) struct Side {

@@ -146,7 +146,7 @@ pub(super) const SCRIPTS: &[Script] = &[
             Meet(Event::WaitingFirstNode, During::Anything),
             Meet(Event::LostRestoredNode, During::Anything),
             Take("a member of an existing cluster contacted"),
-            Take("arrival::alone | |"),
+            Take("bootstrap::alone | |"),
             Take("a member is running on a new directory"),
         ],
         ..Script::PLAIN

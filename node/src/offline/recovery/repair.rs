@@ -16,10 +16,10 @@ use openraft_storage_sled::SnapshotWriter;
 
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep, Taken};
 use super::{Survivor, states};
-use crate::arrival::rejoining::NOTE_FILE;
 use crate::base::any_types::{AnyTypes, Store};
 use crate::base::pipe::CHUNK_BYTES;
 use crate::base::requirements::GROUP;
+use crate::bootstrap::rejoining::NOTE_FILE;
 use crate::directory::fences;
 use crate::directory::notes::remove_note;
 use crate::offline::examination::reading::{examine, has_ended};

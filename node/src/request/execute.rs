@@ -25,7 +25,7 @@ use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::safeguards::app_version::{self, AppVersion};
-use crate::safeguards::room::admission::{Attempt, Request};
+use crate::safeguards::space::admission::{Attempt, Request};
 
 /// How long a request waits for a member that does not answer, before it is refused. One that has just come back
 /// may be ready before the leader knows it.
@@ -68,7 +68,7 @@ pub(crate) trait Calls: Send + Sync {
 }
 
 /// Carries `order` out here, if this node leads `group`, in about `within`. It has so many `bytes` when it is encoded.
-pub(crate) async fn carry_out(
+pub(crate) async fn execute(
     raft: &dyn AnyRaft,
     host: &Host,
     group: u64,
@@ -140,7 +140,7 @@ pub(crate) async fn carry_out(
         }
         // In a box, so that the future of every write does not grow by this one.
         LeaderRequest::SetTokenRequired(required) => {
-            require_token::carry_out(raft, host, required, within).boxed().await
+            require_token::execute(raft, host, required, within).boxed().await
         }
         LeaderRequest::RaiseAppVersion(to) => app_version::raise(raft, host, to, within).boxed().await,
         LeaderRequest::ChangePlan(edits) => raft

@@ -11,9 +11,9 @@ use openraft_storage_sled::{GoBackError, SledStore};
 
 use super::examination::open;
 use super::examination::reading::has_ended;
-use crate::arrival::versions::record::VersionRecord;
 use crate::base::any_types::AnyTypes;
 use crate::base::requirements::GROUP;
+use crate::bootstrap::versions::record::VersionRecord;
 use crate::directory::fences::{self, why_fenced};
 
 /// Converts a stopped node's directory for a downgrade to the oldest release that supports its cluster
