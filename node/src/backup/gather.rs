@@ -145,7 +145,7 @@ impl SourceSearch {
 }
 
 /// A backup that began at `taken_at` was sent to its end.
-pub(crate) fn note_sent(counters: &Counters, env: &Env, taken_at: u64) {
+pub(crate) fn record_sent(counters: &Counters, env: &Env, taken_at: u64) {
     counters.last_backup_s.fetch_max(taken_at, Ordering::Relaxed);
     counters.history.note(env.now(), "this node sent a backup");
 }
@@ -200,7 +200,7 @@ fn noting_its_end(node: &Replica, pieces: Pieces, taken_at: Option<u64>) -> Piec
     let next = move |(mut pieces, counters, env): (Pieces, Arc<Counters>, Env)| async move {
         let piece = pieces.try_next().await?;
         if piece.is_none() {
-            note_sent(&counters, &env, taken_at);
+            record_sent(&counters, &env, taken_at);
         }
         Ok(piece.map(|piece| (piece, (pieces, counters, env))))
     };

@@ -14,10 +14,10 @@ use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
 
 /// As much as the main thread of a program has. Only what is used takes memory.
-const LEAST_STACK_BYTES: usize = 8 << 20;
+const MIN_STACK_BYTES: usize = 8 << 20;
 
 /// How many queries of one group run at the same time.
-pub(crate) const QUERIES_AT_ONCE: u32 = 16;
+pub(crate) const QUERY_CONCURRENCY: u32 = 16;
 
 /// A pool starts a thread when all its threads are busy, up to its limit, and ends idle ones.
 pub(crate) struct Pool(LazyLock<Runtime>);
@@ -36,7 +36,7 @@ type Work = Box<dyn FnOnce() + Send>;
 /// Only the blocking threads of this runtime are used.
 fn runtime_of(name: &str, threads: usize) -> Runtime {
     let asked = std::env::var("RUST_MIN_STACK").ok().and_then(|bytes| bytes.parse().ok());
-    let stack_bytes = LEAST_STACK_BYTES.max(asked.unwrap_or(0));
+    let stack_bytes = MIN_STACK_BYTES.max(asked.unwrap_or(0));
     let runtime = Builder::new_current_thread()
         .thread_name(name)
         .thread_stack_size(stack_bytes)

@@ -48,7 +48,7 @@ impl OneCluster {
         let asked = self.forwarder.as_ref()?.ask::<Report>(&node.addr, DIALS_PATH);
         let within = if self.has_refused(node) { REFUSER_ASKED_WITHIN } else { ASKED_WITHIN };
         let found = self.env.timeout(within, asked).await.unwrap_or(Found::Silent);
-        self.note_presence(node, !matches!(found, Found::Nobody));
+        self.record_presence(node, !matches!(found, Found::Nobody));
         let Found::Node(report) = found else { return None };
         let has_name = report.cluster_name.as_ref().is_none_or(|theirs| theirs == name);
         let cluster_id = report.cluster_id.filter(|_| has_name);
@@ -63,7 +63,7 @@ impl OneCluster {
     }
 
     /// Forgets the refusal of a node that is gone.
-    fn note_presence(&self, node: &BasicNode, is_there: bool) {
+    fn record_presence(&self, node: &BasicNode, is_there: bool) {
         let mut refusers = self.refusers.lock();
         let Some(absent_since) = refusers.get_mut(&node.addr) else { return };
         let now = self.env.now();

@@ -18,11 +18,11 @@ use super::alone::Alone;
 use super::task::Arrival;
 use super::waiting::Waiting;
 use crate::directory::NodeDirectory;
-use crate::directory::notes::{read_note, write_note};
+use crate::directory::notes::{read_marker, write_marker};
 use crate::erased::bootstrap::AnyBootstrap;
 
 /// The file of the note. The store leaves it alone.
-pub(crate) const NOTE_FILE: &str = "rejoin";
+pub(crate) const MARKER_FILE: &str = "rejoin";
 
 /// What a node must remember until it has joined again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,8 +47,8 @@ pub(crate) struct RejoinNote {
 impl RejoinNote {
     /// The note in `dir`, if there is one. An error is a sentence for the operator.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, String> {
-        let path = dir.join(NOTE_FILE);
-        let note = match read_note::<Self>(dir, NOTE_FILE) {
+        let path = dir.join(MARKER_FILE);
+        let note = match read_marker::<Self>(dir, MARKER_FILE) {
             Ok(Some(note)) if note.members.is_empty() => Err("it lists no members".to_owned()),
             note => note.map_err(|error| error.to_string()),
         };
@@ -68,7 +68,7 @@ impl RejoinNote {
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {
-        write_note(dir, NOTE_FILE, self)
+        write_marker(dir, MARKER_FILE, self)
     }
 }
 
@@ -110,24 +110,24 @@ impl Rejoining {
 
     /// Makes `note` durable. One that only says to wait does not replace an operator's order.
     pub(crate) async fn remember(&self, note: RejoinNote) -> Result<(), String> {
-        let written = self.dir.change_notes(move |dir| {
+        let written = self.dir.change_markers(move |dir| {
             let is_ordered =
                 || RejoinNote::read(dir).is_ok_and(|known| known.is_some_and(|known| !known.waits));
             if note.waits && is_ordered() { Ok(()) } else { note.write(dir) }
         });
         written
             .await
-            .map_err(|error| format!("it cannot write the file `{NOTE_FILE}` to its directory: {error}"))
+            .map_err(|error| format!("it cannot write the file `{MARKER_FILE}` to its directory: {error}"))
     }
 
     /// Removes the note once the store `new` has joined. A later note, which moves this store aside, stays.
     pub(crate) async fn forget(&self, new: StoreId) {
-        let removed = self.dir.change_notes(move |dir| match RejoinNote::read(dir) {
-            Ok(Some(note)) if note.old_store != Some(new) => fs::remove_file(&dir.join(NOTE_FILE)),
+        let removed = self.dir.change_markers(move |dir| match RejoinNote::read(dir) {
+            Ok(Some(note)) if note.old_store != Some(new) => fs::remove_file(&dir.join(MARKER_FILE)),
             _ => Ok(()),
         });
         if let Err(error) = removed.await {
-            tracing::warn!(%error, "cannot remove the obsolete file `{NOTE_FILE}` from the data directory");
+            tracing::warn!(%error, "cannot remove the obsolete file `{MARKER_FILE}` from the data directory");
         }
     }
 }
@@ -162,7 +162,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let whole = r#"{"old_store":5,"members":[],"promote":true}"#;
         for length in 0..=whole.len() {
-            std::fs::write(dir.path().join(NOTE_FILE), &whole[..length]).unwrap();
+            std::fs::write(dir.path().join(MARKER_FILE), &whole[..length]).unwrap();
             assert!(RejoinNote::read(dir.path()).unwrap_err().contains("move that file aside"), "{length}");
         }
     }

@@ -117,7 +117,7 @@ impl ArrivalContext {
                 groups.tell_address().await;
             }
         };
-        tokio::join!(self.bootstrap.follow(), addresses, self.forget_note());
+        tokio::join!(self.bootstrap.follow(), addresses, self.forget_marker());
     }
 
     /// Returns how the node has become a member. If it is told to join again meanwhile, it does that instead.
@@ -211,7 +211,7 @@ impl ArrivalContext {
 
     /// Removes the note by which the node has joined again, once its admission is applied, and so durable.
     /// Without the note, a membership from before the admission would look like one after a removal.
-    async fn forget_note(&self) {
+    async fn forget_marker(&self) {
         let me = self.raft.replica();
         let is_admitted = |m: &Metrics| {
             let member = m.membership.membership.nodes().get(&me.node_id);

@@ -177,13 +177,13 @@ impl Budget {
         disk.log_share(self.limits.log_bytes)
     }
 
-    pub(crate) fn note_state_sizes(&self, disk: &Disk, sizes: &[u64]) {
+    pub(crate) fn record_state_sizes(&self, disk: &Disk, sizes: &[u64]) {
         self.largest_state.store(sizes.iter().copied().max().unwrap_or(0), Relaxed);
         self.used_state_bytes.store(sizes.iter().sum(), Relaxed);
         self.reserve_for_states.store(Disk::reserve_for(disk.unit, sizes, self.limits.is_on_disk), Relaxed);
     }
 
-    pub(crate) fn note_unused_pages(&self, bytes: u64) {
+    pub(crate) fn record_unused_pages(&self, bytes: u64) {
         self.unused_page_bytes.store(bytes, Relaxed);
     }
 

@@ -24,7 +24,7 @@ use crate::http::routes::Routes;
 use crate::plan::local::Planning;
 use crate::plan::local::settings::PlanSettings;
 use crate::safeguards::app_version::AppVersion;
-use crate::safeguards::comparison::{Comparisons, USUAL_PAUSE};
+use crate::safeguards::comparison::{Comparisons, DEFAULT_INTERVAL};
 use crate::safeguards::space::StateSizes;
 
 /// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
@@ -78,7 +78,7 @@ impl Settings {
     /// `None` if the node does not compare its states.
     pub(super) fn pause_between_comparisons(&self) -> Option<Duration> {
         let is_implied = self.fences || self.config.state_hash_every.is_some();
-        self.compares_every.or(is_implied.then_some(USUAL_PAUSE))
+        self.compares_every.or(is_implied.then_some(DEFAULT_INTERVAL))
     }
 
     /// Creates the node's budget, and lowers the settings that exceed it.

@@ -29,7 +29,7 @@ use crate::erased::raft::AnyRaft;
 use crate::handle::raft_node::RaftNode;
 use crate::host::Phase;
 use crate::host::replica::Replica;
-use crate::safeguards::app_version::Doorman;
+use crate::safeguards::app_version::VersionCheckingJoinServer;
 use crate::safeguards::token::enforcement;
 
 /// Binds, opens the parts of `machine` when that has succeeded, and starts. `network` is that of the
@@ -230,8 +230,10 @@ fn serve<C: NodeTypeConfig>(
     let app = starting.port(node);
     slot.set(Arc::new(bootstrap.raft.clone()));
     enforcement::guard_data(&bootstrap.raft, &slot);
-    let mut admission: Arc<dyn JoinServer<C>> =
-        Arc::new(Doorman { node: Arc::downgrade(node), admission: bootstrap.admission.clone() });
+    let mut admission: Arc<dyn JoinServer<C>> = Arc::new(VersionCheckingJoinServer {
+        node: Arc::downgrade(node),
+        admission: bootstrap.admission.clone(),
+    });
     if let Some(is_expected) = starting.settings.is_expected.take() {
         admission = Arc::new(OnlyExpected { node: Arc::downgrade(node), is_expected, admission });
     }

@@ -61,7 +61,7 @@ use crate::safeguards::dials::round::start_dialling;
 use crate::safeguards::space::Capacity;
 use crate::safeguards::space::log_bound::start_bounding_log;
 use crate::safeguards::token::enforcement::{self, DemandToken};
-use crate::safeguards::token::joining::ToJoin;
+use crate::safeguards::token::joining::JoinTarget;
 use crate::safeguards::token::requirement::TokenRequirement;
 use crate::safeguards::{duplicates, succession};
 
@@ -77,7 +77,7 @@ pub(super) struct Starting {
     /// If there is one, the node joins again.
     note: Option<RejoinNote>,
     /// By the note, or else by `join`.
-    to_join: ToJoin,
+    to_join: JoinTarget,
     /// The cluster that has replaced this one, if an operator has told the node to go on anyway.
     resumed_beside: Option<ClusterId>,
     rejoining: Arc<Rejoining>,
@@ -112,7 +112,7 @@ impl Starting {
         cluster_name: String,
         dir: Option<PathBuf>,
     ) -> Result<Self, StartError> {
-        let note = read_note(dir.as_deref())?;
+        let note = read_marker(dir.as_deref())?;
         if let Some(tls) = &settings.tls {
             tls.check_cluster_name(&cluster_name)
                 .map_err(|error| StartError::Incomplete(error.to_string()))?;
@@ -124,7 +124,7 @@ impl Starting {
             Some(note) => note.members.clone(),
             None => settings.join.iter().map(|member| member.addr.clone()).collect(),
         };
-        let to_join = ToJoin { members, cluster_id: note.as_ref().and_then(|note| note.cluster_id) };
+        let to_join = JoinTarget { members, cluster_id: note.as_ref().and_then(|note| note.cluster_id) };
         Ok(Self {
             id,
             to_join,
@@ -193,7 +193,7 @@ impl Starting {
         // A node without a membership may be told to join later.
         let joins = self.note.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
         let joins = joins
-            && !crate::safeguards::token::removal::is_noted(
+            && !crate::safeguards::token::removal::has_marker(
                 self.rejoining.dir.path(),
                 identity.replica.store_id,
             );
@@ -407,7 +407,7 @@ impl Settings {
 }
 
 /// The note by which the node joins its cluster again, if its directory has one.
-fn read_note(dir: Option<&Path>) -> Result<Option<RejoinNote>, StartError> {
+fn read_marker(dir: Option<&Path>) -> Result<Option<RejoinNote>, StartError> {
     let Some(dir) = dir else { return Ok(None) };
     RejoinNote::read(dir).map_err(|reason| StartError::Directory { dir: dir.to_owned(), reason })
 }

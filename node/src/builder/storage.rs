@@ -45,7 +45,7 @@ pub(super) struct Store<A: Protocol> {
 impl<A: Protocol> Storage<A> {
     /// With `is_existing`, it creates no store in an empty directory.
     #[cfg_attr(not(feature = "sled"), allow(unused_variables))]
-    pub(super) async fn open(self, is_existing: bool, most_cache_bytes: u64) -> Result<Store<A>, StartError> {
+    pub(super) async fn open(self, is_existing: bool, max_cache_bytes: u64) -> Result<Store<A>, StartError> {
         match self {
             #[cfg(feature = "sled")]
             Self::Directory { dir, options } if is_existing && is_empty(&dir) => {
@@ -53,7 +53,7 @@ impl<A: Protocol> Storage<A> {
             }
             #[cfg(feature = "sled")]
             Self::Directory { dir, mut options } => {
-                options.cache_capacity_bytes = options.cache_capacity_bytes.min(most_cache_bytes);
+                options.cache_capacity_bytes = options.cache_capacity_bytes.min(max_cache_bytes);
                 open(dir, options).await
             }
             Self::Store(store) => Ok(store),

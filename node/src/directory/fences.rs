@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::NodeDirectory;
-use super::notes::{read_note, write_note};
+use super::notes::{read_marker, write_marker};
 
 /// The store takes this file along when it is set aside.
 pub(crate) const FILE: &str = "fenced-states";
@@ -62,7 +62,7 @@ impl Note {
     /// Fences a copy of the state, which is the group 0 of the store in `dir`. This call blocks.
     #[cfg(feature = "sled")]
     pub(crate) fn write_for_copy(self, dir: &Path, store_id: StoreId) -> io::Result<()> {
-        write_note(dir, FILE, &Notes::from([(0, Self { store_id, donors: Vec::new(), ..self })]))
+        write_marker(dir, FILE, &Notes::from([(0, Self { store_id, donors: Vec::new(), ..self })]))
     }
 }
 
@@ -70,7 +70,7 @@ impl Note {
 type Notes = BTreeMap<u64, Note>;
 
 fn read(dir: &Path) -> Result<Notes, String> {
-    read_note(dir, FILE).map(Option::unwrap_or_default).map_err(|cause| {
+    read_marker(dir, FILE).map(Option::unwrap_or_default).map_err(|cause| {
         format!(
             "{} records this node's diverged states, but cannot be read ({cause}): move that file aside, and \
              the states will be compared again",
@@ -207,7 +207,7 @@ impl Fences {
             return;
         }
         let written = notes.clone();
-        let result = dir.change_notes(move |dir| write_note(dir, FILE, &written)).await;
+        let result = dir.change_markers(move |dir| write_marker(dir, FILE, &written)).await;
         let had_failed = self.has_failed.swap(result.is_err(), Ordering::Relaxed);
         match result {
             Ok(()) => *self.saved.lock() = notes,

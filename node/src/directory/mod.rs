@@ -34,7 +34,7 @@ impl NodeDirectory {
     }
 
     /// Does `work` on a thread that may block, while no other note is changed.
-    pub(crate) async fn change_notes(
+    pub(crate) async fn change_markers(
         self: &Arc<Self>,
         work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Puts `note` durably in the place of the file `name` in `dir`. After a crash, the file is the old or the new one.
-pub(crate) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_marker(dir: &Path, name: &str, note: &impl Serialize) -> io::Result<()> {
     let unfinished = dir.join(format!("{name}.new"));
     let mut file = File::create(&unfinished)?;
     // An operator may run a tool as root.
@@ -21,7 +21,7 @@ pub(crate) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::R
 }
 
 /// The note `name` in `dir`, or `None` if there is no such file.
-pub(crate) fn read_note<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
+pub(crate) fn read_marker<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
     let path = dir.join(name);
     match fs::read_uncached(&path) {
         Err(_) if !fs::exists(&path) => Ok(None),
@@ -30,7 +30,7 @@ pub(crate) fn read_note<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Resu
 }
 
 /// Removes the note `name` in `dir` durably, if it is there.
-pub(crate) fn remove_note(dir: &Path, name: &str) -> io::Result<()> {
+pub(crate) fn remove_marker(dir: &Path, name: &str) -> io::Result<()> {
     match fs::remove_file(&dir.join(name)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| fs::sync_dir(dir)),
@@ -51,10 +51,10 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join(MARKER), "").unwrap();
             chown(dir.path().join(owned), Some(4711), Some(4712)).unwrap();
-            write_note(dir.path(), "note", &7).unwrap();
+            write_marker(dir.path(), "note", &7).unwrap();
             let written = dir.path().join("note").metadata().unwrap();
             assert_eq!((written.uid(), written.gid()), (4711, 4712), "{owned}");
-            assert_eq!(read_note(dir.path(), "note").unwrap(), Some(7));
+            assert_eq!(read_marker(dir.path(), "note").unwrap(), Some(7));
         }
     }
 }

@@ -55,7 +55,7 @@ impl<A: DiskApp<View: Send + Sync>> Node<A> {
     pub fn note_backup_sent(&self, origin: &BackupOrigin) {
         let host = &self.raft_node().replica.host;
         if let Some(taken_at) = origin.0.taken_at {
-            crate::backup::gather::note_sent(&host.counters, &host.env, taken_at);
+            crate::backup::gather::record_sent(&host.counters, &host.env, taken_at);
         }
     }
 }

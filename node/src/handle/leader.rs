@@ -185,7 +185,7 @@ impl<A: Protocol> Jobs<A> {
                 (self.planning.clone(), supervise(job.clone(), leader, terms.clone()));
             Supervising(self.env.spawn("leader-job", async move {
                 if let Some(planning) = planning {
-                    planning.until_it_serves(group, group_id).await;
+                    planning.until_serving(group, group_id).await;
                 }
                 supervising.await;
             }))

@@ -15,7 +15,7 @@ use crate::budget::disk::Purpose;
 use crate::state::disk::app::DiskApp;
 use crate::state::disk::error::StateError;
 use crate::state::disk::held::HeldView;
-use crate::state::disk::outgoing::Patience;
+use crate::state::disk::outgoing::ViewLimits;
 use crate::state::disk::reader::DiskReader;
 use crate::state::downcast;
 
@@ -105,13 +105,13 @@ impl<A: DiskApp<View: Send + Sync>> Group<A> {
         total: Option<Duration>,
     ) -> Result<HeldView<A>, ReadError> {
         self.confirm(consistency).await?;
-        self.reader().hold(Patience { idle, total, purpose: Purpose::ClientView }).await
+        self.reader().hold(ViewLimits { idle, total, purpose: Purpose::ClientView }).await
     }
 
     /// See [`Node::hold_backup`].
     pub(super) async fn hold_view_for_backup(&self, idle: Duration) -> Result<HeldView<A>, ReadError> {
         self.confirm(Consistency::Linearizable).await?;
-        self.reader().hold_for_backup(Patience { idle, total: None, purpose: Purpose::ClientView }).await
+        self.reader().hold_for_backup(ViewLimits { idle, total: None, purpose: Purpose::ClientView }).await
     }
 }
 

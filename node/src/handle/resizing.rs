@@ -4,7 +4,7 @@ use openraft_client::{Protocol, WriteError};
 
 use super::node::Node;
 use crate::plan::admin::pins::{self, GroupMove};
-use crate::plan::admin::resize::{Resize, ResizeOrder, resize};
+use crate::plan::admin::resize::{Resize, ResizeRequest, resize};
 
 impl<A: Protocol> Node<A> {
     /// Starts moving slots until they are spread evenly over groups 1 to `groups`, and no other group has
@@ -24,7 +24,7 @@ impl<A: Protocol> Node<A> {
     /// If the future is dropped, the slots may still move.
     #[doc(alias("split", "merge", "reshard"))]
     pub async fn resize(&self, groups: u16) -> Result<Resize, WriteError> {
-        resize(&self.raft_node().replica, ResizeOrder::To(groups)).await
+        resize(&self.raft_node().replica, ResizeRequest::To(groups)).await
     }
 
     /// Cancels the rest of a [`resize`](Self::resize). A move whose slots are already frozen still completes. Any other is
@@ -36,7 +36,7 @@ impl<A: Protocol> Node<A> {
     /// # Cancellation
     /// If the future is dropped, the resize may still be stopped.
     pub async fn stop_resize(&self) -> Result<Resize, WriteError> {
-        resize(&self.raft_node().replica, ResizeOrder::Stop).await
+        resize(&self.raft_node().replica, ResizeRequest::Stop).await
     }
 
     /// Returns the progress of a [`resize`](Self::resize) or an automatic
@@ -48,7 +48,7 @@ impl<A: Protocol> Node<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn resize_progress(&self) -> Result<Resize, WriteError> {
-        resize(&self.raft_node().replica, ResizeOrder::Look).await
+        resize(&self.raft_node().replica, ResizeRequest::Look).await
     }
 
     /// Moves a replica or the leadership of a planned group.

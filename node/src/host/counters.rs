@@ -75,7 +75,7 @@ impl Counters {
     }
 
     /// Counts a write that this node has taken as the leader.
-    pub(crate) fn note_write(&self, outcome: &Outcome, begun: Timestamp, now: Timestamp) {
+    pub(crate) fn record_write(&self, outcome: &Outcome, begun: Timestamp, now: Timestamp) {
         self.history.mark(now, || self.totals());
         let took = now.since(begun);
         let counter = match outcome {
@@ -101,7 +101,7 @@ impl Counters {
     }
 
     /// Counts a read that is not stale, with the time until it was confirmed.
-    pub(crate) fn note_read(&self, confirmed_after: Option<Duration>) {
+    pub(crate) fn record_read(&self, confirmed_after: Option<Duration>) {
         match confirmed_after {
             Some(took) => self.read_duration.observe(took.as_secs_f64()),
             None => _ = self.failed_reads.inc(),
@@ -123,7 +123,7 @@ impl Counters {
         let counters = self.clone();
         raft.on_leader_change(Box::new(move |leader| {
             counters.leader_changes.inc_by(u64::from(leader.is_some()));
-            counters.history.note_leader(env.now(), leader);
+            counters.history.record_leader(env.now(), leader);
         }))
     }
 }

@@ -99,7 +99,7 @@ impl History {
     }
 
     /// The leader of the group 0, with its term.
-    pub(crate) fn note_leader(&self, now: Timestamp, leader: Option<(u64, u64)>) {
+    pub(crate) fn record_leader(&self, now: Timestamp, leader: Option<(u64, u64)>) {
         let mut past = self.past.lock();
         match (leader, std::mem::replace(&mut past.lacks_leader, leader.is_none())) {
             (Some((id, term)), _) => {
@@ -113,7 +113,12 @@ impl History {
     }
 
     /// The node has a verdict only when somebody asks for one: the page, the metrics, or `health`.
-    pub(crate) fn note_verdict(&self, now: Timestamp, found: Option<Finding>, text: impl FnOnce() -> String) {
+    pub(crate) fn record_health(
+        &self,
+        now: Timestamp,
+        found: Option<Finding>,
+        text: impl FnOnce() -> String,
+    ) {
         let mut past = self.past.lock();
         if std::mem::replace(&mut past.verdict, found.clone()) != found {
             past.tell(self.millis(now), !matches!(found, Some((Verdict::Healthy, ..))), text());
@@ -166,13 +171,13 @@ mod tests {
     fn an_outage_lasts_while_there_is_no_leader_or_the_verdict_is_down() {
         let history = History::new(at(0));
         let judge = |second, verdict| {
-            history.note_verdict(at(second), Option::map(verdict, |it| (it, 0, Vec::new())), String::new)
+            history.record_health(at(second), Option::map(verdict, |it| (it, 0, Vec::new())), String::new)
         };
         for (second, leader) in [(1, None), (2, Some((1, 1))), (5, None), (6, None)] {
-            history.note_leader(at(second), leader);
+            history.record_leader(at(second), leader);
         }
         judge(6, Some(Verdict::Down));
-        history.note_leader(at(7), Some((2, 2)));
+        history.record_leader(at(7), Some((2, 2)));
         [(9, Verdict::Down), (10, Verdict::Down), (12, Verdict::Degraded)]
             .into_iter()
             .for_each(|(at, it)| judge(at, Some(it)));

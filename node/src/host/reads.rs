@@ -35,7 +35,7 @@ impl Replica {
             Consistency::Linearizable | Consistency::Lease => {
                 let (env, begun) = (&self.host.env, self.host.env.now());
                 let confirmed = self.confirm(consistency).await;
-                self.host.counters.note_read(confirmed.is_ok().then(|| env.now().since(begun)));
+                self.host.counters.record_read(confirmed.is_ok().then(|| env.now().since(begun)));
                 confirmed.map(Some)
             }
             Consistency::Stale => Ok(None),

@@ -32,7 +32,7 @@ use crate::request::receive::take_request;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::{Comparisons, HASHES_PATH};
 use crate::safeguards::dials::report::dial_report;
-use crate::safeguards::duplicates::{CLAIM_PATH, take_claim};
+use crate::safeguards::duplicates::{CLAIM_PATH, handle_claim};
 
 /// The paths that only other nodes use. They need the role node.
 const FOR_NODES: &[&str] =
@@ -180,7 +180,7 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
             Err(_) => refusal(Code::BadQuery, "the body is not a valid list of groups"),
         },
         Ok(body) if is_claim => match serde_json::from_slice(&body) {
-            Ok(claim) => json(&take_claim(&node, claim).await),
+            Ok(claim) => json(&handle_claim(&node, claim).await),
             Err(_) => refusal(Code::BadQuery, "the body is not a valid leader claim"),
         },
         Ok(body) => match serde_json::from_slice(&body) {

@@ -206,7 +206,7 @@ async fn write(
         Some(plan) => keys::write(raft, &host.env, plan, (session, proposal), within).boxed().await,
         None => raft.write(session, proposal, false, within).await,
     };
-    host.counters.note_write(&outcome, begun, host.env.now());
+    host.counters.record_write(&outcome, begun, host.env.now());
     outcome
 }
 

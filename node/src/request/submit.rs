@@ -34,7 +34,8 @@ pub(crate) async fn write<C: NodeTypeConfig>(
     data: C::D,
 ) -> Result<WriteReply<C>, WriteError> {
     if let needed @ 1.. = AppVersion::on(&node.host).needed_by(&data)
-        && let Err(refusal) = Box::pin(AppVersion::on(&node.host).let_pass(&node.host.env, needed)).await
+        && let Err(refusal) =
+            Box::pin(AppVersion::on(&node.host).check_before_forwarding(&node.host.env, needed)).await
     {
         refusal.into_result()?;
     }
@@ -163,7 +164,7 @@ async fn forward(node: &Replica, listed: &str, address: Address, encoded: &[u8])
             Outcome::NotTaken(reason) => _ = refusal.get_or_insert(reason),
             outcome => {
                 if node.group().is_none() && matches!(outcome, Outcome::Done(_)) {
-                    Dials::on(&node.host).lock().note_answer(address.to, &target);
+                    Dials::on(&node.host).lock().record_answer(address.to, &target);
                 }
                 return outcome;
             }

@@ -150,7 +150,7 @@ impl AppVersion {
 
     /// Checks that this node may forward a command of version `needed`, since the leader may run an older application. Waits
     /// briefly for that version to be committed.
-    pub(crate) async fn let_pass(&self, env: &Env, needed: u16) -> Result<(), Outcome> {
+    pub(crate) async fn check_before_forwarding(&self, env: &Env, needed: u16) -> Result<(), Outcome> {
         let deadline = env.now() + VERSION_WAIT;
         while self.check_committed(needed).is_err() && env.now() < deadline {
             env.sleep(PAUSE).await;
@@ -292,13 +292,13 @@ async fn objections_to(host: &Host, metrics: &Metrics, to: u16, timeout: Duratio
 }
 
 /// Wraps the server for join requests, and turns away nodes whose application is too old.
-pub(crate) struct Doorman<C: NodeTypeConfig> {
+pub(crate) struct VersionCheckingJoinServer<C: NodeTypeConfig> {
     pub(crate) node: Weak<Replica>,
     pub(crate) admission: Arc<dyn JoinServer<C>>,
 }
 
 #[async_trait]
-impl<C: NodeTypeConfig> JoinServer<C> for Doorman<C> {
+impl<C: NodeTypeConfig> JoinServer<C> for VersionCheckingJoinServer<C> {
     async fn join(&self, request: JoinRequest<u64, BasicNode>) -> JoinReply<BasicNode> {
         if let Some(refusal) = refusal_for(&self.node, &request).await {
             return refusal;

@@ -182,7 +182,7 @@ enum ClaimError {
 }
 
 /// Acts on `claim`, even if its sender disconnects in the meantime. An error says why the claim was not accepted.
-pub(crate) async fn take_claim(replica: &Arc<Replica>, claim: Claim) -> Result<(), String> {
+pub(crate) async fn handle_claim(replica: &Arc<Replica>, claim: Claim) -> Result<(), String> {
     let node = replica.clone();
     let result = replica.host.detached("claim", async move { accept_claim(&node, claim).await }).await;
     result.unwrap_or(Err(ClaimError::Stopped)).map_err(|error| error.to_string())

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dials::report::{undialled_nodes, why_cut_off};
 use super::shutdown::stop_all_replicas;
-use crate::directory::notes::{read_note, write_note};
+use crate::directory::notes::{read_marker, write_marker};
 use crate::host::replica::Replica;
 use crate::peers::report::{DIALS_PATH, Report};
 use crate::peers::whois::Found;
@@ -46,7 +46,7 @@ struct StopNote {
 
 impl StopNote {
     fn read(dir: &Path) -> io::Result<Option<Self>> {
-        read_note(dir, MARKER_FILE).map_err(|cause| {
+        read_marker(dir, MARKER_FILE).map_err(|cause| {
             io::Error::other(format!(
                 "{} records whether another cluster has replaced this node's cluster, but cannot be read \
                  ({cause}): if none has, move that file aside",
@@ -56,7 +56,7 @@ impl StopNote {
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {
-        write_note(dir, MARKER_FILE, self)
+        write_marker(dir, MARKER_FILE, self)
     }
 }
 
@@ -175,7 +175,7 @@ async fn stop_node(node: &Replica, successor: ClusterId) {
     node.host.wrong_cluster.get_or_init(|| cause);
 
     let marker = StopNote { store_id: me.store_id, by: successor, is_undone: false };
-    if let Err(error) = node.host.rejoining.dir.change_notes(move |dir| marker.write(dir)).await {
+    if let Err(error) = node.host.rejoining.dir.change_markers(move |dir| marker.write(dir)).await {
         tracing::warn!(
             id = me.node_id,
             %error,
@@ -197,7 +197,7 @@ mod tests {
         let by = ClusterId(u128::MAX);
         assert_eq!(check(dir, store_id), Ok(None));
         assert_eq!(resume_old_cluster(dir).unwrap(), None);
-        write_note(dir, MARKER_FILE, &StopNote { store_id, by, is_undone: false }).unwrap();
+        write_marker(dir, MARKER_FILE, &StopNote { store_id, by, is_undone: false }).unwrap();
         assert!(check(dir, store_id).unwrap_err().contains("resume-cluster"));
         assert_eq!(check(dir, StoreId(1)), Ok(None));
         assert_eq!(resume_old_cluster(dir).unwrap(), Some(by));

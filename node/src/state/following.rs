@@ -61,7 +61,7 @@ pub(crate) async fn next_page<A: Protocol>(
 }
 
 async fn look<A: Protocol, T: DeserializeOwned>(state: &SharedState<A>, look: Look) -> Result<T, ReadError> {
-    codec::decode_value(&state.clone().look_at_slots(look).await?)
+    codec::decode_value(&state.clone().query_slots(look).await?)
         .map_err(|reason| ReadError::Refused { reason })
 }
 
@@ -74,7 +74,7 @@ fn history(gauges: &Gauges, request: &FeedRequest) -> Result<(u64, Option<Histor
     // A plain table keeps all slots in their group, so any of them has the group's cuts.
     let first = || served.ranges().next().map(|range| *range.start());
     match request.routing_key.as_deref().map(slot_of).or_else(first) {
-        Some(slot) if served.contains(slot) => Ok((gate.lead_of_versions(), gate.cut(slot, request.after))),
+        Some(slot) if served.contains(slot) => Ok((gate.version_offset(), gate.cut(slot, request.after))),
         _ => Err(moved()),
     }
 }

@@ -182,7 +182,7 @@ impl<A: Protocol> Keyed for GroupStates<A> {
     }
 
     async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError> {
-        self.usable(group)?.look_at_slots(look).await
+        self.usable(group)?.query_slots(look).await
     }
 
     async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {

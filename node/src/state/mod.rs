@@ -48,7 +48,7 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
         false
     }
 
-    async fn look_at_slots(self: Arc<Self>, look: Look) -> Result<Vec<u8>, ReadError> {
+    async fn query_slots(self: Arc<Self>, look: Look) -> Result<Vec<u8>, ReadError> {
         without_tables(&look)
     }
 
@@ -167,19 +167,19 @@ impl Gauges {
         }
     }
 
-    pub(crate) fn note_size(&self, bytes: u64) {
+    pub(crate) fn record_size(&self, bytes: u64) {
         self.size.store(bytes.saturating_add(1), Ordering::Relaxed);
     }
 
     /// With `None`, the last size stays.
     pub(crate) fn note(&self, applied_end: u64, size: Option<u64>) {
-        size.inspect(|size| self.note_size(*size));
+        size.inspect(|size| self.record_size(*size));
         self.applied_end.store(applied_end, Ordering::SeqCst);
         self.changed.notify_waiters();
     }
 
     /// Call this before [`note`](Self::note). A table never loses its last row.
-    pub(crate) fn note_plan(&self, plan: &PlanTable) {
+    pub(crate) fn record_plan(&self, plan: &PlanTable) {
         if !plan.rows().is_empty()
             && !std::mem::replace(&mut *self.plan.lock(), plan.clone()).is_same_as(plan)
         {
@@ -188,7 +188,7 @@ impl Gauges {
     }
 
     /// Call this before [`note`](Self::note).
-    pub(crate) fn note_cuts(&self, cuts: Vec<HistoryCut>) {
+    pub(crate) fn record_cuts(&self, cuts: Vec<HistoryCut>) {
         *self.cuts.lock() = cuts.into();
     }
 
@@ -213,17 +213,17 @@ impl Gauges {
 
     /// Notes whether the state waits for room. Returns whether it did before.
     #[cfg(feature = "sled")]
-    pub(crate) fn note_waiting(&self, is_waiting: bool) -> bool {
+    pub(crate) fn record_waiting(&self, is_waiting: bool) -> bool {
         self.is_waiting.swap(is_waiting, Ordering::Relaxed)
     }
 
     #[cfg(feature = "sled")]
-    pub(crate) fn note_database_waiting(&self, is_waiting: bool) {
+    pub(crate) fn record_database_waiting(&self, is_waiting: bool) {
         self.is_database_waiting.store(is_waiting, Ordering::Relaxed);
     }
 
     #[cfg(feature = "sled")]
-    pub(crate) fn note_pages(&self, pages: Pages) {
+    pub(crate) fn record_pages(&self, pages: Pages) {
         self.page_bytes.store(pages.used_bytes, Ordering::Relaxed);
         self.unused_bytes.store(pages.unused_bytes, Ordering::Relaxed);
         self.reusable_bytes.store(pages.reusable_bytes, Ordering::Relaxed);

@@ -21,11 +21,11 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    pub(crate) fn note_commands(&self, count: usize) {
+    pub(crate) fn record_commands(&self, count: usize) {
         self.commands.fetch_add(count as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn note_query(&self) {
+    pub(crate) fn record_query(&self) {
         self.queries.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -51,8 +51,8 @@ mod tests {
         let (traffic, at) =
             (Traffic::default(), |seconds| Timestamp::default() + Duration::from_secs(seconds));
         for second in 1..=35 {
-            traffic.note_commands(7);
-            traffic.note_query();
+            traffic.record_commands(7);
+            traffic.record_query();
             assert_eq!(traffic.rates(at(0), at(second)), [7, 1]);
         }
         traffic.rates(at(0), at(45));

@@ -15,7 +15,7 @@ use openraft_tables::{Error, Observer, Sizes, View, Writer};
 use super::TableApp;
 use super::migration::check_nothing_is_left;
 use crate::plan::stored::copying::CopyStep;
-use crate::plan::stored::owned_slots::{HOLDINGS, RowChange, Scope};
+use crate::plan::stored::owned_slots::{OWNED_SLOTS, RowChange, Scope};
 use crate::state::Pages;
 use crate::state::disk::app::{DiskApp, Opening};
 use crate::state::disk::batch::Batch;
@@ -23,7 +23,7 @@ use crate::state::disk::error::StateError;
 use crate::state::disk::records::{RECORDS, key_of_row};
 use crate::state::disk::rehash;
 use crate::state::disk::reporter::StateReporter;
-use crate::state::disk::slots::holdings_in;
+use crate::state::disk::slots::owned_slots_in;
 
 /// The caches of the group 0 and of each other group. The system's page cache is the one that they share.
 const CACHE_BYTES: [usize; 2] = [32 << 20, 512 << 10];
@@ -115,7 +115,7 @@ impl<A: TableApp> Store<A> {
     /// Fails if the tables cannot be read.
     #[doc(hidden)]
     pub fn served_slots(view: &View) -> Result<Option<SlotSet>, StateError> {
-        Ok(holdings_in(view)?.map(|holdings| holdings.served))
+        Ok(owned_slots_in(view)?.map(|owned_slots| owned_slots.served))
     }
 
     /// The slots that are being copied to the group ahead of their move.
@@ -124,7 +124,9 @@ impl<A: TableApp> Store<A> {
     /// Fails if the tables cannot be read.
     #[doc(hidden)]
     pub fn staged_slots(view: &View) -> Result<SlotSet, StateError> {
-        Ok(holdings_in(view)?.and_then(|holdings| Some(holdings.staged()?.slots.clone())).unwrap_or_default())
+        Ok(owned_slots_in(view)?
+            .and_then(|owned_slots| Some(owned_slots.staged()?.slots.clone()))
+            .unwrap_or_default())
     }
 
     /// [`DiskApp::apply`], for a type of your own that passes all its calls on to this one.
@@ -148,11 +150,12 @@ impl<A: TableApp> Store<A> {
         };
         // At a cut this is the only member, so it needs no log entry to agree with the others on a hash.
         let needs_hash = batch.history_cut().is_some() && Self::needs_rehash(&self.tables.view());
-        let (mut shown, has_holdings) = self.tables.write(|tables| {
+        let (mut shown, has_owned_slots) = self.tables.write(|tables| {
             if let Some(cut) = batch.history_cut() {
                 // The target of its copy may have writes that the cut has lost.
                 tables.end_journal()?;
-                let arriving = holdings_in(tables)?.map(|holdings| holdings.arriving()).unwrap_or_default();
+                let arriving =
+                    owned_slots_in(tables)?.map(|owned_slots| owned_slots.arriving()).unwrap_or_default();
                 tables
                     .renumber_events(&arriving, |index| cut.has_lost(index).then(|| cut.renumber(index)))?;
                 self.app.pass_cut(tables, cut)?;
@@ -161,17 +164,17 @@ impl<A: TableApp> Store<A> {
                 tables.rehash()?;
             }
             let records = batch.run_on(tables, execute, change_rows, |tables| Ok(tables.rehash()?))?;
-            let holdings = key_of_row(HOLDINGS);
-            let has_holdings = records.iter().any(|(key, _)| *key == holdings);
+            let owned_slots = key_of_row(OWNED_SLOTS);
+            let has_owned_slots = records.iter().any(|(key, _)| *key == owned_slots);
             for (key, value) in records {
                 match value {
                     Some(value) => tables.put(RECORDS, key, value),
                     None => tables.delete(RECORDS, key),
                 }
             }
-            Ok::<_, StateError>((self.shown.lock(), has_holdings))
+            Ok::<_, StateError>((self.shown.lock(), has_owned_slots))
         })?;
-        shown.served.take_if(|_| has_holdings);
+        shown.served.take_if(|_| has_owned_slots);
         self.publish(&mut shown.is_published)
     }
 

@@ -1,6 +1,6 @@
 //! Reads the bodies of requests, so that no client can hold a node still with one.
 //!
-//! - A body must arrive at [`LEAST_RATE`]. One that has fallen behind by [`ENDED_BEHIND`] is ended.
+//! - A body must arrive at [`MIN_RATE`]. One that has fallen behind by [`ENDED_BEHIND`] is ended.
 //! - It takes memory of the budget as its bytes arrive, not as its sender announces them.
 //! - It never waits for memory. If there is too little, bodies that have fallen behind are ended, or else it
 //!   is refused.
@@ -25,7 +25,7 @@ use openraft_engine::{HumanTime, Timestamp};
 use self::room::{BodyMemory, Reserve, Upload};
 
 /// In bytes a second.
-const LEAST_RATE: u64 = 8 << 10;
+const MIN_RATE: u64 = 8 << 10;
 /// As long as a client may take for the head of a request.
 const ENDED_BEHIND: Duration = Duration::from_secs(30);
 /// A body of up to this size takes nothing of the budget, so small requests are read whatever other clients
@@ -52,7 +52,7 @@ pub enum BodyError {
     /// memory.
     #[error(
         "the request body arrived at less than {} KiB per second and fell {} behind; nothing was done",
-        LEAST_RATE >> 10,
+        MIN_RATE >> 10,
         HumanTime(*behind)
     )]
     TooSlow {
@@ -118,7 +118,7 @@ fn share_of(config: &Config) -> u64 {
 /// Until when a body has kept the least rate, after `bytes` more have arrived at `now`. Being fast earns no
 /// credit: a body that falls silent is behind from then on.
 fn kept_until(before: Timestamp, bytes: usize, now: Timestamp) -> Timestamp {
-    now.min(before + Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / LEAST_RATE))
+    now.min(before + Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / MIN_RATE))
 }
 
 pub(crate) async fn read<B>(

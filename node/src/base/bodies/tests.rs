@@ -79,8 +79,8 @@ async fn a_body_that_falls_silent_holds_what_has_arrived_and_is_ended_after_half
 async fn a_body_may_take_any_time_at_the_least_rate_and_not_below() {
     let memory = Memory::new();
     let at = |rate| memory.upload(vec![(SECOND, rate); 100]);
-    assert_eq!(at(LEAST_RATE).await.unwrap(), Ok(100 * LEAST_RATE));
-    assert!(matches!(at(LEAST_RATE / 2).await.unwrap(), Err(BodyError::TooSlow { .. })));
+    assert_eq!(at(MIN_RATE).await.unwrap(), Ok(100 * MIN_RATE));
+    assert!(matches!(at(MIN_RATE / 2).await.unwrap(), Err(BodyError::TooSlow { .. })));
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@ use openraft_core::formation::is_formed_from;
 use openraft_engine::{ClusterId, ClusterVersion, StoreId};
 use serde::{Deserialize, Serialize};
 
-use crate::directory::notes::{read_note, remove_note, write_note};
+use crate::directory::notes::{read_marker, remove_marker, write_marker};
 
 /// The store leaves this file alone.
 pub(super) const FILE: &str = "first-version";
@@ -28,7 +28,7 @@ pub(crate) struct VersionRecord {
 impl VersionRecord {
     /// `None` also if the file is damaged: then an operator can still raise the version.
     pub(super) fn read(dir: &Path) -> Option<Self> {
-        read_note(dir, FILE).ok()?
+        read_marker(dir, FILE).ok()?
     }
 
     /// Whether it was written for this store in this cluster. A recovery or a replacement may leave one
@@ -45,12 +45,12 @@ impl VersionRecord {
 
     /// If a crash interrupts this, the node has not formed its cluster yet, and writes the record again.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        write_note(dir, FILE, self)
+        write_marker(dir, FILE, self)
     }
 
     /// Removes the record in `dir`, if there is one.
     pub(crate) fn remove(dir: &Path) -> io::Result<()> {
-        remove_note(dir, FILE)
+        remove_marker(dir, FILE)
     }
 }
 

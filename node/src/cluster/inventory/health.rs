@@ -324,7 +324,7 @@ async fn judge(node: &Replica, inventory: &Inventory, within: Duration) -> Group
     let awaits_plan = placement::on(&node.host).is_some_and(|plan| plan.is_awaited(node));
     let health = GroupsHealth { awaits_plan, ..inventory.health_with(&forks) };
     let found = health.verdict.map(|verdict| (verdict, health.bears_failures, health.silent.clone()));
-    node.host.counters.history.note_verdict(node.host.env.now(), found, || health.brief());
+    node.host.counters.history.record_health(node.host.env.now(), found, || health.brief());
     health
 }
 

@@ -33,7 +33,7 @@ use crate::offline::backup::BackupError;
 use crate::plan::admin::drain::{Drain, set_draining};
 use crate::plan::admin::pins;
 use crate::plan::admin::recover::{self};
-use crate::plan::admin::resize::{self, Resize, ResizeOrder};
+use crate::plan::admin::resize::{self, Resize, ResizeRequest};
 use crate::plan::admin::status::{PlannedGroup, plan_status};
 use crate::plan::decide::recovery::lost::LostGroup;
 use crate::request::submit;
@@ -118,9 +118,9 @@ pub(super) async fn resize(
     uri: Uri,
 ) -> Result<Json<Resize>, AdminError> {
     let order = match method {
-        Method::POST => ResizeOrder::To(query::<ResizeQuery>(&uri, "?groups=N, from 1 to 16384")?.groups),
+        Method::POST => ResizeRequest::To(query::<ResizeQuery>(&uri, "?groups=N, from 1 to 16384")?.groups),
         _ => check_no_query(&uri)
-            .map(|()| if method.is_safe() { ResizeOrder::Look } else { ResizeOrder::Stop })?,
+            .map(|()| if method.is_safe() { ResizeRequest::Look } else { ResizeRequest::Stop })?,
     };
     let node = weak.node()?;
     resize::resize(&node, order)

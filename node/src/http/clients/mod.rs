@@ -27,7 +27,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::cluster_id::OfThisCluster;
-use self::place::{Located, Named, Place, note_failure};
+use self::place::{Located, Named, Place, record_failure};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
 use crate::base::deadline;
@@ -179,7 +179,7 @@ where
         let (state, within) = (self.readable(node)?, deadline::time_for(LONG_POLL_MS) / 2);
         let (gauges, failed) = (state.gauges(), |error| read_failed(node, &error));
         let watched = || watched_slot(gauges, slot).map_err(failed);
-        let lead = watched()?.map_or(0, |(gate, _)| gate.lead_of_versions());
+        let lead = watched()?.map_or(0, |(gate, _)| gate.version_offset());
         let waiting = await_applied(node, gauges, index.saturating_sub(lead).saturating_add(1));
         let applied = match node.host.env.timeout(within, waiting).await {
             Ok(applied) => applied,
@@ -192,7 +192,7 @@ where
         };
         let Some((gate, slot)) = watched()? else { return Ok(cut.map_or(Ok(applied), Err)) };
         // The client may have its number from another group.
-        Ok(gate.cut(slot, index).map_or(Ok(applied + gate.lead_of_versions()), Err))
+        Ok(gate.cut(slot, index).map_or(Ok(applied + gate.version_offset()), Err))
     }
 }
 
@@ -349,7 +349,7 @@ async fn open_session(
     };
     let form = Encoding::of(&headers);
     let opened = submit::open_session(&node).await.map_err(|error| write_failed(&node, error));
-    let opened = opened.inspect_err(|error| note_failure(&node, error))?;
+    let opened = opened.inspect_err(|error| record_failure(&node, error))?;
     let mut in_group = group_id::of(&node).map(|id| format!(".{id}")).unwrap_or_default();
     if let Some(group) = node.group().filter(|_| !in_group.is_empty() && slots_may_move(&node)) {
         in_group += &format!(".{group}");
@@ -452,7 +452,7 @@ async fn write(
     group_id::check_session(&node, session.and_then(|session| session.group_id))?;
     match app.write(&node, form, session.map(|session| session.write), slot, body).await {
         Err(error) if error.code == AdminErrorCode::Moved => Ok(forwarding::final_refusal(error)),
-        written => Ok(form.answer(&node, written.inspect_err(|error| note_failure(&node, error))?)),
+        written => Ok(form.answer(&node, written.inspect_err(|error| record_failure(&node, error))?)),
     }
 }
 
@@ -515,7 +515,7 @@ async fn read(
     let form = Encoding::of(&headers);
     let body = whole(&node, body).await?;
     let answer = app.read(&node, form, consistency, named.slot, body).await;
-    Ok(form.answer(&node, answer.inspect_err(|error| note_failure(&node, error))?))
+    Ok(form.answer(&node, answer.inspect_err(|error| record_failure(&node, error))?))
 }
 
 /// The query string of `/applied`.
@@ -548,14 +548,17 @@ async fn applied(
         Place::Elsewhere(answer) => return Ok(answer),
     };
     let form = Encoding::of(&headers);
-    let encoded =
-        match app.applied(&node, named.slot, beyond).await.inspect_err(|error| note_failure(&node, error))? {
-            Ok(applied) => form.encode(&applied),
-            Err(cut) => {
-                let named = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
-                return Ok((named, read_failed(&node, &ReadError::HistoryCut(cut))).into_response());
-            }
-        };
+    let encoded = match app
+        .applied(&node, named.slot, beyond)
+        .await
+        .inspect_err(|error| record_failure(&node, error))?
+    {
+        Ok(applied) => form.encode(&applied),
+        Err(cut) => {
+            let named = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
+            return Ok((named, read_failed(&node, &ReadError::HistoryCut(cut))).into_response());
+        }
+    };
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 

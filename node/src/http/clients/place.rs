@@ -151,7 +151,7 @@ fn takes_part(replica: &Replica) -> bool {
 }
 
 /// Lets later requests try other replicas first, if `error` is a failure of the `local` one.
-pub(super) fn note_failure(local: &Replica, error: &AdminError) {
+pub(super) fn record_failure(local: &Replica, error: &AdminError) {
     if let Some((planning, group)) = Planning::on(&local.host).zip(local.group()) {
         let me = local.raft.replica().node_id;
         planning.failures().note(me, (me, group), Code::from(error.code).effect(), local.host.env.now());

@@ -10,7 +10,7 @@ use openraft_adapters::{ClientSessions, Entry, EntryPayload, PlanKey, PlanTable,
 use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt};
 
 use crate::base::any_types::AnyTypes;
-use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, RowChange};
+use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots, RowChange};
 use crate::state::memory::snapshots;
 
 /// The stored form of a `PlanEdit`: its conditions, its key and its value. It borrows the value, which may be large.
@@ -79,9 +79,9 @@ impl Change {
     }
 
     /// The slots that the group owns if this change takes effect. `None` if it does not edit them.
-    pub(crate) fn proposed_holdings(&self) -> Option<Holdings> {
+    pub(crate) fn proposed_owned_slots(&self) -> Option<OwnedSlots> {
         let edits: Vec<StoredEdit<'_>> = postcard::from_bytes(&self.edits).ok()?;
-        let (_, _, value) = edits.into_iter().rfind(|(_, key, _)| *key == HOLDINGS)?;
+        let (_, _, value) = edits.into_iter().rfind(|(_, key, _)| *key == OWNED_SLOTS)?;
         codec::decode_value(value?).ok()
     }
 }
@@ -95,7 +95,7 @@ pub(crate) struct Replay {
     /// The index of the first entry that has not been applied.
     pub(crate) next: u64,
     /// The tables that the replica may have, with the most recently changed one last. Never empty. They all agree on
-    /// the slots for which the group has every row ([`Holdings::whole`]).
+    /// the slots for which the group has every row ([`OwnedSlots::whole`]).
     candidates: Vec<PlanTable>,
 }
 

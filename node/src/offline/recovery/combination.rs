@@ -156,7 +156,7 @@ impl Combination {
             losses: [slot_report.losses, log_losses.losses].concat(),
             cautions,
             target: target_position,
-            replaces_more: slot_report.needs_a_copy
+            replaces_more: slot_report.needs_safety_copy
                 || taken.keys().any(|group| selection.may_discard_data(target, *group)),
             taken,
             unused: slot_report.unused,
@@ -171,7 +171,7 @@ impl Combination {
     }
 
     /// Whether the target needs a safety copy, because it may have data that the new cluster lacks.
-    pub(super) fn needs_a_copy(&self) -> bool {
+    pub(super) fn needs_safety_copy(&self) -> bool {
         self.replaces_more || !self.losses.is_empty()
     }
 }

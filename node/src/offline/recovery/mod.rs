@@ -274,7 +274,7 @@ impl Survivor {
         let overrides = plans_that_keep_rows(&self.examination, &examinations(&sources));
         let mut recovery = self.prepare_with(address, sources, overrides).await?;
         let report = recovery.slot_report();
-        if report.needs_a_copy {
+        if report.needs_safety_copy {
             recovery.require_safety_copy();
         }
         recovery.slot_warnings = [report.losses, report.cautions].concat();
@@ -292,10 +292,10 @@ impl Survivor {
     pub async fn combine(mut survivors: Vec<Self>, address: Option<&str>) -> Result<Recovery, RecoveryError> {
         Self::add_copy_of_interrupted(&mut survivors).await;
         let combination = Combination::of(&survivors)?;
-        let needs_a_copy = combination.needs_a_copy();
+        let needs_safety_copy = combination.needs_safety_copy();
         let target = survivors.remove(combination.target);
         let mut recovery = target.prepare_with(address, survivors, combination.taken).await?;
-        if needs_a_copy {
+        if needs_safety_copy {
             recovery.require_safety_copy();
         }
         recovery.unused = combination.unused;
@@ -353,7 +353,7 @@ impl Survivor {
         if !answering.is_empty() {
             return Err(RecoveryError::MembersAnswer { answering });
         }
-        let needs_a_copy = self.examination.is_damaged() || plan.loses_data() || plan.reads_safety_copy;
+        let needs_safety_copy = self.examination.is_damaged() || plan.loses_data() || plan.reads_safety_copy;
         let mut recovery = Recovery {
             id: self.id,
             dir: self.dir.clone(),
@@ -367,7 +367,7 @@ impl Survivor {
             survivor: self,
             sources,
         };
-        if needs_a_copy {
+        if needs_safety_copy {
             recovery.require_safety_copy();
         }
         Ok(recovery)
@@ -507,7 +507,7 @@ impl Recovery {
 
         store.found_new_cluster_with(BasicNode::new(address), requires_token).await?;
         if requires_token {
-            token::remove_marker(&store).await?;
+            token::forget_requirement(&store).await?;
         }
         Ok(())
     }

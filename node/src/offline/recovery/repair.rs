@@ -19,9 +19,9 @@ use super::{Survivor, states};
 use crate::base::any_types::{AnyTypes, Store};
 use crate::base::pipe::CHUNK_BYTES;
 use crate::base::requirements::GROUP;
-use crate::bootstrap::rejoining::NOTE_FILE;
+use crate::bootstrap::rejoining::MARKER_FILE;
 use crate::directory::fences;
-use crate::directory::notes::remove_note;
+use crate::directory::notes::remove_marker;
 use crate::offline::examination::reading::{examine, has_ended};
 
 /// How copied entries enter a log: [`RaftLogStorage::append`] or [`RaftLogStorage::repair`].
@@ -66,8 +66,8 @@ pub(super) async fn execute(
 pub(super) async fn remove_old_markers(store: &Store) -> Result<(), StorageError> {
     let dir = store.dir().to_owned();
     let removing = spawn_blocking(move || {
-        remove_note(&dir, fences::FILE)?;
-        remove_note(&dir, NOTE_FILE)
+        remove_marker(&dir, fences::FILE)?;
+        remove_marker(&dir, MARKER_FILE)
     });
     let result = removing.await.unwrap_or_else(|panic| Err(panic.into()));
     result.map_err(|error| StorageError::new("removing the old cluster's marker files", &error))

@@ -424,7 +424,7 @@ fn a_later_id_counts_for_nothing_in_a_replica_that_has_only_the_beginning_of_its
     assert_eq!(combined(&[halted(), learner(60)]).0, "ab");
     assert_eq!(combined(&[halted(), dir("b", [log(0, 5), log(7, 60).named(new).damaged(9..10)])]).0, "aa");
     let replaced = Combination::of_examined(&[&halted(), &learner(60)]).unwrap();
-    assert!(replaced.needs_a_copy(), "nothing has compared the two replicas");
+    assert!(replaced.needs_safety_copy(), "nothing has compared the two replicas");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::any_types::Store;
 use crate::base::requirements::GROUP;
-use crate::directory::notes::{read_note, remove_note, write_note};
+use crate::directory::notes::{read_marker, remove_marker, write_marker};
 
 /// The marker file. It exists until the new cluster requires the token, or longer after a crash.
 const FILE: &str = "recovery-requires-token";
@@ -46,10 +46,10 @@ pub(super) async fn record_requirement(store: &Store) -> Result<bool, StorageErr
         if was_requirement_truncated(&dir, &current) {
             Ok(true)
         } else if current_requires_token {
-            write_note(&dir, FILE, &current)?;
+            write_marker(&dir, FILE, &current)?;
             Ok(true)
         } else {
-            remove_note(&dir, FILE)?;
+            remove_marker(&dir, FILE)?;
             Ok(false)
         }
     })
@@ -58,7 +58,7 @@ pub(super) async fn record_requirement(store: &Store) -> Result<bool, StorageErr
 
 /// Whether the marker in `dir` names a membership that the store has lost. This blocks.
 fn was_requirement_truncated(dir: &Path, current: &LastMembership) -> bool {
-    match read_note::<LastMembership>(dir, FILE) {
+    match read_marker::<LastMembership>(dir, FILE) {
         Ok(Some(recorded)) => recorded.was_truncated(current),
         Ok(None) => false,
         // An unreadable marker must not leave the cluster unprotected.
@@ -67,9 +67,9 @@ fn was_requirement_truncated(dir: &Path, current: &LastMembership) -> bool {
 }
 
 /// Removes the marker. Call this once the new cluster requires the token.
-pub(super) async fn remove_marker(store: &Store) -> Result<(), StorageError> {
+pub(super) async fn forget_requirement(store: &Store) -> Result<(), StorageError> {
     let dir = store.dir().to_owned();
-    update_marker(move || remove_note(&dir, FILE)).await
+    update_marker(move || remove_marker(&dir, FILE)).await
 }
 
 /// Runs `update` on a blocking thread, and names the marker file in any error.

@@ -65,7 +65,7 @@ pub struct Resize {
 
 /// What an operator asks of [`resize`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ResizeOrder {
+pub(crate) enum ResizeRequest {
     /// Spread the slots evenly over this many groups.
     To(u16),
     /// Clear the goal. Slots that have already moved stay where they are.
@@ -75,14 +75,14 @@ pub(crate) enum ResizeOrder {
 }
 
 /// Implements [`Node::resize`](crate::Node::resize).
-pub(crate) async fn resize(node: &Replica, request: ResizeOrder) -> Result<Resize, WriteError> {
+pub(crate) async fn resize(node: &Replica, request: ResizeRequest) -> Result<Resize, WriteError> {
     let planning = Planning::on(&node.host).ok_or_else(|| refused(NO_PLAN))?;
     let goal = match request {
-        ResizeOrder::To(groups @ 1..=SLOTS) => Some(Goal::Groups(groups)),
-        ResizeOrder::To(groups) => {
+        ResizeRequest::To(groups @ 1..=SLOTS) => Some(Goal::Groups(groups)),
+        ResizeRequest::To(groups) => {
             return Err(refused(format!("a plan needs 1 to {SLOTS} groups, not {groups}")));
         }
-        ResizeOrder::Stop | ResizeOrder::Look => None,
+        ResizeRequest::Stop | ResizeRequest::Look => None,
     };
     let mut requests_before = 0;
     for attempt in attempts(WRITES_MAX) {
@@ -92,7 +92,7 @@ pub(crate) async fn resize(node: &Replica, request: ResizeOrder) -> Result<Resiz
         if attempt.is_first() {
             requests_before = moves.orders;
         }
-        if request == ResizeOrder::Look || has_taken_effect(goal, &moves, requests_before) {
+        if request == ResizeRequest::Look || has_taken_effect(goal, &moves, requests_before) {
             return Ok(report);
         }
         if attempt.is_first()

@@ -58,7 +58,7 @@ pub struct PlannedGroup {
 
 /// Implements [`RaftNode::plan`](crate::RaftNode::plan).
 pub(crate) fn plan_status(node: &Replica) -> Option<PlanStatus> {
-    let view = Planning::on(&node.host)?.present_view(node)?;
+    let view = Planning::on(&node.host)?.applied_view(node)?;
     Some(PlanStatus {
         slots: view.layout.slots.clone(),
         replicas: view.layout.replicas,
@@ -92,7 +92,7 @@ pub(crate) fn waits_for_plan(node: &Replica) -> Option<String> {
     if node.group().is_some() {
         return None;
     }
-    let Some(View { layout, .. }) = planning.present_view(node) else {
+    let Some(View { layout, .. }) = planning.applied_view(node) else {
         return planning.obstacle.lock().as_ref().map(|reason| format!("to start the group plan: {reason}"));
     };
     let requested = planning.settings.size()?;

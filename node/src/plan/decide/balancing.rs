@@ -28,13 +28,13 @@ const FAILED_MOVE_BACKOFF: Duration = Duration::from_secs(24 * 3_600);
 
 /// The minimum load that a change must shift. It is also the minimum margin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Least {
+pub(crate) struct MinShift {
     pub(crate) bytes: u64,
     /// Per second.
     pub(crate) requests: u64,
 }
 
-impl Default for Least {
+impl Default for MinShift {
     fn default() -> Self {
         Self { bytes: 64 << 20, requests: 100 }
     }
@@ -132,7 +132,7 @@ struct FailedMove {
 /// What one driver remembers from one check to the next.
 #[derive(Default)]
 pub(crate) struct Balancer {
-    min_shift: Least,
+    min_shift: MinShift,
     /// The best change in the previous check. It is made if it still qualifies in the next one.
     candidate: Option<Change>,
     /// The change that the previous check made.
@@ -142,7 +142,7 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    pub(crate) fn new(min_shift: Least) -> Self {
+    pub(crate) fn new(min_shift: MinShift) -> Self {
         Self { min_shift, ..Self::default() }
     }
 
@@ -152,7 +152,7 @@ impl Balancer {
     }
 
     /// Call this if the last change could not be written, so that it does not count as a failed move.
-    pub(crate) fn forget_order(&mut self) {
+    pub(crate) fn forget_last_change(&mut self) {
         self.last_change = None;
     }
 
@@ -233,7 +233,7 @@ struct LeaderOffer {
 struct NodeLoads<'a> {
     measured: &'a Measured,
     failed_moves: &'a BTreeMap<FailedMove, Timestamp>,
-    min_shift: Least,
+    min_shift: MinShift,
     /// The groups that the balancer may change.
     movable: BTreeMap<u64, GroupRow>,
     /// Each group's preferred leader. The actual one would be misleading, because a transfer takes minutes.
@@ -250,7 +250,7 @@ impl<'a> NodeLoads<'a> {
         view: &View,
         measured: &'a Measured,
         failed_moves: &'a BTreeMap<FailedMove, Timestamp>,
-        min_shift: Least,
+        min_shift: MinShift,
     ) -> Self {
         let available_nodes = view
             .node_ids()

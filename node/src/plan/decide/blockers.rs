@@ -10,18 +10,18 @@ use super::headroom::Headroom;
 pub(crate) type Move = (ClusterId, u64);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Hindrances {
+pub(crate) struct Blockers {
     /// The nodes whose disks have no space for new data.
     pub(crate) full: BTreeSet<u64>,
     /// The moves that the driver has given up for the time being.
     pub(crate) stuck: BTreeSet<Move>,
-    /// Limits only rebalancing, so [`hinder`](Self::hinder) ignores it.
+    /// Limits only rebalancing, so [`blocks`](Self::blocks) ignores it.
     pub(crate) headroom: Headroom,
 }
 
-impl Hindrances {
+impl Blockers {
     /// Whether a new replica of the group with this id would fail to arrive on `node`.
-    pub(crate) fn hinder(&self, group_id: Option<ClusterId>, node: u64) -> bool {
+    pub(crate) fn blocks(&self, group_id: Option<ClusterId>, node: u64) -> bool {
         self.full.contains(&node) || group_id.is_some_and(|id| self.stuck.contains(&(id, node)))
     }
 }

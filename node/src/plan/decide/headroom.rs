@@ -41,7 +41,7 @@ impl Headroom {
     }
 
     /// Records the nodes' disk space, and forgets the group sizes. A node without a report keeps its last figures.
-    pub(crate) fn note_reports(&mut self, view: &View, reports: &[(u64, Report)]) {
+    pub(crate) fn record_reports(&mut self, view: &View, reports: &[(u64, Report)]) {
         for (node, report) in reports {
             if let Some(space) = report.space() {
                 self.spare_bytes.insert(*node, space.allowance(Purpose::Move, None));
@@ -57,9 +57,9 @@ impl Headroom {
         self.group_bytes.clear();
     }
 
-    /// Records the group sizes. Call this whenever [`note_reports`](Self::note_reports) leaves a node short. A group that does
+    /// Records the group sizes. Call this whenever [`record_reports`](Self::record_reports) leaves a node short. A group that does
     /// not report its size counts as the largest.
-    pub(crate) fn note_loads(&mut self, loads: BTreeMap<u64, GroupLoad>) {
+    pub(crate) fn record_loads(&mut self, loads: BTreeMap<u64, GroupLoad>) {
         let largest = self.largest_state();
         for (group, load) in loads {
             self.group_bytes.insert(group, load.bytes.unwrap_or(largest));

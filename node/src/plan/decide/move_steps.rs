@@ -16,7 +16,7 @@ use crate::plan::stored::layout::Layout;
 use crate::plan::stored::losses::Losses;
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
-use crate::plan::stored::owned_slots::{Clock, Content, Holdings, RowChange, Transit};
+use crate::plan::stored::owned_slots::{Clock, Content, OwnedSlots, RowChange, Transit};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -48,7 +48,7 @@ enum SourceState {
 }
 
 impl SourceState {
-    fn of(source: &Holdings, moving: &SlotMove, epoch: u64) -> Self {
+    fn of(source: &OwnedSlots, moving: &SlotMove, epoch: u64) -> Self {
         if source.served.contains(moving.first) {
             if source.epoch < epoch { Self::Serving } else { Self::Declined }
         } else if matches!(source.transit, Transit::Leaving(_)) {
@@ -69,7 +69,7 @@ enum TargetState {
 }
 
 impl TargetState {
-    fn of(target: Option<&Holdings>, moving: &SlotMove) -> Self {
+    fn of(target: Option<&OwnedSlots>, moving: &SlotMove) -> Self {
         match target {
             None => Self::Unknown,
             Some(target) if target.served.contains(moving.first) => Self::Serving,
@@ -84,11 +84,11 @@ impl TargetState {
 pub(crate) fn next(
     layout: &Layout,
     moving: &SlotMove,
-    source: Option<&Holdings>,
-    target: Option<&Holdings>,
+    source: Option<&OwnedSlots>,
+    target: Option<&OwnedSlots>,
 ) -> Option<Step> {
     let epoch = layout.epoch();
-    let is_layout_outdated = source.into_iter().chain(target).any(|holdings| holdings.epoch > epoch);
+    let is_layout_outdated = source.into_iter().chain(target).any(|owned_slots| owned_slots.epoch > epoch);
     if is_layout_outdated {
         return None;
     }
@@ -111,7 +111,7 @@ pub(crate) fn next(
     }
 }
 
-impl Holdings {
+impl OwnedSlots {
     /// The source after it has frozen the slots of `moving`.
     pub(crate) fn frozen(&self, epoch: u64, moving: &SlotMove) -> Self {
         Self {
@@ -158,8 +158,9 @@ impl Holdings {
 
     /// Ends a transit by deleting the rows of the `deleted` slots. Losses are kept only for the slots that are still served.
     fn without_transit(&self, deleted: SlotSet) -> (Self, RowChange) {
-        let holdings = Self { transit: Transit::None, losses: self.losses.of(&self.served), ..self.clone() };
-        (holdings, RowChange { deleted, ..RowChange::default() })
+        let owned_slots =
+            Self { transit: Transit::None, losses: self.losses.of(&self.served), ..self.clone() };
+        (owned_slots, RowChange { deleted, ..RowChange::default() })
     }
 }
 
@@ -176,7 +177,7 @@ pub(crate) struct Shipment {
 
 impl Shipment {
     pub(crate) fn of(epoch: u64, moving: &SlotMove, source: &Survey, content: Content) -> Self {
-        let losses = source.holdings().map(|holdings| holdings.losses).unwrap_or_default();
+        let losses = source.owned_slots().map(|owned_slots| owned_slots.losses).unwrap_or_default();
         Self { epoch, slots: moving.slots(), content, version: source.version, losses }
     }
 
@@ -184,26 +185,26 @@ impl Shipment {
     pub(crate) fn piece(
         &self,
         survey: &Survey,
-        target: &Holdings,
+        target: &OwnedSlots,
         offset: u64,
         bytes: Bytes,
-    ) -> (Holdings, RowChange) {
+    ) -> (OwnedSlots, RowChange) {
         let received = offset + bytes.len() as u64;
         let is_last = received == self.content.length;
-        let holdings = if is_last {
+        let owned_slots = if is_last {
             self.served(survey, target)
         } else {
             let transit = Transit::Arriving { slots: self.slots.clone(), content: self.content, received };
-            Holdings { transit, ..self.receiving(target) }
+            OwnedSlots { transit, ..self.receiving(target) }
         };
         // The first chunk deletes any rows that an earlier attempt has left.
         let deleted = if offset == 0 { self.slots.clone() } else { SlotSet::default() };
-        (holdings, RowChange { deleted, piece: Some((bytes, is_last)), ..RowChange::default() })
+        (owned_slots, RowChange { deleted, piece: Some((bytes, is_last)), ..RowChange::default() })
     }
 
     /// The `target` once it has all rows, and serves the slots. `survey` is the target's.
-    pub(crate) fn served(&self, survey: &Survey, target: &Holdings) -> Holdings {
-        Holdings {
+    pub(crate) fn served(&self, survey: &Survey, target: &OwnedSlots) -> OwnedSlots {
+        OwnedSlots {
             served: &target.served | &self.slots,
             transit: Transit::None,
             // Versions must not go backwards, neither for the arriving slots nor for the target's own.
@@ -214,8 +215,8 @@ impl Shipment {
     }
 
     /// What every chunk changes in the `target`.
-    fn receiving(&self, target: &Holdings) -> Holdings {
-        Holdings { epoch: self.epoch, is_closed: false, limits_rows: true, ..target.clone() }
+    fn receiving(&self, target: &OwnedSlots) -> OwnedSlots {
+        OwnedSlots { epoch: self.epoch, is_closed: false, limits_rows: true, ..target.clone() }
     }
 }
 
@@ -235,13 +236,13 @@ mod tests {
         let names_source = layout.with_moves(|moves| moves.epoch = EPOCH);
         let names_target = names_source.with_owner(&MOVING);
 
-        let serving = Holdings { epoch: EPOCH - 1, served: MOVING.slots(), ..Holdings::default() };
+        let serving = OwnedSlots { epoch: EPOCH - 1, served: MOVING.slots(), ..OwnedSlots::default() };
         let declined = serving.declining(EPOCH);
         let frozen = serving.frozen(EPOCH, &MOVING);
         let (dropped, _) = frozen.dropped(&MOVING);
-        let empty = Holdings::default();
-        let arrived = Holdings { epoch: EPOCH, served: MOVING.slots(), ..Holdings::default() };
-        let in_later_move = Holdings { epoch: EPOCH + 1, ..Holdings::default() };
+        let empty = OwnedSlots::default();
+        let arrived = OwnedSlots { epoch: EPOCH, served: MOVING.slots(), ..OwnedSlots::default() };
+        let in_later_move = OwnedSlots { epoch: EPOCH + 1, ..OwnedSlots::default() };
 
         let table = [
             (&names_source, Some(&serving), Some(&empty), Some(Step::Freeze)),

@@ -15,7 +15,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 const PAUSE_PER_GROUP: Duration = Duration::from_micros(50);
 
 /// The pause between two rounds, in a plan with this many `groups`.
-pub(crate) fn pause_of_a_round(groups: u16) -> Duration {
+pub(crate) fn round_interval(groups: u16) -> Duration {
     PAUSE_MIN.max(PAUSE_PER_GROUP * groups.into())
 }
 

@@ -15,7 +15,7 @@ use openraft_adapters::PlanEdit;
 use openraft_engine::ClusterId;
 use openraft_multi::preferred_leader;
 
-use super::blockers::Hindrances;
+use super::blockers::Blockers;
 use super::recovery;
 use super::silence::{Presence, Presences};
 use super::zones::Zones;
@@ -29,7 +29,7 @@ pub(crate) const MOVES_PER_NODE: usize = 4;
 pub(crate) fn decide(
     view: &View,
     presences: &Presences,
-    hindrances: &Hindrances,
+    blockers: &Blockers,
     cluster: ClusterId,
 ) -> Vec<PlanEdit> {
     let mut recovering = BTreeMap::new();
@@ -41,7 +41,7 @@ pub(crate) fn decide(
             rows.insert(group, row);
         }
     }
-    let mut placer = Placer::new(view, presences, hindrances, &rows);
+    let mut placer = Placer::new(view, presences, blockers, &rows);
 
     for (group, row) in recovering {
         if let Some(emptied) = recovery::steps::emptied(view, &row, cluster) {
@@ -132,7 +132,7 @@ struct BalancingMove {
 struct Placer<'a> {
     view: &'a View,
     presences: &'a Presences,
-    hindrances: &'a Hindrances,
+    blockers: &'a Blockers,
     zones: Zones,
     /// The nodes that may receive replicas: they are up, and answer.
     targets: BTreeSet<u64>,
@@ -150,7 +150,7 @@ impl<'a> Placer<'a> {
     fn new(
         view: &'a View,
         presences: &'a Presences,
-        hindrances: &'a Hindrances,
+        blockers: &'a Blockers,
         rows: &BTreeMap<u64, GroupRow>,
     ) -> Self {
         let mut targets = BTreeSet::new();
@@ -169,7 +169,7 @@ impl<'a> Placer<'a> {
         let mut placer = Self {
             view,
             presences,
-            hindrances,
+            blockers,
             zones: Zones::of(view),
             targets,
             draining,
@@ -244,7 +244,7 @@ impl<'a> Placer<'a> {
 
     /// Why the desired `node` has to be replaced in this group, if it does.
     fn reason_to_leave(&self, row: &GroupRow, node: u64) -> Option<Reason> {
-        let cannot_arrive = self.hindrances.hinder(row.id(), node) && !self.view.is_in_place(row, node);
+        let cannot_arrive = self.blockers.blocks(row.id(), node) && !self.view.is_in_place(row, node);
         if cannot_arrive || row.declined.contains(&node) {
             return Some(Reason::Lost);
         }
@@ -264,7 +264,7 @@ impl<'a> Placer<'a> {
         self.targets.iter().copied().filter(|node| {
             !row.wanted.contains(node)
                 && !row.declined.contains(node)
-                && !self.hindrances.hinder(row.id(), *node)
+                && !self.blockers.blocks(row.id(), *node)
         })
     }
 
@@ -286,7 +286,7 @@ impl<'a> Placer<'a> {
         let mut row = if is_unplaced && self.presences.are_known {
             stored.clone()
         } else if !stored.is_complete() && self.has_lost_a_node(stored) {
-            stored.begun_anew()
+            stored.restarted()
         } else {
             return;
         };
@@ -370,7 +370,7 @@ impl<'a> Placer<'a> {
     /// A move must spread the group over more zones, or else even out the replica counts without crowding a zone. Each move
     /// is thus strict progress, and rebalancing terminates.
     fn balancing_move(&self, group: u64, row: &GroupRow, from: u64) -> Option<BalancingMove> {
-        let headroom = &self.hindrances.headroom;
+        let headroom = &self.blockers.headroom;
         let others = wanted_without(row, Some(from));
         // Choose among the nodes that would have space once their current moves are done, and wait if the best one is busy.
         let candidates = self.eligible_targets(row).filter(|node| headroom.allows(group, *node, 0));

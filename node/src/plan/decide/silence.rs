@@ -152,7 +152,7 @@ impl Silences {
     }
 
     /// Records the result of a poll: whether a majority of voters has said that it does not hear `node`.
-    pub(crate) fn note_answers(&mut self, node: u64, is_unheard: bool, now: Timestamp) {
+    pub(crate) fn record_answers(&mut self, node: u64, is_unheard: bool, now: Timestamp) {
         let Some(member) = self.silent.get_mut(&node) else {
             return;
         };

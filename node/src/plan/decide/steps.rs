@@ -1,6 +1,6 @@
 //! Decides one node's next step for one group. Everything here is a pure function of the plan and the local replica.
 //!
-//! The reconciler calls [`without_replica`], [`with_replica`] or [`with_useless_replica`], depending on what the node has.
+//! The reconciler calls [`without_replica`], [`with_replica`] or [`with_unusable_replica`], depending on what the node has.
 //! `docs/internals/plan.md` has the full rules. The ones kept here are:
 //!
 //! - A store id is claimed before its replica is created, and is never used twice.
@@ -130,7 +130,7 @@ pub(crate) fn without_replica(view: &View, row: &GroupRow, me: Me) -> Option<Ste
 /// Gives up a claim that has no replica. The store id is not used again, because that replica may have existed and voted.
 fn without_stale_claim(row: &GroupRow, me: Me) -> GroupRow {
     if !row.is_complete() && row.recovery_in(me.cluster_id).is_none() {
-        return row.begun_anew();
+        return row.restarted();
     }
     let mut updated = row.clone();
     updated.claims.retain(|claim| claim.node != me.id);
@@ -141,7 +141,7 @@ fn without_stale_claim(row: &GroupRow, me: Me) -> GroupRow {
 ///
 /// If the group is waiting for this node, the node declines, so that the driver picks another. Only an operator gives up a
 /// voter of a complete group.
-pub(crate) fn with_useless_replica(view: &View, row: &GroupRow, me: Me) -> Option<Step> {
+pub(crate) fn with_unusable_replica(view: &View, row: &GroupRow, me: Me) -> Option<Step> {
     let is_established_voter = row.is_complete() && view.is_in_place(row, me.id);
     let is_awaited = row.wanted.contains(&me.id) && !is_established_voter;
     if !is_awaited || row.declined.contains(&me.id) {
@@ -209,7 +209,7 @@ fn with_other_id(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Ste
             return Some(Step::Wait);
         }
     }
-    with_useless_replica(view, row, me)
+    with_unusable_replica(view, row, me)
 }
 
 fn row_of_recovered_replica(me: Me, held: &Held) -> GroupRow {

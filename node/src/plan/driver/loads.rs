@@ -18,7 +18,7 @@ use crate::plan::stored::view::View;
 pub(super) async fn run(node: &Replica, planning: &Planning) {
     let env = &node.host.env;
     let settings = planning.settings.plan();
-    let mut balancer = Balancer::new(settings.least_shifted);
+    let mut balancer = Balancer::new(settings.min_shift);
     loop {
         env.sleep(settings.balance_every).await;
         let Some((view, measured)) = measure(node, planning).await else {
@@ -28,7 +28,7 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
         if let Some(change) = balancer.decide(&view, &measured, env.now()) {
             tracing::info!(?change, "rebalancing the load across nodes");
             if submit(node, change.edits(&view)).await.is_err() {
-                balancer.forget_order();
+                balancer.forget_last_change();
             }
         }
     }
@@ -37,7 +37,7 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
 /// Returns a confirmed plan and the loads. `None` if the plan cannot be confirmed, or does not allow balancing now.
 async fn measure(node: &Replica, planning: &Planning) -> Option<(View, Measured)> {
     // Check the local plan first, because an inventory asks every node.
-    if !allows_balancing(&planning.present_view(node)?) {
+    if !allows_balancing(&planning.applied_view(node)?) {
         return None;
     }
     let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
@@ -47,7 +47,7 @@ async fn measure(node: &Replica, planning: &Planning) -> Option<(View, Measured)
     }
 
     let mut measured = Measured::of(&view, &inventory);
-    let min_bytes = planning.settings.plan().least_shifted.bytes;
+    let min_bytes = planning.settings.plan().min_shift.bytes;
     let has_large_group = measured.loads.values().any(|load| load.bytes >= Some(min_bytes));
     if has_large_group {
         add_free_space(node, &view, &inventory, &mut measured).await;

@@ -28,8 +28,8 @@ use crate::base::message::VoterCheck;
 use crate::erased::error::ChangeError;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::plan::decide::blockers::Hindrances;
-use crate::plan::decide::pace::pause_of_a_round;
+use crate::plan::decide::blockers::Blockers;
+use crate::plan::decide::pace::round_interval;
 use crate::plan::decide::silence::{Presence, Presences, Silences};
 use crate::plan::decide::{placing, voters};
 use crate::plan::local::{Planning, submit};
@@ -51,7 +51,7 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
             () = loads::run(node, planning).boxed() => {}
         }
         *planning.obstacle.lock() = None;
-        node.host.env.sleep(pause_of_a_round(0)).await;
+        node.host.env.sleep(round_interval(0)).await;
     }
 }
 
@@ -64,7 +64,7 @@ async fn place_replicas(node: &Replica, planning: &Planning) {
             None => env.sleep(RETRY_AFTER).await,
         }
     };
-    let round_pause = pause_of_a_round(start.view.layout.slots.groups);
+    let round_pause = round_interval(start.view.layout.slots.groups);
     let mut driver = Driver::new(node, planning, &start);
     loop {
         if let Err(error) = driver.round().await {
@@ -84,7 +84,7 @@ struct Start {
 
 /// If there is no plan yet, this starts it or waits for someone else to. `None` means that the caller should retry.
 async fn confirm_leadership_and_plan(node: &Replica, planning: &Planning) -> Option<Start> {
-    if planning.present_view(node).is_none() {
+    if planning.applied_view(node).is_none() {
         match planning.settings.size() {
             // The error is not lost: `begin_plan` stores it for the node's status.
             Some(size) => begin_plan(node, size, Existing::Refused).await.ok()?,
@@ -123,7 +123,7 @@ struct Driver<'a> {
     /// which are the decision's other inputs.
     idle_view: Option<View>,
     presences: Presences,
-    hindrances: Hindrances,
+    blockers: Blockers,
 }
 
 impl<'a> Driver<'a> {
@@ -137,15 +137,15 @@ impl<'a> Driver<'a> {
             watch: Watch::default(),
             idle_view: None,
             presences: Presences::default(),
-            hindrances: Hindrances::default(),
+            blockers: Blockers::default(),
         }
     }
 
     /// Observes the nodes, and decides again if anything has changed.
     async fn round(&mut self) -> Result<(), RoundError> {
-        let hint = self.planning.present_view(self.node).ok_or(RoundError::NoPlan)?;
+        let hint = self.planning.applied_view(self.node).ok_or(RoundError::NoPlan)?;
         self.update_presences(&hint).await;
-        self.update_hindrances(&hint).await;
+        self.update_blockers(&hint).await;
         if self.is_idle(&hint) {
             return Ok(());
         }
@@ -178,7 +178,7 @@ impl<'a> Driver<'a> {
             suspects.iter().map(|id| is_unreachable_for_quorum(node, view, *id).boxed()).collect();
         let results = join_all(polls).await;
         for (suspect, is_unreachable) in suspects.into_iter().zip(results) {
-            self.silences.note_answers(suspect, is_unreachable, env.now());
+            self.silences.record_answers(suspect, is_unreachable, env.now());
         }
 
         let presences = self.silences.presences(view, env.now());
@@ -198,16 +198,16 @@ impl<'a> Driver<'a> {
     }
 
     /// Finds out which disks are full, and which replica moves are stuck.
-    async fn update_hindrances(&mut self, view: &View) {
+    async fn update_blockers(&mut self, view: &View) {
         let activity = if self.is_idle(view) { Activity::Idle } else { Activity::Placing };
         if activity == Activity::Placing {
-            self.watch.note_moves(view, &self.presences, self.node.host.env.now());
+            self.watch.record_moves(view, &self.presences, self.node.host.env.now());
         }
         self.watch.poll_nodes(self.node, view, &self.presences, activity).await;
 
-        let hindrances = self.watch.hindrances();
-        if hindrances != self.hindrances {
-            self.hindrances = hindrances;
+        let blockers = self.watch.blockers();
+        if blockers != self.blockers {
+            self.blockers = blockers;
             self.idle_view = None;
         }
     }
@@ -216,7 +216,7 @@ impl<'a> Driver<'a> {
     async fn decide_and_submit(&mut self, view: &View) -> Result<(), RoundError> {
         let node = self.node;
         let cluster = node.cluster_id().ok_or(RoundError::NodeEnded)?;
-        let mut edits = placing::decide(view, &self.presences, &self.hindrances, cluster);
+        let mut edits = placing::decide(view, &self.presences, &self.blockers, cluster);
         edits.extend(delete_rows_of_removed_nodes(view));
         let new_voters = voters::decide(view, &self.presences, node.raft.replica().node_id);
         if edits.is_empty() && new_voters.is_none() {

@@ -19,7 +19,7 @@ use crate::cluster::node_inventory::{self, HeldReplica, NodeInventory};
 use crate::host::replica::Replica;
 use crate::peers::report::Report;
 use crate::peers::whois;
-use crate::plan::decide::blockers::{Hindrances, Move};
+use crate::plan::decide::blockers::{Blockers, Move};
 use crate::plan::decide::headroom::Headroom;
 use crate::plan::decide::silence::Presences;
 use crate::plan::local::reports::report_from;
@@ -93,7 +93,7 @@ pub(crate) struct Watch {
     space_polled_at: Option<Timestamp>,
     full_nodes: BTreeSet<u64>,
     headroom: Headroom,
-    /// How many nodes were responding at the last [`note_moves`](Self::note_moves).
+    /// How many nodes were responding at the last [`record_moves`](Self::record_moves).
     responding_nodes: usize,
     moves: BTreeMap<Move, WatchedMove>,
     /// The abandoned moves, and when each may be tried again.
@@ -103,8 +103,8 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn hindrances(&self) -> Hindrances {
-        Hindrances {
+    pub(crate) fn blockers(&self) -> Blockers {
+        Blockers {
             full: self.full_nodes.clone(),
             stuck: self.avoided_until.keys().copied().collect(),
             headroom: self.headroom.clone(),
@@ -114,7 +114,7 @@ impl Watch {
     /// Starts watching the moves that are new in `view`, and forgets those that have ended.
     ///
     /// This includes moves to silent nodes. A node whose disk stalls accepts no entries, but never counts as dead.
-    pub(crate) fn note_moves(&mut self, view: &View, presences: &Presences, now: Timestamp) {
+    pub(crate) fn record_moves(&mut self, view: &View, presences: &Presences, now: Timestamp) {
         let mut earlier_moves = std::mem::take(&mut self.moves);
         for (_, row) in view.groups() {
             // Another target would not help a group that has no quorum.
@@ -143,7 +143,7 @@ impl Watch {
     }
 
     /// Records the `replica` that the target of a move has reported, and abandons the move if it is stuck.
-    pub(crate) fn note_progress(&mut self, key: Move, replica: Option<&HeldReplica>, now: Timestamp) {
+    pub(crate) fn record_progress(&mut self, key: Move, replica: Option<&HeldReplica>, now: Timestamp) {
         let Some(watched) = self.moves.get_mut(&key) else { return };
         let progress = replica.map_or(watched.progress, |replica| watched.progress.raised_by(replica));
         if progress != watched.progress {
@@ -213,10 +213,10 @@ impl Watch {
         self.full_nodes.retain(|id| view.store_of(*id).is_some());
         let reports = collect_reports(node, view, presences).await;
 
-        self.headroom.note_reports(view, &reports);
+        self.headroom.record_reports(view, &reports);
         if self.headroom.is_short() {
             let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
-            self.headroom.note_loads(inventory.loads());
+            self.headroom.record_loads(inventory.loads());
         }
 
         for (id, report) in reports {
@@ -249,7 +249,7 @@ impl Watch {
                     for group_id in due_moves.into_keys() {
                         let replica =
                             inventory.groups.iter().find(|replica| replica.group_id == Some(group_id));
-                        self.note_progress((group_id, target), replica, env.now());
+                        self.record_progress((group_id, target), replica, env.now());
                     }
                 }
                 _ => self.discount_unobserved_time(target, due_moves, env),
@@ -363,7 +363,7 @@ mod tests {
             watch.abandon_moves_to(6, second(full_at));
             for (now, is_avoided) in [(retried_at - 1, true), (retried_at, false)] {
                 watch.forget_expired(second(now));
-                assert_eq!(watch.hindrances().stuck.contains(&key), is_avoided, "at {now} s");
+                assert_eq!(watch.blockers().stuck.contains(&key), is_avoided, "at {now} s");
             }
         }
     }

@@ -22,7 +22,7 @@ use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::LEFTOVERS;
 use crate::plan::stored::messages::{Call, Survey};
-use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, last_cut};
+use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots, last_cut};
 use crate::plan::stored::rows;
 use crate::request::execute::Calls;
 use crate::request::submit;
@@ -186,12 +186,12 @@ impl Handler<'_> {
         let cuts = planning.tables.cuts(group);
         let metrics = replica.raft.metrics();
 
-        let row = table.get(HOLDINGS).cloned();
+        let row = table.get(OWNED_SLOTS).cloned();
         let written_at = row.as_ref().map_or(0, |row| row.generation);
         // The replica keeps applying, so the row may be newer than the read index.
         let applied = written_at.max(read_index);
-        let holdings: Holdings = rows::read(&table, HOLDINGS).unwrap_or_default();
-        let (version, gaps) = holdings.clock.version_over(written_at, &cuts, applied);
+        let owned_slots: OwnedSlots = rows::read(&table, OWNED_SLOTS).unwrap_or_default();
+        let (version, gaps) = owned_slots.clock.version_over(written_at, &cuts, applied);
         Ok(Survey {
             row,
             cut: last_cut(&cuts),

@@ -18,7 +18,7 @@ use super::Planning;
 use super::calls::survey;
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::SlotCopy;
-use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, RowChange, may_be_the_only_copy};
+use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots, RowChange, may_be_the_only_copy};
 use crate::plan::stored::rows;
 
 /// The pauses between attempts to reach an owner.
@@ -30,7 +30,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration
 pub(crate) struct Departure {
     pub(crate) slots: SlotSet,
     /// The replica's owned-slots row before the deletion. It lists the losses that the replica knows about.
-    pub(crate) former: Holdings,
+    pub(crate) former: OwnedSlots,
 }
 
 impl Departure {
@@ -41,16 +41,16 @@ impl Departure {
         if deleted.is_empty() {
             return None;
         }
-        Some(Self { slots: deleted, former: holdings_or_default(table) })
+        Some(Self { slots: deleted, former: owned_slots_or_default(table) })
     }
 
     /// The slots whose rows the replica gives up if it installs a snapshot with `snapshot_table`.
     pub(crate) fn by_snapshot(table: &PlanTable, snapshot_table: &PlanTable) -> Option<Self> {
-        let snapshot_holdings: Holdings = rows::read(snapshot_table, HOLDINGS)?;
-        if snapshot_holdings.epoch == 0 {
+        let snapshot_slots: OwnedSlots = rows::read(snapshot_table, OWNED_SLOTS)?;
+        if snapshot_slots.epoch == 0 {
             return None;
         }
-        let former = holdings_or_default(table);
+        let former = owned_slots_or_default(table);
         let held = match SlotCopy::in_table(table) {
             Some(copies) => SlotCopy::slots(&copies, |_| true),
             // The replica does not check keys yet, so it may have rows of any slot.
@@ -59,7 +59,7 @@ impl Departure {
 
         let whole_in_snapshot = SlotCopy::slots(&SlotCopy::in_table(snapshot_table)?, SlotCopy::is_whole);
         // Slots may have left the group, and come back without their rows.
-        let intact_in_snapshot = &whole_in_snapshot - &snapshot_holdings.lost_since(&former);
+        let intact_in_snapshot = &whole_in_snapshot - &snapshot_slots.lost_since(&former);
         let slots = &held - &intact_in_snapshot;
         if slots.is_empty() {
             return None;
@@ -70,9 +70,9 @@ impl Departure {
     /// The slots that may be in the unapplied entries which a snapshot discards. If the group has taken part in a move
     /// since `table`, those entries may have brought it any slot.
     pub(crate) fn of_log(table: &PlanTable, snapshot_table: &PlanTable) -> Option<Self> {
-        let former = holdings_or_default(table);
-        let snapshot_holdings: Holdings = rows::read(snapshot_table, HOLDINGS)?;
-        if snapshot_holdings.epoch <= former.epoch {
+        let former = owned_slots_or_default(table);
+        let snapshot_slots: OwnedSlots = rows::read(snapshot_table, OWNED_SLOTS)?;
+        if snapshot_slots.epoch <= former.epoch {
             return None;
         }
         Some(Self { slots: SlotSet::all(), former })
@@ -85,12 +85,12 @@ impl Departure {
         snapshot_table: &PlanTable,
         checkpoint_end: u64,
     ) -> Option<Self> {
-        let snapshot_holdings: Holdings = rows::read(snapshot_table, HOLDINGS)?;
-        let written_at = snapshot_table.generation(HOLDINGS)?;
-        if snapshot_holdings.epoch == 0 || written_at < checkpoint_end {
+        let snapshot_slots: OwnedSlots = rows::read(snapshot_table, OWNED_SLOTS)?;
+        let written_at = snapshot_table.generation(OWNED_SLOTS)?;
+        if snapshot_slots.epoch == 0 || written_at < checkpoint_end {
             return None;
         }
-        Some(Self { slots: SlotSet::all(), former: holdings_or_default(table) })
+        Some(Self { slots: SlotSet::all(), former: owned_slots_or_default(table) })
     }
 
     /// Asks the current owners of the slots, one after the other.
@@ -104,12 +104,12 @@ impl Departure {
             if slots.is_empty() {
                 continue;
             }
-            let owner_holdings = survey(node, &view, owner, Vec::new()).await.ok()?.reconciled()?;
-            let missing_at_owner = &slots - &owner_holdings.whole();
+            let owner_slots = survey(node, &view, owner, Vec::new()).await.ok()?.reconciled()?;
+            let missing_at_owner = &slots - &owner_slots.whole();
             if !missing_at_owner.is_empty() {
                 return None;
             }
-            if may_be_the_only_copy(&slots, &self.former, &owner_holdings) {
+            if may_be_the_only_copy(&slots, &self.former, &owner_slots) {
                 return Some(Rows::MayBeLost);
             }
         }
@@ -118,8 +118,8 @@ impl Departure {
 }
 
 /// A group that does not check keys yet is at epoch 0, and knows of no loss.
-fn holdings_or_default(table: &PlanTable) -> Holdings {
-    rows::read(table, HOLDINGS).unwrap_or_default()
+fn owned_slots_or_default(table: &PlanTable) -> OwnedSlots {
+    rows::read(table, OWNED_SLOTS).unwrap_or_default()
 }
 
 /// What has become of the rows at their owners.

@@ -24,7 +24,7 @@ use crate::erased::groups::AnyGroupReplica;
 use crate::erased::metrics::Metrics;
 use crate::host::Host;
 use crate::host::replica::{Replica, WhichGroup};
-use crate::plan::stored::owned_slots::{Gate, HOLDINGS};
+use crate::plan::stored::owned_slots::{Gate, OWNED_SLOTS};
 use crate::plan::stored::rows::{self, NodeState, OPEN, Stage, is_marked};
 use crate::plan::stored::view::View;
 
@@ -35,7 +35,7 @@ impl Planning {
     }
 
     /// Whether the application may use this node's replica of `group`, which has the id `group_id`.
-    pub(crate) fn lets_serve(&self, group: u64, group_id: Option<ClusterId>) -> bool {
+    pub(crate) fn may_serve(&self, group: u64, group_id: Option<ClusterId>) -> bool {
         if self.is_open(group) {
             return true;
         }
@@ -51,13 +51,13 @@ impl Planning {
         }
     }
 
-    /// Waits until this node's replica of `group` [may serve](Self::lets_serve), and has its owned slots if it needs them.
-    pub(crate) async fn until_it_serves(&self, group: u64, group_id: Option<ClusterId>) {
-        if !self.lets_serve(group, group_id) {
+    /// Waits until this node's replica of `group` [may serve](Self::may_serve), and has its owned slots if it needs them.
+    pub(crate) async fn until_serving(&self, group: u64, group_id: Option<ClusterId>) {
+        if !self.may_serve(group, group_id) {
             self.tables.until_row(group, OPEN).await;
         }
-        if self.lacks_holdings(group) {
-            self.tables.until_row(group, HOLDINGS).await;
+        if self.lacks_owned_slots(group) {
+            self.tables.until_row(group, OWNED_SLOTS).await;
         }
     }
 
@@ -103,7 +103,7 @@ fn check_is_cluster_member(cluster: &Metrics, node_id: u64) -> Result<(), String
 
 /// The plan as far as `node` has applied it.
 fn applied_plan(node: &Replica) -> Option<View> {
-    Planning::on(&node.host)?.present_view(node)
+    Planning::on(&node.host)?.applied_view(node)
 }
 
 pub(crate) fn has_plan(node: &Replica) -> bool {
@@ -125,7 +125,7 @@ pub(crate) fn check_not_planned(node: &Replica, group: u64) -> Result<(), GroupE
 /// The highest group number that the plan uses or has used. Before the plan starts, the highest that it will use.
 fn last_reserved_group(node: &Replica) -> Option<u64> {
     let planning = Planning::on(&node.host)?;
-    match planning.present_view(node) {
+    match planning.applied_view(node) {
         Some(view) => Some(view.former_groups().last().unwrap_or(*view.layout.groups().end())),
         None => planning.settings.size().map(|size| u64::from(size.groups)),
     }
@@ -146,13 +146,13 @@ pub(crate) fn check_may_create(node: &Replica, group: u64) -> Result<(), GroupEr
 /// The replica of `group` on `host`, if one is running and the application may use it.
 pub(crate) fn serving_replica(host: &Arc<Host>, group: u64) -> Option<Replica> {
     replica_if(host, group, |planning, group_id| {
-        planning.lets_serve(group, group_id) && planning.knows_its_slots(group, group_id)
+        planning.may_serve(group, group_id) && planning.knows_its_slots(group, group_id)
     })
 }
 
 /// Like [`serving_replica`], but the replica need not know its slots yet.
 pub(crate) fn open_replica(host: &Arc<Host>, group: u64) -> Option<Replica> {
-    replica_if(host, group, |planning, group_id| planning.lets_serve(group, group_id))
+    replica_if(host, group, |planning, group_id| planning.may_serve(group, group_id))
 }
 
 /// The running replica of `group`, unless `is_allowed` rejects its id. A node that cannot follow a plan allows all.
@@ -186,11 +186,11 @@ impl Placement for Planning {
     }
 
     fn is_awaited(&self, node: &Replica) -> bool {
-        self.settings.wish.is_some() && self.present_view(node).is_none()
+        self.settings.wish.is_some() && self.applied_view(node).is_none()
     }
 
     fn planned_groups(&self, node: &Replica) -> BTreeMap<u64, Planned> {
-        let Some(view) = self.present_view(node) else { return BTreeMap::new() };
+        let Some(view) = self.applied_view(node) else { return BTreeMap::new() };
         let summary = PlanSummary::new(&view, node.cluster_id());
         let groups = view.layout.groups().chain(view.former_groups());
         groups.map(|group| (group, summary.of_group(group))).collect()
@@ -217,7 +217,7 @@ impl Placement for Planning {
         inventory: &Inventory,
         leaving: &BTreeSet<u64>,
     ) -> Result<(), String> {
-        let Some(view) = self.present_view(node) else { return Ok(()) };
+        let Some(view) = self.applied_view(node) else { return Ok(()) };
         let mut in_use = BTreeSet::new();
         for &node_id in leaving {
             let is_running = inventory.answers_with(node_id, view.store_of(node_id));

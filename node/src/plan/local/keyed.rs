@@ -18,7 +18,7 @@ use crate::host::replica::Replica;
 use crate::plan::stored::copies::Copies;
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look};
-use crate::plan::stored::owned_slots::HOLDINGS;
+use crate::plan::stored::owned_slots::OWNED_SLOTS;
 use crate::plan::stored::rows::LAYOUT;
 
 /// The error for a request that has no key and does not name a group.
@@ -143,12 +143,12 @@ impl Planning {
     }
 
     fn checks_keys(&self, group: u64) -> bool {
-        self.tables.table(group).get(HOLDINGS).is_some()
+        self.tables.table(group).get(OWNED_SLOTS).is_some()
     }
 
     /// Whether `group` must not serve, because it does not check keys although slots may have moved. This happens to a
     /// new group, and to one that a recovery has rolled back to before its key checks began.
-    pub(crate) fn lacks_holdings(&self, group: u64) -> bool {
+    pub(crate) fn lacks_owned_slots(&self, group: u64) -> bool {
         self.keyed.is_some()
             && !self.checks_keys(group)
             && self.layout().is_some_and(|layout| layout.epoch() > 0 && layout.groups().contains(&group))
@@ -159,7 +159,7 @@ impl Planning {
         if self.keyed.is_none() || self.checks_keys(group) {
             return true;
         }
-        if self.lacks_holdings(group) {
+        if self.lacks_owned_slots(group) {
             return false;
         }
         // This node's plan says that the group needs no key checks. If it has another id for the group, it may be too

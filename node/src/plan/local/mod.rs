@@ -1,6 +1,6 @@
 //! What every node does with the plan: it reads and edits it, guards its replicas, and answers calls for its groups.
 //!
-//! A node can read the plan in two ways. [`Planning::present_view`] is immediate but may be stale.
+//! A node can read the plan in two ways. [`Planning::applied_view`] is immediate but may be stale.
 //! [`Planning::confirmed_view`] is linearizable, and needs group 0's leader.
 //!
 //! | module | purpose |
@@ -86,7 +86,7 @@ pub(crate) struct Planning {
     /// Why this node's last attempt to start the plan failed, whether it tried as the leader or for the application.
     pub(super) obstacle: Mutex<Option<String>>,
     replaced_ids: Mutex<replaced::CachedResponse>,
-    pub(super) heard: replaced::Heard,
+    pub(super) heard: replaced::PendingHalts,
     checks: Mutex<checks::Checks>,
     own_groups: own_groups::Record,
     #[cfg(feature = "sled")]
@@ -137,7 +137,7 @@ impl Planning {
 
     /// The plan as far as `node` has applied it. Use it only as a hint: it may be stale, and its rows and members may be
     /// from different moments.
-    pub(crate) fn present_view(&self, node: &Replica) -> Option<View> {
+    pub(crate) fn applied_view(&self, node: &Replica) -> Option<View> {
         View::of(self.tables.table(0), node.raft.metrics().membership)
     }
 

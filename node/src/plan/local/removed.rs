@@ -21,7 +21,7 @@ use super::keyed::Keyed;
 use crate::cluster::discard::{Discard, drop_replica};
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::SlotCopy;
-use crate::plan::stored::owned_slots::{HOLDINGS, Holdings};
+use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots};
 use crate::plan::stored::rows;
 use crate::plan::stored::view::View;
 
@@ -153,7 +153,7 @@ struct RemovedReplica<'a> {
     /// `None` if the replica is not running.
     log: Option<LogProgress>,
     /// Its group's owned slots, as far as it has applied them.
-    holdings: Holdings,
+    owned_slots: OwnedSlots,
     /// The slots of which it has rows, including those that have only partly arrived.
     held_slots: SlotSet,
     /// Those of `held_slots` that the plan gives to other groups.
@@ -184,7 +184,7 @@ impl<'a> RemovedReplica<'a> {
 
         let layout = &view.layout;
         let table = planning.tables.table(group);
-        let holdings: Holdings = rows::read(&table, HOLDINGS).unwrap_or_default();
+        let owned_slots: OwnedSlots = rows::read(&table, OWNED_SLOTS).unwrap_or_default();
         let held_slots = match SlotCopy::in_table(&table) {
             Some(copies) => SlotCopy::slots(&copies, |_| true),
             None => layout.first_slots_of(group),
@@ -196,9 +196,9 @@ impl<'a> RemovedReplica<'a> {
             group,
             log,
             moved_slots: &held_slots - &layout.slots_of(group),
-            may_have_missed_a_move: layout.epoch() > holdings.epoch,
+            may_have_missed_a_move: layout.epoch() > owned_slots.epoch,
             is_group_merged_away: is_group_removed && layout.epoch() > 0,
-            holdings,
+            owned_slots,
             held_slots,
         }
     }
@@ -211,7 +211,7 @@ impl<'a> RemovedReplica<'a> {
         if self.is_group_merged_away {
             return true;
         }
-        let departure = Departure { slots: slots.clone(), former: self.holdings.clone() };
+        let departure = Departure { slots: slots.clone(), former: self.owned_slots.clone() };
         departure.judge(self.node, self.planning).await != Some(Rows::Safe)
     }
 
@@ -228,9 +228,9 @@ impl<'a> RemovedReplica<'a> {
             at_risk = &at_risk | &self.moved_slots;
         }
         // The slots that the group still owns may have left too, and come back without their rows.
-        let owned_slots = &self.held_slots - &self.moved_slots;
-        if self.may_have_missed_a_move && self.is_at_risk(&owned_slots).await {
-            at_risk = &at_risk | &owned_slots;
+        let retained_slots = &self.held_slots - &self.moved_slots;
+        if self.may_have_missed_a_move && self.is_at_risk(&retained_slots).await {
+            at_risk = &at_risk | &retained_slots;
         }
 
         if at_risk.is_empty() {

@@ -42,12 +42,12 @@ pub(crate) struct CachedResponse {
 
 /// The local replicas that other members have reported as replaced, and that the reconciler has not yet tried to halt.
 #[derive(Default)]
-pub(crate) struct Heard {
+pub(crate) struct PendingHalts {
     ids: Mutex<BTreeSet<(u64, ClusterId)>>,
     added: Notify,
 }
 
-impl Heard {
+impl PendingHalts {
     fn add(&self, ids: ReplacedIds) {
         if !ids.is_empty() {
             self.ids.lock().extend(ids);
@@ -70,7 +70,7 @@ pub(crate) fn replaced_ids(node: &Replica) -> Arc<ReplacedIds> {
         return Arc::default();
     };
     let mut cached = planning.replaced_ids.lock();
-    if let Some(view) = planning.present_view(node)
+    if let Some(view) = planning.applied_view(node)
         && !view.table.is_same_as(&cached.table)
     {
         *cached = CachedResponse { table: view.table.clone(), ids: Arc::new(replaced_in(&view, cluster)) };
@@ -139,7 +139,7 @@ fn members_to_ask(metrics: &Metrics, round: usize) -> Vec<(u64, String)> {
 /// Asks the member at `address` for its replaced ids, and closes the local replicas that have one of them.
 ///
 /// One member's response is enough: it reports only what it has applied, and group ids are random.
-async fn ask_and_close(node: &Replica, heard: &Heard, address: &str) {
+async fn ask_and_close(node: &Replica, heard: &PendingHalts, address: &str) {
     let Found::Node(reported) = node.host.forwarder.ask::<ReplacedIds>(address, REPLACED_PATH).await else {
         return;
     };
@@ -161,7 +161,7 @@ fn runs_with_id(groups: &dyn AnyGroups, group: u64, id: ClusterId) -> bool {
 /// Tries once to halt each replica in `replaced`, and then empties `heard`.
 ///
 /// A replica that is still running is reported again by a later poll. That leaves the reconciler time for its other work.
-pub(crate) async fn halt_all(groups: &dyn AnyGroups, heard: &Heard, replaced: ReplacedIds) {
+pub(crate) async fn halt_all(groups: &dyn AnyGroups, heard: &PendingHalts, replaced: ReplacedIds) {
     let halts: Vec<_> = replaced.into_iter().map(|(group, id)| groups.halt(group, id)).collect();
     let mut results = stream::iter(halts).buffer_unordered(MAX_CONCURRENT_HALTS);
     while let Some(result) = results.next().await {

@@ -62,7 +62,7 @@ impl Planning {
     /// `None` if this node has no plan.
     #[cfg(feature = "routes")]
     pub(crate) fn route(&self, node: &Replica, group: u64) -> Option<Route> {
-        Some(self.present_view(node)?.route(group))
+        Some(self.applied_view(node)?.route(group))
     }
 
     fn group_of_id(&self, id: ClusterId) -> Option<u64> {
@@ -90,7 +90,7 @@ fn find_group_with_id(table: &PlanTable, id: ClusterId) -> Option<u64> {
 
 impl Directory for Planning {
     fn route_to_slot(&self, node: &Replica, slot: u16) -> Option<Route> {
-        let view = self.present_view(node)?;
+        let view = self.applied_view(node)?;
         Some(view.route(view.layout.slots.group_of(slot)))
     }
 

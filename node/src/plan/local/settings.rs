@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft_adapters::SESSION_LIFETIME;
 use openraft_client::SLOTS;
 
-use crate::plan::decide::balancing::Least;
+use crate::plan::decide::balancing::MinShift;
 
 /// The limit on the replicas of one group. More would only make writes slower.
 const MAX_REPLICAS: u8 = 9;
@@ -48,7 +48,7 @@ pub struct GroupPlan {
     /// How often the balancer measures the loads.
     pub(crate) balance_every: Duration,
     /// The smallest load that the balancer moves.
-    pub(crate) least_shifted: Least,
+    pub(crate) min_shift: MinShift,
 }
 
 impl GroupPlan {
@@ -73,7 +73,7 @@ impl GroupPlan {
             move_rate: 16 << 20,
             keep_empty_for: SESSION_LIFETIME,
             balance_every: Duration::from_secs(60),
-            least_shifted: Least::default(),
+            min_shift: MinShift::default(),
         }
     }
 
@@ -125,7 +125,7 @@ impl GroupPlan {
     #[doc(hidden)]
     #[must_use]
     pub fn balance_small_loads(self, every: Duration, bytes: u64, requests: u64) -> Self {
-        Self { balance_every: every, least_shifted: Least { bytes, requests }, ..self }
+        Self { balance_every: every, min_shift: MinShift { bytes, requests }, ..self }
     }
 }
 

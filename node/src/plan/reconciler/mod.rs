@@ -27,7 +27,7 @@ use self::selection::{Selection, Selector};
 use self::work::{RoundContext, Work, action};
 use crate::erased::groups::AnyGroups;
 use crate::host::replica::Replica;
-use crate::plan::decide::pace::pause_of_a_round;
+use crate::plan::decide::pace::round_interval;
 use crate::plan::decide::steps::Me;
 use crate::plan::local::{Planning, replaced, submit};
 use crate::plan::stored::rows::{NodeRow, NodeState};
@@ -60,9 +60,9 @@ async fn follow_plan(node: &Replica, planning: &Planning) {
     planning.until_begun().await;
     let mut reconciler = Reconciler::new(node, planning);
     let mut last_round: Option<LastRound> = None;
-    while let Some((hint, groups)) = planning.present_view(node).zip(node.host.groups()) {
+    while let Some((hint, groups)) = planning.applied_view(node).zip(node.host.groups()) {
         let revision = groups.revision();
-        let pause = pause_of_a_round(hint.layout.slots.groups);
+        let pause = round_interval(hint.layout.slots.groups);
         let is_due = match &mut last_round {
             Some(last_round) => last_round.poll(&hint, revision),
             None => true,

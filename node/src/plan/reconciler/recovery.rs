@@ -12,7 +12,7 @@ use crate::erased::groups::AnyGroups;
 use crate::host::replica::Replica;
 use crate::plan::decide::recovery::steps::{self, RecoveryStep};
 use crate::plan::decide::steps::{Me, Step};
-use crate::plan::stored::rows::Heir;
+use crate::plan::stored::rows::RecoverySource;
 use crate::plan::stored::view::View;
 
 /// Closes every running replica that must halt, so that it stops serving clients and peers immediately.
@@ -56,7 +56,7 @@ async fn recreate_group(
     groups: &dyn AnyGroups,
     group: u64,
     old_id: ClusterId,
-    source: Heir,
+    source: RecoverySource,
 ) -> Result<(), GroupError> {
     #[cfg(feature = "sled")]
     if let Some(copy) = copy_for(node, Discard::of(group)) {

@@ -107,7 +107,7 @@ fn step_of_planned_group(
     let Some(replica) = replica else { return steps::without_replica(view, row, me) };
     match replica {
         LocalReplica::Running(held, _) => steps::with_replica(view, row, me, held),
-        LocalReplica::Unusable => steps::with_useless_replica(view, row, me),
+        LocalReplica::Unusable => steps::with_unusable_replica(view, row, me),
         LocalReplica::Halted(halted) if row.abandoned.contains(&halted.group_id) => {
             Some(Step::Recover(RecoveryStep::SetAside))
         }

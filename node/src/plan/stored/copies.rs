@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(feature = "sled")]
 use super::layout::Layout;
-use super::owned_slots::{HOLDINGS, Holdings};
+use super::owned_slots::{OWNED_SLOTS, OwnedSlots};
 use super::rows;
 
 /// The key of a group's *leftovers* in its own table: the copies that a recovery brought back, although the plan assigns
-/// their slots to another group. This row changes only together with the [`Holdings`].
+/// their slots to another group. This row changes only together with the [`OwnedSlots`].
 pub(crate) const LEFTOVERS: PlanKey = (rows::SETTLING, 0);
 
 /// A group's copy of the rows of some slots. Changing this type needs a new cluster version.
@@ -42,25 +42,25 @@ pub(crate) enum Stage {
 
 impl SlotCopy {
     /// All copies in a group with these `owned_slots` and `leftovers`. Some of them may have no slots.
-    pub(crate) fn all(holdings: &Holdings, leftovers: Vec<Self>) -> Vec<Self> {
-        let arriving = holdings.arriving();
-        let whole = holdings.whole();
-        let frozen = &whole - &holdings.served;
+    pub(crate) fn all(owned_slots: &OwnedSlots, leftovers: Vec<Self>) -> Vec<Self> {
+        let arriving = owned_slots.arriving();
+        let whole = owned_slots.whole();
+        let frozen = &whole - &owned_slots.served;
 
         // The first chunk of a move deletes any leftovers of its slots, but they may still be listed.
         let mut copies = Self::without(leftovers, &(&arriving | &whole));
-        let epoch = holdings.epoch;
+        let epoch = owned_slots.epoch;
         copies.push(Self { slots: arriving, epoch, stage: Stage::Arriving });
         copies.push(Self { slots: frozen, epoch, stage: Stage::Frozen });
-        copies.push(Self { slots: holdings.served.clone(), epoch, stage: Stage::Served });
+        copies.push(Self { slots: owned_slots.served.clone(), epoch, stage: Stage::Served });
         copies
     }
 
     /// All copies that a group's own `table` records. `None` if the group does not check keys.
     pub(crate) fn in_table(table: &PlanTable) -> Option<Vec<Self>> {
-        let holdings = rows::read(table, HOLDINGS)?;
+        let owned_slots = rows::read(table, OWNED_SLOTS)?;
         let leftovers = rows::read(table, LEFTOVERS).unwrap_or_default();
-        Some(Self::all(&holdings, leftovers))
+        Some(Self::all(&owned_slots, leftovers))
     }
 
     /// Whether this copy has all rows of its slots.

@@ -72,7 +72,7 @@ impl Position {
     }
 }
 
-/// A step of an early copy, attached to an edit of the source's or the target's holdings.
+/// A step of an early copy, attached to an edit of the source's or the target's owned slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CopyStep {
     /// The source starts to journal its writes to `slots`. It deletes the journal if that grows beyond `most_bytes`.

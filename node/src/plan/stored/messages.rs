@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::copies::{LEFTOVERS, SlotCopy};
 use super::copying::{Cursor, Position};
 use super::losses::Gap;
-use super::owned_slots::{Content, HOLDINGS, Holdings, RowChange};
+use super::owned_slots::{Content, OWNED_SLOTS, OwnedSlots, RowChange};
 
 /// A request to a planned group. The sender does not need a replica of that group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -150,10 +150,10 @@ pub(crate) struct Part {
 }
 
 /// A group's report on its slots, taken after a linearizable read. Edits of the group are based on a survey, and fail if
-/// the group's [`Holdings`] were written since.
+/// the group's [`OwnedSlots`] were written since.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Survey {
-    /// The [`HOLDINGS`] row. `None` if the group does not check keys.
+    /// The [`OWNED_SLOTS`] row. `None` if the group does not check keys.
     pub(crate) row: Option<PlanRow>,
     /// The group's [last history cut](super::owned_slots::last_cut).
     pub(crate) cut: u64,
@@ -176,14 +176,14 @@ pub(crate) struct Survey {
 
 impl Survey {
     /// The group's owned slots, even if a history cut has invalidated them.
-    pub(crate) fn holdings(&self) -> Option<Holdings> {
+    pub(crate) fn owned_slots(&self) -> Option<OwnedSlots> {
         let row = self.row.as_ref()?;
         codec::decode_value(&row.value).ok()
     }
 
     /// The group's owned slots, unless a history cut has invalidated them.
-    pub(crate) fn reconciled(&self) -> Option<Holdings> {
-        self.holdings().filter(|holdings| holdings.cut == self.cut)
+    pub(crate) fn reconciled(&self) -> Option<OwnedSlots> {
+        self.owned_slots().filter(|owned_slots| owned_slots.cut == self.cut)
     }
 
     /// The group's leftovers. Empty if they were not requested.
@@ -192,40 +192,40 @@ impl Survey {
         codec::decode_value(&row.value).unwrap_or_default()
     }
 
-    /// The edits that write `owned_slots` and apply `change`. They have no effect if the group's holdings were written after
+    /// The edits that write `owned_slots` and apply `change`. They have no effect if the group's owned slots were written after
     /// this survey.
-    pub(crate) fn edits(&self, holdings: &Holdings, change: &RowChange) -> Vec<PlanEdit> {
+    pub(crate) fn edits(&self, owned_slots: &OwnedSlots, change: &RowChange) -> Vec<PlanEdit> {
         let table = PlanTable::of(self.row.iter().cloned().collect()).expect("one row is there once");
-        let write_holdings = table.edit(HOLDINGS, Some(codec::encode_value(holdings)));
+        let write_owned_slots = table.edit(OWNED_SLOTS, Some(codec::encode_value(owned_slots)));
         if *change == RowChange::default() {
-            return vec![write_holdings];
+            return vec![write_owned_slots];
         }
         // An attachment must be the first edit in its entry.
-        vec![write_holdings.attachment(change.encode()), write_holdings]
+        vec![write_owned_slots.attachment(change.encode()), write_owned_slots]
     }
 
-    /// Like [`edits`](Self::edits), but also writes `leftovers`. That row never changes without the holdings, so either
+    /// Like [`edits`](Self::edits), but also writes `leftovers`. That row never changes without the owned slots, so either
     /// all edits take effect or none does.
     pub(crate) fn edits_with(
         &self,
-        holdings: &Holdings,
+        owned_slots: &OwnedSlots,
         change: &RowChange,
         leftovers: &[SlotCopy],
     ) -> Vec<PlanEdit> {
-        let mut edits = self.edits(holdings, change);
+        let mut edits = self.edits(owned_slots, change);
         if leftovers != self.leftovers() {
-            // The edit of the holdings must stay last. It changes that row's generation, which would fail this edit.
-            let before_holdings = edits.len() - 1;
-            edits.insert(before_holdings, self.write_leftovers(leftovers));
+            // The edit of the owned slots must stay last. It changes that row's generation, which would fail this edit.
+            let before_owned_slots = edits.len() - 1;
+            edits.insert(before_owned_slots, self.write_leftovers(leftovers));
         }
         edits
     }
 
-    /// The edit that replaces the leftovers, provided that neither they nor the holdings were written after this survey.
+    /// The edit that replaces the leftovers, provided that neither they nor the owned slots were written after this survey.
     fn write_leftovers(&self, leftovers: &[SlotCopy]) -> PlanEdit {
         let rows = self.row.iter().chain(&self.leftovers).cloned().collect();
         let table = PlanTable::of(rows).expect("the two rows have different keys");
         let value = if leftovers.is_empty() { None } else { Some(codec::encode_value(&leftovers)) };
-        table.edit(LEFTOVERS, value).relying_on(&table, HOLDINGS)
+        table.edit(LEFTOVERS, value).relying_on(&table, OWNED_SLOTS)
     }
 }

@@ -1,4 +1,4 @@
-//! The slots that a group owns ([`Holdings`]), and the check that keeps it from serving any others ([`Gate`]).
+//! The slots that a group owns ([`OwnedSlots`]), and the check that keeps it from serving any others ([`Gate`]).
 //!
 //! Each planned group stores its owned slots in a row of its own table, so they change in log order with its commands.
 //! [`admit`] runs inside `apply`, which gives these guarantees:
@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::copying::{CopyStep, Staged};
 use super::losses::{Gap, Losses};
 
-/// The key of the [`Holdings`] in a planned group's own table. The entry that first writes this row enables key checks.
-pub(crate) const HOLDINGS: PlanKey = (5, 0);
+/// The key of the [`OwnedSlots`] in a planned group's own table. The entry that first writes this row enables key checks.
+pub(crate) const OWNED_SLOTS: PlanKey = (5, 0);
 
 /// The reason that a replica without tables gives when it stops, rather than risk diverging from the others.
 pub(crate) const NEEDS_TABLES: &str =
@@ -27,7 +27,7 @@ pub(crate) const NEEDS_TABLES: &str =
 
 /// The slots that a group owns, and its part in the current move.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Holdings {
+pub(crate) struct OwnedSlots {
     /// The plan's epoch at the group's last step.
     pub(crate) epoch: u64,
     /// The group's [last history cut](last_cut) when this row was reconciled with the plan. After a later cut, the group
@@ -45,7 +45,7 @@ pub(crate) struct Holdings {
     pub(crate) losses: Losses,
 }
 
-impl Holdings {
+impl OwnedSlots {
     /// The stream of rows that the group is receiving, and how many of its bytes have arrived.
     pub(crate) fn received(&self) -> Option<(Content, u64)> {
         match self.transit {
@@ -88,7 +88,7 @@ impl Holdings {
 }
 
 /// Whether the `former` owner of `slots` may have rows that their current `owner` has lost.
-pub(crate) fn may_be_the_only_copy(slots: &SlotSet, former: &Holdings, owner: &Holdings) -> bool {
+pub(crate) fn may_be_the_only_copy(slots: &SlotSet, former: &OwnedSlots, owner: &OwnedSlots) -> bool {
     let at_risk = &owner.lost_since(former) & slots;
     !at_risk.is_empty()
 }
@@ -149,7 +149,7 @@ impl Clock {
     }
 }
 
-/// A change to a group's rows. It is attached to an edit of the [`Holdings`], and either both take effect or neither does.
+/// A change to a group's rows. It is attached to an edit of the [`OwnedSlots`], and either both take effect or neither does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RowChange {
     /// Makes the edit fail if a plain (not slotted) table has rows, because a move would leave them behind.
@@ -195,7 +195,7 @@ pub(crate) fn last_cut(cuts: &[HistoryCut]) -> u64 {
 
 /// Decides which requests a group with key checks accepts.
 pub(crate) struct Gate {
-    holdings: Holdings,
+    owned_slots: OwnedSlots,
     /// False after a history cut, until the driver has decided which slots the group still owns.
     pub(crate) is_reconciled: bool,
 }
@@ -215,20 +215,20 @@ impl Gate {
     /// # Panics
     /// If the row cannot be decoded. A replica that continued without the check would diverge from the others.
     pub(crate) fn of(table: &PlanTable, cuts: impl FnOnce() -> Vec<HistoryCut>) -> Option<Self> {
-        let row = table.get(HOLDINGS)?;
-        let holdings: Holdings = codec::decode_value(&row.value)
+        let row = table.get(OWNED_SLOTS)?;
+        let owned_slots: OwnedSlots = codec::decode_value(&row.value)
             .expect("another program has written the slots of this group: run that one");
-        let is_reconciled = holdings.cut == last_cut(&cuts());
-        Some(Self { holdings, is_reconciled })
+        let is_reconciled = owned_slots.cut == last_cut(&cuts());
+        Some(Self { owned_slots, is_reconciled })
     }
 
     /// The slots whose rows a request may use: the slot of its `key`, or all served slots if it has no key. Returns `None`
     /// if the group must refuse the request.
     pub(crate) fn slots_for(&self, key: Option<Key>) -> Option<SlotSet> {
-        if !self.is_reconciled || self.holdings.is_closed {
+        if !self.is_reconciled || self.owned_slots.is_closed {
             return None;
         }
-        let served = &self.holdings.served;
+        let served = &self.owned_slots.served;
         let Some(key) = key else { return Some(served.clone()) };
         let slot = key.slot();
         if !served.contains(slot) {
@@ -239,12 +239,12 @@ impl Gate {
 
     /// The history cut that lost this `version` of `slot`, in this group or in a former owner of the slot.
     pub(crate) fn cut(&self, slot: u16, version: u64) -> Option<HistoryCut> {
-        self.holdings.losses.cut(slot, version)
+        self.owned_slots.losses.cut(slot, version)
     }
 
     /// How far an entry's version is ahead of its log index.
-    pub(crate) fn lead_of_versions(&self) -> u64 {
-        let clock = self.holdings.clock;
+    pub(crate) fn version_offset(&self) -> u64 {
+        let clock = self.owned_slots.clock;
         clock.floor.saturating_sub(clock.at)
     }
 }
@@ -265,6 +265,6 @@ pub(crate) fn admit<A: Protocol>(
     let keys = A::keys()
         .expect("this group checks keys, and this program has none: run one whose `keys` returns them");
     let allowed = gate.slots_for(keys.of_command(command)).ok_or(SessionError::Moved)?;
-    let slots = if gate.holdings.limits_rows { Some(allowed) } else { None };
-    Ok(Scope { slots, version: gate.holdings.clock.version(index) })
+    let slots = if gate.owned_slots.limits_rows { Some(allowed) } else { None };
+    Ok(Scope { slots, version: gate.owned_slots.clock.version(index) })
 }

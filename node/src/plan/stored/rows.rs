@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 // A row's key is a kind and a number. The `u8` constants are kinds with one row per node or per group. Rows are in group
-// 0's table unless stated otherwise. Three kinds are defined elsewhere: 5 is `HOLDINGS`, 10 is `REHASH`, and 11 is in
+// 0's table unless stated otherwise. Three kinds are defined elsewhere: 5 is `OWNED_SLOTS`, 10 is `REHASH`, and 11 is in
 // `copying`.
 
 /// The [`Layout`](super::layout::Layout). The plan exists once this row does.
@@ -272,7 +272,7 @@ impl GroupRow {
     ///
     /// # Panics
     /// If the group is complete. It may have data, and the replicas of an abandoned id are deleted.
-    pub(crate) fn begun_anew(&self) -> Self {
+    pub(crate) fn restarted(&self) -> Self {
         assert!(!self.is_complete(), "a complete group is never created again: {self:?}");
         Self {
             wanted: self.wanted.clone(),
@@ -305,7 +305,7 @@ impl GroupRow {
     /// The row that lets a restored or recovered `cluster` create the group again, empty.
     ///
     /// Any replica that the cluster's recovery kept has the cluster's id, and was never open. Abandoning that id deletes it.
-    pub(crate) fn made_anew(&self, cluster: ClusterId) -> Self {
+    pub(crate) fn recreated_in(&self, cluster: ClusterId) -> Self {
         Self {
             abandoned: with_former_id(&self.abandoned, Some(cluster)),
             emptied_by: Some(cluster),
@@ -315,7 +315,7 @@ impl GroupRow {
 
     /// Gives up on the recovery source, so that another can be chosen. It may already have started the new group, so that
     /// group's id is marked as replaced.
-    pub(crate) fn without_heir(mut self) -> Self {
+    pub(crate) fn without_source(mut self) -> Self {
         let source = self.recovery.as_mut().and_then(|recovery| recovery.heir.take());
         self.replaced = with_former_id(&self.replaced, source.map(|source| source.group_id));
         self
@@ -333,7 +333,7 @@ pub(crate) struct Recovering {
     /// The stores that have durably halted, each with its last readable entry. Also holds the entry of [`REQUEST_STORE`].
     pub(crate) halted: Vec<(StoreId, Option<LogId<u64>>)>,
     /// The recovery source, once it has been chosen.
-    pub(crate) heir: Option<Heir>,
+    pub(crate) heir: Option<RecoverySource>,
 }
 
 /// A store id that no replica has. Its entry in [`Recovering::halted`] holds the last log id that the operator's request
@@ -368,7 +368,7 @@ impl Recovering {
 
 /// The recovery source: the best survivor, with the new store and group ids under which it recreates the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Heir {
+pub(crate) struct RecoverySource {
     pub(crate) claim: Claim,
     pub(crate) group_id: ClusterId,
 }

@@ -24,7 +24,7 @@ use crate::plan::stored::copying::{Position, Staged};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
-use crate::plan::stored::owned_slots::{Content, HOLDINGS, Holdings, RowChange};
+use crate::plan::stored::owned_slots::{Content, OWNED_SLOTS, OwnedSlots, RowChange};
 
 /// The groups that can own slots. Group 3 starts without any.
 pub(crate) const GROUPS: [u64; 3] = [1, 2, 3];
@@ -70,34 +70,35 @@ impl Point {
 
     pub(crate) fn survey(&self) -> Survey {
         let applied = self.entry.log_id.index;
-        Survey { row: self.table.get(HOLDINGS).cloned(), applied, has_tables: true, ..Survey::default() }
+        Survey { row: self.table.get(OWNED_SLOTS).cloned(), applied, has_tables: true, ..Survey::default() }
     }
 
-    pub(crate) fn holdings(&self) -> Holdings {
-        self.survey().holdings().expect("the group checks keys")
+    pub(crate) fn owned_slots(&self) -> OwnedSlots {
+        self.survey().owned_slots().expect("the group checks keys")
     }
 
     /// What a group that is recovered with this state serves under `layout`. Fails if it serves partial rows, or forgets
     /// any that it has.
     pub(crate) fn served_after_recovery(&self, layout: &Layout, group: u64) -> SlotSet {
         let survey = Survey { cut: 1, ..self.survey() };
-        let mut holdings = recovered::reconciled(layout, group, &survey, 0);
-        assert_eq!(holdings.cut, survey.cut, "the group would go on refusing all keys");
-        let Some(copies) = SlotCopy::in_table(&self.table) else { return holdings.served };
-        let (leftovers, emptied) = recovered::sort_out(copies, &mut holdings);
+        let mut owned_slots = recovered::reconciled(layout, group, &survey, 0);
+        assert_eq!(owned_slots.cut, survey.cut, "the group would go on refusing all keys");
+        let Some(copies) = SlotCopy::in_table(&self.table) else { return owned_slots.served };
+        let (leftovers, emptied) = recovered::sort_out(copies, &mut owned_slots);
         let left_over = SlotCopy::slots(&leftovers, |_| true);
         for slot in self.rows.keys() {
             assert!(!emptied.contains(*slot), "group {group} deletes the rows of slot {slot}");
-            let is_tracked = holdings.whole().contains(*slot) != left_over.contains(*slot);
+            let is_tracked = owned_slots.whole().contains(*slot) != left_over.contains(*slot);
             assert!(is_tracked, "group {group} must either own slot {slot} or list it as a leftover");
         }
         for slot in &self.partial {
-            assert!(!holdings.served.contains(*slot), "group {group} serves a part of slot {slot}");
-            let is_tracked =
-                emptied.contains(*slot) || left_over.contains(*slot) || holdings.arriving().contains(*slot);
+            assert!(!owned_slots.served.contains(*slot), "group {group} serves a part of slot {slot}");
+            let is_tracked = emptied.contains(*slot)
+                || left_over.contains(*slot)
+                || owned_slots.arriving().contains(*slot);
             assert!(is_tracked, "group {group} forgets that it has only a part of slot {slot}");
         }
-        holdings.served
+        owned_slots.served
     }
 }
 
@@ -133,8 +134,13 @@ impl Drop for History {
         }
         for group in GROUPS {
             for point in self.log(group) {
-                let slots = point.survey().holdings().map(|holdings| {
-                    format!("epoch {}, serves {}, has {}", holdings.epoch, holdings.served, holdings.whole())
+                let slots = point.survey().owned_slots().map(|owned_slots| {
+                    format!(
+                        "epoch {}, serves {}, has {}",
+                        owned_slots.epoch,
+                        owned_slots.served,
+                        owned_slots.whole()
+                    )
                 });
                 let kind = if point.is_write() { "write" } else { "edit" };
                 eprintln!("group {group}, {kind} {}: {slots:?}, rows {:?}", point.entry.log_id, point.rows);
@@ -148,8 +154,8 @@ impl History {
         let mut history = Self::begin(*[0.05, 0.2, 0.4].choose(rng).unwrap());
         for group in GROUPS {
             let served = history.tip(group).rows.keys().map(|slot| *slot..=*slot).collect();
-            let holdings = Holdings { served, limits_rows: true, ..Holdings::default() };
-            history.edit(rng, group, &holdings, &RowChange::default());
+            let owned_slots = OwnedSlots { served, limits_rows: true, ..OwnedSlots::default() };
+            history.edit(rng, group, &owned_slots, &RowChange::default());
         }
         history.enter(rng, Phase::Resting);
         let mut last_move_begins = 0;
@@ -234,7 +240,7 @@ impl History {
         self.set_layout(rng, &planned);
         self.enter(rng, Phase::Planned);
         if !is_copied_early && rng.random_ratio(1, 6) {
-            let declined = self.tip(moving.from).holdings().declining(epoch);
+            let declined = self.tip(moving.from).owned_slots().declining(epoch);
             self.edit(rng, moving.from, &declined, &RowChange::default());
             self.enter(rng, Phase::Declined);
         } else {
@@ -259,14 +265,14 @@ impl History {
             self.set_layout(rng, &self.layout().with_moves(|moves| moves.epoch = 1));
         }
         let staged = Staged { slots: moving.slots(), journal: 1, cut: 0, at: Position::first(), mark: 1 };
-        let source = self.tip(moving.from).holdings();
-        let target = self.tip(moving.to).holdings().staging(self.layout().epoch(), &source, staged);
+        let source = self.tip(moving.from).owned_slots();
+        let target = self.tip(moving.to).owned_slots().staging(self.layout().epoch(), &source, staged);
         self.edit(rng, moving.to, &target, &RowChange::default()).partial.extend(moving.range());
         self.enter(rng, Phase::Staged);
     }
 
     fn hand_over(&mut self, rng: &mut SmallRng, epoch: u64, moving: &SlotMove) {
-        let frozen = self.tip(moving.from).holdings().frozen(epoch, moving);
+        let frozen = self.tip(moving.from).owned_slots().frozen(epoch, moving);
         self.edit(rng, moving.from, &frozen, &RowChange { needs_all_slotted: true, ..RowChange::default() });
         self.enter(rng, Phase::Frozen);
 
@@ -282,7 +288,7 @@ impl History {
         self.set_layout(rng, &self.layout().with_owner(moving));
         self.enter(rng, Phase::Recorded);
 
-        let (dropped, deletion) = self.tip(moving.from).holdings().dropped(moving);
+        let (dropped, deletion) = self.tip(moving.from).owned_slots().dropped(moving);
         self.edit(rng, moving.from, &dropped, &deletion)
             .rows
             .retain(|slot, _| !moving.range().contains(slot));
@@ -294,9 +300,9 @@ impl History {
         let content = Content { length: 2, checksum: 0 };
         let shipment = Shipment::of(epoch, moving, &self.tip(moving.from).survey(), content);
         let target = self.tip(moving.to);
-        let (holdings, change) =
-            shipment.piece(&target.survey(), &target.holdings(), offset, Bytes::from("x"));
-        self.edit(rng, moving.to, &holdings, &change)
+        let (owned_slots, change) =
+            shipment.piece(&target.survey(), &target.owned_slots(), offset, Bytes::from("x"));
+        self.edit(rng, moving.to, &owned_slots, &change)
     }
 
     /// The last entry has begun `phase`. Clients may write during it.
@@ -305,7 +311,8 @@ impl History {
         self.moments.last_mut().unwrap().phase = phase;
         while rng.random_bool(self.write_rate) {
             let slot = *[0, 0, 0, 1, 2, 9_000, 9_001, 9_002].choose(rng).unwrap();
-            let server = GROUPS.into_iter().find(|group| self.tip(*group).holdings().served.contains(slot));
+            let server =
+                GROUPS.into_iter().find(|group| self.tip(*group).owned_slots().served.contains(slot));
             if let Some(group) = server {
                 let entry = write_entry(self.draw_next_id(rng, group));
                 *self.append(group, entry).rows.get_mut(&slot).unwrap() += 1;
@@ -322,10 +329,10 @@ impl History {
         &mut self,
         rng: &mut SmallRng,
         group: u64,
-        holdings: &Holdings,
+        owned_slots: &OwnedSlots,
         change: &RowChange,
     ) -> &mut Point {
-        let edits = self.tip(group).survey().edits(holdings, change);
+        let edits = self.tip(group).survey().edits(owned_slots, change);
         self.append_edits(rng, group, &edits)
     }
 

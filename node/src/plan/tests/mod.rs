@@ -19,7 +19,7 @@ use openraft_engine::{BasicNode, ClusterId, LogId, Membership, StoreId, StoredMe
 
 use crate::cluster::inventory::tests::cluster;
 use crate::cluster::node_inventory::{Checked, HeldReplica, Readable};
-use crate::plan::decide::blockers::Hindrances;
+use crate::plan::decide::blockers::Blockers;
 use crate::plan::decide::recovery::findings::Findings;
 use crate::plan::decide::recovery::steps::{self as recovering, Halted, RecoveryStep};
 use crate::plan::decide::retirement::Retirement;
@@ -29,7 +29,7 @@ use crate::plan::decide::{placing, voters};
 use crate::plan::driver::watch::Watch;
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::rows::{
-    self, Claim, GroupRow, Heir, LAYOUT, Members, NodeRow, NodeState, Recovering, Seat, Stage,
+    self, Claim, GroupRow, LAYOUT, Members, NodeRow, NodeState, Recovering, RecoverySource, Seat, Stage,
 };
 use crate::plan::stored::view::View;
 use crate::{LostGroup, LostState};
@@ -90,7 +90,7 @@ fn held(row: &GroupRow, id: u64, leader: u64) -> Held {
 struct Bench {
     view: View,
     presences: Presences,
-    hindrances: Hindrances,
+    blockers: Blockers,
     index: u64,
 }
 
@@ -108,7 +108,7 @@ impl Bench {
         let mut bench = Self {
             view,
             presences: Presences { are_known: true, ..Presences::default() },
-            hindrances: Hindrances::default(),
+            blockers: Blockers::default(),
             index: 0,
         };
         bench.apply(&[rows::write(&bench.view.table, LAYOUT, &layout)]);
@@ -151,7 +151,7 @@ impl Bench {
     }
 
     fn decide(&mut self) -> usize {
-        self.apply(&placing::decide(&self.view, &self.presences, &self.hindrances, CLUSTER))
+        self.apply(&placing::decide(&self.view, &self.presences, &self.blockers, CLUSTER))
     }
 
     /// Lets the driver decide and the nodes follow, until nothing is left to do. Returns how many replicas moved.
@@ -218,16 +218,16 @@ fn replicas_are_spread_evenly_and_over_all_zones_as_the_cluster_grows() {
 fn a_node_without_room_gets_no_replica_and_keeps_those_that_it_has() {
     let mut bench = Bench::new(20, 5, 0);
     bench.run();
-    bench.hindrances.full.insert(5);
+    bench.blockers.full.insert(5);
     bench.drain(4);
     bench.run();
     assert_eq!(bench.loads(), [16, 16, 16, 0, 12]);
 
     let mut new = Bench::new(20, 4, 0);
-    new.hindrances.full.insert(4);
+    new.blockers.full.insert(4);
     new.run();
     assert_eq!(new.loads(), [20, 20, 20, 0]);
-    new.hindrances.full.clear();
+    new.blockers.full.clear();
     new.run();
     assert_eq!(new.loads(), [15; 4]);
 }
@@ -238,12 +238,12 @@ fn a_move_that_makes_no_progress_gets_another_target() {
     bench.set(1, &GroupRow { wanted: vec![1, 2, 4], ..on(&[1, 2, 3]) });
     bench.drain(3);
     let (mut watch, at) = (Watch::default(), |seconds| Timestamp::ZERO + Duration::from_secs(seconds));
-    watch.note_moves(&bench.view, &bench.presences, at(0));
+    watch.record_moves(&bench.view, &bench.presences, at(0));
     // The last two transfers begin again, and get no further than the second.
     for (seconds, bytes, target) in [(200, 10, 4), (400, 20, 4), (699, 5, 4), (700, 20, 5)] {
         let held = HeldReplica { received_bytes: Some(bytes), ..HeldReplica::default() };
-        watch.note_progress((GROUP_ID, 4), Some(&held), at(seconds));
-        bench.hindrances = watch.hindrances();
+        watch.record_progress((GROUP_ID, 4), Some(&held), at(seconds));
+        bench.blockers = watch.blockers();
         bench.decide();
         assert_eq!(bench.view.group(1).unwrap().wanted, [1, 2, target], "after {seconds} s");
     }
@@ -294,7 +294,7 @@ fn the_edits_of_a_deposed_driver_fail_after_those_of_its_successor_and_after_a_d
     let mut bench = Bench::new(1, 5, 0);
     bench.set(1, &on(&[1, 2, 3]));
     bench.drain(1);
-    let old = placing::decide(&bench.view, &bench.presences, &bench.hindrances, CLUSTER);
+    let old = placing::decide(&bench.view, &bench.presences, &bench.blockers, CLUSTER);
     let before = bench.view.clone();
     assert_eq!((bench.decide(), bench.apply(&old)), (1, 0));
     let target = bench.view.group(1).unwrap().wanted[2];
@@ -389,7 +389,7 @@ fn a_node_is_dead_only_if_no_majority_has_heard_it_for_the_whole_time() {
     let mut silences = Silences::new(&bench.view, Duration::from_secs(600), at(0));
     let dead = (0..30).find(|minute| {
         for node in silences.note(&bench.view, |id| id != 3, at(*minute)) {
-            silences.note_answers(node, *minute != 4, at(*minute));
+            silences.record_answers(node, *minute != 4, at(*minute));
         }
         silences.presences(&bench.view, at(*minute)).of(3) == Presence::Dead
     });
@@ -407,7 +407,7 @@ fn the_last_node_that_comes_back_from_a_partition_is_not_dead_meanwhile() {
             for node in
                 silences.note(&bench.view, |id| id != 3 && (id != 4 || !(cut..1_210).contains(second)), now)
             {
-                silences.note_answers(node, node == 3 || *second < heard, now);
+                silences.record_answers(node, node == 3 || *second < heard, now);
             }
             silences.presences(&bench.view, now).of(3) == Presence::Dead
         };
@@ -426,7 +426,7 @@ fn a_return_counts_again_after_the_voters_have_heard_the_silent_node() {
         let now = Timestamp::ZERO + Duration::from_secs(*second);
         let is_4_up = (400..1_000).contains(second) || *second >= 2_000;
         for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || is_4_up), now) {
-            silences.note_answers(node, node == 4 || *second >= 1_000, now);
+            silences.record_answers(node, node == 4 || *second >= 1_000, now);
         }
         is_4_up && silences.presences(&bench.view, now).of(3) == Presence::Dead
     };
@@ -441,7 +441,7 @@ fn a_node_that_comes_and_goes_keeps_no_other_one_alive() {
     let is_3_dead_beside_4 = |second: u64| {
         let now = Timestamp::ZERO + Duration::from_secs(second);
         for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || is_4_up(second)), now) {
-            silences.note_answers(node, true, now);
+            silences.record_answers(node, true, now);
         }
         is_4_up(second) && silences.presences(&bench.view, now).of(3) == Presence::Dead
     };
@@ -452,7 +452,7 @@ fn a_node_that_comes_and_goes_keeps_no_other_one_alive() {
 fn the_stored_form_of_the_rows_never_changes() {
     let group = GroupRow { abandoned: vec![ClusterId(9)], declined: vec![4], ..on(&[2]) };
     assert_eq!(codec::encode_value(&group), [2, 7, 1, 2, 1, 2, 2, 102, 1, 2, 102, 1, 5, 1, 9, 1, 4, 0, 0, 0]);
-    let heir = Some(Heir { claim: me(2).claim(store(8)), group_id: ClusterId(6) });
+    let heir = Some(RecoverySource { claim: me(2).claim(store(8)), group_id: ClusterId(6) });
     let halted = vec![(store(102), Some(LogId::new(3, 2, 40)))];
     let recovery = Some(Recovering { ordered_by: CLUSTER, may_be_empty: true, halted, heir });
     let lost =
@@ -491,8 +491,8 @@ fn a_node_with_a_useless_replica_is_passed_over_until_that_is_gone() {
     let mut bench = Bench::new(1, 5, 0);
     let moving = GroupRow { wanted: vec![1, 2, 4], ..on(&[1, 2, 3]) };
     bench.drain(3);
-    assert_eq!(steps::with_useless_replica(&bench.view, &moving, me(2)), None);
-    let Some(Step::Record(row)) = steps::with_useless_replica(&bench.view, &moving, me(4)) else { panic!() };
+    assert_eq!(steps::with_unusable_replica(&bench.view, &moving, me(2)), None);
+    let Some(Step::Record(row)) = steps::with_unusable_replica(&bench.view, &moving, me(4)) else { panic!() };
     bench.set(1, &row);
     bench.decide();
     let row = bench.view.group(1).unwrap();
@@ -508,7 +508,7 @@ fn a_recovered_cluster_creates_no_group_and_enters_those_that_it_has() {
     let (mut bench, recovered) = (Bench::new(3, 3, 0), Me { cluster_id: ClusterId(2), ..me(1) });
     let planned = GroupRow { wanted: vec![1, 2, 9], ..GroupRow::default() };
     bench.set(1, &planned);
-    assert_eq!(placing::decide(&bench.view, &bench.presences, &bench.hindrances, recovered.cluster_id), []);
+    assert_eq!(placing::decide(&bench.view, &bench.presences, &bench.blockers, recovered.cluster_id), []);
     assert_eq!(steps::without_replica(&bench.view, &planned, recovered), None);
     let kept = Held { group_id: Some(recovered.cluster_id), ..held(&on(&[1]), 1, 1) };
     let entered = GroupRow { stage: Stage::Complete(recovered.cluster_id), ..on(&[1]) };
@@ -589,7 +589,7 @@ fn an_heir_without_the_data_does_not_pass_for_the_group_and_each_id_is_later_tha
     assert_eq!(step_of_halted(&bench, &done, 2), None, "the heir is the only copy");
     let grown = GroupRow { stage: done.stage, replaced: done.replaced.clone(), ..on(&[1, 3]) };
     assert_eq!(step_of_halted(&bench, &grown, 2), Some(Step::Recover(RecoveryStep::SetAside)));
-    for later in [done.next_id(0), row.without_heir().next_id(0), done.replaced().begun_anew().next_id(0)] {
+    for later in [done.next_id(0), row.without_source().next_id(0), done.replaced().restarted().next_id(0)] {
         assert!(rows::generation(later) > rows::generation(first));
     }
 }
@@ -755,7 +755,7 @@ fn a_survivor_that_reads_more_than_it_has_reported_says_so_and_damage_lets_no_gr
 #[test]
 fn a_group_restarts_empty_only_if_the_operator_allowed_it_and_no_recovery_source_was_chosen() {
     let bench = Bench::new(1, 3, 0);
-    let source = Heir { claim: me(2).claim(store(8)), group_id: ClusterId(6) };
+    let source = RecoverySource { claim: me(2).claim(store(8)), group_id: ClusterId(6) };
     let cases =
         [(true, None, true), (false, None, false), (true, Some(source), false), (false, Some(source), false)];
     for (may_be_empty, heir, expected) in cases {

@@ -272,7 +272,7 @@ impl<'a> Case<'a> {
                 served.insert(group, point.served_after_recovery(&layout, group));
             } else {
                 points.insert(group, self.history.tip(group));
-                served.insert(group, self.history.tip(group).holdings().served);
+                served.insert(group, self.history.tip(group).owned_slots().served);
             }
         }
         for slot in SLOTS {

@@ -15,7 +15,7 @@ use crate::plan::stored::layout::Layout;
 use crate::plan::stored::losses::{Gap, Losses};
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::{Goal, Obstacle, SlotMove};
-use crate::plan::stored::owned_slots::{Clock, Content, HOLDINGS, Holdings, RowChange, Transit};
+use crate::plan::stored::owned_slots::{Clock, Content, OWNED_SLOTS, OwnedSlots, RowChange, Transit};
 
 fn layout(groups: u16) -> Layout {
     Layout { slots: SlotMap::even(groups), replicas: 3, begun_by: None, is_adopted: false, moves: None }
@@ -78,7 +78,7 @@ fn versions_rise_over_a_cut_without_counting_its_gap() {
     assert_eq!(advanced, (1_003, vec![Gap { kept: 110, resumed: 1_000 }]));
 }
 
-fn reconciled(layout: &Layout, group: u64, survey: &Survey) -> (Holdings, RowChange) {
+fn reconciled(layout: &Layout, group: u64, survey: &Survey) -> (OwnedSlots, RowChange) {
     (recovered::reconciled(layout, group, survey, 0), RowChange::default())
 }
 
@@ -94,7 +94,7 @@ struct Group {
 impl Group {
     fn survey(&self) -> Survey {
         Survey {
-            row: self.table.get(HOLDINGS).cloned(),
+            row: self.table.get(OWNED_SLOTS).cloned(),
             leftovers: self.table.get(LEFTOVERS).cloned(),
             cut: self.id,
             applied: self.applied,
@@ -102,9 +102,9 @@ impl Group {
         }
     }
 
-    fn write(&mut self, seen: &Survey, (holdings, change): &(Holdings, RowChange)) {
+    fn write(&mut self, seen: &Survey, (owned_slots, change): &(OwnedSlots, RowChange)) {
         self.applied += 1;
-        self.table.apply(self.applied, &PlanEdit::encode(&seen.edits(holdings, change)));
+        self.table.apply(self.applied, &PlanEdit::encode(&seen.edits(owned_slots, change)));
     }
 }
 
@@ -112,7 +112,7 @@ impl Group {
 #[allow(clippy::large_enum_variant)]
 enum Edit {
     /// It needs the group to have the id of the survey.
-    Group(u64, Survey, (Holdings, RowChange)),
+    Group(u64, Survey, (OwnedSlots, RowChange)),
     /// It needs the plan and the ids of these groups to be unchanged.
     Plan(Layout, Layout, Vec<(u64, u64)>),
 }
@@ -155,8 +155,10 @@ impl Cluster {
             source.as_ref().map(|it| &it.0),
             target.as_ref().map(|it| &it.0),
         )?;
-        let of_source = |new: &dyn Fn(&Holdings) -> (Holdings, RowChange)| {
-            source.as_ref().map(|(holdings, found)| Edit::Group(moving.from, found.clone(), new(holdings)))
+        let of_source = |new: &dyn Fn(&OwnedSlots) -> (OwnedSlots, RowChange)| {
+            source
+                .as_ref()
+                .map(|(owned_slots, found)| Edit::Group(moving.from, found.clone(), new(owned_slots)))
         };
         match step {
             Step::Freeze if chance.is_multiple_of(4) => {
@@ -165,13 +167,13 @@ impl Cluster {
             Step::Freeze => of_source(&|it| (it.frozen(epoch, &moving), RowChange::default())),
             Step::Drop => of_source(&|it| it.dropped(&moving)),
             Step::Copy | Step::BeginEmpty => {
-                let ((holdings, found), content) = (target?, Content { length: 2, checksum: 0 });
-                let offset = holdings.received().map_or(0, |(_, received)| received);
+                let ((owned_slots, found), content) = (target?, Content { length: 2, checksum: 0 });
+                let offset = owned_slots.received().map_or(0, |(_, received)| received);
                 let shipment = Shipment::of(epoch, &moving, &source?.1, content);
                 Some(Edit::Group(
                     moving.to,
                     found.clone(),
-                    shipment.piece(&found, &holdings, offset, Bytes::from_static(b"x")),
+                    shipment.piece(&found, &owned_slots, offset, Bytes::from_static(b"x")),
                 ))
             }
             Step::Record => plan(moving, layout.with_owner(&moving)),
@@ -196,7 +198,7 @@ impl Cluster {
     /// Whether no copy in `earlier` would displace the slots that another group serves now.
     fn outranks(&self, earlier: &Self) -> bool {
         let copies = earlier.groups.iter().filter_map(|(number, group)| {
-            Some((number, SlotCopy::all(&group.survey().holdings()?, Vec::new())))
+            Some((number, SlotCopy::all(&group.survey().owned_slots()?, Vec::new())))
         });
         let copies: Vec<_> = copies.collect();
         self.groups.iter().all(|(number, group)| {
@@ -257,7 +259,7 @@ fn no_slot_has_two_owners_whatever_late_drivers_and_recoveries_do() {
         }
         assert_eq!(now.served(), now.layout.slots.owners(), "seed {seed}");
         assert!(
-            now.groups.values().all(|group| group.survey().holdings().unwrap().transit == Transit::None),
+            now.groups.values().all(|group| group.survey().owned_slots().unwrap().transit == Transit::None),
             "seed {seed}"
         );
     }
@@ -266,11 +268,11 @@ fn no_slot_has_two_owners_whatever_late_drivers_and_recoveries_do() {
 #[test]
 fn after_a_recovery_of_the_cluster_each_slot_goes_to_the_latest_group_that_has_its_rows() {
     let survey = |epoch, served: &[(u16, u16)], transit| {
-        let (holdings, mut group) = (
-            Holdings { epoch, served: served.to_vec().into(), transit, ..Holdings::default() },
+        let (owned_slots, mut group) = (
+            OwnedSlots { epoch, served: served.to_vec().into(), transit, ..OwnedSlots::default() },
             Group::default(),
         );
-        group.write(&Survey::default(), &(holdings, RowChange::default()));
+        group.write(&Survey::default(), &(owned_slots, RowChange::default()));
         Some(group.survey())
     };
     let plan = layout(4).with_moves(|moves| moves.epoch = 2);
@@ -295,7 +297,7 @@ fn after_a_recovery_of_the_cluster_each_slot_goes_to_the_latest_group_that_has_i
     let left_over = [1, 2, 3].map(|group| {
         let survey = surveys[&group].as_ref().unwrap();
         let (copies, mut new) =
-            (SlotCopy::all(&survey.holdings().unwrap(), Vec::new()), reconciled(&agreed, group, survey).0);
+            (SlotCopy::all(&survey.owned_slots().unwrap(), Vec::new()), reconciled(&agreed, group, survey).0);
         SlotCopy::slots(&recovered::sort_out(copies, &mut new).0, |_| true).to_string()
     });
     assert_eq!(left_over, ["0-9", "none", "4096-4199"]);
@@ -303,11 +305,11 @@ fn after_a_recovery_of_the_cluster_each_slot_goes_to_the_latest_group_that_has_i
 
 #[test]
 fn a_group_to_which_slots_have_returned_outranks_their_lost_owner_in_the_same_epoch() {
-    let lost = Holdings { epoch: 2, served: (0..=9).into(), ..Holdings::default() };
+    let lost = OwnedSlots { epoch: 2, served: (0..=9).into(), ..OwnedSlots::default() };
     let donor = lost.clone().taking_back(&lost.served, &Survey::default(), 1_000);
-    let surveys = [(1, lost), (2, donor)].map(|(number, holdings)| {
+    let surveys = [(1, lost), (2, donor)].map(|(number, owned_slots)| {
         let mut group = Group::default();
-        group.write(&Survey::default(), &(holdings, RowChange::default()));
+        group.write(&Survey::default(), &(owned_slots, RowChange::default()));
         (number, Some(group.survey()))
     });
     assert_eq!(recovered::agreed(&layout(2), &surveys.into()).slots.group_of(0), 2);
@@ -367,15 +369,15 @@ fn a_move_is_cancelled_only_for_rows_that_it_would_pass_over() {
 #[test]
 fn a_group_neither_serves_nor_hands_over_slots_of_which_only_a_part_has_arrived() {
     let transit = Transit::Arriving { slots: (0..=9).into(), content: Content::default(), received: 1 };
-    let copies = SlotCopy::all(&Holdings { transit, ..Holdings::default() }, Vec::new());
+    let copies = SlotCopy::all(&OwnedSlots { transit, ..OwnedSlots::default() }, Vec::new());
     let (served, transit) = ((7..=20).into(), Transit::Leaving((5..=6).into()));
-    let mut new = Holdings { served, transit, ..Holdings::default() };
+    let mut new = OwnedSlots { served, transit, ..OwnedSlots::default() };
     let (leftovers, emptied) = recovered::sort_out(copies, &mut new);
     let shown =
         [SlotCopy::partial(&leftovers), emptied, new.served].map(|slots| slots.ranges().collect::<Vec<_>>());
     assert_eq!(shown, [vec![0..=4, 7..=9], [5..=6].into(), [10..=20].into()]);
     // Once they have arrived whole, the old record no longer counts.
-    let later = Holdings { served: (0..=9).into(), ..Holdings::default() };
+    let later = OwnedSlots { served: (0..=9).into(), ..OwnedSlots::default() };
     assert!(SlotCopy::partial(&SlotCopy::all(&later, leftovers)).is_empty());
 }
 
@@ -387,8 +389,8 @@ fn leftovers_change_only_together_with_the_holdings_and_keep_their_stored_form()
     for (index, written) in [(1, &leftovers[..]), (2, &[SlotCopy { epoch: 6, ..leftovers[0].clone() }])] {
         group
             .table
-            .apply(index, &PlanEdit::encode(&late.edits_with(&Holdings::default(), &unchanged, written)));
-        assert_eq!([HOLDINGS, LEFTOVERS].map(|key| group.table.generation(key)), [Some(1); 2]);
+            .apply(index, &PlanEdit::encode(&late.edits_with(&OwnedSlots::default(), &unchanged, written)));
+        assert_eq!([OWNED_SLOTS, LEFTOVERS].map(|key| group.table.generation(key)), [Some(1); 2]);
     }
     assert_eq!(*group.table.get(LEFTOVERS).unwrap().value, [1, 1, 3, 4, 5, 2]);
 }
@@ -402,13 +404,13 @@ fn a_group_that_has_begun_without_tables_limits_no_rows_before_its_first_move() 
     let first = of_first(&group, false);
     group.write(&Survey::default(), &first);
     // A replica that has migrated answers after a recovery.
-    let (holdings, _) = of_first(&group, true);
-    assert!(!holdings.limits_rows);
+    let (owned_slots, _) = of_first(&group, true);
+    assert!(!owned_slots.limits_rows);
     let moving = SlotMove { first: 0, last: 0, from: 1, to: 2 };
-    assert!(holdings.frozen(1, &moving).limits_rows);
+    assert!(owned_slots.frozen(1, &moving).limits_rows);
     assert!(reconciled(&layout.with_owner(&moving), 1, &group.survey()).0.limits_rows);
     let shipment = Shipment::of(1, &moving, &Survey::default(), Content::default());
-    assert!(shipment.piece(&group.survey(), &holdings, 0, Bytes::new()).0.limits_rows);
+    assert!(shipment.piece(&group.survey(), &owned_slots, 0, Bytes::new()).0.limits_rows);
 }
 
 #[test]
@@ -419,13 +421,13 @@ fn a_cut_goes_with_its_slots_to_their_next_group() {
     let first = reconciled(&layout, 1, &Survey { gaps: gaps.clone(), ..source.survey() });
     source.write(&Survey::default(), &(first.0.frozen(1, &moving), first.1));
     let shipment = Shipment::of(1, &moving, &source.survey(), Content::default());
-    let (arrived, _) = shipment.piece(&target.survey(), &Holdings::default(), 0, Bytes::new());
-    let is_lost = |holdings: &Holdings, slot, version| holdings.losses.cut(slot, version).is_some();
+    let (arrived, _) = shipment.piece(&target.survey(), &OwnedSlots::default(), 0, Bytes::new());
+    let is_lost = |owned_slots: &OwnedSlots, slot, version| owned_slots.losses.cut(slot, version).is_some();
     assert_eq!(
         [(9, 50), (9, 51), (10, 51)].map(|(slot, at)| is_lost(&arrived, slot, at)),
         [false, true, false]
     );
-    let (left, _) = source.survey().holdings().unwrap().dropped(&moving);
+    let (left, _) = source.survey().owned_slots().unwrap().dropped(&moving);
     assert_eq!([9, 10].map(|slot| is_lost(&left, slot, 51)), [false, true]);
     // The target is taken back to before it had them.
     let (emptied, _) = reconciled(&layout.with_owner(&moving), 2, &Survey { gaps, ..target.survey() });
@@ -441,7 +443,7 @@ fn the_stored_form_of_holdings_never_changes() {
         content: Content { length: 9, checksum: 10 },
         received: 11,
     };
-    let holdings = Holdings {
+    let owned_slots = OwnedSlots {
         epoch: 1,
         cut: 2,
         served: (3..=4).into(),
@@ -452,7 +454,7 @@ fn the_stored_form_of_holdings_never_changes() {
         losses,
     };
     assert_eq!(
-        codec::encode_value(&holdings),
+        codec::encode_value(&owned_slots),
         [1, 2, 1, 3, 4, 2, 1, 7, 8, 9, 10, 11, 5, 6, 1, 0, 1, 1, 12, 13, 14, 15]
     );
     let change = RowChange {

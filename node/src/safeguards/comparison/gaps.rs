@@ -76,7 +76,7 @@ impl Gap {
 
 impl Comparisons {
     /// Records the outcome of hashing the state of `group`, and returns the hash.
-    pub(crate) fn note_hash(&self, group: u64, hash: Result<u64, MissingHash>) -> Option<u64> {
+    pub(crate) fn record_hash(&self, group: u64, hash: Result<u64, MissingHash>) -> Option<u64> {
         let mut missing = self.missing_hashes.lock();
         match hash {
             Ok(hash) => {

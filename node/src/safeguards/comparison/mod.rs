@@ -33,7 +33,7 @@ use crate::host::Host;
 pub(crate) const HASHES_PATH: &str = "/node/v1/state-hashes";
 
 /// The default pause between two comparisons.
-pub(crate) const USUAL_PAUSE: Duration = Duration::from_secs(60);
+pub(crate) const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Hashes `value` for [`NodeBuilder::state_hash`](crate::NodeBuilder::state_hash). The result is the same on
 /// every platform and in every release.

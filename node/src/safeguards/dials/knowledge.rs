@@ -125,7 +125,7 @@ impl DialResults {
     }
 
     /// Records that node `id` has answered at `address`.
-    pub(crate) fn note_answer(&mut self, id: u64, address: &str) {
+    pub(crate) fn record_answer(&mut self, id: u64, address: &str) {
         // Forwarded requests call this too, so it allocates only if the address has changed.
         if self.last_working_addresses.get(&id).is_none_or(|known| known != address) {
             self.last_working_addresses.insert(id, address.to_owned());

@@ -235,7 +235,7 @@ impl DialTask {
             results.with_bad_disks.remove(&id);
         }
         if let Some(report) = report {
-            results.note_answer(id, address);
+            results.record_answer(id, address);
             match report.state_limit {
                 Some(bytes) => results.state_limits.insert(id, bytes),
                 None => results.state_limits.remove(&id),

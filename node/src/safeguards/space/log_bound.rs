@@ -289,8 +289,8 @@ impl WriteTracker {
 /// Passes the current sizes of the states to the budget.
 fn update_reserve(host: &Host, disk: &Disk) {
     if let Some(states) = &Capacity::on(host).states {
-        host.budget.note_state_sizes(disk, &states.footprints());
-        host.budget.note_unused_pages(states.unused_bytes());
+        host.budget.record_state_sizes(disk, &states.footprints());
+        host.budget.record_unused_pages(states.unused_bytes());
     }
 }
 

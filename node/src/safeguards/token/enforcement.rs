@@ -30,7 +30,7 @@ pub(crate) fn guard_data<C: NodeTypeConfig>(raft: &Raft<C>, slot: &RaftSlot<C>) 
 pub(crate) fn demand_when_required(
     node: &Replica,
     demand: DemandToken,
-    to_join: joining::ToJoin,
+    to_join: joining::JoinTarget,
 ) -> impl Future<Output = ()> + Send + use<> {
     let draining = node.host.reached(Phase::Draining);
     let presumption = joining::presumption(node, to_join);

@@ -28,7 +28,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(500);
 const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The cluster that a node was told to join.
-pub(crate) struct ToJoin {
+pub(crate) struct JoinTarget {
     /// The addresses of its members. Empty if the node is not joining.
     pub(crate) members: Vec<String>,
     /// Its id, if the request named it. A node of another cluster may answer at one of the addresses.
@@ -39,7 +39,7 @@ pub(crate) struct ToJoin {
 /// member of its cluster waives the token.
 ///
 /// Returns `None` if the node presumes nothing, because it is not joining, cannot use a token, or is already a member.
-pub(super) fn presumption(node: &Replica, mut to_join: ToJoin) -> Option<BoxFuture<'static, ()>> {
+pub(super) fn presumption(node: &Replica, mut to_join: JoinTarget) -> Option<BoxFuture<'static, ()>> {
     let me = node.raft.replica();
     let has_token_network = node.host.open().as_ref().is_some_and(|open| open.token_network.is_ok());
     if to_join.members.is_empty()
@@ -69,7 +69,7 @@ struct Presumption {
     forwarder: Forwarder,
     host: Weak<Host>,
     /// Has at least one member.
-    to_join: ToJoin,
+    to_join: JoinTarget,
 }
 
 impl Presumption {

@@ -9,7 +9,7 @@ use std::path::Path;
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_engine::StoreId;
 
-use crate::directory::notes::{read_note, write_note};
+use crate::directory::notes::{read_marker, write_marker};
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 
@@ -17,9 +17,9 @@ use crate::host::replica::Replica;
 const MARKER_FILE: &str = "removed";
 
 /// Whether `dir` has a marker for the store `store_id`. An unreadable marker counts as none.
-pub(crate) fn is_noted(dir: Option<&Path>, store_id: StoreId) -> bool {
+pub(crate) fn has_marker(dir: Option<&Path>, store_id: StoreId) -> bool {
     let Some(dir) = dir else { return false };
-    read_note::<StoreId>(dir, MARKER_FILE).is_ok_and(|removed| removed == Some(store_id))
+    read_marker::<StoreId>(dir, MARKER_FILE).is_ok_and(|removed| removed == Some(store_id))
 }
 
 /// Writes the marker when `node` learns of its removal. The future ends then, or with the node.
@@ -32,7 +32,7 @@ pub(super) fn record_when_removed(node: &Replica) -> impl Future<Output = ()> + 
         }
         let Some(dir) = dir else { return };
         let store_id = raft.replica().store_id;
-        if let Ok(Err(error)) = spawn_blocking(move || write_marker(&dir, store_id)).await {
+        if let Ok(Err(error)) = spawn_blocking(move || write_store_id(&dir, store_id)).await {
             tracing::warn!(%error, "cannot write the file `{MARKER_FILE}` to the data directory");
         }
     }
@@ -48,9 +48,9 @@ async fn wait_for_removal(raft: &dyn AnyRaft) -> bool {
     removed.await.is_ok()
 }
 
-fn write_marker(dir: &Path, store_id: StoreId) -> io::Result<()> {
-    if is_noted(Some(dir), store_id) {
+fn write_store_id(dir: &Path, store_id: StoreId) -> io::Result<()> {
+    if has_marker(Some(dir), store_id) {
         return Ok(());
     }
-    write_note(dir, MARKER_FILE, &store_id)
+    write_marker(dir, MARKER_FILE, &store_id)
 }

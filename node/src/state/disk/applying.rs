@@ -44,7 +44,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let applied = self.apply_in_parts(&entries).await;
         self.clear_waiting();
         let results = applied?;
-        self.state.gauges.traffic.note_commands(results.len());
+        self.state.gauges.traffic.record_commands(results.len());
         self.state.discard_received_before(entries.end_index().unwrap_or(0));
         Ok(results)
     }
@@ -124,7 +124,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let (ledger, measurements) = applying.await?;
 
         self.unsynced.add(measurements.duration, batch_bytes);
-        self.state.gauges.note_plan(ledger.sessions.plan());
+        self.state.gauges.record_plan(ledger.sessions.plan());
         self.ledger = Some(ledger);
         self.reopen_backoff = None;
         publish_progress(&self.state, &reporter, applied_end, &measurements);
@@ -177,6 +177,6 @@ fn publish_progress(
     // If the database has reported a size since the measurement, that one is newer.
     let reports = reporter.size_reports();
     if reports.count != measurements.size_report_count {
-        state.gauges.note_size(reports.last_bytes);
+        state.gauges.record_size(reports.last_bytes);
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::app::DiskApp;
 use super::error::StateError;
-use super::outgoing::{EndReason, Patience, Supervisor, view_ended};
+use super::outgoing::{EndReason, Supervisor, ViewLimits, view_ended};
 use super::reader::{DiskReader, unavailable};
 use super::site::{Disposal, OpenDatabase};
 
@@ -88,7 +88,7 @@ impl<A: DiskApp<View: Send + Sync>> HeldView<A> {
 
 impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
     /// See [`Group::hold_view`](crate::Group::hold_view).
-    pub(crate) async fn hold(self: Arc<Self>, patience: Patience) -> Result<HeldView<A>, ReadError> {
+    pub(crate) async fn hold(self: Arc<Self>, patience: ViewLimits) -> Result<HeldView<A>, ReadError> {
         let Ok(permit) = self.held_view_permits.clone().try_acquire_owned() else {
             let reason = format!("{MAX_HELD_VIEWS} views are already held, which is the limit");
             return Err(ReadError::Unavailable { reason });
@@ -101,7 +101,7 @@ impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
     /// backups compete with other views.
     pub(crate) async fn hold_for_backup(
         self: Arc<Self>,
-        patience: Patience,
+        patience: ViewLimits,
     ) -> Result<HeldView<A>, ReadError> {
         match self.backup_permits.clone().try_acquire_owned() {
             Ok(permit) => self.hold_with_permit(permit, patience).await,
@@ -112,7 +112,7 @@ impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
     async fn hold_with_permit(
         self: Arc<Self>,
         permit: OwnedSemaphorePermit,
-        patience: Patience,
+        patience: ViewLimits,
     ) -> Result<HeldView<A>, ReadError> {
         let opening = self.on_query_thread(move |state| {
             let opened = state.current()?;

@@ -142,8 +142,8 @@ impl<A: DiskApp> DiskMachine<A> {
         let (size, opened) = CHANGES.run(false, move || (opened.size().ok(), opened)).await;
         let predecessor = self.expose_to_readers(&opened);
         self.start_table_ticker();
-        self.state.gauges.note_plan(ledger.sessions.plan());
-        self.state.gauges.note_cuts(ledger.sessions.cuts());
+        self.state.gauges.record_plan(ledger.sessions.plan());
+        self.state.gauges.record_cuts(ledger.sessions.cuts());
 
         let applied_end = ledger.position.applied.next_index();
         self.ledger = Some(ledger);

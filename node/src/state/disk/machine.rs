@@ -39,7 +39,7 @@ use super::{outgoing, rehash};
 use crate::base::threads::{CHANGES, LOOKS};
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
-use crate::plan::stored::owned_slots::HOLDINGS;
+use crate::plan::stored::owned_slots::OWNED_SLOTS;
 use crate::safeguards::comparison::Comparisons;
 use crate::safeguards::comparison::gaps::{Gap, MissingHash};
 use crate::state::{Context, SharedState, StateKind, downcast};
@@ -221,7 +221,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     fn may_refuse(&self) -> bool {
         // Without a ledger, we only learn whether the group checks keys once the state has been reopened.
-        self.ledger.as_ref().is_none_or(|ledger| ledger.sessions.plan().get(HOLDINGS).is_some())
+        self.ledger.as_ref().is_none_or(|ledger| ledger.sessions.plan().get(OWNED_SLOTS).is_some())
     }
 
     fn passes_cuts(&self) -> bool {
@@ -247,7 +247,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
             Ok(ledger)
         });
         let ledger = passing.await?;
-        self.state.gauges.note_cuts(ledger.sessions.cuts());
+        self.state.gauges.record_cuts(ledger.sessions.cuts());
         self.ledger = Some(ledger);
 
         self.make_checkpoint().await?;
@@ -363,7 +363,7 @@ fn hash_state(
             Err(Gap::Failed.into())
         }
     };
-    comparisons.note_hash(group, outcome)
+    comparisons.record_hash(group, outcome)
 }
 
 /// Opens a view, and returns its hash or the reason why it has none. The outer error is a failed read.

@@ -31,7 +31,7 @@ use crate::budget::disk::Purpose;
 
 /// How long a view may stay open.
 #[derive(Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct ViewLimits {
     /// The longest time without a read.
     pub(crate) idle: Duration,
     pub(crate) total: Option<Duration>,
@@ -40,8 +40,8 @@ pub(crate) struct Patience {
 }
 
 /// A peer may be unreachable for a few minutes, and then resume the transfer.
-const SNAPSHOT_LIMITS: Patience =
-    Patience { idle: Duration::from_secs(600), total: None, purpose: Purpose::PeerView };
+const SNAPSHOT_LIMITS: ViewLimits =
+    ViewLimits { idle: Duration::from_secs(600), total: None, purpose: Purpose::PeerView };
 
 /// How often a view without reads is checked. On a full disk, it ends if it is idle at two consecutive checks and
 /// the state has changed, because every write takes new space while the view is open.
@@ -125,7 +125,7 @@ impl<T> Producer<T> {
 /// Runs `work` on a new thread. It must open a view, and then call [`Producer::serve`].
 pub(super) async fn stream<T: Send + 'static>(
     state: &Arc<DiskState>,
-    patience: Patience,
+    patience: ViewLimits,
     work: impl FnOnce(&OpenDatabase, &mut Producer<T>) -> Result<(), StateError> + Send + 'static,
 ) -> Result<(T, Source), StorageError> {
     let opened = state.current()?;
@@ -168,7 +168,7 @@ fn run_thread<T>(
 fn start_supervisor(
     state: &Arc<DiskState>,
     opened: &OpenDatabase,
-    patience: Patience,
+    patience: ViewLimits,
     end_reason: EndReason,
 ) -> (mpsc::Sender<ReadRequest>, ChunkServer) {
     let (request_tx, use_rx) = mpsc::channel(1);
@@ -188,7 +188,7 @@ fn start_supervisor(
 
 /// Decides when the view of a stream or of a [`HeldView`](crate::HeldView) must end.
 pub(super) struct Supervisor<R, I> {
-    pub(super) patience: Patience,
+    pub(super) patience: ViewLimits,
     pub(super) end_reason: EndReason,
     /// Returns whether nobody is working with the view at the moment.
     pub(super) is_idle: I,

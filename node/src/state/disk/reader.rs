@@ -20,12 +20,12 @@ use tokio::sync::Semaphore;
 use super::app::DiskApp;
 use super::error::StateError;
 use super::held::{MAX_BACKUP_VIEWS, MAX_HELD_VIEWS};
-use super::outgoing::{self, Patience};
+use super::outgoing::{self, ViewLimits};
 use super::set_aside::{Destination, RowsOutcome};
 use super::sharing::SharedReads;
 use super::state::DiskState;
 use super::{slots, unapplied};
-use crate::base::threads::{Lane, QUERIES_AT_ONCE};
+use crate::base::threads::{Lane, QUERY_CONCURRENCY};
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
 use crate::plan::local::keyed::{moved, without_tables};
@@ -34,7 +34,7 @@ use crate::state::{AnyState, Gauges};
 
 /// How many streams of one group may be open. Each takes a thread, a view and a 1 MiB buffer.
 const MAX_STREAMS: usize = 16;
-const STREAM_LIMITS: Patience = Patience {
+const STREAM_LIMITS: ViewLimits = ViewLimits {
     idle: Duration::from_secs(30),
     total: Some(Duration::from_secs(600)),
     purpose: Purpose::ClientView,
@@ -60,7 +60,7 @@ impl<A: DiskApp> DiskReader<A> {
         Self {
             state: Arc::new(DiskState::new()),
             store: OnceLock::new(),
-            query_permits: Semaphore::new(QUERIES_AT_ONCE as usize).into(),
+            query_permits: Semaphore::new(QUERY_CONCURRENCY as usize).into(),
             lane: Lane::new(),
             stream_permits: Semaphore::new(MAX_STREAMS).into(),
             held_view_permits: Semaphore::new(MAX_HELD_VIEWS).into(),
@@ -111,7 +111,7 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
         A::TABLES.is_some()
     }
 
-    async fn look_at_slots(self: Arc<Self>, request: Look) -> Result<Vec<u8>, ReadError> {
+    async fn query_slots(self: Arc<Self>, request: Look) -> Result<Vec<u8>, ReadError> {
         let Some(tables) = A::TABLES else { return without_tables(&request) };
         if matches!(request, Look::List(_)) {
             self.state.gauges.check_slot(None)?;

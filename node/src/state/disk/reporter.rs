@@ -117,7 +117,7 @@ impl StateReporter {
     pub fn waits_for_room(&self, waits: bool) {
         self.0.reports.lock().is_waiting_for_space = waits;
         let Some(service) = self.live_service() else { return };
-        service.state.gauges.note_database_waiting(waits);
+        service.state.gauges.record_database_waiting(waits);
         let group = service.site.owner.group;
         if waits {
             tracing::error!(group, "the disk is full: the state is waiting for free space");
@@ -132,7 +132,7 @@ impl StateReporter {
         reports.sizes = SizeReports { count: reports.sizes.count + 1, last_bytes: bytes };
         drop(reports);
         if let Some(service) = self.live_service() {
-            service.state.gauges.note_size(bytes);
+            service.state.gauges.record_size(bytes);
         }
     }
 
@@ -140,7 +140,7 @@ impl StateReporter {
     pub(crate) fn has_pages(&self, pages: Pages) {
         self.0.reports.lock().pages = pages;
         if let Some(service) = self.live_service() {
-            service.state.gauges.note_pages(pages);
+            service.state.gauges.record_pages(pages);
         }
     }
 
@@ -214,8 +214,8 @@ impl StateReporter {
             site: Arc::downgrade(&opened.site),
             database: Arc::downgrade(opened),
         });
-        state.gauges.note_database_waiting(self.is_waiting());
-        state.gauges.note_pages(self.0.reports.lock().pages);
+        state.gauges.record_database_waiting(self.is_waiting());
+        state.gauges.record_pages(self.0.reports.lock().pages);
         self.forward_failure();
     }
 
@@ -239,7 +239,7 @@ impl StateReporter {
         } else if site.is_out_of_space(&error) {
             // Store the diagnosis, because the disk may have space again when the error is next examined.
             self.0.reports.lock().failure = Some(StateError::no_room(error.to_string()));
-            state.gauges.note_database_waiting(true);
+            state.gauges.record_database_waiting(true);
             state.wake_core();
         } else {
             state.report_if_current(database, StateFault::Failed(cause));

@@ -15,7 +15,7 @@ use openraft_tables::View;
 
 use super::error::StateError;
 use super::records::{HEAD, RECORDS, key_of_row, row_in};
-use crate::plan::stored::owned_slots::HOLDINGS;
+use crate::plan::stored::owned_slots::OWNED_SLOTS;
 
 /// In the file, a row takes at most this many times its weight in the tables.
 const MAX_EXPANSION: u64 = 3;
@@ -133,7 +133,7 @@ impl RowFiles {
 
 /// The index of the entry that last changed the group's owned slots, or 0.
 fn owned_slots_generation(tables: &View) -> Result<u64, StateError> {
-    let key = key_of_row(HOLDINGS);
+    let key = key_of_row(OWNED_SLOTS);
     let Some(record) = tables.get(RECORDS, &key)? else { return Ok(0) };
     Ok(row_in(&key, &record)?.generation)
 }

@@ -168,7 +168,7 @@ impl<A: DiskApp> DiskReader<A> {
         self: Arc<Self>,
         read: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        self.state.gauges.traffic.note_query();
+        self.state.gauges.traffic.record_query();
         let in_progress = self.shared.in_progress.clone();
         // With nothing to share, the queue would only add latency.
         let is_only_read = Arc::strong_count(&in_progress) <= 2;

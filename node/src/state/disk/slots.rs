@@ -20,7 +20,7 @@ use super::records::{RECORDS, key_of_row, row_in};
 use crate::plan::local::keyed::moved;
 use crate::plan::stored::copying::{Cursor, Position};
 use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look, Part, Sizes, Update, UpdateRequest};
-use crate::plan::stored::owned_slots::{Content, HOLDINGS, Holdings, Transit};
+use crate::plan::stored::owned_slots::{Content, OWNED_SLOTS, OwnedSlots, Transit};
 
 /// The size limit for one part of an export or an update.
 const PART_BYTES: u64 = 4 << 20;
@@ -36,8 +36,8 @@ const MEASURE_PAGE_BYTES: u64 = 16 << 20;
 const SNAPSHOT_HEADER_BYTES: usize = 10;
 
 /// The group's owned slots, as of this view.
-pub(crate) fn holdings_in(tables: &View) -> Result<Option<Holdings>, StateError> {
-    let key = key_of_row(HOLDINGS);
+pub(crate) fn owned_slots_in(tables: &View) -> Result<Option<OwnedSlots>, StateError> {
+    let key = key_of_row(OWNED_SLOTS);
     let Some(record) = tables.get(RECORDS, &key)? else { return Ok(None) };
     let row = row_in(&key, &record)?;
     decode_value(&row.value).map(Some).map_err(StateError::damaged)
@@ -101,7 +101,7 @@ fn measure(tables: &View, slots: &RangeInclusive<u16>, cursor: &Cursor) -> Resul
 /// The part of the frozen rows that starts at byte `offset`, with the length and checksum of all of them.
 /// `None` unless the group has frozen slots in this `epoch`.
 fn export_frozen(tables: &View, epoch: u64, offset: u64) -> Result<Option<Part>, StateError> {
-    let Some(owned_slots) = holdings_in(tables)? else { return Ok(None) };
+    let Some(owned_slots) = owned_slots_in(tables)? else { return Ok(None) };
     if owned_slots.epoch != epoch {
         return Ok(None);
     }

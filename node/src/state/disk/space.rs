@@ -222,7 +222,7 @@ impl DiskState {
         is_over: impl Fn() -> bool,
     ) -> Result<(), StorageError> {
         if self.may_wait() {
-            let was_waiting = self.gauges.note_waiting(true);
+            let was_waiting = self.gauges.record_waiting(true);
             if !was_waiting {
                 tracing::error!(
                     group = site.owner.group, error = %cause,
@@ -276,7 +276,7 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// Stops reporting that the state is waiting for free space, if it was.
     pub(super) fn clear_waiting(&self) {
-        let was_waiting = self.state.gauges.note_waiting(false);
+        let was_waiting = self.state.gauges.record_waiting(false);
         if was_waiting {
             tracing::info!(group = self.group, "the state is no longer waiting for free space");
         }

@@ -296,9 +296,9 @@ impl DiskState {
             (inner.site.take(), inner.current.take(), inner.received.take(), inner.notify_core.take());
         drop(inner);
         // A handle may keep reading the gauges.
-        self.gauges.note_waiting(false);
-        self.gauges.note_database_waiting(false);
-        self.gauges.note_pages(Default::default());
+        self.gauges.record_waiting(false);
+        self.gauges.record_database_waiting(false);
+        self.gauges.record_pages(Default::default());
         drop(released);
     }
 }

@@ -33,7 +33,7 @@ use super::shared::SharedApp;
 use super::snapshots::{self, CheckContent, WriteContent};
 use crate::base::threads::{CHANGES, LOOKS};
 use crate::base::types::NodeTypes;
-use crate::plan::stored::owned_slots::{Gate, HOLDINGS, NEEDS_TABLES, admit};
+use crate::plan::stored::owned_slots::{Gate, NEEDS_TABLES, OWNED_SLOTS, admit};
 use crate::safeguards::comparison::gaps::Gap;
 use crate::state::{Context, SharedState, StateKind};
 
@@ -156,8 +156,8 @@ impl<A: App> AppMachine<A> {
         let size = self.size().map(|size| size(&restored));
         self.state.replace(restored).await;
         (self.sessions, self.last_applied, self.is_set_aside) = (sessions, last, false);
-        self.state.gauges().note_plan(self.sessions.plan());
-        self.state.gauges().note_cuts(self.sessions.cuts());
+        self.state.gauges().record_plan(self.sessions.plan());
+        self.state.gauges().record_cuts(self.sessions.cuts());
         self.state.gauges().note(last.next_index(), size);
     }
 
@@ -181,9 +181,9 @@ impl<A: App> AppMachine<A> {
         });
         let (results, size);
         (results, self.sessions, self.last_applied, size) = applying.await;
-        self.state.gauges().note_plan(self.sessions.plan());
+        self.state.gauges().record_plan(self.sessions.plan());
         self.state.gauges().note(self.last_applied.next_index(), size);
-        self.state.gauges().traffic.note_commands(results.len());
+        self.state.gauges().traffic.record_commands(results.len());
         results
     }
 }
@@ -324,7 +324,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     }
 
     fn may_refuse(&self) -> bool {
-        self.sessions.plan().get(HOLDINGS).is_some()
+        self.sessions.plan().get(OWNED_SLOTS).is_some()
     }
 
     fn passes_cuts(&self) -> bool {
@@ -349,7 +349,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
                 return Err(error);
             }
         }
-        self.state.gauges().note_cuts(self.sessions.cuts());
+        self.state.gauges().record_cuts(self.sessions.cuts());
         self.state.gauges().note(self.last_applied.next_index(), size);
         Ok(())
     }
@@ -364,7 +364,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
         let Some((context, group)) = &self.of_node else { return ready(None).boxed() };
         let Some(hash) = context.settings.hash else {
-            return ready(context.comparisons.note_hash(*group, Err(Gap::NoHash.into()))).boxed();
+            return ready(context.comparisons.record_hash(*group, Err(Gap::NoHash.into()))).boxed();
         };
         let view = self.state.view().await;
         LOOKS.run(false, move || Some(hash(&view))).boxed()

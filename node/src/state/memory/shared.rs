@@ -16,7 +16,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::base::threads::{CHANGES, Lane, QUERIES_AT_ONCE};
+use crate::base::threads::{CHANGES, Lane, QUERY_CONCURRENCY};
 use crate::state::{AnyState, Gauges, OTHER_KIND, SharedState, downcast};
 
 /// How long [`SharedApp::read_soon`] waits.
@@ -53,7 +53,7 @@ impl<A: App> AnyState<A> for LockedState<A> {
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
         self.gauges.check_fence()?;
         self.gauges.admit::<A>(&query)?;
-        self.gauges.traffic.note_query();
+        self.gauges.traffic.record_query();
         Ok(SharedApp(self).look(A::QUERY_IS_QUICK, |state| state.query(query)).await)
     }
 }
@@ -68,7 +68,7 @@ impl<A: App> SharedApp<A> {
     const IS_QUICK: bool = A::APPLY_IS_QUICK && A::QUERY_IS_QUICK;
 
     pub(crate) fn new() -> Self {
-        let turns = Arc::new(tokio::sync::RwLock::with_max_readers((), QUERIES_AT_ONCE));
+        let turns = Arc::new(tokio::sync::RwLock::with_max_readers((), QUERY_CONCURRENCY));
         Self(Arc::new(LockedState {
             state: RwLock::default(),
             turns,

@@ -15,7 +15,7 @@ use crate::base::requirements::GROUP;
 use crate::offline::examination::group::GroupExamination;
 use crate::offline::examination::history::{Change, Replay};
 use crate::plan::stored::copies::planned_slots;
-use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, Transit};
+use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots, Transit};
 use crate::plan::stored::rows;
 
 /// The slots of one group in one directory.
@@ -168,11 +168,11 @@ fn replay_to_end(log: &GroupExamination) -> Replay {
 ///
 /// A replay would miss the entries that the state has applied, and all entries if the state is corrupt. So every edit counts
 /// as if it had taken effect, which at worst names a slot that has not moved.
-fn owned_slots_along(log: &GroupExamination) -> Vec<Holdings> {
+fn owned_slots_along(log: &GroupExamination) -> Vec<OwnedSlots> {
     let stored = stored_table(log);
     let mut states = Vec::new();
-    states.extend(log.history.changes(0..stored.next).filter_map(Change::proposed_holdings));
-    states.extend(rows::read::<Holdings>(stored.table(), HOLDINGS));
-    states.extend(log.history.changes(stored.next..u64::MAX).filter_map(Change::proposed_holdings));
+    states.extend(log.history.changes(0..stored.next).filter_map(Change::proposed_owned_slots));
+    states.extend(rows::read::<OwnedSlots>(stored.table(), OWNED_SLOTS));
+    states.extend(log.history.changes(stored.next..u64::MAX).filter_map(Change::proposed_owned_slots));
     states
 }

@@ -16,7 +16,7 @@ use crate::offline::recovery::plan::RecoveryPlan;
 use crate::plan::decide::recovered::ownership::{GroupSlots, Ownership, PlanKnowledge};
 use crate::plan::stored::copies::{LEFTOVERS, first_slots, first_slots_of_any_plan};
 use crate::plan::stored::layout::Layout;
-use crate::plan::stored::owned_slots::HOLDINGS;
+use crate::plan::stored::owned_slots::OWNED_SLOTS;
 use crate::plan::stored::rows;
 
 /// The rows that all directories have. `dirs`, `plans` and `replicas` have one element for each directory.
@@ -217,7 +217,7 @@ pub(super) fn fixed_slots(ownership: &Ownership) -> SlotSet {
 
 /// `None` if the group of this `table` does not check keys.
 fn recorded_slots(table: &PlanTable) -> Option<GroupSlots> {
-    let owned = rows::read(table, HOLDINGS)?;
+    let owned = rows::read(table, OWNED_SLOTS)?;
     let leftovers = rows::read(table, LEFTOVERS).unwrap_or_default();
     Some(GroupSlots::recorded(owned, leftovers))
 }

@@ -12,7 +12,7 @@ use crate::offline::examination::group::GroupExamination;
 use crate::offline::examination::history::Replay;
 use crate::offline::recovery::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use crate::plan::stored::copies::Copies;
-use crate::plan::stored::owned_slots::{HOLDINGS, Holdings};
+use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots};
 use crate::plan::stored::rows;
 
 /// A replica as a recovery would leave it.
@@ -54,8 +54,8 @@ impl<'a> Replica<'a> {
     }
 
     /// `None` if its table is unknown, or if it does not check keys.
-    pub(super) fn owned_slots(&self) -> Option<Holdings> {
-        rows::read(self.table()?, HOLDINGS)
+    pub(super) fn owned_slots(&self) -> Option<OwnedSlots> {
+        rows::read(self.table()?, OWNED_SLOTS)
     }
 
     /// Whether both are the same files, kept up to the same entry.
@@ -89,13 +89,13 @@ impl<'a> Replica<'a> {
     }
 
     /// The slots of which it has received a part that the new cluster, with these `owners` and `epochs`, may lack.
-    pub(super) fn partial_rows_at_risk(&self, owners: &[Holdings], epochs: &Epochs) -> SlotSet {
+    pub(super) fn partial_rows_at_risk(&self, owners: &[OwnedSlots], epochs: &Epochs) -> SlotSet {
         let partial = self.table().map(Copies::partial_in_table).unwrap_or_default();
         &self.superseded(owners, &partial.slots()) | &epochs.lacking(&partial)
     }
 
     /// Those of `slots` with which one of the `owners` has continued after losing rows.
-    pub(super) fn superseded(&self, owners: &[Holdings], slots: &SlotSet) -> SlotSet {
+    pub(super) fn superseded(&self, owners: &[OwnedSlots], slots: &SlotSet) -> SlotSet {
         let former = self.owned_slots().unwrap_or_default();
         let mut with_later_loss = SlotSet::default();
         for owner in owners {
@@ -158,7 +158,7 @@ pub(super) struct SlotState {
 impl SlotState {
     /// `None` if the group of this `table` does not check keys.
     pub(super) fn in_table(table: &PlanTable) -> Option<Self> {
-        let Holdings { epoch, served, .. } = rows::read(table, HOLDINGS)?;
+        let OwnedSlots { epoch, served, .. } = rows::read(table, OWNED_SLOTS)?;
         Some(Self { epoch, served, copies: Copies::in_table(table)?, checks_keys: true })
     }
 

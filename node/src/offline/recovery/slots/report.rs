@@ -14,7 +14,7 @@ use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::recovery::unused_rows::UnusedRows;
-use crate::plan::stored::owned_slots::Holdings;
+use crate::plan::stored::owned_slots::OwnedSlots;
 
 /// What a recovery does to the slots. It is empty for an application without keys.
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub(in crate::offline::recovery) struct SlotReport {
     pub(in crate::offline::recovery) missing: SlotSet,
     /// Whether the recovery must first copy the directory that it changes. It does so whenever that directory's slots
     /// were compared, even if none of them is lost.
-    pub(in crate::offline::recovery) needs_a_copy: bool,
+    pub(in crate::offline::recovery) needs_safety_copy: bool,
     /// The groups of which some replica's slots are unknown.
     pub(in crate::offline::recovery) unread: BTreeSet<u64>,
     pub(in crate::offline::recovery) losses: Vec<String>,
@@ -125,7 +125,7 @@ impl SlotInventory<'_> {
         for (dir, replicas) in self.dirs.iter().zip(&self.replicas) {
             let is_target = dir.dir == target.dir;
             cluster.compare_with(dir, replicas, is_target, &mut report);
-            report.needs_a_copy |= is_target;
+            report.needs_safety_copy |= is_target;
         }
         cluster.report_missing(&mut report);
         cluster.report_stale(&mut report);
@@ -168,7 +168,7 @@ struct NewCluster<'a> {
     /// The slots of every kept replica.
     states: BTreeMap<u64, SlotState>,
     /// The owned slots of those kept replicas that check keys.
-    owners: Vec<Holdings>,
+    owners: Vec<OwnedSlots>,
     /// The epochs of the rows that it serves.
     epochs: Epochs,
     /// See [`SlotInventory::reached_epochs`].

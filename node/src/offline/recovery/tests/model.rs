@@ -341,7 +341,7 @@ impl Case<'_> {
         let moves = layout.moves.as_ref().unwrap();
         assert_eq!(moves.current, None);
         for survey in surveys.values().flatten() {
-            let epoch = survey.holdings().map_or(0, |holdings| holdings.epoch).max(plan.epoch());
+            let epoch = survey.owned_slots().map_or(0, |owned_slots| owned_slots.epoch).max(plan.epoch());
             assert!(epoch == 0 || layout.epoch() > epoch, "an old copy could outrank the new owner");
         }
         let served: BTreeMap<u64, SlotSet> = points
@@ -411,15 +411,15 @@ impl Case<'_> {
     /// hear that it may be stale.
     fn check_handed_over(&self, preview: &Preview, cluster: &NewCluster<'_>, rows: &BTreeMap<u16, u32>) {
         for (group, kept) in cluster.range(1..) {
-            let Some(holdings) = kept.point.survey().holdings() else { continue };
-            for slot in (&holdings.whole() - &holdings.served).ranges().flatten() {
+            let Some(owned_slots) = kept.point.survey().owned_slots() else { continue };
+            for slot in (&owned_slots.whole() - &owned_slots.served).ranges().flatten() {
                 let mut replicas =
                     self.replicas().map(|(_, replica)| self.history.point(replica.group, replica.last_true));
                 let has_successor = replicas.any(|point| {
                     point
                         .survey()
-                        .holdings()
-                        .is_some_and(|later| later.epoch >= holdings.epoch && later.served.contains(slot))
+                        .owned_slots()
+                        .is_some_and(|later| later.epoch >= owned_slots.epoch && later.served.contains(slot))
                 });
                 if !has_successor && rows.get(&slot) == kept.point.rows.get(&slot) {
                     let is_named =
@@ -584,7 +584,10 @@ impl Case<'_> {
                 continue;
             }
             if std::ptr::eq(directory, own) && (has_lost_rows || is_replaced_by_older) {
-                assert!(combination.needs_a_copy(), "{replica:?} is replaced without a copy: {preview:#?}");
+                assert!(
+                    combination.needs_safety_copy(),
+                    "{replica:?} is replaced without a copy: {preview:#?}"
+                );
                 self.situations.reach("a replaced replica has rows that the new cluster lacks");
             }
             if has_lost_rows && !replica.is_state_corrupt {

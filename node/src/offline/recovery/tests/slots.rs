@@ -12,7 +12,7 @@ use crate::offline::examination::group::StateExamination;
 use crate::offline::examination::history::Replay;
 use crate::offline::recovery::slots::plans_that_keep_rows;
 use crate::plan::stored::losses::Gap;
-use crate::plan::stored::owned_slots::{HOLDINGS, Holdings, Transit};
+use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots, Transit};
 
 type Slots = RangeInclusive<u16>;
 
@@ -24,21 +24,22 @@ const STAYING: Slots = 2000..=16_383;
 
 /// A replica's log, and the table to which it leads.
 #[derive(Clone)]
-struct Log(GroupExamination, PlanTable, Holdings);
+struct Log(GroupExamination, PlanTable, OwnedSlots);
 
 impl Log {
     fn serving(group: u64, slots: SlotSet) -> Self {
-        let start = Self(log(group, 0).named(&group.to_string()), PlanTable::default(), Holdings::default());
-        start.edit(|holdings| holdings.served = slots)
+        let start =
+            Self(log(group, 0).named(&group.to_string()), PlanTable::default(), OwnedSlots::default());
+        start.edit(|owned_slots| owned_slots.served = slots)
     }
 
     fn next(&mut self) -> LogId<u64> {
         *self.0.last_log_id.insert(id(1, self.0.last_log_id.unwrap().index + 1))
     }
 
-    fn edit(mut self, change: impl FnOnce(&mut Holdings)) -> Self {
+    fn edit(mut self, change: impl FnOnce(&mut OwnedSlots)) -> Self {
         change(&mut self.2);
-        let edits = PlanEdit::encode(&[self.1.edit(HOLDINGS, Some(codec::encode_value(&self.2)))]);
+        let edits = PlanEdit::encode(&[self.1.edit(OWNED_SLOTS, Some(codec::encode_value(&self.2)))]);
         let log_id = self.next();
         self.1.apply(log_id.index, &edits);
         self.0.history.note(&Entry::changing_plan(log_id, edits.into()));
@@ -46,10 +47,10 @@ impl Log {
     }
 
     /// Appends an edit that has no effect, because its author had read an outdated table.
-    fn stale_edit(mut self, change: impl FnOnce(&mut Holdings)) -> Self {
+    fn stale_edit(mut self, change: impl FnOnce(&mut OwnedSlots)) -> Self {
         let mut proposed = self.2.clone();
         change(&mut proposed);
-        let edit = PlanTable::default().edit(HOLDINGS, Some(codec::encode_value(&proposed)));
+        let edit = PlanTable::default().edit(OWNED_SLOTS, Some(codec::encode_value(&proposed)));
         let entry = Entry::changing_plan(self.next(), PlanEdit::encode(&[edit]).into());
         self.0.history.note(&entry);
         self
@@ -62,17 +63,17 @@ impl Log {
     }
 
     fn hand_over(self, epoch: u64, slots: SlotSet) -> Self {
-        self.edit(|holdings| {
-            holdings.epoch = epoch;
-            holdings.served = &holdings.served - &slots;
-            holdings.transit = Transit::Leaving(slots);
+        self.edit(|owned_slots| {
+            owned_slots.epoch = epoch;
+            owned_slots.served = &owned_slots.served - &slots;
+            owned_slots.transit = Transit::Leaving(slots);
         })
     }
 
     fn take_over(self, epoch: u64, slots: SlotSet) -> Self {
-        self.edit(|holdings| {
-            holdings.epoch = epoch;
-            holdings.served = &holdings.served | &slots;
+        self.edit(|owned_slots| {
+            owned_slots.epoch = epoch;
+            owned_slots.served = &owned_slots.served | &slots;
         })
     }
 
@@ -82,7 +83,7 @@ impl Log {
     }
 
     fn drop_frozen(self) -> Self {
-        self.edit(|holdings| holdings.transit = Transit::None)
+        self.edit(|owned_slots| owned_slots.transit = Transit::None)
     }
 
     fn freeze(self, epoch: u64) -> Self {
@@ -176,7 +177,7 @@ fn a_combination_takes_the_latest_source_that_still_has_the_rows() {
     assert_eq!(combined(&dirs[..2]), ("baa".to_owned(), Vec::new()));
     assert_eq!(combined(&dirs), ("bac".to_owned(), Vec::new()));
     let (_, combination) = both(&dirs);
-    assert!(combination.needs_a_copy() && combination.cautions[0].starts_with("group 2 is taken from"));
+    assert!(combination.needs_safety_copy() && combination.cautions[0].starts_with("group 2 is taken from"));
 }
 
 #[test]
@@ -202,7 +203,7 @@ fn an_older_source_never_replaces_entries_that_may_be_writes() {
 #[test]
 fn lost_rows_in_the_directory_that_becomes_the_node_are_copied_aside() {
     let (_, combination) = both(&[before(), node("b", 4, [source().give(1).write()])]);
-    assert!(combination.needs_a_copy() && combination.losses[0].contains("set-aside-before-recovery"));
+    assert!(combination.needs_safety_copy() && combination.losses[0].contains("set-aside-before-recovery"));
 }
 
 #[test]
@@ -437,9 +438,9 @@ fn slots_that_leave_a_replica_with_a_corrupt_state_are_named() {
 
 #[test]
 fn slots_that_have_begun_to_arrive_from_a_frozen_source_are_named() {
-    let receiving = target().edit(|holdings| {
-        holdings.epoch = 1;
-        holdings.transit =
+    let receiving = target().edit(|owned_slots| {
+        owned_slots.epoch = 1;
+        owned_slots.transit =
             Transit::Arriving { slots: MOVED.into(), content: Default::default(), received: 1 };
     });
     assert_eq!(warn_of_stale_rows(&[node("a", 9, [receiving, source()])]), [true, true]);
@@ -447,11 +448,11 @@ fn slots_that_have_begun_to_arrive_from_a_frozen_source_are_named() {
 
 #[test]
 fn the_last_piece_of_a_cancelled_move_neither_names_its_slots_nor_hides_a_later_move() {
-    let cancelled = target().stale_edit(|holdings| {
-        holdings.epoch = 1;
-        holdings.served = &holdings.served | &MOVED.into();
+    let cancelled = target().stale_edit(|owned_slots| {
+        owned_slots.epoch = 1;
+        owned_slots.served = &owned_slots.served | &MOVED.into();
     });
-    let thawed = || source().edit(|holdings| holdings.epoch = 2);
+    let thawed = || source().edit(|owned_slots| owned_slots.epoch = 2);
     assert_eq!(warn_of_stale_rows(&[node("a", 9, [cancelled.clone(), thawed()])]), [false, false]);
     let passed_on = cancelled.receive(3).write().give(4);
     assert_eq!(warn_of_stale_rows(&[node("a", 9, [passed_on, thawed()])]), [true, true]);
@@ -468,7 +469,7 @@ fn slots_that_passed_through_one_kept_group_into_another_are_not_named() {
 fn old_rows_are_named_if_their_owner_has_continued_without_them() {
     // Group 1 was recovered without the moved rows, and has served their slots since.
     let gap = Gap { kept: 0, resumed: 100 };
-    let owner = target().receive(1).edit(|holdings| holdings.losses.add(&MOVED.into(), gap)).write();
+    let owner = target().receive(1).edit(|owned_slots| owned_slots.losses.add(&MOVED.into(), gap)).write();
     let (_, combination) =
         both(&[node("a", 9, [owner, source().give(1)]), node("b", 5, [source().freeze(1)])]);
     let cautions = combination.cautions.concat();

@@ -19,19 +19,19 @@ use crate::plan::stored::layout::Layout;
 use crate::plan::stored::losses::{Gap, Losses};
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
-use crate::plan::stored::owned_slots::{Clock, Holdings};
+use crate::plan::stored::owned_slots::{Clock, OwnedSlots};
 
 /// What `group` owns according to its own table. Until it checks keys, it owns the slots that it began with.
-fn owned_before(layout: &Layout, group: u64, survey: &Survey) -> Holdings {
-    survey.holdings().unwrap_or_else(|| Holdings {
+fn owned_before(layout: &Layout, group: u64, survey: &Survey) -> OwnedSlots {
+    survey.owned_slots().unwrap_or_else(|| OwnedSlots {
         served: layout.first_slots_of(group),
         limits_rows: survey.has_tables,
-        ..Holdings::default()
+        ..OwnedSlots::default()
     })
 }
 
 /// The versions of `slots` that are lost, in a group that history cuts have left with these `owned` slots and `gaps`.
-fn losses_of(slots: &SlotSet, owned: &Holdings, gaps: &[Gap]) -> Losses {
+fn losses_of(slots: &SlotSet, owned: &OwnedSlots, gaps: &[Gap]) -> Losses {
     let mut losses = owned.losses.of(slots);
     for gap in gaps {
         losses.add(&(slots & &owned.served), *gap);
@@ -42,8 +42,8 @@ fn losses_of(slots: &SlotSet, owned: &Holdings, gaps: &[Gap]) -> Losses {
 }
 
 /// What `group` owns once it is reconciled with the plan. This needs no answer from the other side of a move, and deletes
-/// nothing. `floor` is that of [`Holdings::taking_back`], or 0 if no slots have returned.
-pub(crate) fn reconciled(layout: &Layout, group: u64, survey: &Survey, floor: u64) -> Holdings {
+/// nothing. `floor` is that of [`OwnedSlots::taking_back`], or 0 if no slots have returned.
+pub(crate) fn reconciled(layout: &Layout, group: u64, survey: &Survey, floor: u64) -> OwnedSlots {
     let old = owned_before(layout, group, survey);
     let active_move = layout.move_of(group);
 
@@ -54,14 +54,14 @@ pub(crate) fn reconciled(layout: &Layout, group: u64, survey: &Survey, floor: u6
         // Even if the plan names the target, the source may have to send the rows again. Its losses must be known then.
         at_risk = &at_risk | &moving.slots();
     }
-    let mut new = Holdings {
+    let mut new = OwnedSlots {
         epoch: layout.epoch(),
         cut: survey.cut,
         served: layout.slots_of(group),
         clock: Clock { floor: survey.version, at: survey.applied },
         limits_rows: old.limits_rows,
         losses: losses_of(&at_risk, &old, &survey.gaps),
-        ..Holdings::default()
+        ..OwnedSlots::default()
     };
     new = match active_move {
         // The freeze may be lost, and the target may already serve the slots.
@@ -80,7 +80,7 @@ pub(crate) fn reconciled(layout: &Layout, group: u64, survey: &Survey, floor: u6
 }
 
 /// Adjusts the `new` slots of the target of `moving` to how much of that move its `old` state has received.
-fn as_target_of(moving: &SlotMove, old: &Holdings, mut new: Holdings) -> Holdings {
+fn as_target_of(moving: &SlotMove, old: &OwnedSlots, mut new: OwnedSlots) -> OwnedSlots {
     let is_of_this_move = old.epoch == new.epoch;
     if is_of_this_move && old.served.contains(moving.first) {
         new.served = &new.served | &moving.slots();
@@ -127,7 +127,7 @@ fn surveyed_slots(layout: &Layout, group: u64, survey: Option<&Survey>) -> Group
     let Some(survey) = survey else {
         return GroupSlots::BeingCreated { planned: layout.slots_of(group), plan_epoch: layout.epoch() };
     };
-    match survey.holdings() {
+    match survey.owned_slots() {
         Some(owned) => GroupSlots::recorded(owned, survey.leftovers()),
         None => GroupSlots::Unchecked { first_slots: layout.first_slots_of(group) },
     }
@@ -171,7 +171,7 @@ pub(crate) fn next_return<'a>(
 ///
 /// It does not serve slots of which it has only some rows either. They become leftovers, and it takes them back once
 /// they are empty.
-pub(crate) fn sort_out(copies: Vec<SlotCopy>, new: &mut Holdings) -> (Vec<SlotCopy>, SlotSet) {
+pub(crate) fn sort_out(copies: Vec<SlotCopy>, new: &mut OwnedSlots) -> (Vec<SlotCopy>, SlotSet) {
     let partial = SlotCopy::partial(&copies);
     new.served = &new.served - &partial;
     let leftovers = SlotCopy::without(copies, &(&new.whole() | &new.arriving()));
@@ -179,7 +179,7 @@ pub(crate) fn sort_out(copies: Vec<SlotCopy>, new: &mut Holdings) -> (Vec<SlotCo
     (leftovers, to_empty)
 }
 
-impl Holdings {
+impl OwnedSlots {
     /// The group of `survey` serves `slots` again. Their last owner has lost them, with versions up to `floor`.
     pub(crate) fn taking_back(mut self, slots: &SlotSet, survey: &Survey, floor: u64) -> Self {
         self.clock = Clock { floor: survey.version.max(floor), at: survey.applied };
@@ -193,7 +193,7 @@ mod tests {
     use openraft_adapters::{PlanEdit, PlanTable, codec};
 
     use super::*;
-    use crate::plan::stored::owned_slots::{HOLDINGS, Transit};
+    use crate::plan::stored::owned_slots::{OWNED_SLOTS, Transit};
 
     const EPOCH: u64 = 3;
     const MOVE: SlotMove = SlotMove { first: 0, last: 99, from: 1, to: 2 };
@@ -211,21 +211,21 @@ mod tests {
 
     /// A group that serves `served` as of `epoch`, and has lost the versions between 10 and 20.
     fn survey(epoch: u64, served: SlotSet) -> Survey {
-        survey_of(&Holdings { epoch, served, ..Holdings::default() })
+        survey_of(&OwnedSlots { epoch, served, ..OwnedSlots::default() })
     }
 
-    fn survey_of(holdings: &Holdings) -> Survey {
+    fn survey_of(owned_slots: &OwnedSlots) -> Survey {
         let mut table = PlanTable::default();
-        table.apply(1, &PlanEdit::encode(&[table.edit(HOLDINGS, Some(codec::encode_value(holdings)))]));
+        table.apply(1, &PlanEdit::encode(&[table.edit(OWNED_SLOTS, Some(codec::encode_value(owned_slots)))]));
         let gaps = vec![Gap { kept: 10, resumed: 20 }];
-        Survey { row: table.get(HOLDINGS).cloned(), version: 20, gaps, ..Survey::default() }
+        Survey { row: table.get(OWNED_SLOTS).cloned(), version: 20, gaps, ..Survey::default() }
     }
 
     #[test]
     fn a_source_records_the_lost_writes_of_slots_that_it_may_have_to_send_again() {
         let layout = layout();
-        let holdings = reconciled(&layout, 1, &survey(EPOCH - 1, layout.first_slots_of(1)), 0);
-        assert!(holdings.losses.cut(MOVE.first, 15).is_some(), "{holdings:?}");
+        let owned_slots = reconciled(&layout, 1, &survey(EPOCH - 1, layout.first_slots_of(1)), 0);
+        assert!(owned_slots.losses.cut(MOVE.first, 15).is_some(), "{owned_slots:?}");
     }
 
     #[test]
@@ -236,14 +236,15 @@ mod tests {
         for (epoch, served, expected) in
             [(EPOCH, &with_moved, &with_moved), (EPOCH, &own, &own), (EPOCH - 1, &with_moved, &own)]
         {
-            let holdings = reconciled(&layout, 2, &survey(epoch, served.clone()), 0);
-            assert_eq!(&holdings.served, expected, "epoch {epoch}, with slots {served}");
+            let owned_slots = reconciled(&layout, 2, &survey(epoch, served.clone()), 0);
+            assert_eq!(&owned_slots.served, expected, "epoch {epoch}, with slots {served}");
         }
     }
 
     #[test]
     fn a_target_keeps_nothing_in_transit_but_the_pieces_of_this_move() {
-        let old = Holdings { epoch: EPOCH, transit: Transit::Leaving(MOVE.slots()), ..Holdings::default() };
+        let old =
+            OwnedSlots { epoch: EPOCH, transit: Transit::Leaving(MOVE.slots()), ..OwnedSlots::default() };
         assert_eq!(reconciled(&layout(), 2, &survey_of(&old), 0).transit, Transit::None);
     }
 
@@ -251,9 +252,9 @@ mod tests {
     fn returned_slots_are_served_beside_the_others_and_continue_above_their_lost_versions() {
         let layout = layout().with_moves(|moves| moves.current = None);
         let own = layout.slots_of(2);
-        let holdings = reconciled(&layout, 2, &survey(EPOCH, &own - &MOVE.slots()), 500);
-        assert_eq!(holdings.served, own);
-        assert_eq!(holdings.clock.floor, 500);
-        assert!(holdings.losses.cut(MOVE.first, 400).is_some(), "{holdings:?}");
+        let owned_slots = reconciled(&layout, 2, &survey(EPOCH, &own - &MOVE.slots()), 500);
+        assert_eq!(owned_slots.served, own);
+        assert_eq!(owned_slots.clock.floor, 500);
+        assert!(owned_slots.losses.cut(MOVE.first, 400).is_some(), "{owned_slots:?}");
     }
 }

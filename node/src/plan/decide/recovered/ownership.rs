@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 use openraft_client::SlotSet;
 
 use crate::plan::stored::copies::{SlotCopy, Stage};
-use crate::plan::stored::owned_slots::Holdings;
+use crate::plan::stored::owned_slots::OwnedSlots;
 
 /// What one group brings to the new cluster.
 pub(crate) enum GroupSlots {
     /// The group checks keys, so it has recorded which rows it has.
-    Recorded { owned: Box<Holdings>, copies: Vec<SlotCopy> },
+    Recorded { owned: Box<OwnedSlots>, copies: Vec<SlotCopy> },
     /// The group does not check keys yet. It has the slots that it began with.
     Unchecked { first_slots: SlotSet },
     /// The group is being created for the slots that the plan gives it at `plan_epoch`.
@@ -26,7 +26,7 @@ pub(crate) enum GroupSlots {
 
 impl GroupSlots {
     /// A group with these `owned` slots, and with `leftovers` from an earlier recovery.
-    pub(crate) fn recorded(owned: Holdings, leftovers: Vec<SlotCopy>) -> Self {
+    pub(crate) fn recorded(owned: OwnedSlots, leftovers: Vec<SlotCopy>) -> Self {
         let copies = SlotCopy::all(&owned, leftovers);
         Self::Recorded { owned: Box::new(owned), copies }
     }
@@ -136,7 +136,7 @@ fn claims_of(group: u64, slots: &GroupSlots, plan: PlanKnowledge) -> Vec<Claim> 
     }
 }
 
-fn recorded_claims(group: u64, owned: &Holdings, copies: &[SlotCopy]) -> Vec<Claim> {
+fn recorded_claims(group: u64, owned: &OwnedSlots, copies: &[SlotCopy]) -> Vec<Claim> {
     let mut claims = Vec::new();
     for copy in copies.iter().filter(|copy| copy.is_whole()) {
         claims.push(Claim { group, slots: copy.slots.clone(), rank: Rank::of_copy(copy.epoch, copy.stage) });
@@ -160,17 +160,17 @@ mod tests {
     }
 
     fn serving(epoch: u64) -> GroupSlots {
-        GroupSlots::recorded(Holdings { epoch, served: slots(), ..Holdings::default() }, Vec::new())
+        GroupSlots::recorded(OwnedSlots { epoch, served: slots(), ..OwnedSlots::default() }, Vec::new())
     }
 
     fn serving_after_a_recovery(epoch: u64) -> GroupSlots {
-        let mut owned = Holdings { epoch, served: slots(), ..Holdings::default() };
+        let mut owned = OwnedSlots { epoch, served: slots(), ..OwnedSlots::default() };
         owned.losses.add(&slots(), Gap { kept: 10, resumed: 20 });
         GroupSlots::recorded(owned, Vec::new())
     }
 
     fn in_transit(epoch: u64, transit: Transit) -> GroupSlots {
-        GroupSlots::recorded(Holdings { epoch, transit, ..Holdings::default() }, Vec::new())
+        GroupSlots::recorded(OwnedSlots { epoch, transit, ..OwnedSlots::default() }, Vec::new())
     }
 
     fn frozen(epoch: u64) -> GroupSlots {
@@ -183,7 +183,7 @@ mod tests {
 
     fn with_leftovers(epoch: u64) -> GroupSlots {
         let leftovers = vec![SlotCopy { slots: slots(), epoch, stage: Stage::Served }];
-        GroupSlots::recorded(Holdings { epoch: 9, ..Holdings::default() }, leftovers)
+        GroupSlots::recorded(OwnedSlots { epoch: 9, ..OwnedSlots::default() }, leftovers)
     }
 
     fn unchecked() -> GroupSlots {

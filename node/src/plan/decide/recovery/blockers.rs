@@ -13,7 +13,7 @@ use crate::base::sets::named;
 use crate::cluster::node_inventory::{Checked, HeldReplica, NodeInventory};
 use crate::host::quarantine::Quarantine;
 use crate::host::role::ReplicaRole;
-use crate::plan::stored::rows::{GroupRow, Heir, Seat};
+use crate::plan::stored::rows::{GroupRow, RecoverySource, Seat};
 
 /// Why a recovery of the group must not start.
 pub(super) fn before_recovery(facts: &GroupFacts<'_>, row: &GroupRow) -> Option<String> {
@@ -24,7 +24,7 @@ pub(super) fn before_recovery(facts: &GroupFacts<'_>, row: &GroupRow) -> Option<
 }
 
 /// Why a recovery must not give up its `source`, which no longer has a valid claim. It may be running the recreated group.
-pub(super) fn before_replacing_source(facts: &GroupFacts<'_>, source: Heir) -> Option<String> {
+pub(super) fn before_replacing_source(facts: &GroupFacts<'_>, source: RecoverySource) -> Option<String> {
     let node = source.claim.node;
     if let Some(reason) = removed_node_still_runs(facts, node, Some(source.group_id)) {
         return Some(reason);

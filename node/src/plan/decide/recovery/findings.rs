@@ -179,7 +179,7 @@ fn slots_kept(
 fn request_from_survivor(facts: &GroupFacts<'_>, row: GroupRow, accepted: Option<LogId<u64>>) -> GroupRow {
     debug_assert!(accepted.is_some(), "group {} is recoverable without a survivor: {row:?}", facts.group);
     let recovery = Recovering { may_be_empty: false, ..current_or_new_recovery(facts, &row) };
-    GroupRow { recovery: Some(recovery.naming(accepted)), ..row }.without_heir()
+    GroupRow { recovery: Some(recovery.naming(accepted)), ..row }.without_source()
 }
 
 /// The row that allows the group to restart empty.
@@ -191,7 +191,7 @@ fn request_empty_restart(facts: &GroupFacts<'_>, row: GroupRow, accepted: Option
         // The source has already recreated the group, without data. It only needs the permission to publish it.
         return GroupRow { recovery: Some(recovery), ..row };
     }
-    GroupRow { recovery: Some(recovery.naming(accepted)), ..row }.without_heir()
+    GroupRow { recovery: Some(recovery.naming(accepted)), ..row }.without_source()
 }
 
 /// A repeated request keeps the reports that the survivors have already made.

@@ -10,7 +10,7 @@ use super::facts::{Assessment, GroupFacts, may_have_data};
 use super::lost::LostState;
 use super::steps::{SourceChoice, ahead_of_source, choose_source, reported_by};
 use crate::base::sets::named;
-use crate::plan::stored::rows::{GroupRow, Heir, Recovering};
+use crate::plan::stored::rows::{GroupRow, Recovering, RecoverySource};
 
 /// `None` if the recovery cannot continue, because none of the replicas that its request counted is left with data.
 pub(super) fn assess(facts: &GroupFacts<'_>, row: &GroupRow, recovery: &Recovering) -> Option<Assessment> {
@@ -51,7 +51,7 @@ fn assess_with_source(
     facts: &GroupFacts<'_>,
     row: &GroupRow,
     recovery: &Recovering,
-    source: Heir,
+    source: RecoverySource,
 ) -> Assessment {
     let node = source.claim.node;
     // In these two cases the source publishes the group even if it is not open: see `steps::of_running`.
@@ -72,7 +72,7 @@ fn assess_with_lost_source(
     facts: &GroupFacts<'_>,
     row: &GroupRow,
     recovery: &Recovering,
-    lost_source: Heir,
+    lost_source: RecoverySource,
 ) -> Option<Assessment> {
     if let Some(reason) = blockers::before_replacing_source(facts, lost_source) {
         return Some(Assessment::refused(reason));

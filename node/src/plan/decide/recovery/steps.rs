@@ -16,7 +16,7 @@ use openraft_multi::HaltedReplica;
 
 use super::ranking::{self, Candidate};
 use crate::plan::decide::steps::{self, Held, Me, Step};
-use crate::plan::stored::rows::{GroupRow, Heir, NodeState, Recovering, Stage};
+use crate::plan::stored::rows::{GroupRow, NodeState, Recovering, RecoverySource, Stage};
 use crate::plan::stored::view::View;
 
 /// With this many voters, a recovered group no longer needs the replaced replicas as a fallback.
@@ -54,7 +54,7 @@ pub(crate) enum RecoveryStep {
     /// Record this node as the recovery source, with new ids: see [`inherited`].
     Inherit,
     /// Recreate the group from the `halted` replica, under the ids in `heir`.
-    Refound { halted: Halted, heir: Heir },
+    Refound { halted: Halted, heir: RecoverySource },
     /// Move the data of a replaced replica into a subdirectory.
     SetAside,
 }
@@ -123,7 +123,7 @@ pub(crate) fn of_running(view: &View, row: &GroupRow, me: Me, held: &Held) -> Op
     }
 
     let recovery = recovery?;
-    let this_replica = Heir { claim: me.claim(held.store), group_id };
+    let this_replica = RecoverySource { claim: me.claim(held.store), group_id };
     if recovery.heir != Some(this_replica) {
         return Some(Step::Wait);
     }
@@ -131,7 +131,13 @@ pub(crate) fn of_running(view: &View, row: &GroupRow, me: Me, held: &Held) -> Op
 }
 
 /// The next step of the recovery source, once it has recreated the group: publish the new id, if the group may serve.
-fn of_running_source(view: &View, row: &GroupRow, recovery: &Recovering, source: Heir, held: &Held) -> Step {
+fn of_running_source(
+    view: &View,
+    row: &GroupRow,
+    recovery: &Recovering,
+    source: RecoverySource,
+    held: &Held,
+) -> Step {
     // Release 0.3.0 records a request with `--empty` even if a survivor has reported more than the source. Revoke it.
     if recovery.may_be_empty && !ahead_of_source(view, row, recovery).is_empty() {
         let revoked = Recovering { may_be_empty: false, ..recovery.clone() };
@@ -165,7 +171,7 @@ pub(crate) fn of_halted(view: &View, row: &GroupRow, me: Me, halted: &Halted) ->
     }
     match row.recovery_in(me.cluster_id) {
         Some(recovery) if row.id() == Some(halted.group_id) => of_survivor(view, row, recovery, me, halted),
-        _ => steps::with_useless_replica(view, row, me),
+        _ => steps::with_unusable_replica(view, row, me),
     }
 }
 
@@ -227,13 +233,13 @@ fn row_with_report(row: &GroupRow, recovery: &Recovering, me: Me, halted: &Halte
     }
 
     let updated_row = GroupRow { recovery: Some(updated), ..row.clone() };
-    if is_source(recovery, me.id) { updated_row.without_heir() } else { updated_row }
+    if is_source(recovery, me.id) { updated_row.without_source() } else { updated_row }
 }
 
 /// The next step of a node whose halted replica has an id that a recovery has replaced.
 fn of_replaced(view: &View, row: &GroupRow, me: Me, halted: &Halted) -> Option<Step> {
     // This node cannot join the new group while it has the old replica, so the driver should pick another node.
-    if let Some(decline) = steps::with_useless_replica(view, row, me) {
+    if let Some(decline) = steps::with_unusable_replica(view, row, me) {
         return Some(decline);
     }
     if !must_keep_as_fallback(view, row, me) {
@@ -268,7 +274,8 @@ fn could_become_voter(view: &View, row: &GroupRow, node: u64) -> bool {
 
 /// The row after [`RecoveryStep::Inherit`]. The new store id and group id are made from the two random numbers.
 pub(crate) fn inherited(mut row: GroupRow, me: Me, store_random: u128, group_random: u128) -> GroupRow {
-    let source = Heir { claim: me.claim(StoreId(store_random)), group_id: row.next_id(group_random) };
+    let source =
+        RecoverySource { claim: me.claim(StoreId(store_random)), group_id: row.next_id(group_random) };
     let recovery = row.recovery.as_mut().expect("this step is taken only in a recovery");
     debug_assert!(
         recovery.heir.is_none(),

@@ -16,7 +16,7 @@ use crate::plan::decide::recovered;
 use crate::plan::stored::copies::{SlotCopy, Stage};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::moves::SlotMove;
-use crate::plan::stored::owned_slots::{Holdings, RowChange, Transit};
+use crate::plan::stored::owned_slots::{OwnedSlots, RowChange, Transit};
 use crate::plan::stored::rows::{GROUP, RECONCILED, SETTLING};
 use crate::plan::stored::view::View;
 
@@ -116,7 +116,7 @@ async fn stop_target(node: &Replica, view: &View, moving: &SlotMove) -> Result<T
         disposal::set_aside(node, view, group, &deleted).await?;
     }
     let leftovers = SlotCopy::without(before.leftovers(), &deleted);
-    let stopped = Holdings { transit: Transit::None, ..owned_slots };
+    let stopped = OwnedSlots { transit: Transit::None, ..owned_slots };
     let edits = before.edits_with(&stopped, &RowChange { deleted, ..RowChange::default() }, &leftovers);
     let after = requests::edit_group(node, view, group, edits).await?;
 

@@ -22,7 +22,7 @@ use crate::plan::stored::copies::SlotCopy;
 use crate::plan::stored::copying::{COPY, CopyStep, Position, Staged};
 use crate::plan::stored::messages::{Update, UpdateRequest};
 use crate::plan::stored::moves::SlotMove;
-use crate::plan::stored::owned_slots::{Content, Holdings, RowChange, Transit, may_be_the_only_copy};
+use crate::plan::stored::owned_slots::{Content, OwnedSlots, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::rows::{self, LAYOUT};
 use crate::plan::stored::view::View;
 
@@ -133,7 +133,7 @@ impl Copier<'_> {
         let id = random_id()?;
         let max_bytes = self.settings.move_bytes.saturating_mul(JOURNAL_FACTOR);
         let begin = CopyStep::BeginJournal { id, slots: self.moving.range(), most_bytes: max_bytes };
-        let owned_slots = Holdings { limits_rows: true, ..source.owned_slots.clone() };
+        let owned_slots = OwnedSlots { limits_rows: true, ..source.owned_slots.clone() };
         source.write(self.node, self.view, owned_slots, RowChange::of(begin)).await?;
         Ok(id)
     }
@@ -300,9 +300,9 @@ impl Copier<'_> {
 
 /// The owned slots of `target`, with its copy at `position`. They have a new random mark, so that reading them back proves
 /// that the last chunk came from this driver.
-fn staged_at(target: &Side, staged: &Staged, position: &Position) -> Result<Holdings, StepError> {
+fn staged_at(target: &Side, staged: &Staged, position: &Position) -> Result<OwnedSlots, StepError> {
     let staged = Staged { at: position.clone(), mark: random_id()?, ..staged.clone() };
-    Ok(Holdings { transit: Transit::Staged(staged), ..target.owned_slots.clone() })
+    Ok(OwnedSlots { transit: Transit::Staged(staged), ..target.owned_slots.clone() })
 }
 
 fn random_id() -> Result<u64, StepError> {
@@ -312,7 +312,12 @@ fn random_id() -> Result<u64, StepError> {
 
 /// Whether a `target` with these `leftovers` must save its rows of the `deleted` slots before a copy starts. Whole leftovers
 /// are always saved, and partial copies unless the `source` can replace them.
-fn must_set_aside(deleted: &SlotSet, leftovers: &[SlotCopy], target: &Holdings, source: &Holdings) -> bool {
+fn must_set_aside(
+    deleted: &SlotSet,
+    leftovers: &[SlotCopy],
+    target: &OwnedSlots,
+    source: &OwnedSlots,
+) -> bool {
     let whole_leftovers = &SlotCopy::slots(leftovers, SlotCopy::is_whole) & deleted;
     let all_leftovers = &SlotCopy::slots(leftovers, |_| true) & deleted;
     let slots_with_rows = &all_leftovers | &target.arriving();
@@ -320,7 +325,7 @@ fn must_set_aside(deleted: &SlotSet, leftovers: &[SlotCopy], target: &Holdings, 
 }
 
 /// Whether the `source` still has everything that the `target` has received of `slots`, or later versions of it.
-fn are_replaceable(slots: &SlotSet, target: &Holdings, source: &Holdings) -> bool {
+fn are_replaceable(slots: &SlotSet, target: &OwnedSlots, source: &OwnedSlots) -> bool {
     (slots - &source.whole()).is_empty() && !may_be_the_only_copy(slots, target, source)
 }
 
@@ -343,10 +348,10 @@ mod tests {
     #[test]
     fn a_target_saves_its_rows_unless_they_are_a_partial_copy_that_the_source_can_replace() {
         let slots = SlotSet::from(0..=9);
-        let empty = Holdings::default();
+        let empty = OwnedSlots::default();
         let transit = Transit::Arriving { slots: slots.clone(), content: Content::default(), received: 1 };
-        let receiving = Holdings { transit, ..Holdings::default() };
-        let intact = Holdings { served: slots.clone(), ..Holdings::default() };
+        let receiving = OwnedSlots { transit, ..OwnedSlots::default() };
+        let intact = OwnedSlots { served: slots.clone(), ..OwnedSlots::default() };
         let mut recovered = intact.clone();
         recovered.losses.add(&slots, Gap { kept: 10, resumed: 20 });
         let whole = SlotCopy { slots: slots.clone(), epoch: 1, stage: Stage::Served };

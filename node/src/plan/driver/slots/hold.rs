@@ -181,7 +181,7 @@ impl MoveStatus {
 impl ServingTarget {
     /// Asks the target of `moving` whether it serves the slots. The plan cannot say, because a recovery may have lost them.
     async fn confirm(node: &Replica, moving: SlotMove) -> Option<Self> {
-        let view = Planning::on(&node.host)?.present_view(node)?;
+        let view = Planning::on(&node.host)?.applied_view(node)?;
         let owned_slots = requests::survey(node, &view, moving.to).await.ok()?.reconciled()?;
         if !owned_slots.served.contains(moving.first) {
             return None;
@@ -191,7 +191,7 @@ impl ServingTarget {
 }
 
 fn current_id(node: &Replica, group: u64) -> Option<ClusterId> {
-    let view = Planning::on(&node.host)?.present_view(node)?;
+    let view = Planning::on(&node.host)?.applied_view(node)?;
     group_id(&view, group)
 }
 

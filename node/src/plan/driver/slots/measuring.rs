@@ -38,7 +38,7 @@ pub(super) async fn measure(
 /// Fails if the plan has recorded an admin request since `view`. That request must not wait for slow work that it may have made
 /// pointless.
 pub(super) fn check_no_new_admin_request(node: &Replica, view: &View) -> Result<(), StepError> {
-    let latest = Planning::on(&node.host).and_then(|planning| planning.present_view(node));
+    let latest = Planning::on(&node.host).and_then(|planning| planning.applied_view(node));
     match latest {
         Some(latest) if admin_request_count(&latest) == admin_request_count(view) => Ok(()),
         _ => Err(Retry::PlanChanged.into()),

@@ -18,7 +18,7 @@ use super::error::{Retry, StepError, Wait};
 use super::{AT_ONCE, RETRY_AFTER, ReportTimer, disposal, group_id, report_obstacle, requests, settling};
 use crate::cluster::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory};
 use crate::host::replica::Replica;
-use crate::plan::decide::pace::pause_of_a_round;
+use crate::plan::decide::pace::round_interval;
 use crate::plan::decide::recovered;
 use crate::plan::local::Planning;
 use crate::plan::stored::layout::Layout;
@@ -43,8 +43,8 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
     let mut idle_plan: Option<View> = None;
     let mut report_timer = ReportTimer::default();
     let mut waiting_since = WaitingSince::new();
-    while let Some(hint) = planning.present_view(node) {
-        let mut pause = pause_of_a_round(hint.layout.slots.groups);
+    while let Some(hint) = planning.applied_view(node) {
+        let mut pause = round_interval(hint.layout.slots.groups);
         let is_still_idle = idle_plan.as_ref().is_some_and(|idle| idle.is_same_as(&hint));
         if !is_still_idle {
             match round(node, planning, &hint, &mut waiting_since).await {
@@ -182,7 +182,7 @@ async fn adopt_slots_of_groups(
     let mut edits = Vec::new();
     for group in lost_groups {
         if owners[&group].is_empty() {
-            let row = view.group(group).unwrap_or_default().made_anew(cluster);
+            let row = view.group(group).unwrap_or_default().recreated_in(cluster);
             edits.push(view.set_group(group, &row).relying_on(&view.table, LAYOUT));
         }
     }

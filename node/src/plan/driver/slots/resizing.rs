@@ -25,13 +25,13 @@ use super::{RETRY_AFTER, ReportTimer, report_obstacle, requests};
 use crate::base::sets::named;
 use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
 use crate::host::replica::Replica;
-use crate::plan::decide::pace::pause_of_a_round;
+use crate::plan::decide::pace::round_interval;
 use crate::plan::local::Planning;
 use crate::plan::local::own_groups::may_have_own_groups;
 use crate::plan::local::settings::GroupPlan;
 use crate::plan::stored::copying::{COPY, EarlyCopy};
 use crate::plan::stored::moves::{Goal, Moves, Obstacle, SlotMove};
-use crate::plan::stored::owned_slots::{Holdings, RowChange};
+use crate::plan::stored::owned_slots::{OwnedSlots, RowChange};
 use crate::plan::stored::rows::{self, GroupRow, HOLD, LAYOUT};
 use crate::plan::stored::view::View;
 
@@ -40,15 +40,15 @@ const ADDED_GROUPS_MAX: u16 = 8;
 
 pub(super) async fn run(node: &Replica, planning: &Planning) {
     let mut resizer = Resizer::new(node, planning.settings.plan());
-    while let Some(hint) = planning.present_view(node) {
+    while let Some(hint) = planning.applied_view(node) {
         resizer.mover.meter.publish(node, &hint).await;
         // Publishing may have changed the plan.
-        let Some(hint) = planning.present_view(node) else { return };
+        let Some(hint) = planning.applied_view(node) else { return };
         match resizer.round(&hint).await {
             Ok(Outcome::Worked) => resizer.report_timer.reset(),
             Ok(Outcome::Idle) => {
                 resizer.report_timer.reset();
-                node.host.env.sleep(pause_of_a_round(hint.layout.slots.groups)).await;
+                node.host.env.sleep(round_interval(hint.layout.slots.groups)).await;
             }
             Err(error) => resizer.back_off(&hint, error).await,
         }
@@ -303,7 +303,8 @@ impl<'a> Resizer<'a> {
             && !requests::has_rows(node, view, group, 0..=SLOTS - 1).await?;
         if owned_slots.is_closed != is_empty {
             // Close an empty group. Reopen one that got a row just before it was closed.
-            let edits = survey.edits(&Holdings { is_closed: is_empty, ..owned_slots }, &RowChange::default());
+            let edits =
+                survey.edits(&OwnedSlots { is_closed: is_empty, ..owned_slots }, &RowChange::default());
             requests::edit_group(node, view, group, edits).await?;
             return Ok(());
         }

@@ -24,7 +24,7 @@ use crate::host::replica::Replica;
 use crate::plan::decide::recovered;
 use crate::plan::stored::copies::{SlotCopy, Stage};
 use crate::plan::stored::messages::Survey;
-use crate::plan::stored::owned_slots::{Holdings, RowChange, Transit, may_be_the_only_copy};
+use crate::plan::stored::owned_slots::{OwnedSlots, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::rows::{self, GROUP, GroupRow, LAYOUT, RECONCILED, SETTLING, Settling};
 use crate::plan::stored::view::View;
 
@@ -35,7 +35,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All rows that `group` has according to its `survey`, whether or not it serves them.
 pub(super) fn copies_of(view: &View, group: u64, survey: &Survey) -> Vec<SlotCopy> {
-    if let Some(owned_slots) = survey.holdings() {
+    if let Some(owned_slots) = survey.owned_slots() {
         return SlotCopy::all(&owned_slots, survey.leftovers());
     }
     let began_empty = view.group(group).is_some_and(|row| row.emptied_by.is_some());
@@ -294,7 +294,7 @@ pub(super) async fn settle(
 }
 
 /// A group must not delete rows while it is receiving others, because every deletion also discards a partly received row.
-fn check_not_receiving(group: u64, owned_slots: &Holdings) -> Result<(), StepError> {
+fn check_not_receiving(group: u64, owned_slots: &OwnedSlots) -> Result<(), StepError> {
     match owned_slots.transit {
         Transit::Arriving { .. } | Transit::Staged(_) => Err(Wait::GroupReceiving { group }.into()),
         Transit::None | Transit::Leaving(_) => Ok(()),
@@ -307,7 +307,7 @@ async fn prepare_disposal(
     node: &Replica,
     view: &View,
     group: u64,
-    owned_slots: &Holdings,
+    owned_slots: &OwnedSlots,
     foreign: SlotSet,
 ) -> Result<SlotSet, StepError> {
     check_not_receiving(group, owned_slots)?;

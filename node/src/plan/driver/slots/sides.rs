@@ -10,14 +10,14 @@ use super::requests;
 use crate::host::replica::Replica;
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
-use crate::plan::stored::owned_slots::{Holdings, RowChange};
+use crate::plan::stored::owned_slots::{OwnedSlots, RowChange};
 use crate::plan::stored::view::View;
 
 pub(super) struct Side {
     group: u64,
     pub(super) survey: Survey,
     /// Decoded from `survey`, and reconciled with the group's last history cut.
-    pub(super) owned_slots: Holdings,
+    pub(super) owned_slots: OwnedSlots,
 }
 
 impl Side {
@@ -38,7 +38,7 @@ impl Side {
         &self,
         node: &Replica,
         view: &View,
-        owned_slots: Holdings,
+        owned_slots: OwnedSlots,
         change: RowChange,
     ) -> Result<Self, StepError> {
         let group = self.group;
@@ -69,6 +69,6 @@ impl Sides {
 }
 
 /// The owned slots in `survey`, unless they are not reconciled, or are of a later epoch than the plan in `view`.
-pub(super) fn owned_slots_as_of(view: &View, survey: &Survey) -> Option<Holdings> {
+pub(super) fn owned_slots_as_of(view: &View, survey: &Survey) -> Option<OwnedSlots> {
     survey.reconciled().filter(|owned_slots| owned_slots.epoch <= view.layout.epoch())
 }

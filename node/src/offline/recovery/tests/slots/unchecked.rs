@@ -17,7 +17,7 @@ fn layout_with_key_checks() -> Layout {
 }
 
 fn unchecked() -> Log {
-    Log(log(2, 0).named("2"), PlanTable::default(), Holdings::default()).write()
+    Log(log(2, 0).named("2"), PlanTable::default(), OwnedSlots::default()).write()
 }
 
 /// A later replica of group 2, without a further write.
@@ -45,7 +45,7 @@ fn the_slots_that_it_takes_back_are_named_and_copied_aside() {
         let dirs = with_plan(&layout, [node("a", 9, [receiver(), unchecked()])]);
         let (compared, combination) = both(&dirs);
         assert_eq!(compared.choices[0].lost_slots, WRITTEN.into(), "{layout:?}");
-        assert!(combination.needs_a_copy(), "{layout:?}");
+        assert!(combination.needs_safety_copy(), "{layout:?}");
     }
 }
 
