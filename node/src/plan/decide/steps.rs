@@ -103,16 +103,19 @@ pub(crate) fn without_replica(view: &View, row: &GroupRow, me: Me) -> Option<Ste
         return Some(Step::Record(row.with_declined(me.id, false)));
     }
     if view.claimed(row, me.id).is_some() {
+        // One step both claims and creates a replica. So that step has failed, or the replica was lost.
         return Some(Step::Record(without_stale_claim(row, me)));
     }
 
     let is_wanted = me.is_up && row.wanted.contains(&me.id);
     let is_recovering = row.recovery_in(me.cluster_id).is_some();
-    // A group permanently refuses a new replica while an earlier one from the same node is still a member.
+    // A group permanently refuses a new replica while an earlier one from the same node is still a member. The
+    // leader removes that one first.
     let has_earlier_member = row.seat(me.id).is_some();
     if !is_wanted || is_recovering || has_earlier_member {
         return None;
     }
+    // In a recovered cluster, the plan may be older than the group, so a group that seems new may have had data.
     if !row.is_complete() && !view.may_create(row, me.cluster_id) {
         return None;
     }
@@ -121,6 +124,7 @@ pub(crate) fn without_replica(view: &View, row: &GroupRow, me: Me) -> Option<Ste
         Stage::Planned if row.wanted.first() == Some(&me.id) => Some(Step::Found),
         Stage::Planned => None,
         Stage::Created(_) | Stage::Complete(_) => {
+            // Only the group's current members can admit this node.
             let holders = view.holders(row);
             if holders.is_empty() { None } else { Some(Step::Join(holders)) }
         }

@@ -75,7 +75,7 @@ impl Gap {
 }
 
 impl Comparisons {
-    /// Records the outcome of hashing the state of `group`, and returns the hash.
+    /// Remembers why `group` has no hash, or forgets that once it has one. Returns the hash.
     pub(crate) fn record_hash(&self, group: u64, hash: Result<u64, MissingHash>) -> Option<u64> {
         let mut missing = self.missing_hashes.lock();
         match hash {

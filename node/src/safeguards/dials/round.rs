@@ -169,7 +169,8 @@ impl DialTask {
         self.dials.lock().round_duration = round_duration;
     }
 
-    /// Opens a new connection to peer `id`, and records the result. Logs when a leader is lost, and when it is back.
+    /// Opens a new connection to peer `id`, and records the result. Logs when this node can no longer connect to a
+    /// peer that leads one of its groups, and when it can again.
     async fn dial(&self, cluster_id: ClusterId, id: u64, address: &str) {
         let answer = self.forwarder.dial(address, self.answer_timeout).await;
         let failure = check_answer(id, cluster_id, answer).err().map(|error| format!("{address} {error}"));

@@ -102,12 +102,15 @@ impl<A: DiskApp> DiskMachine<A> {
         results_out: Arc<Mutex<Results<A>>>,
     ) -> Result<(), ChangeError> {
         self.sync_if_due().await?;
-        self.save_before_entries(&entries).await?;
+        self.save_rows_deleted_by(&entries).await?;
         let reporter = wait_until_ready(&self.state).await?;
         // A fault may have been reported during the wait.
         self.state.current()?;
 
+        // The ledger has the applied position, the sessions and the plan. It is put back only on success: after a
+        // failure, it is read from the database again.
         let mut ledger = self.take_ledger();
+        // After a recovery, these entries may lie before a gap in the history, which changes the positions of their events.
         ledger.expected_cut = self.expected_cut;
         let batch_bytes = entries.weight();
         let applied_end = entries.last_log_id().next_index();
@@ -115,8 +118,9 @@ impl<A: DiskApp> DiskMachine<A> {
         let applying = self.change(APPLYING, move |opened| {
             let app = opened.database().typed();
             let mut results = Vec::with_capacity(entries.len());
-            let (applied, duration) =
-                timed(|| ledger.apply_into(app, &entries, &mut || Ok(()), &mut results));
+            // Only the conformance suite looks at the database in the middle of a batch.
+            let no_probe = &mut || Ok(());
+            let (applied, duration) = timed(|| ledger.apply_into(app, &entries, no_probe, &mut results));
             *results_out.lock() = results;
             applied?;
             Ok((ledger, measure(opened, duration, size_limit)?))

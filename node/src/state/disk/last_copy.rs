@@ -72,7 +72,7 @@ impl<A: DiskApp> DiskMachine<A> {
     }
 
     /// Saves the rows that `part` is about to delete. It must be one of the parts that [`split`] returns.
-    pub(super) async fn save_before_entries(
+    pub(super) async fn save_rows_deleted_by(
         &mut self,
         part: &EntryRange<NodeTypes<A>>,
     ) -> Result<(), ChangeError> {

@@ -32,15 +32,16 @@ struct Mirrored {
     simulated_dir: PathBuf,
 }
 
-pub(crate) fn open(opening: &Opening, open: Open<'_>) -> Result<Box<dyn Database>, StateError> {
+pub(crate) fn open(opening: &Opening, open_database: Open<'_>) -> Result<Box<dyn Database>, StateError> {
     let real_dir = tempfile::tempdir()?;
+    // This `fs` is the simulated disk, whereas `std::fs` is the real one.
     match fs::read(&opening.directory.join(PACKED)) {
         Ok(packed) => unpack(&decode(&packed)?, real_dir.path())?,
         // The database has never been synced.
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(StateError::damaged(error)),
     }
-    let database = open(&Opening { directory: real_dir.path().to_owned(), ..opening.clone() })?;
+    let database = open_database(&Opening { directory: real_dir.path().to_owned(), ..opening.clone() })?;
     Ok(Box::new(Mirrored { database, real_dir, simulated_dir: opening.directory.clone() }))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! An older replica helps if it still has rows that a later one has deleted after a move. It may replace the later one
 //! only if the entries in between have no writes, and if no slot fares worse. Old rows cannot displace newer ones this
-//! way, because they count only for slots that no later epoch claims.
+//! way, because they count only for slots that no later epoch claims. The epoch rises with every move.
 
 use std::collections::BTreeMap;
 
@@ -156,10 +156,11 @@ impl<'a> SlotInventory<'a> {
             && !self.may_add_writes(Some(older), later.found, later.last)
     }
 
-    /// Whether some copy that `group` has `before` has only older rows `after`. Reports do not show that for a slot that is
-    /// lost either way.
+    /// Whether replacing the replica of `group` leaves any slot that it held with older rows than before.
+    /// Reports do not show that for a slot that is lost either way.
     fn makes_rows_older(&self, group: u64, before: &Replicas<'_>, after: &Replicas<'_>) -> bool {
         let Some(displaced) = before.get(&group).and_then(|replica| self.state_of(replica)) else {
+            // Its slots are unknown, so assume the worst.
             return true;
         };
         let epochs_before = self.reached_epochs(before);

@@ -266,7 +266,8 @@ impl<'a> NewCluster<'a> {
         &superseded | &self.reached.lacking(&deleted)
     }
 
-    /// Reports the slots of which no directory has rows.
+    /// Reports the slots of which no directory has rows. [`compare_with`](Self::compare_with) must have run for all
+    /// directories, because it finds the slots of which one does.
     fn report_missing(&self, report: &mut SlotReport) {
         // Without a plan, the slots of a group that does not check keys are unknown, and would seem to be missing.
         if self.inventory.first_slots.is_empty() && has_unchecked_group(&self.states) {

@@ -296,7 +296,11 @@ async fn reconcile(
 }
 
 /// Writes the slots that the plan gives to `group` into that group, which lets it serve. Returns its survey afterwards.
+///
+/// The group keeps its rows of other groups' slots as leftovers. If it would hand over a slot of which it has only some
+/// rows, those are saved to a file and then deleted.
 async fn assign_slots(node: &Replica, view: &View, group: u64, survey: &Survey) -> Result<Survey, StepError> {
+    // Slots that return to this group continue above this version, which their last owner may have reached.
     let floor = view.settling(group).unwrap_or_default().floor;
     let mut owned_slots = recovered::reconciled(&view.layout, group, survey, floor);
     let (leftovers, deleted) =
