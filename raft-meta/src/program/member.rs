@@ -22,7 +22,7 @@ use super::options::{Address, Arrival, ClientPort};
 use super::origin::OriginFile;
 use super::place::{is_awaited, is_expected, place_to_take, until_awaited};
 use super::takeover::{Takeover, call_expected_members};
-use super::{Options, directory, listen, member_id, token_uses, twins};
+use super::{Options, directory, listen, member_id, split_brain, token_uses};
 use crate::server::{ClientTls, Entrance, Server, Shared, Socket, Url, peer_routes, serve_entrance};
 use crate::store::Store;
 
