@@ -174,7 +174,8 @@ impl AppVersion {
         }
     }
 
-    /// Like [`admit`](Self::admit), for a write that cannot wait for its group to be raised from `group_version`.
+    /// Like [`admit`](Self::admit), but refuses instead of raising the group from `group_version`. The core calls this
+    /// for each write that it is about to append, and cannot wait.
     pub(crate) fn screen(&self, command: &dyn Any, group_version: u16) -> Result<(), String> {
         let needed = self.needed_by(command);
         self.check_committed(needed).map_err(|error| error.to_string())?;

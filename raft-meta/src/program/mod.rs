@@ -25,9 +25,9 @@ mod origin;
 mod place;
 mod recover;
 mod restore;
+mod split_brain;
 mod takeover;
 mod token_uses;
-mod split_brain;
 mod yaml;
 
 use std::ffi::OsString;

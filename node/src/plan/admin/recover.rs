@@ -202,7 +202,8 @@ async fn take_inventory(node: &Replica, view: &View) -> (Inventory, RemovedNodes
     (inventory, removed::merged(answers))
 }
 
-/// Asks removed nodes, given by id and address, for their inventories. An answer is `None` if the node is not at that address.
+/// Asks removed nodes, given by id and address, for their inventories. An answer is `None` if the node is not at that
+/// address, and `Some((id, None))` if it may be running there but has sent no inventory.
 async fn ask_removed(
     node: &Replica,
     addresses: BTreeSet<(u64, String)>,
@@ -213,7 +214,7 @@ async fn ask_removed(
     for (id, found) in responses {
         answers.push(match found {
             Found::Node(node_inventory) => Some((id, Some(*node_inventory))),
-            // The node may be hanging or starting, so it does not count as switched off.
+            // The node may be hanging, starting or asking for credentials, so it does not count as switched off.
             Found::Silent | Found::Closed | Found::Unavailable(_) => Some((id, None)),
             Found::Nobody | Found::Other => None,
         });

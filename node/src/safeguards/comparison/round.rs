@@ -1,8 +1,9 @@
 //! The task that compares a node's states. Each round hashes them, asks the other members for their hashes, and acts on
 //! the findings.
 //!
-//! A replica is fenced only if a majority of voters agrees on a different hash. A dispute without a majority is only
-//! reported. Between rounds, the task keeps the fence records up to date.
+//! A *fenced* replica serves nothing until its state is replaced from another member. A replica is fenced only if a
+//! majority of voters agrees on a different hash. A dispute without a majority is only reported. Between rounds, the task
+//! keeps the fence records up to date.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

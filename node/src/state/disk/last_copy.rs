@@ -88,9 +88,10 @@ impl<A: DiskApp> DiskMachine<A> {
         self.save_rows(departure, OWNER_TIMEOUT_FOR_ENTRY).boxed().await
     }
 
-    /// Saves the rows and the log entries that installing `staged` would discard, and hands `staged` back.
+    /// Saves the rows of slots that `staged` no longer has, and unapplied entries that may have written to them, unless
+    /// their owner is known to have them. Hands `staged` back.
     ///
-    /// Call this before `staged` is completed, because from then on even a restart discards the log.
+    /// Call this before [`StagedState::complete`], because from then on even a restart discards the log.
     pub(super) async fn save_before_snapshot(
         &mut self,
         staged: StagedState,

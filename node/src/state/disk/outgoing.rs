@@ -199,7 +199,7 @@ pub(super) struct Supervisor<R, I> {
 }
 
 impl<R: Send + 'static, I: Fn() -> bool + Send + 'static> Supervisor<R, I> {
-    /// Completes when the view of `opened` must end, and closes the channels.
+    /// Forwards uses of the view of `opened` until it must end, and then closes the channels.
     pub(super) fn until_view_ends(
         self,
         state: &Arc<DiskState>,

@@ -71,9 +71,8 @@ impl<A: DiskApp> DiskReader<A> {
     }
 }
 
-/// Whether the slot of `key` is no longer served in `view`.
-fn has_slot_left<A: DiskApp>(view: &A::View, key: Option<Key>) -> bool {
-    let served = A::TABLES.and_then(|tables| tables(view).slots());
+/// Whether the slot of `key` is missing from the `served` slots of a view. Those are `None` if it does not limit its rows.
+fn has_slot_left(served: Option<&SlotSet>, key: Option<Key>) -> bool {
     key.zip(served).is_some_and(|(key, served)| !served.contains(key.slot()))
 }
 
@@ -99,7 +98,8 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
         let key = self.state.gauges.admit::<A>(&query)?;
         let answering = self.look(move |view| {
             // The slot may have moved since the query was admitted. Only the view itself can tell.
-            if has_slot_left::<A>(view, key) {
+            let served = A::TABLES.and_then(|tables| tables(view).slots());
+            if has_slot_left(served, key) {
                 return Ok(Err(moved()));
             }
             A::query(view, query).map(Ok)
@@ -172,7 +172,7 @@ impl<A: DiskApp> DiskReader<A> {
         running.await.map_err(unavailable)
     }
 
-    /// See [`Group::stream`](crate::Group::stream).
+    /// Streams what `write` produces from one view, for [`Group::stream`](crate::Group::stream), which has checked the fence.
     pub(crate) async fn stream(
         &self,
         write: impl FnOnce(&A::View, &mut dyn Write) -> Result<(), StateError> + Send + 'static,
@@ -190,6 +190,7 @@ impl<A: DiskApp> DiskReader<A> {
             producer.serve((), UNKNOWN_LENGTH, &mut |out| {
                 let write = pending_write.take().expect("no read goes back");
                 let written = write(&view, out);
+                // If the database has reported a fault meanwhile, the output cannot be trusted.
                 opened.reporter.check().and(written)
             })
         });

@@ -91,7 +91,7 @@ impl Site {
         StorageError::message(format!("{action} the state in {}", self.place.dir().display()), cause)
     }
 
-    /// Opens a complete state, and reads its records.
+    /// Opens a complete state, and reads the library's records in it, such as the applied position and the sessions.
     fn open(self: &Arc<Self>, number: u64) -> Result<(OpenDatabase, Stored), StateError> {
         let (database, reporter) =
             self.opener.open_with_reporter(self.owner.group, &self.place.state(number))?;

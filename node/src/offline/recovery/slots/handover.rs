@@ -3,6 +3,8 @@
 //! Their new group may have taken writes that no surviving replica has, so the recovered cluster may serve stale rows.
 //! Nothing can save those writes, but the operator must be warned. If a usable replica of the new group has received
 //! the slots, they are not named here, because its log shows whether they were written.
+//!
+//! Epochs order the evidence. They count across the whole cluster, and each move raises the count.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +48,7 @@ impl SlotInventory<'_> {
         let evidence = self.gather_evidence();
         let mut handed_over = SlotSet::default();
         for replica in &evidence.usable {
-            // Frozen rows and leftovers that no usable replica has served since.
+            // Rows that it still has but has stopped serving, if no usable replica serves them at their epoch or later.
             handed_over = &handed_over | &evidence.served.lacking(&replica.slots.copies);
             handed_over = &handed_over | &evidence.given_away_later(replica);
         }

@@ -67,7 +67,8 @@ impl Schedule {
         }
     }
 
-    /// Call this at the start of each round, with this node's copy of the plan.
+    /// Records since when each group has been empty, and whether removed groups need cleanup. Call this at the start of
+    /// each round, with this node's copy of the plan.
     pub(super) fn observe(&mut self, view: &View, now: Timestamp) {
         if self.last_plan.as_ref().is_some_and(|last| last.is_same_as(view)) {
             return;
