@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Counts the instructions of a write in the cases of tests/simulation/tests/write_cost.rs, with callgrind. The count repeats, whatever
+# Counts the instructions of a write in the cases of tests/sim-core/tests/write_cost.rs, with callgrind. The count repeats, whatever
 # else the machine does.
 #   benches/write-cost.sh [CASE...]    a to e; by default all
 # With PROFILES=DIR, the profiles stay there for callgrind_annotate.

@@ -5,7 +5,7 @@
 //! - [`history`]: histories of clients' operations, and whether they are linearizable. `bin/check_history`
 //!   checks files.
 //! - [`world`]: engines and their `Progress` values without any I/O; [`script`]: a small language in which
-//!   the scenarios in `tests/scenarios/` drive it.
+//!   the scenarios in `tests/engine-scenarios/` drive it.
 
 // The unit tests are built without these modules: they compile slowly, and `openraft-tests` tests them.
 #[cfg(not(test))]

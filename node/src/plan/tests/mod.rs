@@ -1,4 +1,4 @@
-//! Tests of the decisions, on a plan without nodes. `tests/nodes` has those of whole clusters.
+//! Tests of the decisions, on a plan without nodes. `tests/sim-node` has those of whole clusters.
 
 mod balancing;
 mod converging;

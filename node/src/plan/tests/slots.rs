@@ -1,4 +1,4 @@
-//! Tests of the decisions, on groups without nodes. `tests/nodes` has those of whole clusters.
+//! Tests of the decisions, on groups without nodes. `tests/sim-node` has those of whole clusters.
 
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@
 //! carries out the commands and compares their output with the file. After every command, it checks the
 //! invariants ([`Invariant`](crate::world::Invariant)). If one is broken, the scenario fails.
 //!
-//! In `tests/scenarios`, the paragraph after the title begins with `Guarantee: ` and states what the scenario
+//! In `tests/engine-scenarios`, the paragraph after the title begins with `Guarantee: ` and states what the scenario
 //! shows. A line `Related tests:` may follow, with one `- name` per line; these Rust tests must exist. A title
 //! that begins with `Known bug: ` names a bug of another implementation, which must also be a planted defect.
 //!

@@ -83,7 +83,7 @@ struct Run<'a> {
 }
 
 fn main() -> ExitCode {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     match plant(&root, &Arguments::parse()) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(survivors) => {

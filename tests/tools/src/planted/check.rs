@@ -115,7 +115,7 @@ pub const CHECKS: &[Check] = &[
     },
     Check {
         name: "scenarios",
-        what: "`tests/scenarios`",
+        what: "`tests/engine-scenarios`",
         runs: PROTOCOL,
         programs: &[test(TESTS, "it", &["--exact", EVERY_SCENARIO])],
         limit: Duration::from_secs(60),
@@ -124,7 +124,7 @@ pub const CHECKS: &[Check] = &[
     },
     Check {
         name: "walks",
-        what: "random steps over several engines (`tests/tests/world`)",
+        what: "random steps over several engines (`tests/tools/tests/world`)",
         runs: PROTOCOL,
         programs: &[test(TESTS, "it", &["world::"])],
         limit: Duration::from_secs(60),
@@ -133,7 +133,7 @@ pub const CHECKS: &[Check] = &[
     },
     Check {
         name: "lanes",
-        what: "the order in which a core submits writes to its log store (`tests/tests/lanes.rs`)",
+        what: "the order in which a core submits writes to its log store (`tests/tools/tests/lanes.rs`)",
         runs: PROTOCOL,
         programs: &[test(TESTS, "it", &["lanes::"])],
         limit: Duration::from_secs(60),
@@ -142,7 +142,7 @@ pub const CHECKS: &[Check] = &[
     },
     Check {
         name: "core",
-        what: "unit tests of `openraft-core`, and clusters in memory on virtual time (`tests/tests/clusters`)",
+        what: "unit tests of `openraft-core`, and clusters in memory on virtual time (`tests/tools/tests/clusters`)",
         runs: &["openraft-core/"],
         programs: &[unit(CORE, &[]), test(TESTS, "it", &["clusters::"])],
         limit: Duration::from_secs(120),
@@ -261,7 +261,7 @@ pub const CHECKS: &[Check] = &[
     seeds("nodes-moves", "the same with `--moves`", Mode::Moves, &[nodes(&["--seeds", SEEDS, "--moves"])]),
     Check {
         name: "stories",
-        what: "the written stories of whole nodes, on virtual time (`tests/nodes/tests`)",
+        what: "the written stories of whole nodes, on virtual time (`tests/node-scenarios`)",
         runs: &[
             "adapters/src/plan.rs",
             "client/",

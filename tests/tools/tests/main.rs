@@ -2,6 +2,6 @@
 
 mod clusters;
 mod lanes;
+mod programs;
 mod scenarios;
-mod tools;
 mod world;

@@ -14,7 +14,7 @@ pub fn build(name: &str) -> Result<PathBuf, String> {
     let profile = me.parent().ok_or("this program is in no directory")?;
     let target = profile.parent().ok_or("this program is in no target directory")?;
     let release: &[&str] = if profile.ends_with("release") { &["--release"] } else { &[] };
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml");
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../Cargo.toml");
     let status = Command::new("cargo")
         .args(["build", "--quiet", "--locked", "--package", package_of(name), "--manifest-path"])
         .arg(workspace)
@@ -51,7 +51,7 @@ pub fn find(name: &str, given: &str) -> Result<PathBuf, String> {
 /// # Errors
 /// If there is no such revision, or it cannot be built.
 pub fn build_revision(revision: &str, names: &[&str]) -> Result<PathBuf, String> {
-    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let me = std::env::current_exe().map_err(|e| format!("this program has no path: {e}"))?;
     let target = me.ancestors().nth(2).ok_or("this program is in no target directory")?;
     let place = target.join("revisions");

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! - [`defect`]: the defects, read from `tests/planted/*.toml`. Each names a file, a text to find, and its
-//!   replacement. The text must occur exactly once. An ordinary test (`tests/tests/tools/planted.rs`) fails if a
+//!   replacement. The text must occur exactly once. An ordinary test (`tests/tools/tests/programs/planted.rs`) fails if a
 //!   change of the code breaks this.
 //! - [`twins`]: how all of them are compiled at once, and one is in force.
 //! - [`scratch`]: the copy of the workspace, and its own directory of what is built. Both are kept from run

@@ -60,7 +60,7 @@ pub fn read(root: &Path, page: &str) -> Result<String, Failure> {
         page: page.to_owned(),
         line: 1,
         doing: "reading the page".to_owned(),
-        expected: "a page, as tests/src/walk/pages.rs lists it".to_owned(),
+        expected: "a page, as tests/tools/src/walk/pages.rs lists it".to_owned(),
         came: error.to_string(),
     })
 }
@@ -104,7 +104,7 @@ pub fn check_all_listed(root: &Path) -> Result<(), Failure> {
                     page: name,
                     line: block.line,
                     doing: format!("a block of kind {:?}", block.kind),
-                    expected: "a page with blocks is listed in tests/src/walk/pages.rs: as WALKED, or, if no block of it \
+                    expected: "a page with blocks is listed in tests/tools/src/walk/pages.rs: as WALKED, or, if no block of it \
                                is a command, as NOT_WALKED with the reason, or, if no newcomer is sent there, FOR_CONTRIBUTORS"
                         .to_owned(),
                     came: if excused { "a command on a page that is not walked" } else { "an unlisted page" }

@@ -20,7 +20,7 @@ const BUGS_WITHOUT_A_SCENARIO: [(&str, &[&str]); 1] = [(
 )];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 fn defects() -> Vec<Defect> {
@@ -39,7 +39,7 @@ fn every_planted_change_still_applies() {
 #[test]
 fn every_known_bug_of_others_is_planted() {
     let mut known: BTreeSet<String> = BTreeSet::new();
-    for entry in std::fs::read_dir(root().join("tests/scenarios")).expect("the scenarios' directory") {
+    for entry in std::fs::read_dir(root().join("tests/engine-scenarios")).expect("the scenarios' directory") {
         let path = entry.expect("a readable directory").path();
         let text = std::fs::read_to_string(path).expect("a readable scenario");
         let bug = text.lines().next().and_then(|title| title.strip_prefix("Known bug: "));

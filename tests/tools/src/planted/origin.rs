@@ -83,7 +83,7 @@ impl Tests {
                 let functions =
                     text.split("fn ").skip(1).filter_map(|rest| rest.split(|c| !in_a_name(c)).next());
                 self.0.extend(functions.map(str::to_owned));
-            } else if directory.ends_with("tests/scenarios") {
+            } else if directory.ends_with("tests/engine-scenarios") {
                 self.0.insert(name);
             }
         }
@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn a_verdict_counts_only_while_its_test_is_there() {
         let root = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(root.path().join("tests/scenarios")).unwrap();
-        std::fs::write(root.path().join("tests/scenarios/here.txt"), "").unwrap();
+        std::fs::create_dir_all(root.path().join("tests/engine-scenarios")).unwrap();
+        std::fs::write(root.path().join("tests/engine-scenarios/here.txt"), "").unwrap();
         std::fs::write(root.path().join("tests/a.rs"), "// it_is_gone\nasync fn it_is_here() {}").unwrap();
         let tests = Tests::of(root.path()).unwrap();
         let counts = |by: &str| tests.have(&Verdict::Noticed { seconds: 1.0, by: by.to_owned() });

@@ -307,7 +307,7 @@ impl Reading<'_> {
         }
         let known = ["terminal ", "in ", "file ", "not run: "];
         if words != "program" && !known.iter().any(|begin| words.starts_with(begin)) {
-            let expected = "a directive that tests/src/walk/page.rs describes";
+            let expected = "a directive that tests/tools/src/walk/page.rs describes";
             return Err(self.wrong(directive.line, words, expected, "an unknown one"));
         }
         self.directive = Some(directive);
@@ -349,7 +349,7 @@ impl Reading<'_> {
             (kind, verb) => Err(self.wrong(
                 block.line,
                 &format!("a block of kind {kind:?} with the directive {verb:?}"),
-                "a kind and a directive that tests/src/walk/page.rs describes",
+                "a kind and a directive that tests/tools/src/walk/page.rs describes",
                 "a block of which nobody could say whether it is true",
             )),
         }

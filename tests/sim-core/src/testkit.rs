@@ -6,7 +6,7 @@
 //! from one seed. [`shrink`] looks for a smaller set of faults with which a run still fails. [`Report`] and
 //! [`Coverage`] say what happened in a run. Every run also checks the library's own invariants.
 //!
-//! `tests/tests/tools/testkit.rs` has a complete example, a counter. `docs/internals/simulation.md` says what is
+//! `tests/tools/tests/programs/testkit.rs` has a complete example, a counter. `docs/internals/simulation.md` says what is
 //! simulated.
 
 pub use crate::sim::{

@@ -8,7 +8,7 @@ use openraft_tests::script::{Scenario, run_file};
 
 /// The scenario files, in the order of their names.
 fn files() -> Vec<PathBuf> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine-scenarios");
     let entries = std::fs::read_dir(directory).expect("the scenarios' directory");
     let mut files: Vec<PathBuf> = entries
         .map(|entry| entry.expect("a readable directory").path())
@@ -44,7 +44,7 @@ fn functions(directory: &Path, names: &mut BTreeSet<String>) {
 
 #[test]
 fn every_scenario_states_its_guarantee_and_names_tests_that_exist() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut tests = BTreeSet::new();
     functions(&root, &mut tests);
 
@@ -68,7 +68,7 @@ fn every_scenario_states_its_guarantee_and_names_tests_that_exist() {
 
 #[test]
 fn every_source_file_that_the_protocol_page_names_exists() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let page = std::fs::read_to_string(root.join("docs/internals/protocol.md")).expect("the page");
     let named: Vec<&str> = page.split('`').filter(|word| word.ends_with(".rs")).collect();
     assert!(!named.is_empty(), "the page names no source file");
