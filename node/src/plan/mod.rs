@@ -15,7 +15,7 @@
 // 1. `stored`: the rows and messages.
 // 2. `decide`: pure decisions.
 // 3. `local`: what every node does to read the plan, guard its replicas and answer calls.
-// 4. `driver` edits the plan on group 0's leader. `reconciler`, the reconciler, makes each node's replicas follow it.
+// 4. `driver` edits the plan on group 0's leader. `reconciler` makes each node's replicas follow it.
 // 5. `admin`: admin requests.
 
 pub(crate) mod admin;

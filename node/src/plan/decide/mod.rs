@@ -2,7 +2,7 @@
 //!
 //! - For the driver: `silence` decides which nodes are dead. `placing` decides where replicas go, subject to `zones`,
 //!   `blockers` and `headroom`. `balancing` evens out bytes and requests, and `voters` picks the voters of group 0.
-//! - For the reconciler (`reconciler`): `steps` decides what a node does next, `retirement` which voters may be removed, and `pace`
+//! - For the reconciler: `steps` decides what a node does next, `retirement` which voters may be removed, and `pace`
 //!   when to retry.
 //! - For slots: `move_steps` decides the next step of a move, `splitting` where a group is divided, and `recovered` who owns
 //!   the slots after a recovery.

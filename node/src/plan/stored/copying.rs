@@ -30,7 +30,7 @@ pub(crate) struct EarlyCopy {
 /// The progress towards a goal. It is only for display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// Identifies the resize or split: the plan's [count of requests](super::moves::Moves::admin), and its goal.
+    /// Identifies the resize or split: the plan's [count of requests](super::moves::Moves::orders), and its goal.
     pub(crate) of: (u64, Goal),
     pub(crate) moved_bytes: u64,
     /// An estimate of all bytes to move, including `moved_bytes`.
