@@ -327,7 +327,7 @@ impl KeptLog<'_> {
             Some(Loss::DifferentGroup)
         } else if !ours.is_of_same_group(theirs) {
             Some(Loss::BothGroupIdsLost)
-        } else if their_last > self.last && their_last.index > self.last.index && theirs.holds(self.last) {
+        } else if self.is_continued_by(theirs, their_last) {
             Some(Loss::LaterEntries(Some(self.last).next_index()..Some(their_last).next_index()))
         } else if their_last > self.last {
             Some(Loss::LaterLog { their_last })
@@ -336,6 +336,13 @@ impl KeptLog<'_> {
         } else {
             None
         }
+    }
+
+    /// Whether `theirs` has this log's last entry, and further ones up to `their_last`. A log that a snapshot has replaced
+    /// proves nothing, because the snapshot may come from another history.
+    fn is_continued_by(&self, theirs: &GroupExamination, their_last: LogId<u64>) -> bool {
+        let is_longer = their_last > self.last && their_last.index > self.last.index;
+        is_longer && theirs.holds(self.last) && theirs.replacing_snapshot().is_none()
     }
 
     /// Whether `theirs` may have committed entries that this lacks, although it is not further ahead.

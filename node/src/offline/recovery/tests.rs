@@ -109,10 +109,12 @@ fn a_log_is_cut_at_the_first_damaged_entry_that_nobody_has() {
 
 #[test]
 fn a_newer_snapshot_below_the_end_of_a_replaced_log_is_described_as_a_later_log() {
-    let with_newer_snapshot = GroupExamination { snapshot: Some(id(2, 15)), ..log(0, 20) };
-    let comparison = compare([log(0, 20)], [with_newer_snapshot]);
-    let losses = comparison.choices[0].losses.join("; ");
-    assert!(losses.contains("15") && !losses.contains("21"), "{losses}");
+    for our_last in [10, 20] {
+        let with_newer_snapshot = GroupExamination { snapshot: Some(id(2, 15)), ..log(0, 20) };
+        let comparison = compare([log(0, our_last)], [with_newer_snapshot]);
+        let losses = comparison.choices[0].losses.join("; ");
+        assert!(losses.contains("up to 15 (term 2)"), "with entries up to {our_last}: {losses}");
+    }
 }
 
 #[test]
