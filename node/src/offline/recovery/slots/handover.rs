@@ -134,15 +134,17 @@ impl Evidence {
         &self.served.older_than(end.slots.epoch, &end.slots.served) - &self.last_served_in(end.group)
     }
 
-    /// The slots that `log` shows on their way, even if they have left it again. That is every slot that it has or is
-    /// receiving in an epoch which no usable replica has reached, unless its group simply continues to serve the slot.
+    /// The slots that `log` shows on their way, even if they have left it again. That is every slot that it has, is
+    /// receiving or has stopped serving in an epoch which no usable replica has reached, unless its group simply
+    /// continues to serve the slot.
     fn seen_moving_in(&self, log: &GroupExamination) -> SlotSet {
         let served_earlier = self.last_served_in(log.group);
         let mut had_before = served_earlier.clone();
         let mut moved = SlotSet::default();
         for owned in owned_slots_along(log) {
             let stayed = &(&served_earlier & &had_before) & &owned.served;
-            let mut moving = &owned.whole() - &stayed;
+            let left = &served_earlier - &owned.served;
+            let mut moving = &(&owned.whole() - &stayed) | &left;
             // These come from a frozen source, whereas the source of a staged copy still serves.
             if let Transit::Arriving { slots: arriving, .. } = &owned.transit {
                 moving = &moving | arriving;

@@ -432,8 +432,14 @@ fn slots_that_passed_through_a_kept_group_into_a_lost_one_are_named() {
 
 #[test]
 fn slots_that_leave_a_replica_with_a_corrupt_state_are_named() {
-    let corrupt = source().compact().give(1).with_corrupt_state();
-    assert_eq!(warn_of_stale_rows(&[before(), node("b", 9, [corrupt])]), [true, true]);
+    let cases = [
+        ("the log has the whole move", source().compact().give(1)),
+        ("the log has only the deletion", source().freeze(1).compact().drop_frozen()),
+    ];
+    for (case, left) in cases {
+        let corrupt = left.with_corrupt_state();
+        assert_eq!(warn_of_stale_rows(&[before(), node("b", 9, [corrupt])]), [true, true], "{case}");
+    }
 }
 
 #[test]
