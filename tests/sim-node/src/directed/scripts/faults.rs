@@ -127,7 +127,7 @@ const DISKS: Script = Script {
                 Take("reporter | the state is no longer waiting"),
                 Take("the disk is full: reopening the state"),
                 Take("the state is waiting for free space and is not"),
-                Take("room | the state is no longer waiting"),
+                Take("space | the state is no longer waiting"),
                 Take("cannot shrink the tables file"),
             ],
         ),
