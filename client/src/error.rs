@@ -1,4 +1,4 @@
-//! Why a write has no reply, and a read no answer.
+//! The errors of writes and reads.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::api::{Code, Effect, ErrorBody};
 
 /// The error returned by a write. The write can still take effect only after
 /// [`OutcomeUnknown`](WriteError::OutcomeUnknown), and is known to have taken effect only after
-/// [`ReplyDropped`](WriteError::ReplyDropped).
+/// [`ReplyDropped`](WriteError::ReplyDropped). Use [`kind`](Self::kind) to decide what to do. Messages are for people.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
@@ -24,7 +24,8 @@ pub enum WriteError {
         /// Which limit was reached.
         reason: String,
     },
-    /// Nothing was written, and retrying will not help.
+    /// Nothing was written, and retrying will not help until the cause is fixed. [`kind`](Self::kind) tells the common
+    /// causes apart.
     #[error("nothing was written: {reason}")]
     Refused {
         /// Why the request failed.
@@ -108,8 +109,8 @@ impl WriteError {
         }
     }
 
-    /// The error for a write that was tried before, if the outcome of that attempt is unknown because of
-    /// `earlier`. That this attempt had no effect says nothing about the earlier one, unless the session has answered for both.
+    /// Combines this error with `earlier`, the reason why an earlier attempt's outcome is unknown. That this attempt had
+    /// no effect says nothing about the earlier one, unless the session has answered for both.
     #[doc(hidden)]
     #[must_use]
     pub fn after(self, earlier: Option<String>) -> Self {

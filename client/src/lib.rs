@@ -44,11 +44,12 @@
 //! - [`Keys`] extracts a request's key, and [`slot_of`] and [`SlotMap`] map the key to its group. [`Listing`]
 //!   scans a table across all groups.
 //! - [`WriteError`] and [`ReadError`] report what went wrong, and whether a command may have taken effect.
+//!   [`WriteErrorKind`] and [`ReadErrorKind`] say what to do about it.
 //! - [`Token`] and [`Tls`] authenticate the client.
 //! - [`api`] defines the paths, headers and error codes, [`exchange`] sends a single request, and `values`
 //!   encodes commands and replies. Nodes and the admin commands use these too.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
-// A program that is no node has no `Env`: for it, this crate makes one from tokio's clock and tasks.
+// A process that is not a node has no `Env`, so this crate builds one from tokio's clock and tasks.
 
 pub mod api;
 mod app;
@@ -56,6 +57,7 @@ mod attempts;
 mod client;
 mod cluster;
 mod error;
+mod error_kind;
 pub mod exchange;
 mod json;
 mod keys;
@@ -73,6 +75,7 @@ mod values;
 pub use app::{App, Consistency, Protocol};
 pub use client::Client;
 pub use error::{ReadError, WriteError};
+pub use error_kind::{ReadErrorKind, WriteErrorKind};
 pub use json::Json;
 pub use keys::{Key, Keys};
 pub use listing::{ListedRow, Listing, Page};
@@ -83,7 +86,7 @@ pub use openraft_network_http::{Dns, Resolver, Role, Tls, TlsError, TlsFiles, Tl
 pub use slots::{SLOTS, SlotMap, slot_of};
 pub use token::{Token, TokenError};
 
-/// What `openraft-node` and `openraft-ctl` need besides. It may change with every release.
+/// Internals shared with `openraft-node` and `openraft-ctl`. They may change in any release.
 #[doc(hidden)]
 pub mod shared {
     pub use crate::keys::{Codec, one_slot};

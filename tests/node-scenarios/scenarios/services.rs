@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Consistency, Leader, Node, NodeBuilder, NodeTypes, OfApp, ReadError, WriteError};
+use openraft_node::{
+    Consistency, Leader, Node, NodeBuilder, NodeTypes, OfApp, ReadError, WriteError, WriteErrorKind,
+};
 use openraft_node_simulation::{Ledger, Write, open_journal};
 use parking_lot::Mutex;
 
@@ -157,6 +159,7 @@ async fn a_full_state_refuses_only_what_adds_data_and_shows_its_size() {
             matches!(&refused, WriteError::Refused { reason } if reason.contains("its limit is 2500")),
             "{refused}"
         );
+        assert_eq!(refused.kind(), WriteErrorKind::StateLimit);
         let bare = write_bare(&cluster, cluster.leader().await, 0).await;
         assert!(bare.as_ref().is_err_and(|error| error.contains("its limit is 2500")), "{bare:?}");
         let metrics = cluster.look(cluster.leader().await, |node| node.raft_node().prometheus()).unwrap();
@@ -166,6 +169,29 @@ async fn a_full_state_refuses_only_what_adds_data_and_shows_its_size() {
         );
         client.write(Write::filling(5, 1, 0)).await.unwrap();
         client.write(Write::filling(6, 4, 1)).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_oversized_command_is_too_large_wherever_it_is_refused() {
+    const SMALL_LIMIT: u64 = 1_000;
+    let cluster = Cluster::start_with(3, 1, |id, builder: Builder| {
+        let limit = if id == 3 { 1 << 20 } else { SMALL_LIMIT };
+        builder.serve_clients().config(move |config| config.max_proposal_bytes = limit)
+    })
+    .await;
+    cluster.on(1, async |node| node.transfer_leader(Some(1)).await).await.unwrap().unwrap();
+
+    // Node 3 forwards both. The leader reads the smaller request, and refuses the larger one by its length.
+    for bytes in [1_001, 500_000] {
+        for id in 1..=3 {
+            let write = async move |node: Node<Ledger>| node.write(Write::filling(1, 1, bytes)).await;
+            let error = cluster.on(id, write).await.unwrap().unwrap_err();
+            assert_eq!(error.kind(), WriteErrorKind::TooLarge, "node {id}: {error}");
+
+            let error = cluster.client_of([id]).write(Write::filling(1, 1, bytes)).await.unwrap_err();
+            assert_eq!(error.kind(), WriteErrorKind::TooLarge, "a client of node {id}: {error}");
+        }
     }
 }
 
@@ -207,9 +233,9 @@ async fn a_new_command_is_refused_in_all_groups_until_every_member_knows_it_and_
         let new_command =
             async |group| cluster.client_of([1, 2]).group(group).write(Write::filling(1, 1, 1)).await;
         for group in [0, 7] {
-            assert!(
-                new_command(group).await.unwrap_err().to_string().contains("needs application version 2")
-            );
+            let refused = new_command(group).await.unwrap_err();
+            assert!(refused.to_string().contains("needs application version 2"));
+            assert_eq!(refused.kind(), WriteErrorKind::AppVersionTooLow);
             assert!(
                 write_bare(&cluster, 1 + group / 7, group)
                     .await

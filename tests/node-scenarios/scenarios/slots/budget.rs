@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
 use futures::TryStreamExt;
-use openraft_node::{GroupError, NodeBuilder, NodeTypes, OfApp};
+use openraft_node::{GroupError, NodeBuilder, NodeTypes, OfApp, ReadErrorKind, WriteErrorKind};
 
 use super::*;
 use crate::file;
@@ -112,6 +112,11 @@ fn refusal_of<T: Debug>(result: Result<T, WriteError>) -> String {
     }
 }
 
+fn refusal_of_kind<T: Debug>(result: Result<T, WriteError>, kind: WriteErrorKind) -> String {
+    assert_eq!(result.as_ref().err().map(WriteError::kind), Some(kind), "{result:?}");
+    refusal_of(result)
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_logs_of_all_groups_stay_within_one_share_although_a_follower_is_down() {
     let cluster = planned(3, 8, |builder| builder.log_limit(4 * MIB)).await;
@@ -197,8 +202,8 @@ async fn only_a_deletion_that_states_a_cost_beyond_the_free_space_is_refused() {
     let first = format!("{:?}", cluster.on(2, write).await.unwrap().unwrap());
 
     leave_for_new_data(&cluster, -1).await;
-    assert!(refusal_of(put(&cluster, 1, 10).await).contains("delete data"));
-    let reason = refusal_of(delete(Some(9_000)).await);
+    assert!(refusal_of_kind(put(&cluster, 1, 10).await, WriteErrorKind::DiskFull).contains("delete data"));
+    let reason = refusal_of_kind(delete(Some(9_000)).await, WriteErrorKind::TooCostly);
     assert!(
         reason.contains("needs about 9 MiB") && reason.contains("split it into 5 or more parts"),
         "{reason}"
@@ -233,7 +238,7 @@ async fn a_wide_deletion_must_fit_into_memory() {
     load(&cluster).await;
     let deletion = |mib| Set { expect: Some(Some(mib)), ..Set::of(&key(0), 1_000) };
     let delete = async |mib| cluster.on(1, async move |node| node.write(deletion(mib)).await).await.unwrap();
-    let reason = refusal_of(delete(20).await);
+    let reason = refusal_of_kind(delete(20).await, WriteErrorKind::TooCostly);
     assert!(reason.contains("memory limit allows 8 MiB at once: split it into 3 or more parts"), "{reason}");
     delete(7).await.unwrap();
 }
@@ -281,6 +286,9 @@ async fn a_backup_starts_on_a_full_disk_and_is_cancelled_only_if_it_makes_the_di
                 match stream.try_next().await {
                     Ok(Some(_)) => {}
                     ended => {
+                        if let Err(error) = &looked {
+                            assert_eq!(error.kind(), ReadErrorKind::DiskFull, "{error}");
+                        }
                         return [ended.err().map(|it| it.to_string()), looked.err().map(|it| it.to_string())];
                     }
                 }
