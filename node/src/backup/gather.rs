@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::take::backup_up_to;
 use crate::base::sets::{is_quorum, named};
-use crate::cluster::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory, duplicate_number};
+use crate::cluster::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory, duplicate_number};
 use crate::host::counters::Counters;
 use crate::host::replica::Replica;
 use crate::offline::backup::BackupError;
@@ -49,7 +49,7 @@ pub(crate) struct Source {
 impl Inventory {
     /// Whether a node that answers has a group outside a plan.
     pub(crate) fn has_own_groups(&self) -> bool {
-        self.living_groups().iter().any(|group| !self.planned.contains_key(&group.number))
+        self.live_groups().iter().any(|group| !self.planned.contains_key(&group.number))
     }
 
     /// The source of each group, or why a backup would not have all. If the cluster `has_own_groups`, a silent node may
@@ -59,7 +59,7 @@ impl Inventory {
         consistency: Consistency,
         has_own_groups: bool,
     ) -> Result<BTreeMap<u64, Source>, String> {
-        let (groups, is_stale) = (self.living_groups(), consistency == Consistency::Stale);
+        let (groups, is_stale) = (self.live_groups(), consistency == Consistency::Stale);
         let numbers: BTreeSet<u64> = groups.iter().map(|it| it.number).chain(self.needed_groups()).collect();
         if let Some(duplicate) = duplicate_number(&groups) {
             return Err(format!("two groups have the number {duplicate}: destroy one of them first"));
@@ -75,7 +75,7 @@ impl Inventory {
                 named("group", &missing)
             ));
         }
-        let silent = self.unheard();
+        let silent = self.unavailable();
         if !is_stale && !silent.is_empty() && has_own_groups {
             return Err(format!(
                 "the application creates its own groups, so the backup would miss any group that exists only \
@@ -89,19 +89,20 @@ impl Inventory {
 
     /// A node that is cut off would take its cluster for one without groups.
     pub(crate) fn check_majority(&self) -> Result<(), String> {
-        let unheard = self.unheard();
-        match is_quorum(&self.voter_sets, |id| !unheard.contains(&id)) {
+        let unavailable = self.unavailable();
+        match is_quorum(&self.voter_sets, |id| !unavailable.contains(&id)) {
             true => Ok(()),
             false => Err(format!(
                 "without a response from {}, this node cannot tell which groups the cluster has. Try another \
                  node, or take a stale backup",
-                named("node", &unheard)
+                named("node", &unavailable)
             )),
         }
     }
 
     fn source(&self, group: &FoundGroup<'_>, is_stale: bool) -> Option<Source> {
-        let gives = |id: &u64| group.replicas[id].takes_part() && !self.answers[id].of_an_earlier_release;
+        let gives =
+            |id: &u64| group.replicas[id].is_active_member() && !self.answers[id].of_an_earlier_release;
         let mut ids: Vec<u64> = group.replicas.keys().copied().filter(gives).collect();
         ids.sort_by_key(|id| std::cmp::Reverse(group.replicas[id].info.applied_index));
         let nodes =
@@ -147,7 +148,7 @@ impl SourceSearch {
 /// A backup that began at `taken_at` was sent to its end.
 pub(crate) fn record_sent(counters: &Counters, env: &Env, taken_at: u64) {
     counters.last_backup_s.fetch_max(taken_at, Ordering::Relaxed);
-    counters.history.note(env.now(), "this node sent a backup");
+    counters.history.record_event(env.now(), "this node sent a backup");
 }
 
 /// See [`RaftNode::backup`](crate::RaftNode::backup).
@@ -215,7 +216,7 @@ async fn find_sources(
     let mut search = SourceSearch::new(consistency, node.host.groups().is_some());
     let end = node.host.env.now() + MISSING_FOR;
     loop {
-        let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+        let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
         let error = match search.decide(&inventory, may_have_own_groups(node)) {
             Ok(sources) => return Ok(sources),
             Err(error) => error,
@@ -275,7 +276,7 @@ async fn open_anywhere(
             return Err(reason);
         }
         env.sleep(PAUSE).await;
-        let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+        let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
         let found = inventory.groups().into_iter().find(|it| (it.number, it.id) == (group, Some(group_id)));
         nodes.extend(
             found.and_then(|found| inventory.source(&found, true)).into_iter().flat_map(|it| it.nodes),

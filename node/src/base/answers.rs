@@ -33,6 +33,6 @@ pub(crate) fn only_for_nodes(allowed: &'static str) -> Response<Full<Bytes>> {
 }
 
 /// The answer to a request whose body was not read.
-pub(crate) fn unread(error: &BodyError, message: &str) -> Response<Full<Bytes>> {
+pub(crate) fn unreadable_body(error: &BodyError, message: &str) -> Response<Full<Bytes>> {
     with_status(error.status(), refusal(error.code(), message))
 }

@@ -24,10 +24,10 @@ use tokio::task::futures::TaskLocalFuture;
 use super::answers::refusal;
 
 /// Why a request is not begun.
-pub(crate) const TIME_IS_OVER: &str = "the request's deadline passed before it could start";
+pub(crate) const DEADLINE_PASSED: &str = "the request's deadline passed before it could start";
 
 /// The pause before the next attempt to reach the leader.
-pub(crate) const PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long before the client's deadline the node answers: a tenth of the time, and at most this.
 const MAX_MARGIN: Duration = Duration::from_millis(500);
 
@@ -42,19 +42,19 @@ pub(crate) struct Deadline {
 }
 
 /// The future of a request, with the deadline of its client.
-pub(crate) type InTime<F> = TaskLocalFuture<Option<Deadline>, F>;
+pub(crate) type WithDeadline<F> = TaskLocalFuture<Option<Deadline>, F>;
 
 /// Why a request is answered at once, and not carried out.
-pub(crate) enum NotNow {
+pub(crate) enum Rejection {
     /// Its caller has asked for this moment.
     Clock(Moment),
     /// Its caller has given up.
     Late,
 }
 
-impl NotNow {
+impl Rejection {
     pub(crate) fn answer(self) -> Response<Full<Bytes>> {
-        let Self::Clock(now) = self else { return refusal(Code::NotProposed, TIME_IS_OVER) };
+        let Self::Clock(now) = self else { return refusal(Code::NotProposed, DEADLINE_PASSED) };
         let mut answer =
             refusal(Code::NotProposed, "resend the request with a deadline based on this node's clock");
         *answer.status_mut() = StatusCode::PRECONDITION_REQUIRED;
@@ -70,7 +70,7 @@ impl Deadline {
         headers: &HeaderMap,
         env: &Env,
         node: impl FnOnce() -> Option<(StoreId, Timestamp)>,
-    ) -> Result<Option<Self>, NotNow> {
+    ) -> Result<Option<Self>, Rejection> {
         let stated = Self::of(headers, env);
         let Some((until, (store_id, started))) =
             headers.get(UNTIL_HEADER).and_then(|until| Some((until, node()?)))
@@ -79,11 +79,11 @@ impl Deadline {
         };
         let now = Moment::new(store_id, env.now().since(started));
         if until == ASKS_FOR_CLOCK {
-            return Err(NotNow::Clock(now));
+            return Err(Rejection::Clock(now));
         }
         match Moment::of(until).filter(|until| until.store_id == now.store_id) {
             None => Ok(stated),
-            Some(until) if until.uptime <= now.uptime => Err(NotNow::Late),
+            Some(until) if until.uptime <= now.uptime => Err(Rejection::Late),
             Some(until) => {
                 let at = started + until.uptime;
                 Ok(Some(Self { env: env.clone(), at: stated.map_or(at, |stated| stated.at.min(at)) }))
@@ -99,41 +99,45 @@ impl Deadline {
 }
 
 /// Lets `deadline` hold while `request` runs.
-pub(crate) fn in_time<F: Future>(deadline: Option<Deadline>, request: F) -> InTime<F> {
+pub(crate) fn with_deadline<F: Future>(deadline: Option<Deadline>, request: F) -> WithDeadline<F> {
     DEADLINE.scope(deadline, request)
 }
 
 /// The time for a call whose own limit is `limit_ms`. It is less if the call is made for a client that waits
 /// less.
-pub(crate) fn time_for(limit_ms: u64) -> Duration {
-    left_of(Duration::from_millis(limit_ms))
+pub(crate) fn cap_timeout_ms(limit_ms: u64) -> Duration {
+    cap_timeout(Duration::from_millis(limit_ms))
 }
 
-/// Like [`time_for`].
-pub(crate) fn left_of(limit: Duration) -> Duration {
+/// Like [`cap_timeout_ms`].
+pub(crate) fn cap_timeout(limit: Duration) -> Duration {
     let left =
         DEADLINE.try_with(|deadline| deadline.as_ref().map(|Deadline { env, at }| at.since(env.now())));
     left.ok().flatten().unwrap_or(Duration::MAX).min(limit)
 }
 
 /// Lets `work` have a deadline `limit` from now, unless it has an earlier one.
-pub(crate) fn at_most<F: Future>(env: &Env, limit: Duration, work: F) -> InTime<F> {
+pub(crate) fn with_timeout<F: Future>(env: &Env, limit: Duration, work: F) -> WithDeadline<F> {
     let now = env.now();
-    in_time(Some(Deadline { env: env.clone(), at: now + left_of(limit) }), work)
+    with_deadline(Some(Deadline { env: env.clone(), at: now + cap_timeout(limit) }), work)
 }
 
 /// The time is over.
-pub(crate) struct Over;
+pub(crate) struct Elapsed;
 
 /// Like [`Env::timeout`], but `work` takes no step at `end` or later. A timeout gives it one more, however long
 /// the process was paused.
-pub(crate) async fn before<T>(env: &Env, end: Timestamp, work: impl Future<Output = T>) -> Result<T, Over> {
+pub(crate) async fn before<T>(
+    env: &Env,
+    end: Timestamp,
+    work: impl Future<Output = T>,
+) -> Result<T, Elapsed> {
     let mut work = pin!(work);
     let in_time = poll_fn(|context| match env.now() < end {
         true => work.as_mut().poll(context).map(Ok),
-        false => Poll::Ready(Err(Over)),
+        false => Poll::Ready(Err(Elapsed)),
     });
-    env.timeout(end.since(env.now()), in_time).await.unwrap_or(Err(Over))
+    env.timeout(end.since(env.now()), in_time).await.unwrap_or(Err(Elapsed))
 }
 
 #[cfg(test)]
@@ -149,9 +153,9 @@ mod tests {
         {
             let header = (HeaderName::from_static(WITHIN_HEADER), HeaderValue::from_static(stated));
             let deadline = Deadline::of(&HeaderMap::from_iter([header]), &Env::tokio());
-            let time = in_time(deadline, async { time_for(600_000) }).await;
+            let time = with_deadline(deadline, async { cap_timeout_ms(600_000) }).await;
             assert_eq!(time.as_millis(), expected, "{stated}");
         }
-        assert_eq!(time_for(7), Duration::from_millis(7));
+        assert_eq!(cap_timeout_ms(7), Duration::from_millis(7));
     }
 }

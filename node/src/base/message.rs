@@ -171,7 +171,7 @@ impl<D> LeaderRequest<D> {
     }
 
     /// Whether the request is idempotent, so that it may be sent again if its outcome is unknown.
-    pub(crate) fn is_repeatable(&self) -> bool {
+    pub(crate) fn is_idempotent(&self) -> bool {
         // A second request to open a session might open it again after it has expired.
         !matches!(self, Self::Write(_) | Self::OpenSession(_) | Self::ForReplica(_))
     }

@@ -23,9 +23,9 @@ pub(crate) const QUERY_CONCURRENCY: u32 = 16;
 pub(crate) struct Pool(LazyLock<Runtime>);
 
 /// For what changes a state.
-pub(crate) static CHANGES: Pool = Pool(LazyLock::new(|| runtime_of("raft-apply", 512)));
+pub(crate) static APPLY: Pool = Pool(LazyLock::new(|| runtime_of("raft-apply", 512)));
 /// For snapshots and hashes.
-pub(crate) static LOOKS: Pool = Pool(LazyLock::new(|| runtime_of("raft-look", 512)));
+pub(crate) static SNAPSHOTS: Pool = Pool(LazyLock::new(|| runtime_of("raft-look", 512)));
 /// For queries, through the [`Lane`] of each group.
 static QUERIES: Pool = Pool(LazyLock::new(|| runtime_of("raft-query", 2_048)));
 /// How many of those the groups may take together for queries beside their first.
@@ -162,7 +162,7 @@ mod tests {
             let runtime = runtime.worker_threads(1).max_blocking_threads(1).enable_time().build().unwrap();
             let caller = runtime.spawn_blocking(|| {
                 Handle::current()
-                    .block_on(async { timeout(Duration::from_secs(60), CHANGES.run(false, || 7)).await })
+                    .block_on(async { timeout(Duration::from_secs(60), APPLY.run(false, || 7)).await })
             });
             assert_eq!(runtime.block_on(caller).unwrap(), Ok(7));
         }
@@ -170,13 +170,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_paused_clock_stands_still_during_the_work() {
-        let work = CHANGES.run(false, || std::thread::sleep(Duration::from_millis(20)));
+        let work = APPLY.run(false, || std::thread::sleep(Duration::from_millis(20)));
         assert_eq!(timeout(Duration::from_millis(1), work).await, Ok(()));
     }
 
     #[tokio::test]
     async fn what_the_work_spawns_runs() {
-        let (task,) = CHANGES.run(false, || (tokio::spawn(async { 7 }),)).await;
+        let (task,) = APPLY.run(false, || (tokio::spawn(async { 7 }),)).await;
         assert_eq!(timeout(Duration::from_secs(60), task).await.unwrap().unwrap(), 7);
     }
 

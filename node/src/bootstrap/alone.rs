@@ -26,7 +26,7 @@ pub(crate) type Call = BoxFuture<'static, (u64, u64, ClusterId)>;
 pub(crate) enum FirstStart {
     /// Nothing holds it back.
     #[default]
-    Over,
+    Done,
     Listens,
     /// The cluster with this id has a member at this node's address, with another store.
     Waits {
@@ -40,9 +40,9 @@ pub(crate) enum FirstStart {
 
 impl FirstStart {
     /// What the node `id` waits for. It continues "the node waits".
-    pub(super) fn sentence(&self, id: u64) -> Option<String> {
+    pub(super) fn describe(&self, id: u64) -> Option<String> {
         let (cluster_id, member, afresh) = match *self {
-            Self::Over => return None,
+            Self::Done => return None,
             Self::Listens => {
                 return Some(
                     "briefly before it bootstraps a cluster, in case it is already a member of one"
@@ -62,7 +62,7 @@ impl FirstStart {
                  member's directory was lost or is not mounted. Put the original directory back, or run \
                  {}. To bootstrap a new cluster instead, remove that member or use another address, \
                  and {afresh}",
-                remedy(id, member)
+                takeover_commands(id, member)
             ));
         }
         Some(format!(
@@ -75,7 +75,7 @@ impl FirstStart {
 }
 
 /// How to give the place of `member` to the duplicate `id`. It continues "run". A replacement would keep the member's id.
-pub(crate) fn remedy(id: u64, member: u64) -> String {
+pub(crate) fn takeover_commands(id: u64, member: u64) -> String {
     if id == member {
         return format!("`raftctl member replace {member}`");
     }
@@ -87,11 +87,11 @@ pub(crate) fn remedy(id: u64, member: u64) -> String {
 }
 
 #[derive(Default)]
-pub(crate) struct Alone {
+pub(crate) struct FirstStartGuard {
     pub(crate) first_start: watch::Sender<FirstStart>,
 }
 
-impl Alone {
+impl FirstStartGuard {
     pub(crate) fn begin(&self, first_start: FirstStart) {
         self.first_start.send_replace(first_start);
     }
@@ -101,10 +101,10 @@ impl Alone {
     }
 
     /// If the node `id` waits: why it serves nothing. Its empty state is not that of its cluster.
-    pub(crate) fn why_lost(&self, id: u64) -> Option<String> {
+    pub(crate) fn why_not_serving(&self, id: u64) -> Option<String> {
         let first_start = self.first_start.borrow();
         let waits = matches!(*first_start, FirstStart::Waits { .. });
-        Some(format!("the node is waiting {}", waits.then(|| first_start.sentence(id))??))
+        Some(format!("the node is waiting {}", waits.then(|| first_start.describe(id))??))
     }
 
     /// Completes when the node no longer listens.
@@ -125,13 +125,13 @@ impl Alone {
                     );
                     FirstStart::Waits { cluster_id, member, is_confirmed: false }
                 }
-                Err(_) => FirstStart::Over,
+                Err(_) => FirstStart::Done,
             };
             // A leader or an operator may have decided meanwhile.
             self.first_start
                 .send_if_modified(|now| (*now == FirstStart::Listens).then(|| *now = found).is_some());
         }
-        if let Some(reason) = self.why_lost(id) {
+        if let Some(reason) = self.why_not_serving(id) {
             tracing::error!(id, "{reason}");
             std::future::pending::<()>().await;
         }

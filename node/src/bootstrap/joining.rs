@@ -20,7 +20,7 @@ use crate::peers::report::{DIALS_PATH, Report};
 use crate::peers::whois::Found;
 
 /// How long a node may take to say in which cluster it is. A member that hangs must not keep others from joining.
-const ASKED_WITHIN: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The same for one that has refused this node, and may be in another cluster than the rest.
 const REFUSER_ASKED_WITHIN: Duration = Duration::from_secs(3);
 /// Such a node counts as gone when it has taken no connection for this time. A restart takes less.
@@ -46,7 +46,7 @@ impl OneCluster {
     /// What the node at this address says of itself, if it is in a cluster that may have this `name`.
     async fn report_of(&self, node: &BasicNode, name: &str) -> Option<(ClusterId, Vec<ClusterId>)> {
         let asked = self.forwarder.as_ref()?.ask::<Report>(&node.addr, DIALS_PATH);
-        let within = if self.has_refused(node) { REFUSER_ASKED_WITHIN } else { ASKED_WITHIN };
+        let within = if self.has_refused(node) { REFUSER_ASKED_WITHIN } else { STATUS_TIMEOUT };
         let found = self.env.timeout(within, asked).await.unwrap_or(Found::Silent);
         self.record_presence(node, !matches!(found, Found::Nobody));
         let Found::Node(report) = found else { return None };

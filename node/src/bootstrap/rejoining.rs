@@ -1,6 +1,6 @@
 //! How a node that its cluster has removed joins again with a new store. `replacement` orders this.
 //!
-//! The node first writes a [`RejoinNote`] into its directory. If it still has its old store, it then stops,
+//! The node first writes a [`RejoinMarker`] into its directory. If it still has its old store, it then stops,
 //! and the next start moves that store aside. As long as the note is there, the node joins the members in it,
 //! and forms no cluster whatever list it was given.
 
@@ -14,11 +14,11 @@ use openraft_engine::{BasicNode, ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::alone::Alone;
+use super::alone::FirstStartGuard;
 use super::task::Arrival;
 use super::waiting::Waiting;
 use crate::directory::NodeDirectory;
-use crate::directory::notes::{read_marker, write_marker};
+use crate::directory::markers::{read_marker, write_marker};
 use crate::erased::bootstrap::AnyBootstrap;
 
 /// The file of the note. The store leaves it alone.
@@ -26,7 +26,7 @@ pub(crate) const MARKER_FILE: &str = "rejoin";
 
 /// What a node must remember until it has joined again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RejoinNote {
+pub(crate) struct RejoinMarker {
     /// The store to move aside. Any other store in the directory stays.
     pub(crate) old_store: Option<StoreId>,
     /// Whom to ask; never empty.
@@ -44,7 +44,7 @@ pub(crate) struct RejoinNote {
     pub(crate) member: Option<u64>,
 }
 
-impl RejoinNote {
+impl RejoinMarker {
     /// The note in `dir`, if there is one. An error is a sentence for the operator.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, String> {
         let path = dir.join(MARKER_FILE);
@@ -78,25 +78,25 @@ pub(crate) struct Rejoining {
     /// Whether the node was started to be a voter.
     pub(crate) promote: bool,
     /// The note, for a node that is in no cluster and so can join without a restart.
-    pub(crate) told: watch::Sender<Option<RejoinNote>>,
+    pub(crate) requested: watch::Sender<Option<RejoinMarker>>,
     /// What the node waits for since it follows that note.
     pub(crate) waiting: watch::Sender<Option<Waiting>>,
     /// Whether the node has stopped so that its next start moves its store aside.
     pub(crate) stopped: AtomicBool,
     /// Keeps a node that is listed alone from forming a second cluster.
-    pub(crate) alone: Alone,
+    pub(crate) first_start_guard: FirstStartGuard,
 }
 
 impl Rejoining {
     pub(crate) fn new(dir: Option<PathBuf>, promote: bool) -> Arc<Self> {
-        let (told, waiting) = (watch::Sender::new(None), watch::Sender::new(None));
+        let (requested, waiting) = (watch::Sender::new(None), watch::Sender::new(None));
         Arc::new(Self {
             dir: NodeDirectory::new(dir),
             promote,
-            told,
+            requested,
             waiting,
             stopped: AtomicBool::new(false),
-            alone: Alone::default(),
+            first_start_guard: FirstStartGuard::default(),
         })
     }
 
@@ -109,10 +109,10 @@ impl Rejoining {
     }
 
     /// Makes `note` durable. One that only says to wait does not replace an operator's order.
-    pub(crate) async fn remember(&self, note: RejoinNote) -> Result<(), String> {
+    pub(crate) async fn save_marker(&self, note: RejoinMarker) -> Result<(), String> {
         let written = self.dir.change_markers(move |dir| {
             let is_ordered =
-                || RejoinNote::read(dir).is_ok_and(|known| known.is_some_and(|known| !known.waits));
+                || RejoinMarker::read(dir).is_ok_and(|known| known.is_some_and(|known| !known.waits));
             if note.waits && is_ordered() { Ok(()) } else { note.write(dir) }
         });
         written
@@ -122,7 +122,7 @@ impl Rejoining {
 
     /// Removes the note once the store `new` has joined. A later note, which moves this store aside, stays.
     pub(crate) async fn forget(&self, new: StoreId) {
-        let removed = self.dir.change_markers(move |dir| match RejoinNote::read(dir) {
+        let removed = self.dir.change_markers(move |dir| match RejoinMarker::read(dir) {
             Ok(Some(note)) if note.old_store != Some(new) => fs::remove_file(&dir.join(MARKER_FILE)),
             _ => Ok(()),
         });
@@ -141,7 +141,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let rejoining = Rejoining::new(Some(dir.path().to_owned()), true);
         let old = StoreId(u128::MAX);
-        let note = RejoinNote {
+        let note = RejoinMarker {
             old_store: Some(old),
             members: vec!["host:1".to_owned()],
             promote: true,
@@ -149,12 +149,12 @@ mod tests {
             waits: false,
             member: None,
         };
-        rejoining.remember(note.clone()).await.unwrap();
-        rejoining.remember(RejoinNote { waits: true, ..note.clone() }).await.unwrap();
+        rejoining.save_marker(note.clone()).await.unwrap();
+        rejoining.save_marker(RejoinMarker { waits: true, ..note.clone() }).await.unwrap();
         rejoining.forget(old).await;
-        assert_eq!(RejoinNote::read(dir.path()), Ok(Some(note)));
+        assert_eq!(RejoinMarker::read(dir.path()), Ok(Some(note)));
         rejoining.forget(StoreId(2)).await;
-        assert_eq!(RejoinNote::read(dir.path()), Ok(None));
+        assert_eq!(RejoinMarker::read(dir.path()), Ok(None));
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
         let whole = r#"{"old_store":5,"members":[],"promote":true}"#;
         for length in 0..=whole.len() {
             std::fs::write(dir.path().join(MARKER_FILE), &whole[..length]).unwrap();
-            assert!(RejoinNote::read(dir.path()).unwrap_err().contains("move that file aside"), "{length}");
+            assert!(RejoinMarker::read(dir.path()).unwrap_err().contains("move that file aside"), "{length}");
         }
     }
 }

@@ -17,9 +17,9 @@ use tokio::sync::watch;
 
 use super::alone::{Call, FirstStart};
 use super::joining::OneCluster;
-use super::rejoining::{RejoinNote, Rejoining};
+use super::rejoining::{RejoinMarker, Rejoining};
 use super::versions::Versions;
-use super::versions::forming::AskVersions;
+use super::versions::negotiation::AskVersions;
 use super::waiting::Waiting;
 use crate::base::message::VoterCheck;
 use crate::erased::bootstrap::{AnyBootstrap, AnyJoining, AnyTokenNetwork};
@@ -41,7 +41,7 @@ const REMOVED_PAUSE: Duration = Duration::from_secs(1);
 /// How a node with an empty directory becomes a member.
 pub(crate) enum Arrival {
     /// It forms a cluster with the other listed nodes.
-    Forming,
+    Bootstrapping,
     /// It joins a cluster that exists: the one with this id, if that is known.
     Joining(Box<dyn AnyJoining>, Option<ClusterId>),
 }
@@ -50,7 +50,7 @@ impl Arrival {
     /// What the node waits for, if it joins.
     pub(crate) fn waiting(&self) -> Option<Waiting> {
         match self {
-            Self::Forming => None,
+            Self::Bootstrapping => None,
             Self::Joining(joining, _) => Some(Waiting::Joining(joining.waiting())),
         }
     }
@@ -104,7 +104,7 @@ impl ArrivalContext {
         if !self.raft.is_initialized() {
             let arrived = self.form_or_join(arrival, standing).await;
             standing.send_replace(Standing::Member);
-            if matches!(arrived, Arrival::Forming) {
+            if matches!(arrived, Arrival::Bootstrapping) {
                 // `follow` ends only with the node.
                 self.bootstrap.follow().await;
                 return;
@@ -114,7 +114,7 @@ impl ArrivalContext {
             self.keep_address().await;
             // The other groups learn it once the cluster has found this node there.
             if let Some(groups) = &self.groups {
-                groups.tell_address().await;
+                groups.announce_address().await;
             }
         };
         tokio::join!(self.bootstrap.follow(), addresses, self.forget_marker());
@@ -122,18 +122,18 @@ impl ArrivalContext {
 
     /// Returns how the node has become a member. If it is told to join again meanwhile, it does that instead.
     async fn form_or_join(&self, mut arrival: Arrival, standing: &watch::Sender<Standing>) -> Arrival {
-        let mut told = self.rejoining.told.subscribe();
+        let mut told = self.rejoining.requested.subscribe();
         loop {
             let note = tokio::select! {
                 biased;
                 () = self.arrive_by(&arrival, standing) => return arrival,
                 Ok(()) = told.changed() => told.borrow_and_update().clone(),
-                note = self.until_removed(), if matches!(arrival, Arrival::Forming) => Some(note),
+                note = self.until_removed(), if matches!(arrival, Arrival::Bootstrapping) => Some(note),
             };
             if let Some(note) = note {
                 arrival = note.arrival(&*self.bootstrap, self.me.clone());
                 self.rejoining.waiting.send_replace(arrival.waiting());
-                self.rejoining.alone.begin(FirstStart::Over);
+                self.rejoining.first_start_guard.begin(FirstStart::Done);
                 standing.send_replace(Standing::Arriving);
             }
         }
@@ -142,7 +142,7 @@ impl ArrivalContext {
     /// Does not return if the node is refused, unless its cluster takes it as a member anyway.
     async fn arrive_by(&self, arrival: &Arrival, standing: &watch::Sender<Standing>) {
         let arrived = match arrival {
-            Arrival::Forming => self.form().await,
+            Arrival::Bootstrapping => self.form().await,
             Arrival::Joining(joining, wanted) => self.join(&**joining, *wanted).await,
         };
         let Err(reason) = arrived else { return };
@@ -164,7 +164,7 @@ impl ArrivalContext {
     /// Waits until a listed node shows that the cluster of this list exists, and has no member with this
     /// node's id. Then this node has lost its directory and was removed, and forming could never end. Returns
     /// the note by which it joins, which is durable.
-    async fn until_removed(&self) -> RejoinNote {
+    async fn until_removed(&self) -> RejoinMarker {
         if !self.rejoining.is_possible() || !self.rejoins_by_itself {
             return std::future::pending().await;
         }
@@ -187,7 +187,7 @@ impl ArrivalContext {
                     continue;
                 }
                 let members = status.members.into_iter().map(|member| member.address).collect();
-                let note = RejoinNote {
+                let note = RejoinMarker {
                     old_store: None,
                     members,
                     promote: self.rejoining.promote,
@@ -195,7 +195,7 @@ impl ArrivalContext {
                     waits: false,
                     member: None,
                 };
-                match self.rejoining.remember(note.clone()).await {
+                match self.rejoining.save_marker(note.clone()).await {
                     Ok(()) => {
                         tracing::info!(
                             id,
@@ -315,7 +315,7 @@ impl ArrivalContext {
     async fn form(&self) -> Result<(), String> {
         let Identity { replica, cluster_name, .. } = self.bootstrap.identity();
         let call = self.call.clone().boxed();
-        self.rejoining.alone.listen(replica.node_id, call, &self.env, self.listens_for).await;
+        self.rejoining.first_start_guard.listen(replica.node_id, call, &self.env, self.listens_for).await;
         let network = Arc::new(AskVersions {
             bootstrap: self.bootstrap.clone(),
             forwarder: self.over_http.then(|| self.forwarder.clone()),

@@ -12,7 +12,7 @@ use super::alone::FirstStart;
 #[derive(Clone)]
 pub(crate) enum Waiting {
     /// It waits for the other listed nodes.
-    Forming(watch::Receiver<FormationStatus<u64>>, BTreeMap<u64, BasicNode>),
+    Bootstrapping(watch::Receiver<FormationStatus<u64>>, BTreeMap<u64, BasicNode>),
     /// The node with this id is listed alone, and may have been a member of a cluster before.
     Alone(u64, watch::Receiver<FirstStart>),
     /// It waits for a member to answer.
@@ -21,11 +21,11 @@ pub(crate) enum Waiting {
 
 impl Waiting {
     /// One sentence for each thing that is missing; each continues "the node waits".
-    pub(crate) fn sentences(&self) -> Vec<String> {
+    pub(crate) fn reasons(&self) -> Vec<String> {
         match self {
             Self::Joining(waiting) => vec![format!("to join the cluster: {}", *waiting.borrow())],
-            Self::Alone(id, first_start) => first_start.borrow().sentence(*id).into_iter().collect(),
-            Self::Forming(status, list) => {
+            Self::Alone(id, first_start) => first_start.borrow().describe(*id).into_iter().collect(),
+            Self::Bootstrapping(status, list) => {
                 let status = status.borrow();
                 let address = |id| list.get(id).map_or("", |node| node.addr.as_str());
                 let peers = status.peers.iter().filter(|_| !status.formed);
@@ -45,14 +45,14 @@ impl Waiting {
     }
 
     /// All of them in one sentence, with an explanation.
-    pub(crate) fn sentence(&self) -> String {
-        let sentences = self.sentences();
-        if sentences.is_empty() {
+    pub(crate) fn describe(&self) -> String {
+        let reasons = self.reasons();
+        if reasons.is_empty() {
             return "the node is starting".to_owned();
         }
         let (what, remedy) = match self {
-            Self::Alone(..) => return format!("the node is waiting {}", sentences.concat()),
-            Self::Forming(..) => (
+            Self::Alone(..) => return format!("the node is waiting {}", reasons.concat()),
+            Self::Bootstrapping(..) => (
                 "the cluster is not bootstrapped yet: all listed nodes must be running, and this node is \
                  waiting",
                 "Start the nodes that are not responding, or correct the list on all nodes",
@@ -62,6 +62,6 @@ impl Waiting {
                 "At least one of the members that it joins through must be running and know a leader",
             ),
         };
-        format!("{what} {}. {remedy}", sentences.join("; "))
+        format!("{what} {}. {remedy}", reasons.join("; "))
     }
 }

@@ -97,7 +97,7 @@ impl Disk {
     }
 
     /// How many more bytes must be free before `purpose` may take `bytes`.
-    pub(crate) fn lacking(&self, purpose: Purpose, bytes: u64) -> u64 {
+    pub(crate) fn shortfall(&self, purpose: Purpose, bytes: u64) -> u64 {
         self.floor(purpose).saturating_add(bytes).saturating_sub(self.free)
     }
 
@@ -229,7 +229,7 @@ mod tests {
         for (free, expected) in table {
             assert_eq!(ALL.map(|purpose| disk(free).allowance(purpose)), expected, "{free} free");
         }
-        assert_eq!([0, 5, 6].map(|bytes| disk(15).lacking(Apply, bytes)), [0, 0, 1]);
+        assert_eq!([0, 5, 6].map(|bytes| disk(15).shortfall(Apply, bytes)), [0, 0, 1]);
     }
 
     #[test]

@@ -135,8 +135,8 @@ impl Budget {
     }
 
     /// How many more bytes must be free before `purpose` may take `bytes`.
-    pub(crate) fn lacking(&self, purpose: Purpose, bytes: u64) -> u64 {
-        self.disk().map_or(0, |disk| disk.lacking(purpose, bytes))
+    pub(crate) fn shortfall(&self, purpose: Purpose, bytes: u64) -> u64 {
+        self.disk().map_or(0, |disk| disk.shortfall(purpose, bytes))
     }
 
     /// The most disk space that the changes in the tables' memory will take.

@@ -137,7 +137,7 @@ impl<A: DiskApp> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             let count = estimate(command)?;
             Some(Box::new(move |state| {
                 let reader: Arc<DiskReader<A>> = crate::state::downcast(state);
-                Box::pin(async move { reader.look(count).await.ok() })
+                Box::pin(async move { reader.read_with(count).await.ok() })
             }))
         }));
         self

@@ -94,7 +94,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
     serve(starting, &node, listeners, &bootstrap, network.slot);
     drop(bootstrap);
     // So the time of the program's first call is not spent on this.
-    let _ = node.host.env.timeout(listens_for, node.host.rejoining.alone.has_listened()).await;
+    let _ = node.host.env.timeout(listens_for, node.host.rejoining.first_start_guard.has_listened()).await;
     Ok(RaftNode::of(node))
 }
 

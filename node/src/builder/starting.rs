@@ -27,7 +27,7 @@ use crate::base::message::largest_request;
 use crate::base::status::NodeStatus;
 use crate::base::{bodies, check};
 use crate::bootstrap::alone::FirstStart;
-use crate::bootstrap::rejoining::{RejoinNote, Rejoining};
+use crate::bootstrap::rejoining::{RejoinMarker, Rejoining};
 use crate::bootstrap::task::{Arrival, ArrivalContext};
 use crate::bootstrap::versions::Versions;
 use crate::bootstrap::waiting::Waiting;
@@ -46,9 +46,9 @@ use crate::http::access::origins::Origins;
 #[cfg(feature = "routes")]
 use crate::http::clients::cluster_id::ClusterHeader;
 use crate::http::service::NodeService;
+use crate::observe::health::HealthCache;
 use crate::observe::metrics::Certificates;
 use crate::observe::readiness::HasCaughtUp;
-use crate::observe::verdicts::Verdicts;
 use crate::peers::budget::RequestBudget;
 use crate::peers::forward::Forwarder;
 use crate::plan::start_planning;
@@ -75,7 +75,7 @@ pub(super) struct Starting {
     pub(super) wrong_cluster: Arc<OnceLock<Fatal>>,
     cluster_name: String,
     /// If there is one, the node joins again.
-    note: Option<RejoinNote>,
+    note: Option<RejoinMarker>,
     /// By the note, or else by `join`.
     to_join: JoinTarget,
     /// The cluster that has replaced this one, if an operator has told the node to go on anyway.
@@ -189,7 +189,8 @@ impl Starting {
     ) -> Result<(Arc<Versions>, Arc<TokenRequirement>), StartError> {
         let versions =
             Versions::new(self.env.clone(), raft, identity, self.rejoining.dir.path().map(Path::to_owned));
-        let versions = Arc::new(versions.forming_with((!is_set_back).then_some(self.settings.first_version)));
+        let versions =
+            Arc::new(versions.with_first_version((!is_set_back).then_some(self.settings.first_version)));
         // A node without a membership may be told to join later.
         let joins = self.note.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
         let joins = joins
@@ -237,7 +238,7 @@ impl Starting {
             member_names: self.settings.names.clone(),
             budget,
             forwarder,
-            room_for_bodies: bodies::memory_for(&self.settings.config),
+            body_memory: bodies::memory_for(&self.settings.config),
             versions,
             rejoining: self.rejoining.clone(),
             wrong_cluster: self.wrong_cluster.clone(),
@@ -285,7 +286,7 @@ impl Starting {
             .with(self.gate.clone())
             .with(SessionPool::default())
             .with(Removing::default())
-            .with(Verdicts::default())
+            .with(HealthCache::default())
             .with(Certificates { of_node: tls.clone(), of_server: server_tls.clone() })
     }
 
@@ -302,28 +303,28 @@ impl Starting {
         }
         let is_new = !raft.is_initialized() && bootstrap.identity().cluster_id.is_none();
         let first_start = match &note {
-            _ if raft.is_initialized() || !join.is_empty() => FirstStart::Over,
-            Some(RejoinNote { waits: true, cluster_id, member, .. }) => FirstStart::Waits {
+            _ if raft.is_initialized() || !join.is_empty() => FirstStart::Done,
+            Some(RejoinMarker { waits: true, cluster_id, member, .. }) => FirstStart::Waits {
                 cluster_id: cluster_id.unwrap_or_default(),
                 member: member.unwrap_or(id),
                 is_confirmed: true,
             },
             None if is_new && list.len() == 1 && network.is_http => FirstStart::Listens,
-            _ => FirstStart::Over,
+            _ => FirstStart::Done,
         };
         let wanted = note.as_ref().and_then(|note| note.cluster_id);
         let arrival = match note.filter(|note| !note.waits) {
             Some(note) => note.arrival(&**bootstrap, self.me()),
-            None if join.is_empty() => Arrival::Forming,
+            None if join.is_empty() => Arrival::Bootstrapping,
             None => {
                 Arrival::Joining(bootstrap.joining(self.me(), join.clone(), self.settings.promote), wanted)
             }
         };
         let waiting = arrival.waiting().unwrap_or_else(|| match first_start {
-            FirstStart::Over => Waiting::Forming(bootstrap.status(), list.clone()),
-            _ => Waiting::Alone(id, self.rejoining.alone.watch()),
+            FirstStart::Done => Waiting::Bootstrapping(bootstrap.status(), list.clone()),
+            _ => Waiting::Alone(id, self.rejoining.first_start_guard.watch()),
         });
-        self.rejoining.alone.begin(first_start);
+        self.rejoining.first_start_guard.begin(first_start);
         let others = list.iter().filter(|(listed, _)| **listed != id).map(|(_, node)| node);
         let context = ArrivalContext {
             raft: raft.clone(),
@@ -407,9 +408,9 @@ impl Settings {
 }
 
 /// The note by which the node joins its cluster again, if its directory has one.
-fn read_marker(dir: Option<&Path>) -> Result<Option<RejoinNote>, StartError> {
+fn read_marker(dir: Option<&Path>) -> Result<Option<RejoinMarker>, StartError> {
     let Some(dir) = dir else { return Ok(None) };
-    RejoinNote::read(dir).map_err(|reason| StartError::Directory { dir: dir.to_owned(), reason })
+    RejoinMarker::read(dir).map_err(|reason| StartError::Directory { dir: dir.to_owned(), reason })
 }
 
 /// Describes who may use the node, for the log.

@@ -17,7 +17,7 @@ use crate::base::error::StartError;
 use crate::base::requirements::{GROUP, NodeTypeConfig};
 use crate::base::types::NodeTypes;
 #[cfg(feature = "sled")]
-use crate::bootstrap::rejoining::RejoinNote;
+use crate::bootstrap::rejoining::RejoinMarker;
 use crate::budget::probe::AnyDisk;
 
 /// Where an application's node stores its data.
@@ -64,7 +64,7 @@ impl<A: Protocol> Storage<A> {
 /// A node that is being replaced may have moved its old store aside, and have no new one yet.
 #[cfg(feature = "sled")]
 fn is_empty(dir: &Path) -> bool {
-    matches!((openraft_storage_sled::owner_of(dir), RejoinNote::read(dir)), (Ok(None), Ok(None)))
+    matches!((openraft_storage_sled::owner_of(dir), RejoinMarker::read(dir)), (Ok(None), Ok(None)))
 }
 
 #[cfg(feature = "sled")]
@@ -92,7 +92,7 @@ async fn open<A: Protocol>(dir: PathBuf, options: SledOptions<u64>) -> Result<St
 fn open_store<C: NodeTypeConfig>(dir: &Path, options: SledOptions<u64>) -> Result<Arc<SledStore<C>>, String> {
     /// Each attempt waits a second for the lock.
     const ATTEMPTS: u32 = 60;
-    let is_replaced = || matches!(RejoinNote::read(dir), Ok(Some(RejoinNote { old_store: Some(_), .. })));
+    let is_replaced = || matches!(RejoinMarker::read(dir), Ok(Some(RejoinMarker { old_store: Some(_), .. })));
     let mut attempts = 1..;
     loop {
         match open_unless_removed(dir, &options) {
@@ -111,7 +111,7 @@ fn open_unless_removed<C: NodeTypeConfig>(
 ) -> Result<Arc<SledStore<C>>, OpenError> {
     let store = SledStore::<C>::open(dir, options.clone())?;
     // The start reads the note again, and fails if it cannot.
-    let old_store = RejoinNote::read(dir).ok().flatten().and_then(|note| note.old_store);
+    let old_store = RejoinMarker::read(dir).ok().flatten().and_then(|note| note.old_store);
     if old_store != Some(IdentityStore::identity(&*store).replica.store_id) {
         return Ok(store);
     }

@@ -8,7 +8,7 @@ use openraft_storage_sled::SledOptions;
 
 use super::node_inventory;
 use crate::directory::discarding::ReplicaCopy;
-use crate::host::DISCARDS_ITSELF;
+use crate::host::APPLICATION_MUST_DISCARD;
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::Comparisons;
 
@@ -36,7 +36,7 @@ pub(crate) async fn drop_replica(node: &Replica, how: Discard) -> Result<PathBuf
     let group = how.group;
     let groups = node.host.groups().ok_or(GroupError::Stopped)?;
     let Some(mut copy) = copy_for(node, how) else {
-        let reason = DISCARDS_ITSELF.to_owned();
+        let reason = APPLICATION_MUST_DISCARD.to_owned();
         return Err(GroupError::Refused { group, reason });
     };
     let held = node_inventory::of(node).groups.into_iter().find(|held| held.info.group == group);

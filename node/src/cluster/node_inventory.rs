@@ -139,7 +139,7 @@ pub(crate) struct Readable {
 
 impl HeldReplica {
     /// From now on, the replica counts up to where it can be read.
-    pub(crate) fn note(&mut self, checked: Checked) {
+    pub(crate) fn record_check(&mut self, checked: Checked) {
         self.checked = match checked {
             Checked::Read(read) if Some(read.store_id) != self.store_id => Checked::NotYet,
             // The answer was lost on its way: an earlier release does not tell this entry.
@@ -185,14 +185,14 @@ impl HeldReplica {
     }
 
     /// Whether it runs as a member of its group.
-    pub(crate) fn takes_part(&self) -> bool {
+    pub(crate) fn is_active_member(&self) -> bool {
         self.quarantine.is_none() && self.role().is_member()
     }
 
     /// Whether it has applied its whole log, and that does not say that a plan has let the group take data.
     pub(crate) fn was_never_open(&self) -> bool {
         let has_applied_all = self.last_log.is_some_and(|last| self.info.applied_index >= Some(last.index));
-        self.takes_part() && has_applied_all && !self.is_planned
+        self.is_active_member() && has_applied_all && !self.is_planned
     }
 
     /// Whether it may have data of its group.
@@ -234,7 +234,7 @@ impl NodeInventory {
     }
 
     /// Whether the node runs, and so does each of its replicas, and none is quarantined or has another state than the majority.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_intact(&self) -> bool {
         let has_failed =
             |held: &HeldReplica| matches!(held.role(), ReplicaRole::Failed | ReplicaRole::Stopped);
         let is_outvoted = self.differences.values().any(|difference| difference.is_outvoted());
@@ -318,7 +318,7 @@ mod tests {
     use super::*;
     use crate::NodeStatus;
     use crate::api::STATUS_PATH;
-    use crate::peers::whois::WITHIN;
+    use crate::peers::whois::TIMEOUT;
 
     /// What is found at a node that has only a status with this `role`, and `groups` if its release has them.
     async fn found(role: &str, groups: Option<Vec<GroupInfo>>) -> Option<NodeInventory> {
@@ -334,7 +334,7 @@ mod tests {
             axum::serve(listener, node.fallback(crate::http::admin::error::unknown_route)).into_future(),
         );
         NodeInventory::at(
-            &Forwarder::new(Env::tokio(), Dialer::new(None, WITHIN), None, Default::default()),
+            &Forwarder::new(Env::tokio(), Dialer::new(None, TIMEOUT), None, Default::default()),
             &address,
         )
         .await

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::node_inventory;
 use crate::base::message::{Address, LeaderRequest};
-use crate::bootstrap::rejoining::RejoinNote;
+use crate::bootstrap::rejoining::RejoinMarker;
 use crate::host::replica::Replica;
 
 /// Where a node takes a [`RejoinRequest`].
@@ -46,18 +46,18 @@ pub enum ReplacedNode {
 
 /// Carries out the request, also if its sender hangs up. An error is the reason why the node stays as it
 /// is.
-pub(crate) async fn take_rejoin_request(
+pub(crate) async fn handle_rejoin_request(
     replica: &Arc<Replica>,
-    order: RejoinRequest,
+    request: RejoinRequest,
 ) -> Result<ReplacedNode, String> {
     let node = replica.clone();
-    let taken = replica.host.detached("rejoining", async move { rejoin(&node, order).await });
+    let taken = replica.host.detached("rejoining", async move { rejoin(&node, request).await });
     taken.await.unwrap_or_else(|| Err("it has stopped".to_owned()))
 }
 
-async fn rejoin(node: &Replica, order: RejoinRequest) -> Result<ReplacedNode, String> {
+async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, String> {
     let (rejoining, own) = (&node.host.rejoining, node_inventory::of(node));
-    if order.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != order.cluster_id) {
+    if request.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != request.cluster_id) {
         return Err("its store id or cluster id does not match the request".to_owned());
     }
     if rejoining.has_stopped_the_node() {
@@ -66,25 +66,25 @@ async fn rejoin(node: &Replica, order: RejoinRequest) -> Result<ReplacedNode, St
     if let Some(reason) = own.why_to_keep() {
         return Err(reason);
     }
-    let is_sound = own.is_whole();
-    match is_removed(node, &order).await? {
+    let is_sound = own.is_intact();
+    match is_removed(node, &request).await? {
         true => {}
         // It has joined by itself meanwhile.
         false if is_sound => return Ok(ReplacedNode::TakesPart),
         false => return Err("the leader still lists it as a member".to_owned()),
     }
     let is_new = is_sound && !node.raft.is_initialized();
-    let note = RejoinNote {
+    let note = RejoinMarker {
         old_store: (!is_new).then_some(own.store_id),
-        members: order.members.into_values().collect(),
+        members: request.members.into_values().collect(),
         promote: is_meant_to_vote(node),
-        cluster_id: Some(order.cluster_id),
+        cluster_id: Some(request.cluster_id),
         waits: false,
         member: None,
     };
-    rejoining.remember(note.clone()).await?;
+    rejoining.save_marker(note.clone()).await?;
     if is_new {
-        rejoining.told.send_replace(Some(note));
+        rejoining.requested.send_replace(Some(note));
         return Ok(ReplacedNode::Joins);
     }
     tracing::warn!(
@@ -105,13 +105,13 @@ async fn rejoin(node: &Replica, order: RejoinRequest) -> Result<ReplacedNode, St
 /// Asks whether a committed membership, confirmed by the leader, is without this store. This node may
 /// know no leader, and the leader may run an earlier release, so the sender of the request gets that
 /// confirmation.
-async fn is_removed(node: &Replica, order: &RejoinRequest) -> Result<bool, String> {
-    let target = order.members.get(&order.sender).ok_or("the sender of the request is not a member")?;
+async fn is_removed(node: &Replica, request: &RejoinRequest) -> Result<bool, String> {
+    let target = request.members.get(&request.sender).ok_or("the sender of the request is not a member")?;
     let question =
         postcard::to_stdvec(&LeaderRequest::<()>::IsRemoved(node.raft.replica())).unwrap_or_default();
     let address = Address {
-        to: order.sender,
-        cluster_id: order.cluster_id,
+        to: request.sender,
+        cluster_id: request.cluster_id,
         within_ms: node.host.config.read_timeout_ms,
     };
     let answer = node.host.forwarder.send(target, None, address, &question).await.into_result();

@@ -8,9 +8,9 @@ use openraft_client::{Consistency, WriteError};
 use openraft_engine::{BasicNode, MembershipChange};
 use tokio::sync::MutexGuard;
 
-use super::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory};
+use super::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory};
 use super::placement;
-use crate::base::deadline::{self, InTime};
+use crate::base::deadline::{self, WithDeadline};
 use crate::base::message::{Changed, LeaderRequest, VoterCheck, removal};
 use crate::base::sets::named;
 use crate::erased::metrics::Metrics;
@@ -94,7 +94,7 @@ async fn check_only_replicas(node: &Replica, id: u64) -> Result<(), WriteError> 
     if planned.is_empty() {
         return Ok(());
     }
-    let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+    let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
     let is_stranded = |group: &&FoundGroup<'_>| {
         planned.get(&group.number).is_some_and(|planned| planned.id == group.id)
             && group.has_majority(|voter| voter == id)
@@ -129,7 +129,7 @@ pub(crate) fn change_unless_needed(
         let changing = async {
             let mut is_repeated = false;
             loop {
-                let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+                let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
                 let leaving = leaving(&inventory, &change);
                 if let Some(plan) = placement::on(&node.host) {
                     plan.check_drained(node, &inventory, &leaving)
@@ -161,9 +161,9 @@ async fn turn_to_remove(node: &Replica) -> MutexGuard<'_, ()> {
 
 /// Gives `work` the time for an inventory and a write. So no change begins by an inventory that is older, also if this
 /// process is paused in between.
-pub(crate) fn while_an_inventory_holds<F: Future>(node: &Replica, work: F) -> InTime<F> {
-    let limit = INVENTORY_WITHIN + Duration::from_millis(node.host.config.write_timeout_ms);
-    deadline::at_most(&node.host.env, limit, work)
+pub(crate) fn while_an_inventory_holds<F: Future>(node: &Replica, work: F) -> WithDeadline<F> {
+    let limit = INVENTORY_TIMEOUT + Duration::from_millis(node.host.config.write_timeout_ms);
+    deadline::with_timeout(&node.host.env, limit, work)
 }
 
 /// Changes the members if they are still those of `inventory`: another node may have removed one since. If
@@ -194,7 +194,7 @@ pub(crate) async fn change_as_found(
             && !stored.membership.is_joint()
     };
     let knows_others = async { replica.raft.wait_for(has_changed).await.is_some() };
-    let end = env.now() + deadline::time_for(replica.host.config.write_timeout_ms);
+    let end = env.now() + deadline::cap_timeout_ms(replica.host.config.write_timeout_ms);
     if !deadline::before(env, end, knows_others).await.unwrap_or(false) {
         // An earlier attempt of this request, whose answer was lost, may have made that change.
         let reason = "the membership changed in the meantime: check the members, then retry".to_owned();

@@ -22,7 +22,7 @@ use openraft_client::{Consistency, WriteError};
 use openraft_engine::{ClusterId, MembershipChange, StoreId};
 use serde::{Deserialize, Serialize};
 
-use super::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory};
+use super::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory};
 use super::node_inventory::{HeldReplica, NodeInventory};
 use super::placement;
 use super::rejoin::{REJOIN_PATH, RejoinRequest, ReplacedNode};
@@ -98,7 +98,7 @@ fn plan(inventory: &Inventory, id: u64) -> Result<ReplacementPlan, String> {
         return Err(reason);
     }
     let member = inventory.members.get(&id).map(|(store_id, _)| *store_id);
-    let takes_part = found.is_some_and(|node| is_sound(node) && node.is_whole());
+    let takes_part = found.is_some_and(|node| is_sound(node) && node.is_intact());
     if !takes_part {
         if !is_quorum(&inventory.voter_sets, |voter| {
             voter != id && inventory.answers.get(&voter).is_some_and(is_sound)
@@ -205,7 +205,7 @@ fn remove_unless_sound(
             let mut is_repeated = false;
             loop {
                 let also = address.as_deref().map(|address| (id, address));
-                let inventory = inventory::take(node, also, INVENTORY_WITHIN).await;
+                let inventory = inventory::take(node, also, INVENTORY_TIMEOUT).await;
                 if let Some(reason) = node.why_no_member() {
                     return Err(WriteError::NoMember { reason });
                 }
@@ -261,7 +261,7 @@ async fn finish_replacement(own: &Replica, id: u64, confirmed: Confirmed) -> Res
 /// Only its own members know a group outside the plan. It takes two of them to remove a third, so a single silent node cannot
 /// hide a group that this replacement could repair.
 fn check_all_groups_seen(own: &Replica, inventory: &Inventory, id: u64) -> Result<(), WriteError> {
-    let mut silent = inventory.unheard();
+    let mut silent = inventory.unavailable();
     silent.remove(&id);
     let may_have_groups =
         placement::on(&own.host).map_or(own.host.groups().is_some(), |plan| plan.may_have_own_groups(own));
@@ -285,15 +285,15 @@ async fn tell_to_rejoin(
     // The node asks this one to confirm its removal, and it may have been the leader. Without a new one, its answer says so.
     let _ = node.confirmed(Consistency::Linearizable).await;
     let others = inventory.members.iter().filter(|(member, _)| **member != id);
-    let order = RejoinRequest {
+    let request = RejoinRequest {
         store_id,
         cluster_id: node.cluster_id().unwrap_or_default(),
         sender: node.raft.replica().node_id,
         members: others.map(|(member, (_, address))| (*member, address.clone())).collect(),
     };
-    let within = Duration::from_millis(node.host.config.write_timeout_ms) + INVENTORY_WITHIN;
+    let within = Duration::from_millis(node.host.config.write_timeout_ms) + INVENTORY_TIMEOUT;
     let answer: Found<Result<ReplacedNode, String>> =
-        node.host.forwarder.tell(address, REJOIN_PATH, &order, within).await;
+        node.host.forwarder.post_json(address, REJOIN_PATH, &request, within).await;
     let answer = match answer {
         Found::Node(answer) => *answer,
         _ => Err("it did not respond".to_owned()),
@@ -326,7 +326,7 @@ async fn remove_replicas(
         }
         if !left.is_empty() {
             env.sleep(PAUSE).await;
-            inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+            inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
         }
     }
     Ok(())
@@ -353,14 +353,14 @@ async fn ask_leaders(own: &Replica, inventory: &Inventory, id: u64, old: Vec<Old
         let only_of = group.and_then(|group| witness(group, id)?.membership).filter(|_| knows_conditions);
         let ask = async move {
             let Some((to, target)) = leader else { return Some(replica) };
-            let order: LeaderRequest = match only_of {
+            let request: LeaderRequest = match only_of {
                 Some(membership) => LeaderRequest::ChangeIf { change: removal(id), force: false, membership },
                 None => LeaderRequest::Change(removal(id)),
             };
-            let order = postcard::to_stdvec(&order).unwrap_or_default();
+            let request = postcard::to_stdvec(&request).unwrap_or_default();
             let address =
                 Address { to, cluster_id: replica.group_id, within_ms: own.host.config.write_timeout_ms };
-            let outcome = own.host.forwarder.send(target, Some(replica.group), address, &order).await;
+            let outcome = own.host.forwarder.send(target, Some(replica.group), address, &request).await;
             let is_removed = matches!(outcome, Outcome::Done(answer)
                 if only_of.is_none() || matches!(values::decode(&answer), Ok(Changed::Done(_))));
             (!is_removed).then_some(replica)

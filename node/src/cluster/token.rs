@@ -8,7 +8,7 @@ use openraft_multi::Standing;
 use crate::base::message::LeaderRequest;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
-use crate::request::require_token::{EARLIER_RELEASE, not_shown};
+use crate::request::require_token::{EARLIER_RELEASE, token_not_confirmed};
 use crate::request::submit;
 
 /// See [`RaftNode::set_token_required`](crate::RaftNode::set_token_required).
@@ -26,7 +26,7 @@ pub(crate) fn set_token_required(node: &Replica, required: bool) -> BoxFuture<'_
             && leader.known_version < Some(ClusterVersion::TOKEN.0)
         {
             return Err(WriteError::Refused {
-                reason: not_shown(&[format!("node {}: {EARLIER_RELEASE}", leader.id)]),
+                reason: token_not_confirmed(&[format!("node {}: {EARLIER_RELEASE}", leader.id)]),
             });
         }
         submit::request(node, LeaderRequest::SetTokenRequired(required)).await

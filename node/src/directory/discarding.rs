@@ -14,7 +14,7 @@ use openraft_adapters::{IdentityStore, RaftLogStorage, Snapshot, SnapshotStore, 
 use openraft_engine::{BasicNode, LogIdOptionExt, LogIds, StoreId};
 use openraft_storage_sled::{SledOptions, SledStore, StatePlace};
 
-use super::fences::Note;
+use super::fences::FenceRecord;
 use super::files::{remove, sync_dir};
 use crate::base::pipe::CHUNK_BYTES;
 use crate::base::requirements::{GROUP, NodeTypeConfig};
@@ -34,7 +34,7 @@ pub(crate) struct ReplicaCopy {
     /// Whether to leave out what cannot be read.
     pub(crate) force: bool,
     /// If the state is fenced, so is its copy.
-    pub(crate) fence: Option<Note>,
+    pub(crate) fence: Option<FenceRecord>,
 }
 
 impl ReplicaCopy {

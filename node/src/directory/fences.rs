@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::NodeDirectory;
-use super::notes::{read_marker, write_marker};
+use super::markers::{read_marker, write_marker};
 
 /// The store takes this file along when it is set aside.
 pub(crate) const FILE: &str = "fenced-states";
@@ -31,7 +31,7 @@ pub(crate) enum Stage {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Note {
+pub(crate) struct FenceRecord {
     /// The note says nothing of a later replica of the group.
     store_id: StoreId,
     pub(crate) stage: Stage,
@@ -40,7 +40,7 @@ pub(crate) struct Note {
     donors: Vec<Replica<u64>>,
 }
 
-impl Note {
+impl FenceRecord {
     fn fenced(&self) -> Option<Fenced<u64>> {
         let next = match self.stage {
             Stage::Replaced => return None,
@@ -62,14 +62,14 @@ impl Note {
     /// Fences a copy of the state, which is the group 0 of the store in `dir`. This call blocks.
     #[cfg(feature = "sled")]
     pub(crate) fn write_for_copy(self, dir: &Path, store_id: StoreId) -> io::Result<()> {
-        write_marker(dir, FILE, &Notes::from([(0, Self { store_id, donors: Vec::new(), ..self })]))
+        write_marker(dir, FILE, &FenceRecords::from([(0, Self { store_id, donors: Vec::new(), ..self })]))
     }
 }
 
 /// By the number of the group.
-type Notes = BTreeMap<u64, Note>;
+type FenceRecords = BTreeMap<u64, FenceRecord>;
 
-fn read(dir: &Path) -> Result<Notes, String> {
+fn read(dir: &Path) -> Result<FenceRecords, String> {
     read_marker(dir, FILE).map(Option::unwrap_or_default).map_err(|cause| {
         format!(
             "{} records this node's diverged states, but cannot be read ({cause}): move that file aside, and \
@@ -101,9 +101,9 @@ pub(crate) fn why_fenced(dir: &Path, group: u64, store_id: StoreId) -> Option<St
 pub(crate) struct Fences {
     /// Unset if the node fences nothing.
     dir: OnceLock<PathBuf>,
-    notes: Mutex<Notes>,
+    notes: Mutex<FenceRecords>,
     /// What the file has.
-    saved: Mutex<Notes>,
+    saved: Mutex<FenceRecords>,
     /// Whether the last attempt to write the file has failed.
     has_failed: AtomicBool,
 }
@@ -121,13 +121,13 @@ impl Fences {
     pub(crate) fn make(&self, group: u64, store_id: StoreId) -> Option<Arc<StateFence<u64>>> {
         self.dir.get()?;
         let fence = Arc::new(StateFence::default());
-        if let Some(fenced) = self.note(group, store_id).and_then(|note| note.fenced()) {
+        if let Some(fenced) = self.record_for(group, store_id).and_then(|note| note.fenced()) {
             fence.raise(fenced);
         }
         Some(fence)
     }
 
-    pub(crate) fn note(&self, group: u64, store_id: StoreId) -> Option<Note> {
+    pub(crate) fn record_for(&self, group: u64, store_id: StoreId) -> Option<FenceRecord> {
         self.notes.lock().get(&group).filter(|note| note.store_id == store_id).cloned()
     }
 
@@ -139,7 +139,7 @@ impl Fences {
         dir: &Path,
         group: u64,
         store_id: Option<StoreId>,
-    ) -> Result<Option<Note>, String> {
+    ) -> Result<Option<FenceRecord>, String> {
         let note = match self.dir.get() {
             Some(_) => self.notes.lock().get(&group).cloned(),
             // An earlier run may have fenced states.
@@ -160,8 +160,9 @@ impl Fences {
         index: u64,
         donors: Vec<Replica<u64>>,
     ) {
-        let stage = if self.note(group, store_id).is_some() { Stage::DiffersAgain } else { Stage::Fetches };
-        let note = Note { store_id, stage, index, donors };
+        let stage =
+            if self.record_for(group, store_id).is_some() { Stage::DiffersAgain } else { Stage::Fetches };
+        let note = FenceRecord { store_id, stage, index, donors };
         self.notes.lock().insert(group, note.clone());
         fence.raise(note.fenced().expect("both stages are fenced"));
     }
@@ -174,7 +175,7 @@ impl Fences {
         more: impl Iterator<Item = Replica<u64>>,
     ) {
         let mut notes = self.notes.lock();
-        let Some(Note { donors, .. }) = notes.get_mut(&group) else { return };
+        let Some(FenceRecord { donors, .. }) = notes.get_mut(&group) else { return };
         for donor in more {
             match donors.iter_mut().find(|known| known.node_id == donor.node_id) {
                 Some(known) => *known = donor,

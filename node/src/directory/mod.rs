@@ -1,6 +1,6 @@
 //! The files that a node keeps in its directory beside its store.
 //!
-//! `notes` are small files in JSON, and `fences` is one of them. `discarding` keeps the data of a replica that is dropped.
+//! `markers` are small files in JSON, and `fences` is one of them. `discarding` keeps the data of a replica that is dropped.
 //! `files` creates and removes files so that the node's own user can start afterwards.
 
 #[cfg(feature = "sled")]
@@ -8,7 +8,7 @@ pub(crate) mod discarding;
 pub(crate) mod fences;
 #[cfg(feature = "sled")]
 pub(crate) mod files;
-pub(crate) mod notes;
+pub(crate) mod markers;
 
 use std::io;
 use std::path::{Path, PathBuf};

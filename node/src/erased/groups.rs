@@ -51,7 +51,7 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
     fn replica(&self, group: u64) -> Option<AnyGroupReplica>;
     fn groups(&self) -> Vec<(u64, AnyGroupStatus)>;
     fn revision(&self) -> u64;
-    async fn tell_address(&self);
+    async fn announce_address(&self);
     async fn create_assigned(
         &self,
         group: u64,
@@ -111,7 +111,7 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
         MultiRaft::revision(self)
     }
 
-    async fn tell_address(&self) {
+    async fn announce_address(&self) {
         MultiRaft::tell_address(self).await;
     }
 

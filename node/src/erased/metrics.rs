@@ -24,10 +24,10 @@ pub(crate) struct Metrics {
     pub(crate) applied: Option<LogId<u64>>,
     pub(crate) snapshot: Option<LogId<u64>>,
     pub(crate) purged: Option<LogId<u64>>,
-    pub(crate) damaged: Option<u64>,
+    pub(crate) corrupt_index: Option<u64>,
     pub(crate) repaired_entries: u64,
     pub(crate) removed: bool,
-    pub(crate) misfit: Option<Misfit>,
+    pub(crate) quarantine: Option<Misfit>,
     pub(crate) held_bytes: u64,
     pub(crate) held_bytes_limit: u64,
     pub(crate) uncommitted_bytes: u64,
@@ -65,10 +65,10 @@ impl Metrics {
             applied: metrics.applied,
             snapshot: metrics.snapshot,
             purged: metrics.purged,
-            damaged: metrics.damaged,
+            corrupt_index: metrics.damaged,
             repaired_entries: metrics.repaired_entries,
             removed: metrics.removed,
-            misfit: metrics.misfit,
+            quarantine: metrics.misfit,
             held_bytes: metrics.held_bytes,
             held_bytes_limit: metrics.held_bytes_limit,
             uncommitted_bytes: metrics.uncommitted_bytes,
@@ -88,7 +88,7 @@ impl Metrics {
     /// Whether the replica has failed, or its store has lost something. [`Misfit::OtherStore`] does not count: one
     /// message from the leader of a duplicate causes that.
     pub(crate) fn is_broken(&self) -> bool {
-        self.fatal.is_some() || self.misfit.is_some_and(|misfit| misfit != Misfit::OtherStore)
+        self.fatal.is_some() || self.quarantine.is_some_and(|misfit| misfit != Misfit::OtherStore)
     }
 
     /// Whether another node is known to lead.

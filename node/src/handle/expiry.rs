@@ -21,8 +21,10 @@ pub(crate) async fn run<A: TableApp>(leader: Leader<Store<A>>, command: fn(Tick)
         let applied = leader.state.gauges().applied().unwrap_or(0);
         let round = async {
             let reader: Arc<DiskReader<Store<A>>> = downcast(leader.state.clone());
-            let clocks =
-                reader.look(|tables: &View| Ok(tables.clocks()?)).await.map_err(|error| error.to_string())?;
+            let clocks = reader
+                .read_with(|tables: &View| Ok(tables.clocks()?))
+                .await
+                .map_err(|error| error.to_string())?;
             let mark = u128::from_le_bytes(random().map_err(|error| error.to_string())?) as u64;
             match ticker.next(clocks, env.now().since(begun), mark) {
                 Next::Write(tick) => {

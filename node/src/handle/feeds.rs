@@ -94,9 +94,9 @@ impl<A: TableApp> Group<Store<A>> {
     async fn next_page(
         &self,
         request: FeedRequest,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<FeedAnswer, ReadError> {
-        next_page(&self.raft_node().replica, self.state(), &request, patience).await
+        next_page(&self.raft_node().replica, self.state(), &request, timeout).await
     }
 }
 

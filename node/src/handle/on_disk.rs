@@ -38,7 +38,7 @@ impl<A: DiskApp> Group<A> {
         look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
         self.confirm(consistency).await?;
-        self.reader().look(look).await
+        self.reader().read_with(look).await
     }
 
     /// Waits until this replica's state satisfies `consistency`, then streams whatever `write` produces from

@@ -48,7 +48,7 @@ impl<A: Protocol> Node<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn resize_progress(&self) -> Result<Resize, WriteError> {
-        resize(&self.raft_node().replica, ResizeRequest::Look).await
+        resize(&self.raft_node().replica, ResizeRequest::Status).await
     }
 
     /// Moves a replica or the leadership of a planned group.

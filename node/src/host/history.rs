@@ -126,7 +126,7 @@ impl History {
     }
 
     /// Something that has gone well.
-    pub(crate) fn note(&self, now: Timestamp, text: &str) {
+    pub(crate) fn record_event(&self, now: Timestamp, text: &str) {
         self.past.lock().tell(self.millis(now), false, text.to_owned());
     }
 

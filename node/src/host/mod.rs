@@ -29,7 +29,7 @@ use tokio::sync::{oneshot, watch};
 
 use self::counters::Counters;
 use self::features::Features;
-use crate::base::bodies::room::BodyMemory;
+use crate::base::bodies::memory::BodyMemory;
 use crate::bootstrap::rejoining::Rejoining;
 use crate::bootstrap::versions::Versions;
 use crate::budget::Budget;
@@ -62,7 +62,7 @@ pub(crate) struct Host {
     pub(crate) budget: Arc<Budget>,
     pub(crate) forwarder: Forwarder,
     /// The memory for the bodies of requests that are arriving.
-    pub(crate) room_for_bodies: BodyMemory,
+    pub(crate) body_memory: BodyMemory,
     pub(crate) rejoining: Arc<Rejoining>,
     /// Set when the node decides to stop because its cluster is a second one, or was replaced. All its replicas share
     /// this, and serve nobody from then on.
@@ -191,11 +191,11 @@ impl Host {
 
     /// Why the node has stopped, if a core gives `fatal` as the reason.
     pub(crate) fn why_stopped(&self, fatal: Fatal) -> Fatal {
-        self.own_cause().unwrap_or(fatal)
+        self.self_stop_cause().unwrap_or(fatal)
     }
 
     /// Why the node has stopped itself, if it has.
-    pub(crate) fn own_cause(&self) -> Option<Fatal> {
+    pub(crate) fn self_stop_cause(&self) -> Option<Fatal> {
         let replaced = self.rejoining.has_stopped_the_node().then_some(Fatal::Replaced);
         let replaced = replaced.or_else(|| self.wrong_cluster.get().cloned());
         replaced.or_else(|| self.stopped_for.get().cloned())
@@ -204,5 +204,5 @@ impl Host {
 
 /// Why a node without a directory cannot keep the data of a replica that it drops.
 #[cfg(any(feature = "sled", feature = "routes"))]
-pub(crate) const DISCARDS_ITSELF: &str =
+pub(crate) const APPLICATION_MUST_DISCARD: &str =
     "this node uses custom stores: the application must call MultiRaft::discard";

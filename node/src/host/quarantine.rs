@@ -22,7 +22,7 @@ pub(crate) enum Quarantine {
 
 impl Quarantine {
     pub(crate) fn of(metrics: &Metrics) -> Option<Self> {
-        metrics.misfit.map(|misfit| match misfit {
+        metrics.quarantine.map(|misfit| match misfit {
             Misfit::SetBack => Self::SetBack,
             Misfit::LostVote => Self::LostVote,
             Misfit::OtherStore => Self::OtherStore,

@@ -9,7 +9,7 @@ use openraft_engine::LogId;
 
 use super::Phase;
 use super::replica::Replica;
-use crate::base::deadline::{self, PAUSE};
+use crate::base::deadline::{self, RETRY_PAUSE};
 use crate::erased::error::CallError;
 
 /// How long a read may take on a node that has closed its port. A leader without a connection to it cannot send it entries any
@@ -27,7 +27,9 @@ impl Replica {
         if let Some(cause) = self.host.wrong_cluster.get() {
             return Err(ReadError::Stopped(self.host.why_stopped(cause.clone())));
         }
-        if let Some(reason) = self.host.rejoining.alone.why_lost(self.raft.replica().node_id) {
+        if let Some(reason) =
+            self.host.rejoining.first_start_guard.why_not_serving(self.raft.replica().node_id)
+        {
             return Err(ReadError::Unavailable { reason });
         }
         match consistency {
@@ -54,11 +56,11 @@ impl Replica {
     pub(crate) fn confirm(&self, consistency: Consistency) -> BoxFuture<'_, Result<LogId<u64>, ReadError>> {
         Box::pin(async move {
             let env = &self.host.env;
-            let within = deadline::time_for(self.host.config.read_timeout_ms);
+            let within = deadline::cap_timeout_ms(self.host.config.read_timeout_ms);
             let (end, patient_until) = (env.now() + within, env.now() + WHILE_DRAINING);
             loop {
                 let metrics = self.raft.metrics();
-                if let Some(reason) = self.why_no_member_by(&metrics) {
+                if let Some(reason) = self.why_no_member_given(&metrics) {
                     return Err(ReadError::NoMember { reason });
                 }
                 let by_lease = consistency == Consistency::Lease && metrics.leads();
@@ -80,17 +82,17 @@ impl Replica {
                         return Err(ReadError::Stopped(self.host.why_stopped(fatal)));
                     }
                     Ok(Err(CallError::NotLeader { knows_leader: false, .. })) => self.why_no_leader(),
-                    Ok(Err(error)) => self.with_the_missing(error.to_string()),
+                    Ok(Err(error)) => self.with_unreachable_members(error.to_string()),
                     Err(_) => self.why_no_leader(),
                 };
-                if env.now() + PAUSE >= end {
+                if env.now() + RETRY_PAUSE >= end {
                     return Err(ReadError::NotConfirmed { within, reason });
                 }
                 let drains = || *self.host.phase.borrow() >= Phase::Draining && !self.raft.metrics().leads();
                 if env.now() >= patient_until && drains() {
                     return Err(shutting_down());
                 }
-                env.sleep(PAUSE).await;
+                env.sleep(RETRY_PAUSE).await;
             }
         })
     }

@@ -17,12 +17,12 @@ pub(crate) fn waits_for_state(raft: &dyn AnyRaft) -> Option<String> {
 
 impl Replica {
     /// Why this node takes no part in its cluster or group, if it does not, and what to do.
-    pub(crate) fn misfit(&self, metrics: &Metrics) -> Option<String> {
+    pub(crate) fn quarantine_advice(&self, metrics: &Metrics) -> Option<String> {
         quarantine::advice(metrics, self.group())
     }
 
     /// The same for the node's other groups.
-    pub(crate) fn misfits_in_groups(&self) -> Vec<String> {
+    pub(crate) fn quarantine_advice_for_groups(&self) -> Vec<String> {
         let misfits = self.host.running_groups().filter_map(|(group, raft)| {
             let metrics = raft.metrics();
             Some((group, Quarantine::of(&metrics)?, metrics.votes_alone()))
@@ -32,11 +32,11 @@ impl Replica {
 
     /// See [`RaftNode::why_no_member`](crate::RaftNode::why_no_member).
     pub(crate) fn why_no_member(&self) -> Option<String> {
-        self.why_no_member_by(&self.raft.metrics())
+        self.why_no_member_given(&self.raft.metrics())
     }
 
     /// The same, for a caller that has read the metrics already.
-    pub(crate) fn why_no_member_by(&self, metrics: &Metrics) -> Option<String> {
+    pub(crate) fn why_no_member_given(&self, metrics: &Metrics) -> Option<String> {
         if let Standing::Excluded(reason) = &*self.standing.borrow() {
             return Some(reason.clone());
         }
@@ -64,11 +64,11 @@ impl Replica {
 
     /// See [`RaftNode::why_no_leader`](crate::RaftNode::why_no_leader).
     pub(crate) fn why_no_leader(&self) -> String {
-        if let Some(misfit) = self.misfit(&self.raft.metrics()) {
+        if let Some(misfit) = self.quarantine_advice(&self.raft.metrics()) {
             return misfit;
         }
         match &*self.standing.borrow() {
-            Standing::Arriving => self.waiting().sentence(),
+            Standing::Arriving => self.waiting().describe(),
             _ => format!("no leader is known; {}", self.why_no_quorum()),
         }
     }
@@ -110,7 +110,7 @@ impl Replica {
     }
 
     /// Adds the unreachable members to `reason`, because they are usually the cause.
-    pub(crate) fn with_the_missing(&self, reason: String) -> String {
+    pub(crate) fn with_unreachable_members(&self, reason: String) -> String {
         let metrics = self.raft.metrics();
         match self.missing(&metrics) {
             missing if missing.is_empty() => reason,
@@ -143,16 +143,16 @@ impl Replica {
             (Some(fatal), _) => vec![self.host.why_stopped(fatal.clone()).to_string()],
             (None, Standing::Excluded(reason)) => vec![reason.clone()],
             // A node that has lost its whole log tries to form or to join its cluster, which cannot help it.
-            (None, Standing::Arriving) if metrics.misfit.is_some() => {
-                self.misfit(metrics).into_iter().collect()
+            (None, Standing::Arriving) if metrics.quarantine.is_some() => {
+                self.quarantine_advice(metrics).into_iter().collect()
             }
-            (None, Standing::Arriving) => match self.waiting().sentences() {
-                sentences if sentences.is_empty() => vec![self.waiting().sentence()],
-                sentences => sentences,
+            (None, Standing::Arriving) => match self.waiting().reasons() {
+                reasons if reasons.is_empty() => vec![self.waiting().describe()],
+                reasons => reasons,
             },
             (None, Standing::Member) if metrics.removed => Vec::new(),
-            (None, Standing::Member) if metrics.misfit.is_some() => {
-                self.misfit(metrics).into_iter().collect()
+            (None, Standing::Member) if metrics.quarantine.is_some() => {
+                self.quarantine_advice(metrics).into_iter().collect()
             }
             (None, Standing::Member) if metrics.current_leader.is_none() => {
                 vec![format!("for a leader; {}", self.too_far().unwrap_or_else(|| quorum_sentence(metrics)))]
@@ -164,7 +164,7 @@ impl Replica {
                     Some(NetworkError::Refused { reason, .. }) => Some(format!("for node {id}: {reason}")),
                     _ => None,
                 });
-                let damaged = metrics.damaged.map(|index| {
+                let damaged = metrics.corrupt_index.map(|index| {
                     let remedy = match metrics.membership.membership.nodes().len() {
                         1 => "no other member has it. Stop the node and run `raftctl recover DIR`, or restore a backup",
                         _ => "it is requesting a copy from the other members",

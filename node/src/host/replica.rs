@@ -106,7 +106,7 @@ impl Replica {
         B: Body<Data = Bytes, Error: Display> + Unpin,
     {
         let reserve = |bytes| Ok(Box::new(self.raft.reserve(bytes)?) as Box<dyn Send>);
-        bodies::read(body, limit, &self.host.env, &self.host.room_for_bodies, &reserve).await
+        bodies::read(body, limit, &self.host.env, &self.host.body_memory, &reserve).await
     }
 
     /// The id of the cluster, or of the group. `None` if the replica belongs to none yet, or the node was

@@ -17,18 +17,18 @@ use tower_service::Service;
 
 use super::access::probes::Probe;
 use super::access::{Admitted, Denied, Gate};
-use crate::base::answers::{json, only_for_nodes, refusal, unread};
+use crate::base::answers::{json, only_for_nodes, refusal, unreadable_body};
 use crate::base::at_address::{AtAddress, at_address};
-use crate::base::deadline::{Deadline, InTime, in_time};
+use crate::base::deadline::{Deadline, WithDeadline, with_deadline};
 use crate::base::message::{MAX_CHANGE_BYTES, REQUEST_PATH};
 use crate::cluster::node_inventory::{self, NODE_INVENTORY_PATH};
-use crate::cluster::rejoin::{REJOIN_PATH, take_rejoin_request};
+use crate::cluster::rejoin::{REJOIN_PATH, handle_rejoin_request};
 use crate::host::replica::Replica;
 use crate::observe::readiness::check_ready;
 use crate::peers::report::DIALS_PATH;
 use crate::plan::local::checks::{check_replicas, groups_to_check};
 use crate::plan::local::replaced::{REPLACED_PATH, replaced_ids};
-use crate::request::receive::take_request;
+use crate::request::receive::handle_request;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::{Comparisons, HASHES_PATH};
 use crate::safeguards::dials::report::dial_report;
@@ -79,7 +79,7 @@ type RoutesBody = Full<Bytes>;
 pub(crate) type NodeResponse = Response<Either<Full<Bytes>, RoutesBody>>;
 pub(crate) type NodeFuture = future::Either<
     BoxFuture<'static, Result<NodeResponse, Infallible>>,
-    MapOk<InTime<AtAddress<RoutesFuture>>, fn(RoutesResponse) -> NodeResponse>,
+    MapOk<WithDeadline<AtAddress<RoutesFuture>>, fn(RoutesResponse) -> NodeResponse>,
 >;
 
 /// The future of a request that is answered without the routes for clients.
@@ -123,8 +123,11 @@ impl Service<Request<Incoming>> for NodeService {
             own_answer(self.refuse(denied, request))
         } else if request.uri().path() == REQUEST_PATH {
             own_answer(
-                in_time(deadline, take_request(self.node.clone(), self.gate.largest, caller, request))
-                    .boxed(),
+                with_deadline(
+                    deadline,
+                    handle_request(self.node.clone(), self.gate.largest, caller, request),
+                )
+                .boxed(),
             )
         } else if needed == Some(Role::Node) {
             own_answer(answer_member(self.node.clone(), request).boxed())
@@ -136,7 +139,7 @@ impl Service<Request<Incoming>> for NodeService {
             if may_lead_to_page {
                 return future::Either::Left(answer.map_ok(super::page::unless_served).boxed());
             }
-            future::Either::Right(in_time(deadline, answer).map_ok(|answer| answer.map(Either::Right)))
+            future::Either::Right(with_deadline(deadline, answer).map_ok(|answer| answer.map(Either::Right)))
         }
     }
 }
@@ -175,7 +178,7 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
     match node.read_body(request.into_body(), MAX_CHANGE_BYTES as u64).await {
         Ok(body) if is_for_hashes => match serde_json::from_slice::<Vec<u64>>(&body) {
             Ok(groups) => {
-                json(&Comparisons::on(&node.host).tell(&groups, AppVersion::on(&node.host).known()))
+                json(&Comparisons::on(&node.host).report(&groups, AppVersion::on(&node.host).known()))
             }
             Err(_) => refusal(Code::BadQuery, "the body is not a valid list of groups"),
         },
@@ -184,9 +187,9 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
             Err(_) => refusal(Code::BadQuery, "the body is not a valid leader claim"),
         },
         Ok(body) => match serde_json::from_slice(&body) {
-            Ok(order) => json(&take_rejoin_request(&node, order).await),
+            Ok(order) => json(&handle_rejoin_request(&node, order).await),
             Err(_) => refusal(Code::BadQuery, "the body is not a valid rejoin request"),
         },
-        Err(error) => unread(&error, &error.to_string()),
+        Err(error) => unreadable_body(&error, &error.to_string()),
     }
 }

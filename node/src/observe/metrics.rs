@@ -17,10 +17,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::failing_snapshots::failing_snapshots;
+use super::health::last_health;
 use super::readiness::why_not_ready;
 use super::resources::{Resources, resources};
 use super::status;
-use super::verdicts::last_verdict;
 use crate::base::status::Verdict;
 use crate::erased::metrics::Follower;
 use crate::host::counters::{Label, label};
@@ -125,8 +125,9 @@ pub(crate) fn prometheus(node: &Replica) -> String {
     shown.gauge("term", "The current term", status.term);
     shown.gauge("leader", "The id of the current leader, or 0 if none is known", status.leader.unwrap_or(0));
     // A replica acknowledges nothing behind a damaged entry, or if it does not fit its group.
-    let serves =
-        why_not_ready(node).is_none() && metrics.damaged.is_none() && node.misfits_in_groups().is_empty();
+    let serves = why_not_ready(node).is_none()
+        && metrics.corrupt_index.is_none()
+        && node.quarantine_advice_for_groups().is_empty();
     shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
     let help = "Nodes that lead one of this node's groups and that it cannot connect to";
     shown.gauge("leaders_undialled", help, Dials::on(&node.host).lock().lost_leaders().len());
@@ -247,7 +248,7 @@ pub(crate) fn prometheus(node: &Replica) -> String {
     if !groups.is_empty() {
         show_loads(node, &mut shown);
     }
-    show_verdict(node, &mut shown);
+    show_health(node, &mut shown);
     let Certificates { of_node, of_server } = node.host.features.get();
     if of_node.is_some() || of_server.is_some() {
         let own = of_node.iter().flat_map(|tls| tls.certificate_ends()).map(|end| ("", end));
@@ -402,8 +403,8 @@ fn largest_and_busiest(loads: &BTreeMap<u64, GroupLoad>) -> BTreeSet<u64> {
     top(|load| load.bytes.unwrap_or(0)).chain(top(|load| load.writes_per_s + load.reads_per_s)).collect()
 }
 
-fn show_verdict(node: &Replica, shown: &mut Exposition) {
-    let Some((age, health)) = last_verdict(node) else { return };
+fn show_health(node: &Replica, shown: &mut Exposition) {
+    let Some((age, health)) = last_health(node) else { return };
     let verdicts = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
     let verdicts = verdicts.map(|it| (label("verdict", it), i64::from(health.verdict == Some(it))));
     shown.gauges("cluster_verdict", "1 for the cluster's current health status", verdicts);

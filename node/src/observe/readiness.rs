@@ -41,7 +41,7 @@ pub(crate) async fn ready(node: &Replica) -> Result<(), ReadyError> {
         if let Some(fatal) = &metrics.fatal {
             return Err(ReadyError::Stopped(node.host.why_stopped(fatal.clone())));
         }
-        if let Some(reason) = node.why_no_member_by(&metrics) {
+        if let Some(reason) = node.why_no_member_given(&metrics) {
             return Err(ReadyError::NoMember { reason });
         }
         if metrics.current_leader.is_some() {
@@ -73,7 +73,7 @@ pub(crate) fn why_not_ready(node: &Replica) -> Option<String> {
     if *node.host.phase.borrow() >= Phase::Closing {
         return Some("the node is shutting down".to_owned());
     }
-    if let Some(reason) = node.why_no_member().or_else(|| node.misfit(&metrics)) {
+    if let Some(reason) = node.why_no_member().or_else(|| node.quarantine_advice(&metrics)) {
         return Some(reason);
     }
     if let Some(awaited) = waits_for_state(&*node.raft) {
@@ -101,7 +101,7 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
         match node.host.env.timeout(READY_WITHIN, read).await {
             // An overloaded node counts as ready: it tells its clients to wait.
             Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => check_groups(node).await,
-            Ok(Err(error)) => Err(node.with_the_missing(format!("cannot reach the leader: {error}"))),
+            Ok(Err(error)) => Err(node.with_unreachable_members(format!("cannot reach the leader: {error}"))),
             Err(_) => Err(why_not_ready(node).unwrap_or_else(|| {
                 let disk = node.host.budget.probe().status();
                 let metrics = node.raft.metrics();

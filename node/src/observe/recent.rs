@@ -1,6 +1,6 @@
 //! The last minutes of this node and of its members, for the page and for reports.
 
-use super::status::ASKED_WITHIN;
+use super::status::STATUS_TIMEOUT;
 use crate::host::history::Recent;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
@@ -14,7 +14,7 @@ pub(crate) fn recent(node: &Replica) -> Recent {
 pub(crate) async fn recent_of_all(node: &Replica) -> Vec<Recent> {
     let members = node.raft.metrics().other_members();
     let answers =
-        node.host.forwarder.ask_members::<Recent>(members, "/node/v1/history", Some(ASKED_WITHIN)).await;
+        node.host.forwarder.ask_members::<Recent>(members, "/node/v1/history", Some(STATUS_TIMEOUT)).await;
     let others = answers.into_iter().filter_map(|(id, found)| match found {
         Found::Node(recent) if recent.id == id => Some(*recent),
         _ => None,

@@ -112,7 +112,7 @@ pub(crate) fn resources(node: &Replica) -> Resources {
 pub(crate) async fn resources_of_all(node: &Replica) -> Vec<Resources> {
     use crate::peers::whois::Found;
 
-    let (members, within) = (node.raft.metrics().other_members(), Some(super::status::ASKED_WITHIN));
+    let (members, within) = (node.raft.metrics().other_members(), Some(super::status::STATUS_TIMEOUT));
     let answers = node.host.forwarder.ask_members::<Resources>(members, "/node/v1/resources", within).await;
     let others = answers.into_iter().filter_map(|(id, found)| match found {
         Found::Node(resources) if resources.id == id => Some(*resources),

@@ -24,11 +24,11 @@ use crate::safeguards::comparison::advice::{advice, differences};
 use crate::safeguards::comparison::gaps::{self, gaps};
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::report::why_cut_off;
-use crate::safeguards::space::shortages::waits_for_room;
+use crate::safeguards::space::shortages::space_wait_reason;
 use crate::safeguards::token::requirement::requires_token;
 
 /// How long a member may take to send its status.
-pub(super) const ASKED_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The application's `details`, with the names of the members while they have any.
 pub(crate) fn with_names(details: Details, names: Option<MemberNames>) -> Details {
@@ -49,7 +49,8 @@ pub(crate) fn cluster_status(node: &Replica) -> BoxFuture<'_, Vec<FoundNode>> {
         let own = of(node);
         let others = own.members.iter().filter(|member| member.id != own.id);
         let others: Vec<_> = others.map(|member| (member.id, member.address.clone())).collect();
-        let answers = node.host.forwarder.ask_members(others.clone(), STATUS_PATH, Some(ASKED_WITHIN)).await;
+        let answers =
+            node.host.forwarder.ask_members(others.clone(), STATUS_PATH, Some(STATUS_TIMEOUT)).await;
         let mut found: Vec<_> = others
             .into_iter()
             .zip(answers)
@@ -117,7 +118,7 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
             .waiting_for
             .push(format!("for a restart, because its log or database accepts no more writes: {cause}"));
     }
-    status.waiting_for.extend(waits_for_room(replica));
+    status.waiting_for.extend(space_wait_reason(replica));
     status.waiting_for.extend(waits_for_snapshots(replica));
     status.waiting_for.extend(waits_for_state(&*replica.raft));
     status.waiting_for.extend(waits_for_plan(replica));
@@ -128,8 +129,8 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
         Some(_) => status.waiting_for.extend(Dials::on(host).lock().waiting_for()),
         None => status.waiting_for.extend(why_cut_off(replica, &metrics)),
     }
-    if metrics.misfit.is_none() && replica.own().is_some() {
-        status.waiting_for.extend(replica.misfits_in_groups());
+    if metrics.quarantine.is_none() && replica.own().is_some() {
+        status.waiting_for.extend(replica.quarantine_advice_for_groups());
     }
     if replica.own().is_some() {
         status.waiting_for.extend(advice([(metrics.id, &differences(replica))]));
@@ -193,9 +194,9 @@ fn role(metrics: &Metrics, standing: &Standing, waiting: &Waiting) -> &'static s
     match standing {
         _ if metrics.fatal.is_some() => "stopped",
         Standing::Excluded(_) => "excluded",
-        Standing::Arriving if waiting.sentences().is_empty() => "starting",
+        Standing::Arriving if waiting.reasons().is_empty() => "starting",
         Standing::Arriving => match waiting {
-            Waiting::Forming(..) | Waiting::Alone(..) => "forming",
+            Waiting::Bootstrapping(..) | Waiting::Alone(..) => "forming",
             Waiting::Joining(_) => "joining",
         },
         Standing::Member => crate::host::role::ReplicaRole::of(metrics).name(),

@@ -57,7 +57,7 @@ pub(crate) struct Forwarder {
 /// What a client's request is. This is an index of `Forwarder::passed_on`.
 #[cfg(feature = "routes")]
 #[derive(Clone, Copy)]
-pub(crate) enum Passed {
+pub(crate) enum ProxiedKind {
     /// It may have taken effect, so its reply is always read.
     Write,
     /// Its answer must fit into the budget. It shares the connections of writes.
@@ -119,7 +119,7 @@ impl Forwarder {
     /// Asks the node at `address` for the JSON at `path`.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, address: &str, path: &str) -> Found<T> {
         let request = of_a_peer(Method::GET, path);
-        self.questions.ask_once_connected(address, request, whois::WITHIN).await.into()
+        self.questions.ask_once_connected(address, request, whois::TIMEOUT).await.into()
     }
 
     /// Asks the node at `address` whom it could dial. `within` begins when there is a connection.
@@ -138,7 +138,7 @@ impl Forwarder {
     }
 
     /// Sends `message` in JSON to the node at `address`, and waits `within` for its answer.
-    pub(crate) async fn tell<T: DeserializeOwned>(
+    pub(crate) async fn post_json<T: DeserializeOwned>(
         &self,
         address: &str,
         path: &str,
@@ -173,7 +173,7 @@ impl Forwarder {
         let answer = match postcard::from_bytes::<LeaderRequest>(order)
             .is_ok_and(|order| order.begins_only_in_time())
         {
-            true => Box::pin(self.orders.order(target, request, deadline::left_of(within), MARGIN)).await,
+            true => Box::pin(self.orders.order(target, request, deadline::cap_timeout(within), MARGIN)).await,
             false => self.orders.ask(target, request, within + MARGIN).await,
         };
         match answer {
@@ -191,18 +191,18 @@ impl Forwarder {
 #[cfg(feature = "routes")]
 impl Forwarder {
     /// Passes the request of a client on; see [`Suspects::ask`]. An error has the effect and the reason.
-    pub(crate) async fn pass_on(
+    pub(crate) async fn proxy(
         &self,
         target: &str,
         request: Request,
         body: bytes::Bytes,
         within: Duration,
         is_short: bool,
-        kind: Passed,
+        kind: ProxiedKind,
     ) -> Result<Answer, (Effect, String)> {
         let counted = match kind {
-            Passed::Read => body.len().min(self.budget.limit() as usize / 2),
-            Passed::Write | Passed::LongPoll => body.len(),
+            ProxiedKind::Read => body.len().min(self.budget.limit() as usize / 2),
+            ProxiedKind::Write | ProxiedKind::LongPoll => body.len(),
         };
         let Some(_held) = self.budget.take(counted) else {
             return Err((

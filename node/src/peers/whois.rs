@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::base::status::NodeStatus;
 
 /// How long a connection and the answer on it may take, each.
-pub(crate) const WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What was found at an address.
 pub(crate) enum Found<T = NodeStatus> {

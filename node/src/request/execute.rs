@@ -15,7 +15,7 @@ use openraft_engine::{
     TransferRefused,
 };
 
-use super::hears::hears;
+use super::reachability::can_reach;
 use super::{keys, require_token};
 use crate::base::deadline::{self, before};
 use crate::base::message::{Changed, LeaderRequest, Outcome, Proposal, VoterCheck};
@@ -67,12 +67,12 @@ pub(crate) trait Calls: Send + Sync {
     ) -> Outcome;
 }
 
-/// Carries `order` out here, if this node leads `group`, in about `within`. It has so many `bytes` when it is encoded.
+/// Carries `leader_request` out here, if this node leads `group`, in about `within`. It has so many `bytes` when it is encoded.
 pub(crate) async fn execute(
     raft: &dyn AnyRaft,
     host: &Host,
     group: u64,
-    order: LeaderRequest<Proposal>,
+    leader_request: LeaderRequest<Proposal>,
     bytes: usize,
     within: Duration,
 ) -> Outcome {
@@ -82,16 +82,17 @@ pub(crate) async fn execute(
         return Outcome::NotTaken(fatal.to_string());
     }
     let (mut needed, mut within) = (0, within);
-    if order.begins_only_in_time() {
-        within = deadline::left_of(within);
+    if leader_request.begins_only_in_time() {
+        within = deadline::cap_timeout(within);
         if within.is_zero() {
-            return Outcome::NotTaken(deadline::TIME_IS_OVER.to_owned());
+            return Outcome::NotTaken(deadline::DEADLINE_PASSED.to_owned());
         }
     }
-    let session = if let LeaderRequest::WriteInSession(session, _) = &order { Some(*session) } else { None };
+    let session =
+        if let LeaderRequest::WriteInSession(session, _) = &leader_request { Some(*session) } else { None };
     let _attempt = session.map(|write| Attempt::begin(host, write));
     let (mut request, mut delay) = (None, Duration::ZERO);
-    if let LeaderRequest::Write(data) | LeaderRequest::WriteInSession(_, data) = &order {
+    if let LeaderRequest::Write(data) | LeaderRequest::WriteInSession(_, data) = &leader_request {
         request = Request::of((raft, host, group), session, data.as_any(), bytes);
         needed = AppVersion::on(host).needed_by(data.as_any());
         delay = host.budget.write_delay().min(within / 2);
@@ -121,7 +122,7 @@ pub(crate) async fn execute(
             }
         }
     }
-    match order {
+    match leader_request {
         LeaderRequest::Write(data) => write(raft, host, group, None, data, within).await,
         LeaderRequest::OpenSession(client_id) => {
             let begun = env.now();
@@ -147,7 +148,7 @@ pub(crate) async fn execute(
             .change_plan(&edits, within)
             .await
             .map_or_else(|failed| failed, |log_id| Outcome::done(&log_id)),
-        LeaderRequest::Hears(store) => Outcome::done(&hears(raft, host, store).boxed().await),
+        LeaderRequest::Hears(store) => Outcome::done(&can_reach(raft, host, store).boxed().await),
         LeaderRequest::ForReplica(_) => Outcome::Refused("only planned groups accept this call".to_owned()),
         LeaderRequest::Transfer(to) => transfer(raft, env, to, within).boxed().await,
         LeaderRequest::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {

@@ -4,8 +4,8 @@
 //! leader, `execute` calls Raft. `sessions` lends the node's own client sessions to writes.
 
 pub(crate) mod execute;
-pub(crate) mod hears;
 mod keys;
+pub(crate) mod reachability;
 pub(crate) mod receive;
 pub(crate) mod require_token;
 pub(crate) mod sessions;

@@ -13,7 +13,7 @@ use openraft_client::api::POSTCARD;
 use openraft_engine::ClusterId;
 
 use super::execute::{Calls, execute};
-use crate::base::answers::{only_for_nodes, unread};
+use crate::base::answers::{only_for_nodes, unreadable_body};
 use crate::base::bodies::BodyError;
 use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome};
 use crate::erased::raft::AnyRaft;
@@ -21,7 +21,7 @@ use crate::host::Host;
 use crate::host::replica::Replica;
 
 /// Carries out a request that another node has forwarded, because it takes this node for the leader.
-pub(crate) async fn take_request(
+pub(crate) async fn handle_request(
     node: Weak<Replica>,
     largest: usize,
     caller: impl Display + Sync,
@@ -38,9 +38,9 @@ pub(crate) async fn take_request(
             Err(BodyError::Overloaded { reason }) => Outcome::Overloaded(reason),
             Err(error @ BodyError::TooLarge { .. }) => {
                 let message = "the request is too large: split it, or raise max_proposal_bytes on all nodes";
-                return unread(&error, message);
+                return unreadable_body(&error, message);
             }
-            Err(error) => return unread(&error, &error.to_string()),
+            Err(error) => return unreadable_body(&error, &error.to_string()),
         },
         None => Outcome::NotTaken("the node has stopped".to_owned()),
     };
@@ -79,7 +79,7 @@ async fn check_and_execute(
     body: &[u8],
 ) -> Outcome {
     let not_understood = |cause: String| Outcome::Refused(raft.foreign_command(&cause));
-    let (address, order) = match Address::split(body) {
+    let (address, leader_request) = match Address::split(body) {
         Ok(taken) => taken,
         Err(cause) => return not_understood(cause),
     };
@@ -94,7 +94,7 @@ async fn check_and_execute(
             host.address
         ));
     }
-    match raft.decode_request(order) {
+    match raft.decode_request(leader_request) {
         Ok(LeaderRequest::ForReplica(call))
             if let Some(calls) = host.features.get::<Option<Arc<dyn Calls>>>() =>
         {
@@ -102,9 +102,9 @@ async fn check_and_execute(
                 .answer(host, group, address.cluster_id, &call, Duration::from_millis(address.within_ms))
                 .await
         }
-        Ok(order) => {
+        Ok(leader_request) => {
             if !matches!(
-                order,
+                leader_request,
                 LeaderRequest::Write(_)
                     | LeaderRequest::WriteInSession(..)
                     | LeaderRequest::OpenSession(_)
@@ -112,10 +112,10 @@ async fn check_and_execute(
                     | LeaderRequest::ChangePlan(_)
                     | LeaderRequest::Hears(_)
             ) {
-                tracing::info!(id = me, group, ?order, by = %caller, "an admin request was forwarded");
+                tracing::info!(id = me, group, order = ?leader_request, by = %caller, "an admin request was forwarded");
             }
             let within = Duration::from_millis(address.within_ms);
-            execute(raft, host, group, order, body.len(), within).await
+            execute(raft, host, group, leader_request, body.len(), within).await
         }
         Err(cause) => not_understood(cause),
     }

@@ -24,17 +24,19 @@ pub(crate) async fn execute(raft: &dyn AnyRaft, host: &Host, required: bool, wit
     if required {
         let network = match host.open().as_ref().map(|open| open.token_network.clone()) {
             Some(Ok(network)) => network,
-            Some(Err(reason)) => return Outcome::Refused(not_shown(&[format!("node {me}: {reason}")])),
+            Some(Err(reason)) => {
+                return Outcome::Refused(token_not_confirmed(&[format!("node {me}: {reason}")]));
+            }
             None => return Outcome::NotTaken("the node has stopped".to_owned()),
         };
-        let (members, patience) = (stored.membership.nodes(), whois::WITHIN.min(within / 2));
+        let (members, patience) = (stored.membership.nodes(), whois::TIMEOUT.min(within / 2));
         let ask = |id, _| objection(&*network, id, &members[&id]);
         let answers = ask_each(&host.env, metrics.other_members(), Some(patience), ask).await;
         let late = |id| Some(format!("node {id}: it did not respond within {}", HumanTime(patience)));
         let objections: Vec<String> =
             answers.into_iter().filter_map(|(id, objection)| objection.unwrap_or_else(|| late(id))).collect();
         if !objections.is_empty() {
-            return Outcome::Refused(not_shown(&objections));
+            return Outcome::Refused(token_not_confirmed(&objections));
         }
     }
     // A node that has joined meanwhile was not asked.
@@ -63,6 +65,6 @@ async fn objection(
     Some(format!("node {id}: {reason}"))
 }
 
-pub(crate) fn not_shown(objections: &[String]) -> String {
+pub(crate) fn token_not_confirmed(objections: &[String]) -> String {
     format!("not every member has presented the token: {}", objections.join("; "))
 }

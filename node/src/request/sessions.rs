@@ -11,7 +11,7 @@ use openraft_client::WriteError;
 use openraft_engine::{ClusterId, Timestamp};
 use parking_lot::Mutex;
 
-use crate::base::deadline::{self, PAUSE};
+use crate::base::deadline::{self, RETRY_PAUSE};
 use crate::host::Host;
 
 /// A session that has been idle for this long may have expired, so it is not used again.
@@ -58,7 +58,7 @@ pub(crate) async fn in_session<'a, T>(
     write: impl Fn(ClientSession) -> Writing<'a, T>,
 ) -> Result<T, WriteError> {
     let (env, pool) = (&host.env, host.features.get::<SessionPool>());
-    let end = env.now() + deadline::time_for(host.config.write_timeout_ms);
+    let end = env.now() + deadline::cap_timeout_ms(host.config.write_timeout_ms);
     loop {
         let session = match pool.take(group, env.now()) {
             Some(session) => Ok(session),
@@ -82,9 +82,9 @@ pub(crate) async fn in_session<'a, T>(
             Err(WriteError::OutcomeUnknown { reason }) => reason,
             Err(error) => return Err(error),
         };
-        if env.now() + PAUSE >= end {
+        if env.now() + RETRY_PAUSE >= end {
             return Err(WriteError::NotWritten { reason });
         }
-        env.sleep(PAUSE).await;
+        env.sleep(RETRY_PAUSE).await;
     }
 }

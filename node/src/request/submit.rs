@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::execute::execute;
-use crate::base::deadline::{self, PAUSE};
+use crate::base::deadline::{self, RETRY_PAUSE};
 use crate::base::message::{Address, LeaderRequest, Outcome, Proposal, REQUEST_OVERHEAD_BYTES};
 use crate::base::requirements::NodeTypeConfig;
 use crate::host::Host;
@@ -39,14 +39,15 @@ pub(crate) async fn write<C: NodeTypeConfig>(
     {
         refusal.into_result()?;
     }
-    let order = match session {
+    let leader_request = match session {
         Some(session) => LeaderRequest::WriteInSession(session, data),
         None => LeaderRequest::Write(data),
     };
-    let encoded = encode(&order)?;
-    drop(order);
-    let order = check_write::<C>(&encoded, node.host.config.max_proposal_bytes)?;
-    let (log_id, reply) = decode::<(LogId<u64>, C::R), C::R>(&submit(node, order.erased(), &encoded).await?)?;
+    let encoded = encode(&leader_request)?;
+    drop(leader_request);
+    let leader_request = check_write::<C>(&encoded, node.host.config.max_proposal_bytes)?;
+    let (log_id, reply) =
+        decode::<(LogId<u64>, C::R), C::R>(&submit(node, leader_request.erased(), &encoded).await?)?;
     Ok(WriteReply { log_id, reply })
 }
 
@@ -63,39 +64,39 @@ pub(crate) async fn open_session(node: &Replica) -> Result<ClientSession, WriteE
 /// Lets the leader carry out a request, and returns its answer.
 pub(crate) async fn request<T: DeserializeOwned>(
     node: &Replica,
-    order: LeaderRequest,
+    leader_request: LeaderRequest,
 ) -> Result<T, WriteError> {
-    let encoded = encode(&order)?;
-    decode::<T, T>(&submit(node, order.erased(), &encoded).await?)
+    let encoded = encode(&leader_request)?;
+    decode::<T, T>(&submit(node, leader_request.erased(), &encoded).await?)
 }
 
 /// Repeats a request until it is carried out, is refused, may not be repeated, or its time is over.
 /// Returns the answer.
 fn submit<'a>(
     node: &'a Replica,
-    order: LeaderRequest<Proposal>,
+    leader_request: LeaderRequest<Proposal>,
     encoded: &'a [u8],
 ) -> BoxFuture<'a, Result<Vec<u8>, WriteError>> {
     Box::pin(async move {
-        let limit = deadline::time_for(node.host.config.write_timeout_ms);
-        let repeatable = order.is_repeatable();
-        let mut order = Some(order);
+        let limit = deadline::cap_timeout_ms(node.host.config.write_timeout_ms);
+        let repeatable = leader_request.is_idempotent();
+        let mut leader_request = Some(leader_request);
         let env = &node.host.env;
         let (end, mut attempts) = (env.now() + limit, Attempts::new(limit));
         let mut left = limit;
         loop {
-            let error = match try_request(node, &mut order, encoded, left, repeatable)
+            let error = match try_request(node, &mut leader_request, encoded, left, repeatable)
                 .await
                 .and_then(Outcome::into_result)
             {
                 Ok(answer) => return Ok(answer),
                 Err(WriteError::OutcomeUnknown { reason }) if !repeatable => {
-                    WriteError::OutcomeUnknown { reason: node.with_the_missing(reason) }
+                    WriteError::OutcomeUnknown { reason: node.with_unreachable_members(reason) }
                 }
                 Err(error) => error,
             };
             attempts.failed(error, repeatable)?;
-            env.sleep(PAUSE.min(end.since(env.now()))).await;
+            env.sleep(RETRY_PAUSE.min(end.since(env.now()))).await;
             left = end.since(env.now());
             attempts.check_time(left)?;
         }
@@ -103,35 +104,35 @@ fn submit<'a>(
 }
 
 /// Makes one attempt. If this node leads, it carries out the request itself, otherwise it sends it to the
-/// leader. The first attempt on this node takes `order`; later ones decode it again from `encoded`.
+/// leader. The first attempt on this node takes `leader_request`; later ones decode it again from `encoded`.
 async fn try_request(
     node: &Replica,
-    order: &mut Option<LeaderRequest<Proposal>>,
+    leader_request: &mut Option<LeaderRequest<Proposal>>,
     encoded: &[u8],
     within: Duration,
-    is_repeatable: bool,
+    is_idempotent: bool,
 ) -> Result<Outcome, WriteError> {
     let metrics = node.raft.metrics();
     if let Some(fatal) = node.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
         return Err(WriteError::Stopped(node.host.why_stopped(fatal.clone())));
     }
-    if let Some(reason) = node.why_no_member_by(&metrics) {
+    if let Some(reason) = node.why_no_member_given(&metrics) {
         return Err(WriteError::NoMember { reason });
     }
     if metrics.leads() {
-        let order = match order.take() {
-            Some(order) => order,
+        let leader_request = match leader_request.take() {
+            Some(leader_request) => leader_request,
             None => node.raft.decode_request(encoded).map_err(|cause| WriteError::Refused {
                 reason: format!("the request cannot be decoded for a retry: {cause}"),
             })?,
         };
         let group = node.group().unwrap_or(0);
-        return Ok(execute(&*node.raft, &node.host, group, order, encoded.len(), within).await);
+        return Ok(execute(&*node.raft, &node.host, group, leader_request, encoded.len(), within).await);
     }
     let (Some(to), Some(target), Some(cluster_id)) =
         (metrics.current_leader, metrics.leader_address(), node.cluster_id())
     else {
-        return match node.host.rejoining.alone.why_lost(metrics.id) {
+        return match node.host.rejoining.first_start_guard.why_not_serving(metrics.id) {
             Some(reason) => Err(WriteError::NoMember { reason }),
             None => Ok(Outcome::NotTaken(node.why_no_leader())),
         };
@@ -141,7 +142,7 @@ async fn try_request(
     Ok(tokio::select! {
         biased;
         outcome = forward(node, target, address, encoded) => outcome,
-        () = is_replaced(node, to), if is_repeatable => {
+        () = is_replaced(node, to), if is_idempotent => {
             Outcome::Unknown(format!("the leader {target} did not respond, and there is now a new leader"))
         }
     })
@@ -192,8 +193,8 @@ async fn is_replaced(node: &Replica, leader: u64) {
     node.host.env.sleep(WATCHED_AFTER).await;
 }
 
-fn encode(order: &impl Serialize) -> Result<Vec<u8>, WriteError> {
-    postcard::to_stdvec(order)
+fn encode(leader_request: &impl Serialize) -> Result<Vec<u8>, WriteError> {
+    postcard::to_stdvec(leader_request)
         .map_err(|error| WriteError::Refused { reason: format!("the request cannot be encoded: {error}") })
 }
 

@@ -13,7 +13,7 @@ use openraft_engine::ClusterId;
 
 use super::replicas::{Attempt, Unanswered, try_each};
 use super::{Directory, Known, Route};
-use crate::base::deadline::PAUSE;
+use crate::base::deadline::RETRY_PAUSE;
 use crate::base::message::{Address, LeaderRequest, Outcome};
 use crate::host::replica::Replica;
 
@@ -69,7 +69,7 @@ pub(crate) fn to_slot<'a>(
                     }
                 }
             };
-            env.sleep(PAUSE.min(end.since(env.now()))).await;
+            env.sleep(RETRY_PAUSE.min(end.since(env.now()))).await;
             if !attempts::has_time(call.sent, limit, end.since(env.now())) {
                 return Err(WriteError::NotWritten { reason });
             }
@@ -83,7 +83,7 @@ pub(crate) fn check_may_serve(node: &Replica) -> Result<(), WriteError> {
     if let Some(fatal) = node.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
         return Err(WriteError::Stopped(node.host.why_stopped(fatal.clone())));
     }
-    node.why_no_member_by(&metrics).map_or(Ok(()), |reason| Err(WriteError::NoMember { reason }))
+    node.why_no_member_given(&metrics).map_or(Ok(()), |reason| Err(WriteError::NoMember { reason }))
 }
 
 fn incomplete(group: u64) -> String {

@@ -10,7 +10,7 @@ use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
 use super::{Route, Target};
-use crate::base::deadline::PAUSE;
+use crate::base::deadline::RETRY_PAUSE;
 use crate::host::replica::Replica;
 
 /// How long a failure counts.
@@ -22,7 +22,7 @@ pub(crate) struct Failures(Mutex<BTreeMap<(u64, Option<u64>), Timestamp>>);
 
 impl Failures {
     /// Records how a request to the replica of `group` on `node` has failed. `me` is this node.
-    pub(crate) fn note(&self, me: u64, (node, group): (u64, u64), effect: Effect, now: Timestamp) {
+    pub(crate) fn record(&self, me: u64, (node, group): (u64, u64), effect: Effect, now: Timestamp) {
         // A refusal is about the request, and an overloaded leader is the same behind every replica.
         if matches!(effect, Effect::NotTaken | Effect::Unknown) {
             let mut failures = self.0.lock();
@@ -83,10 +83,10 @@ pub(crate) async fn try_each<'a, T, E>(
             Ok(answer) => return Ok(answer),
             Err(failed) => failed,
         };
-        failures.note(me, (target.node, route.group), effect, env.now());
+        failures.record(me, (target.node, route.group), effect, env.now());
         errors.push(error);
         match attempts::next(sent, effect) {
-            Next::Again => env.sleep(PAUSE).await,
+            Next::Again => env.sleep(RETRY_PAUSE).await,
             Next::AgainInDoubt => sent = Sent::InDoubt,
             Next::Later | Next::LaterOrStop | Next::Stop | Next::StopInDoubt => break,
         }
@@ -108,11 +108,11 @@ mod tests {
             failures.sort(&mut route, 2, now);
             route.targets.iter().map(|target| target.node).collect::<Vec<_>>()
         };
-        failures.note(2, (2, 7), Effect::Refused, at(0));
+        failures.record(2, (2, 7), Effect::Refused, at(0));
         assert_eq!(order(7, at(0)), [2, 1, 3]);
-        failures.note(2, (2, 7), Effect::NotTaken, at(1));
+        failures.record(2, (2, 7), Effect::NotTaken, at(1));
         assert_eq!([order(7, at(1)), order(8, at(1))], [[1, 3, 2], [2, 1, 3]]);
-        failures.note(2, (1, 7), Effect::Unknown, at(2));
+        failures.record(2, (1, 7), Effect::Unknown, at(2));
         assert_eq!([order(7, at(2)), order(8, at(2))], [[3, 2, 1], [2, 3, 1]]);
         assert_eq!(order(7, at(12)), [2, 1, 3]);
     }

@@ -301,7 +301,7 @@ impl Rig {
         let command = Bytes::from(codec::encode_value(&command));
         if method == Method::InSession {
             let writing = once::write_along(self.replica(), &*self.cluster, call.slot, command);
-            return deadline::at_most(&self.cluster.env, call.within, writing).await;
+            return deadline::with_timeout(&self.cluster.env, call.within, writing).await;
         }
         let known = Known { ids: vec![ClusterId(call.least_generation.into())], group: call.named_group };
         let message = Message::Write(command).encoded();

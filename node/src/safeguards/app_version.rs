@@ -21,7 +21,7 @@ use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused};
 use serde_json::{Map, Value};
 
 use super::shutdown;
-use crate::base::deadline::{self, PAUSE};
+use crate::base::deadline::{self, RETRY_PAUSE};
 use crate::base::message::Outcome;
 use crate::base::requirements::NodeTypeConfig;
 use crate::erased::changed::changed;
@@ -153,7 +153,7 @@ impl AppVersion {
     pub(crate) async fn check_before_forwarding(&self, env: &Env, needed: u16) -> Result<(), Outcome> {
         let deadline = env.now() + VERSION_WAIT;
         while self.check_committed(needed).is_err() && env.now() < deadline {
-            env.sleep(PAUSE).await;
+            env.sleep(RETRY_PAUSE).await;
         }
         self.check_committed(needed).map_err(VersionUnavailable::into_outcome)
     }
@@ -247,7 +247,7 @@ pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, with
     let current = metrics.membership.membership.app_version();
     let to = to.unwrap_or(AppVersion::on(host).known);
     if to > current {
-        let objections = objections_to(host, &metrics, to, whois::WITHIN.min(within / 2)).await;
+        let objections = objections_to(host, &metrics, to, whois::TIMEOUT.min(within / 2)).await;
         if !objections.is_empty() {
             return Outcome::Refused(format!(
                 "cannot raise the application version to {to}: {}",
@@ -323,7 +323,7 @@ async fn refusal_for(
         return None;
     }
 
-    let answer = host.env.timeout(whois::WITHIN, host.forwarder.whois(&request.node.addr)).await;
+    let answer = host.env.timeout(whois::TIMEOUT, host.forwarder.whois(&request.node.addr)).await;
     match version_known_by(request.from.node_id, &request.node, answer.unwrap_or(Found::Silent)) {
         Ok(known) if known >= cluster => None,
         Ok(known) => Some(JoinReply::Refused { reason: Fatal::NewerApp { cluster, known }.to_string() }),

@@ -4,7 +4,7 @@
 //! 2. The node there is a duplicate if it is alone, advertises that address, has a different store, and shares the
 //!    cluster's name or the member's name. Its node id may differ. The leader confirms its own membership with a quorum,
 //!    and sends a [`Claim`].
-//! 3. The duplicate stops serving, writes a [`RejoinNote`], and stops. Its next start moves its files aside and waits for
+//! 3. The duplicate stops serving, writes a [`RejoinMarker`], and stops. Its next start moves its files aside and waits for
 //!    `member replace`. A node that has not bootstrapped yet just writes that marker and waits.
 //!
 //! A node that has a cluster accepts a claim only if it bootstrapped that cluster alone on an empty directory, and is still
@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 use super::dials::knowledge::Dials;
 use super::dials::report::place_if_alone;
 use super::shutdown::stop_all_replicas;
-use crate::bootstrap::alone::{FirstStart, remedy};
-use crate::bootstrap::rejoining::RejoinNote;
+use crate::bootstrap::alone::{FirstStart, takeover_commands};
+use crate::bootstrap::rejoining::RejoinMarker;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::peers::report::{DIALS_PATH, Place, Report};
@@ -100,13 +100,13 @@ async fn claim_if_duplicate(node: &Replica, id: u64) {
     }
 
     let answer =
-        host.forwarder.tell::<Result<(), String>>(&member.address, CLAIM_PATH, &claim, timeout).await;
+        host.forwarder.post_json::<Result<(), String>>(&member.address, CLAIM_PATH, &claim, timeout).await;
     match answer {
         Found::Node(accepted) if accepted.is_ok() => tracing::warn!(
             node = id,
             "a member is running on a new directory and waiting to be replaced: put its original \
              directory back, or run {}",
-            remedy(occupant.place.id, id)
+            takeover_commands(occupant.place.id, id)
         ),
         _ => tracing::debug!(node = id, "a member on a new directory has not taken the leader's claim"),
     }
@@ -176,7 +176,7 @@ enum ClaimError {
     NoLongerWaiting,
     #[error("it has stopped")]
     Stopped,
-    /// The [`RejoinNote`] could not be written.
+    /// The [`RejoinMarker`] could not be written.
     #[error("{0}")]
     NotRecorded(String),
 }
@@ -212,8 +212,8 @@ async fn accept_claim(node: &Replica, claim: Claim) -> Result<(), ClaimError> {
 
 /// Puts the node's first start into the state `waiting`. Returns `false`, and changes nothing, if it is already over.
 fn block_bootstrap(node: &Replica, waiting: FirstStart) -> bool {
-    node.host.rejoining.alone.first_start.send_if_modified(|first_start| {
-        if *first_start == FirstStart::Over {
+    node.host.rejoining.first_start_guard.first_start.send_if_modified(|first_start| {
+        if *first_start == FirstStart::Done {
             return false;
         }
         *first_start = waiting;
@@ -226,7 +226,7 @@ async fn wait_to_be_replaced(node: &Replica, claim: Claim) -> Result<(), ClaimEr
     let rejoining = &node.host.rejoining;
     let cluster_id = claim.cluster_id;
     let member = claim.member.id;
-    let recorded = rejoining.remember(rejoin_record(node, claim, None)).await;
+    let recorded = rejoining.save_marker(rejoin_record(node, claim, None)).await;
     // An unconfirmed node keeps reporting that it is alone, so the leader repeats its claim and the write is retried.
     // That is pointless for a node without a directory.
     let is_confirmed = recorded.is_ok() || !rejoining.is_possible();
@@ -240,13 +240,13 @@ async fn stop_second_cluster(node: &Replica, me: &Place, claim: Claim) {
     let cluster_id = claim.cluster_id;
     let member = claim.member.id;
     node.host.wrong_cluster.get_or_init(|| Fatal::SecondCluster);
-    let recorded = rejoining.remember(rejoin_record(node, claim, Some(me.store_id))).await;
+    let recorded = rejoining.save_marker(rejoin_record(node, claim, Some(me.store_id))).await;
     tracing::error!(
         id = me.id, %cluster_id,
         "this node bootstrapped a second cluster on a new directory, but the original cluster knows it with \
          a different store id: stopping. Its files are kept, and hold the only copy of the writes that it \
          accepted. Put its original directory back, or on the original cluster run {}",
-        remedy(me.id, member)
+        takeover_commands(me.id, member)
     );
     // This flag lets the application restart the node automatically. Without the record, that start would serve again.
     if recorded.is_ok() {
@@ -256,9 +256,9 @@ async fn stop_second_cluster(node: &Replica, me: &Place, claim: Claim) {
 }
 
 /// The record that makes later starts wait to be replaced in the claiming cluster, after moving `old_store` aside.
-fn rejoin_record(node: &Replica, claim: Claim, old_store: Option<StoreId>) -> RejoinNote {
+fn rejoin_record(node: &Replica, claim: Claim, old_store: Option<StoreId>) -> RejoinMarker {
     debug_assert!(!claim.others.is_empty(), "a rejoin record without members is unreadable: {claim:?}");
-    RejoinNote {
+    RejoinMarker {
         old_store,
         members: claim.others,
         promote: node.host.rejoining.promote,

@@ -43,7 +43,7 @@ pub(crate) fn run(node: &Replica) -> BoxFuture<'_, Result<(), Fatal>> {
             never = warn_if_slow(node) => match never {},
         };
         host.close();
-        match host.own_cause() {
+        match host.self_stop_cause() {
             Some(cause) => Err(cause),
             None => result,
         }

@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use super::dials::report::{undialled_nodes, why_cut_off};
 use super::shutdown::stop_all_replicas;
-use crate::directory::notes::{read_marker, write_marker};
+use crate::directory::markers::{read_marker, write_marker};
 use crate::host::replica::Replica;
 use crate::peers::report::{DIALS_PATH, Report};
 use crate::peers::whois::Found;
 
-/// The file that holds the [`StopNote`]. The store does not touch it.
+/// The file that holds the [`StopMarker`]. The store does not touch it.
 const MARKER_FILE: &str = "replaced-by";
 /// The pause between two checks for a missing leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ const MIN_LEADERLESS_ELECTIONS: u32 = 5;
 
 /// The durable marker of a node that has stopped because its cluster was replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct StopNote {
+struct StopMarker {
     /// The store that stopped. The marker does not apply to any other store in the same directory.
     store_id: StoreId,
     /// The cluster that replaced this node's cluster.
@@ -44,7 +44,7 @@ struct StopNote {
     is_undone: bool,
 }
 
-impl StopNote {
+impl StopMarker {
     fn read(dir: &Path) -> io::Result<Option<Self>> {
         read_marker(dir, MARKER_FILE).map_err(|cause| {
             io::Error::other(format!(
@@ -64,7 +64,7 @@ impl StopNote {
 ///
 /// If an operator has resumed the node, returns the new cluster, which the node must ignore from then on.
 pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, String> {
-    let Some(marker) = StopNote::read(dir).map_err(|error| error.to_string())? else {
+    let Some(marker) = StopMarker::read(dir).map_err(|error| error.to_string())? else {
         return Ok(None);
     };
     if marker.store_id != store_id {
@@ -87,7 +87,7 @@ pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, 
 #[doc(alias = "split brain")]
 pub fn resume_old_cluster(dir: impl AsRef<Path>) -> io::Result<Option<ClusterId>> {
     let dir = dir.as_ref();
-    let Some(mut marker) = StopNote::read(dir)? else {
+    let Some(mut marker) = StopMarker::read(dir)? else {
         return Ok(None);
     };
     marker.is_undone = true;
@@ -174,7 +174,7 @@ async fn stop_node(node: &Replica, successor: ClusterId) {
     tracing::error!(id = me.node_id, "{cause}");
     node.host.wrong_cluster.get_or_init(|| cause);
 
-    let marker = StopNote { store_id: me.store_id, by: successor, is_undone: false };
+    let marker = StopMarker { store_id: me.store_id, by: successor, is_undone: false };
     if let Err(error) = node.host.rejoining.dir.change_markers(move |dir| marker.write(dir)).await {
         tracing::warn!(
             id = me.node_id,
@@ -197,7 +197,7 @@ mod tests {
         let by = ClusterId(u128::MAX);
         assert_eq!(check(dir, store_id), Ok(None));
         assert_eq!(resume_old_cluster(dir).unwrap(), None);
-        write_marker(dir, MARKER_FILE, &StopNote { store_id, by, is_undone: false }).unwrap();
+        write_marker(dir, MARKER_FILE, &StopMarker { store_id, by, is_undone: false }).unwrap();
         assert!(check(dir, store_id).unwrap_err().contains("resume-cluster"));
         assert_eq!(check(dir, StoreId(1)), Ok(None));
         assert_eq!(resume_old_cluster(dir).unwrap(), Some(by));

@@ -10,26 +10,26 @@ use super::watching::await_applied;
 use super::{Gauges, SharedState};
 use crate::host::replica::Replica;
 use crate::plan::local::keyed::moved;
-use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look};
+use crate::plan::stored::messages::{FeedAnswer, FeedRequest, TableQuery};
 
-/// Returns the next page of events, or why the consumer cannot continue. After `patience`, the page may be empty.
+/// Returns the next page of events, or why the consumer cannot continue. After `timeout`, the page may be empty.
 pub(crate) async fn next_page<A: Protocol>(
     replica: &Replica,
     state: &SharedState<A>,
     request: &FeedRequest,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> Result<FeedAnswer, ReadError> {
     let (env, gauges) = (&replica.host.env, state.gauges());
-    let (end, mut is_confirmed) = (patience.map(|patience| env.now() + patience), false);
+    let (end, mut is_confirmed) = (timeout.map(|timeout| env.now() + timeout), false);
     loop {
         state.check()?;
         let applied = gauges.applied().unwrap_or(0);
-        let page = look(state, Look::Feed(request.clone())).await?;
+        let page = query_tables(state, TableQuery::Feed(request.clone())).await?;
         // This follows the read, so it knows of every cut that the page does.
         let (lead, cut) = history(gauges, request)?;
         // The record of a loss may cover versions whose rows have come back.
         if let Some(cut) = cut
-            && !look::<A, bool>(state, Look::FeedHas(request.clone())).await?
+            && !query_tables::<A, bool>(state, TableQuery::FeedHas(request.clone())).await?
         {
             return Ok(FeedAnswer::Cut { last_kept: cut.last_kept, resumed_at: cut.resumed_at });
         }
@@ -60,8 +60,11 @@ pub(crate) async fn next_page<A: Protocol>(
     }
 }
 
-async fn look<A: Protocol, T: DeserializeOwned>(state: &SharedState<A>, look: Look) -> Result<T, ReadError> {
-    codec::decode_value(&state.clone().query_slots(look).await?)
+async fn query_tables<A: Protocol, T: DeserializeOwned>(
+    state: &SharedState<A>,
+    query: TableQuery,
+) -> Result<T, ReadError> {
+    codec::decode_value(&state.clone().query_slots(query).await?)
         .map_err(|reason| ReadError::Refused { reason })
 }
 

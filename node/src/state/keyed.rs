@@ -20,7 +20,7 @@ use crate::base::types::NodeTypes;
 use crate::host::replica::Replica;
 use crate::plan::local::keyed::{Keyed, NAMES_NO_GROUP, check_key};
 use crate::plan::local::{calls, once};
-use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look};
+use crate::plan::stored::messages::{FeedAnswer, FeedRequest, TableQuery};
 use crate::request::sessions::in_session;
 use crate::request::submit;
 use crate::routing::Known;
@@ -56,7 +56,7 @@ pub(crate) async fn write_once_in<A: Protocol>(
     };
     let (host, group) = (&replica.host, (replica.group().unwrap_or(0), replica.cluster_id()));
     let writing = in_session(host, group, || submit::open_session(replica).boxed(), write);
-    deadline::at_most(&host.env, Duration::from_millis(host.config.write_timeout_ms), writing).await
+    deadline::with_timeout(&host.env, Duration::from_millis(host.config.write_timeout_ms), writing).await
 }
 
 /// Writes `command` in the group of its key, or else of the `named` slot.
@@ -158,9 +158,9 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         &self,
         replica: &Replica,
         request: &FeedRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<FeedAnswer, ReadError> {
-        next_page(replica, &self.usable(replica.group().unwrap_or(0))?, request, Some(patience)).await
+        next_page(replica, &self.usable(replica.group().unwrap_or(0))?, request, Some(timeout)).await
     }
 
     fn key_of(&self, command: &dyn Any) -> Option<Key> {
@@ -181,8 +181,8 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         &self.departures
     }
 
-    async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError> {
-        self.usable(group)?.query_slots(look).await
+    async fn query_tables(&self, group: u64, query: TableQuery) -> Result<Vec<u8>, ReadError> {
+        self.usable(group)?.query_slots(query).await
     }
 
     async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {

@@ -89,7 +89,7 @@ impl<A: Protocol> StateSizes for Sizes<A> {
 
     fn waiting(&self) -> BTreeSet<u64> {
         let all = self.states.all().into_iter();
-        all.filter(|(_, state)| state.gauges().waits_for_room()).map(|(group, _)| group).collect()
+        all.filter(|(_, state)| state.gauges().is_waiting_for_space()).map(|(group, _)| group).collect()
     }
 
     fn reusable_bytes(&self) -> BTreeMap<u64, u64> {

@@ -30,7 +30,7 @@ use tokio::sync::Notify;
 
 use crate::base::types::NodeTypes;
 use crate::plan::local::keyed::{moved, without_tables};
-use crate::plan::stored::messages::Look;
+use crate::plan::stored::messages::TableQuery;
 use crate::plan::stored::owned_slots::Gate;
 use crate::safeguards::comparison::Comparisons;
 
@@ -48,8 +48,8 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
         false
     }
 
-    async fn query_slots(self: Arc<Self>, look: Look) -> Result<Vec<u8>, ReadError> {
-        without_tables(&look)
+    async fn query_slots(self: Arc<Self>, query: TableQuery) -> Result<Vec<u8>, ReadError> {
+        without_tables(&query)
     }
 
     /// Writes the rows of these slots to a file in this directory. Only tables have such rows.
@@ -172,13 +172,13 @@ impl Gauges {
     }
 
     /// With `None`, the last size stays.
-    pub(crate) fn note(&self, applied_end: u64, size: Option<u64>) {
+    pub(crate) fn record_applied(&self, applied_end: u64, size: Option<u64>) {
         size.inspect(|size| self.record_size(*size));
         self.applied_end.store(applied_end, Ordering::SeqCst);
         self.changed.notify_waiters();
     }
 
-    /// Call this before [`note`](Self::note). A table never loses its last row.
+    /// Call this before [`record_applied`](Self::record_applied). A table never loses its last row.
     pub(crate) fn record_plan(&self, plan: &PlanTable) {
         if !plan.rows().is_empty()
             && !std::mem::replace(&mut *self.plan.lock(), plan.clone()).is_same_as(plan)
@@ -187,7 +187,7 @@ impl Gauges {
         }
     }
 
-    /// Call this before [`note`](Self::note).
+    /// Call this before [`record_applied`](Self::record_applied).
     pub(crate) fn record_cuts(&self, cuts: Vec<HistoryCut>) {
         *self.cuts.lock() = cuts.into();
     }
@@ -242,7 +242,7 @@ impl Gauges {
         self.reusable_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn waits_for_room(&self) -> bool {
+    pub(crate) fn is_waiting_for_space(&self) -> bool {
         self.is_waiting.load(Ordering::Relaxed) || self.is_database_waiting.load(Ordering::Relaxed)
     }
 

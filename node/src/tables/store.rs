@@ -351,7 +351,7 @@ impl<A: TableApp> Observer for Reporting<A> {
     }
 
     fn is_short_of_room(&self) -> bool {
-        self.0.is_short_of_room()
+        self.0.is_low_on_space()
     }
 }
 

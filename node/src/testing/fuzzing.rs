@@ -106,7 +106,7 @@ const ORDERS: Decoder = Decoder {
     memory_per_byte: 150,
 };
 
-type AnOrder = LeaderRequest<<Types as RaftTypeConfig>::D>;
+type ForwardedRequest = LeaderRequest<<Types as RaftTypeConfig>::D>;
 
 /// The body of an order between nodes, or of its answer. The first byte selects which.
 fn order(input: &[u8]) -> Result<Vec<u8>, String> {
@@ -114,7 +114,7 @@ fn order(input: &[u8]) -> Result<Vec<u8>, String> {
     let again = match which {
         0 => {
             let (address, order) = Address::split(body)?;
-            let order = codec::decode_value::<AnOrder>(order)?;
+            let order = codec::decode_value::<ForwardedRequest>(order)?;
             [codec::encode_value(&address), codec::encode_value(&order)].concat()
         }
         1 => codec::encode_value(&codec::decode_value::<Outcome>(body)?),
@@ -125,8 +125,9 @@ fn order(input: &[u8]) -> Result<Vec<u8>, String> {
 
 fn order_seeds() -> Vec<Vec<u8>> {
     let address = Address { to: 3, cluster_id: ClusterId(u128::MAX), within_ms: u64::MAX };
-    let order =
-        |order: &AnOrder| [&[0], &codec::encode_value(&address)[..], &codec::encode_value(order)].concat();
+    let order = |order: &ForwardedRequest| {
+        [&[0], &codec::encode_value(&address)[..], &codec::encode_value(order)].concat()
+    };
     let outcome = |outcome: &Outcome| [&[1], &codec::encode_value(outcome)[..]].concat();
     let new = NewNode { store_id: StoreId(1 << 70), node: BasicNode::new("10.0.0.4:7000"), promote: true };
     vec![

@@ -6,7 +6,7 @@
 //!   is refused.
 //! - All bodies together leave a part of the budget to entries.
 
-pub(crate) mod room;
+pub(crate) mod memory;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +22,7 @@ use openraft_client::api::Code;
 use openraft_core::Config;
 use openraft_engine::{HumanTime, Timestamp};
 
-use self::room::{BodyMemory, Reserve, Upload};
+use self::memory::{BodyMemory, Reserve, Upload};
 
 /// In bytes a second.
 const MIN_RATE: u64 = 8 << 10;
@@ -125,14 +125,14 @@ pub(crate) async fn read<B>(
     mut body: B,
     limit: u64,
     env: &Env,
-    room: &BodyMemory,
+    memory: &BodyMemory,
     reserve: Reserve<'_>,
 ) -> Result<Bytes, BodyError>
 where
     B: Body<Data = Bytes, Error: Display> + Unpin,
 {
     let too_large = |size| BodyError::TooLarge { size, limit };
-    let mut upload = Upload::new(room, reserve);
+    let mut upload = Upload::new(memory, reserve);
     let announced = body.size_hint().lower();
     // What has arrived, or why it is thrown away.
     let mut arrived = if announced > limit { Err(too_large(None)) } else { Ok(BytesMut::new()) };
@@ -140,7 +140,7 @@ where
     loop {
         let frame = tokio::select! {
             biased;
-            () = upload.must_make_room() => None,
+            () = upload.evicted() => None,
             frame = body.frame() => Some(frame),
             () = async { env.sleep_until(kept + ENDED_BEHIND).await } => None,
         };

@@ -25,7 +25,7 @@ const NEVER: Duration = Duration::from_secs(1_000_000);
 #[derive(Clone)]
 struct Memory {
     env: Env,
-    room: Arc<BodyMemory>,
+    memory: Arc<BodyMemory>,
     reserved: Arc<AtomicU64>,
 }
 
@@ -39,7 +39,7 @@ impl Drop for Reserved {
 
 impl Memory {
     fn new() -> Self {
-        Self { env: Env::tokio(), room: Arc::new(BodyMemory::new(SHARE)), reserved: Arc::default() }
+        Self { env: Env::tokio(), memory: Arc::new(BodyMemory::new(SHARE)), reserved: Arc::default() }
     }
 
     async fn read(&self, body: impl Body<Data = Bytes, Error: Display> + Unpin) -> Result<u64, BodyError> {
@@ -47,7 +47,7 @@ impl Memory {
             assert!(self.reserved.fetch_add(bytes, Relaxed) + bytes <= SHARE, "the rest is for entries");
             Ok(Box::new(Reserved(self.reserved.clone(), bytes)) as Box<dyn Send>)
         };
-        read(body, LIMIT, &self.env, &self.room, &reserve).await.map(|bytes| bytes.len() as u64)
+        read(body, LIMIT, &self.env, &self.memory, &reserve).await.map(|bytes| bytes.len() as u64)
     }
 
     /// Reads a body of unknown length, whose pieces have these sizes and come after these pauses.
@@ -121,7 +121,7 @@ async fn of_many_bodies_that_do_not_fit_together_some_arrive_and_none_waits() {
 async fn bodies_may_overlap_although_the_budget_barely_fits_the_largest_entry() {
     let config =
         Config { memory_budget_bytes: 8 * SHARE, max_proposal_bytes: 4 * SHARE, ..Config::default() };
-    let memory = Memory { room: memory_for(&config).into(), ..Memory::new() };
+    let memory = Memory { memory: memory_for(&config).into(), ..Memory::new() };
     let uploads: Vec<_> = (0..4).map(|_| memory.upload(vec![(MILLISECOND, 50 * KIB); 4])).collect();
     sleep(3 * MILLISECOND).await;
     assert_eq!(memory.reserved.load(Relaxed), 0, "the budget stays free for the largest entry");

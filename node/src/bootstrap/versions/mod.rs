@@ -9,7 +9,7 @@
 //!
 //! If the nodes have a token, the entry that raises the version also requires the token.
 
-pub(crate) mod forming;
+pub(crate) mod negotiation;
 pub(crate) mod record;
 
 use std::path::PathBuf;
@@ -77,7 +77,7 @@ impl Versions {
 
     /// Sets the highest version for a new cluster. `None` is for a node that has lost its log: it goes through
     /// the steps of forming again, but makes no plan.
-    pub(crate) fn forming_with(self, first: Option<ClusterVersion>) -> Self {
+    pub(crate) fn with_first_version(self, first: Option<ClusterVersion>) -> Self {
         Self { first, ..self }
     }
 
@@ -97,7 +97,7 @@ impl Versions {
     }
 
     /// Tells whenever it is called with which version the token is about to be required, if it is.
-    pub(crate) fn token_comes_with(&self) -> impl Fn() -> Option<ClusterVersion> + Send + Sync + use<> {
+    pub(crate) fn pending_token_version(&self) -> impl Fn() -> Option<ClusterVersion> + Send + Sync + use<> {
         let plan = self.plan.subscribe();
         move || match *plan.borrow() {
             Some(RaisePlan::Agreed { version, requires_token: true }) => Some(version),

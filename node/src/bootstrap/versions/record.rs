@@ -9,7 +9,7 @@ use openraft_core::formation::is_formed_from;
 use openraft_engine::{ClusterId, ClusterVersion, StoreId};
 use serde::{Deserialize, Serialize};
 
-use crate::directory::notes::{read_marker, remove_marker, write_marker};
+use crate::directory::markers::{read_marker, remove_marker, write_marker};
 
 /// The store leaves this file alone.
 pub(super) const FILE: &str = "first-version";

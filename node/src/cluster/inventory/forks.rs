@@ -32,7 +32,7 @@ impl Fork {
 impl FoundGroup<'_> {
     /// Whether a quorum is still in the membership of `leader`. After an ordinary change, no quorum of the old voters is.
     fn is_backed(&self, leader: &HeldReplica) -> bool {
-        let agrees = |held: &&HeldReplica| held.takes_part() && held.membership == leader.membership;
+        let agrees = |held: &&HeldReplica| held.is_active_member() && held.membership == leader.membership;
         leader.membership.is_some()
             && is_quorum(&leader.voter_sets, |id| self.replicas.get(&id).is_some_and(agrees))
     }

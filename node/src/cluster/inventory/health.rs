@@ -247,7 +247,7 @@ impl Inventory {
     }
 
     fn health_with(&self, forks: &[Fork]) -> GroupsHealth {
-        let (all, living) = (self.groups(), self.living_groups());
+        let (all, living) = (self.groups(), self.live_groups());
         let (led, leaderless): (Vec<_>, Vec<_>) = living.iter().partition(|group| group.leader().is_some());
         let unseen = self.unseen(&living).map(|(group, _)| group);
         let leaderless: BTreeSet<u64> = leaderless.iter().map(|group| group.number).chain(unseen).collect();
@@ -330,8 +330,8 @@ async fn judge(node: &Replica, inventory: &Inventory, within: Duration) -> Group
 
 #[cfg(feature = "routes")]
 pub(crate) async fn group_map(node: &Replica) -> GroupMap {
-    let inventory = take_with_lag(node, super::INVENTORY_WITHIN).await;
-    let living = inventory.living_groups();
+    let inventory = take_with_lag(node, super::INVENTORY_TIMEOUT).await;
+    let living = inventory.live_groups();
     let found = living.iter().map(|group| {
         let (voter_sets, working) = group.voters();
         GroupPlace {
@@ -349,6 +349,6 @@ pub(crate) async fn group_map(node: &Replica) -> GroupMap {
         working: BTreeSet::new(),
         load: None,
     });
-    let health = judge(node, &inventory, super::INVENTORY_WITHIN).await;
+    let health = judge(node, &inventory, super::INVENTORY_TIMEOUT).await;
     GroupMap { places: found.chain(unseen).collect(), brief: health.brief(), health }
 }

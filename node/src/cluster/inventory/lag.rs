@@ -31,7 +31,7 @@ impl Lag {
         let mut lag = Self::default();
         let own = inventory.working_in_group_0().into_iter();
         lag.add(GROUP, own.filter_map(|id| Some((id, inventory.answers[&id].last_log?))).collect());
-        for group in inventory.living_groups() {
+        for group in inventory.live_groups() {
             let working = group.voters().1.into_iter();
             lag.add(
                 group.number,
@@ -87,7 +87,7 @@ impl Inventory {
                     && named.is_some_and(|leader| !self.answers.contains_key(&leader))
             }
         };
-        self.living_groups().iter().filter(is_awaited).map(|group| group.number).collect()
+        self.live_groups().iter().filter(is_awaited).map(|group| group.number).collect()
     }
 
     /// For each member, the groups that would have no majority of up-to-date voters if it stopped. That includes members that
@@ -95,7 +95,7 @@ impl Inventory {
     pub(super) fn needed_by(&self) -> BTreeMap<u64, Vec<u64>> {
         let mut needed: BTreeMap<_, _> = self.members.keys().map(|id| (*id, BTreeSet::new())).collect();
         let mut add = |group: u64, id: &u64| needed.get_mut(id).map(|groups| groups.insert(group));
-        let living = self.living_groups();
+        let living = self.live_groups();
         let memberships = living
             .iter()
             .flat_map(|group| group.witnesses().map(|witness| (group.number, group.voters_by(witness))));

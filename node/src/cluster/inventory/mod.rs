@@ -25,7 +25,7 @@ use crate::host::role::ReplicaRole;
 use crate::peers::members::ask_each;
 
 /// How long a member may take to answer, unless the caller has less time.
-pub(crate) const INVENTORY_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const INVENTORY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The members of a cluster, and what they have.
 #[derive(Debug, Default)]
@@ -75,7 +75,12 @@ impl<'a> FoundGroup<'a> {
     pub(crate) fn newest(&self, fits: impl Fn(u64, &HeldReplica) -> bool) -> Option<&'a HeldReplica> {
         let fitting = self.replicas.iter().filter(|(id, held)| fits(**id, held)).map(|(_, held)| *held);
         fitting.max_by_key(|held| {
-            (held.takes_part(), held.info.applied_index, held.info.term, held.role() == ReplicaRole::Leader)
+            (
+                held.is_active_member(),
+                held.info.applied_index,
+                held.info.term,
+                held.role() == ReplicaRole::Leader,
+            )
         })
     }
 
@@ -87,8 +92,11 @@ impl<'a> FoundGroup<'a> {
     /// The replicas whose memberships may be in force. The answers are of different moments, so the one that has applied most
     /// may lack the last membership. And that one may never be committed.
     fn witnesses(&self) -> impl Iterator<Item = &'a HeldReplica> {
-        let stating =
-            self.replicas.values().copied().filter(|held| held.takes_part() && held.membership.is_some());
+        let stating = self
+            .replicas
+            .values()
+            .copied()
+            .filter(|held| held.is_active_member() && held.membership.is_some());
         self.newest(|_, _| true).into_iter().chain(stating.max_by_key(|held| held.membership))
     }
 
@@ -118,7 +126,7 @@ impl<'a> FoundGroup<'a> {
                 (Some(store_id), Some(named)) => store_id == *named,
                 _ => true,
             };
-            self.replicas.get(id).is_some_and(|held| held.takes_part() && is_named(held))
+            self.replicas.get(id).is_some_and(|held| held.is_active_member() && is_named(held))
         };
         let voter_sets = match witness.voter_sets.is_empty() {
             // Release 0.2.0 tells no more.
@@ -139,8 +147,10 @@ impl<'a> FoundGroup<'a> {
     /// The node that says itself that it leads. A quiescent leader notices only after minutes that it has lost
     /// its majority, so without one it does not count.
     pub(crate) fn leader(&self) -> Option<u64> {
-        let leaders =
-            self.replicas.iter().filter(|(_, held)| held.takes_part() && held.role() == ReplicaRole::Leader);
+        let leaders = self
+            .replicas
+            .iter()
+            .filter(|(_, held)| held.is_active_member() && held.role() == ReplicaRole::Leader);
         let (id, _) = leaders.max_by_key(|(_, held)| held.info.term)?;
         self.has_majority(|_| true).then_some(*id)
     }
@@ -173,7 +183,7 @@ impl Inventory {
         let mut groups = Vec::new();
         for (number, all) in by_number {
             let destroyed = all.values().any(|held| held.role() == ReplicaRole::Destroyed);
-            if destroyed && !all.values().any(|held| held.takes_part()) {
+            if destroyed && !all.values().any(|held| held.is_active_member()) {
                 continue;
             }
             let mut ids: BTreeSet<_> = all.values().filter_map(|held| held.group_id).map(Some).collect();
@@ -209,7 +219,7 @@ impl Inventory {
             loses_all || group.witnesses().any(loses_majority)
         };
         let groups = self.groups();
-        let living = self.living_groups();
+        let living = self.live_groups();
         let unseen =
             self.unseen(&living).filter(|(_, holders)| holders.iter().any(|id| leaving.contains(id)));
         // If a group is lost, the replicas of ended ones may have the last copies of its rows.
@@ -249,7 +259,7 @@ impl Inventory {
     }
 
     /// The groups that have data, without those whose number the plan has given to another id.
-    pub(crate) fn living_groups(&self) -> Vec<FoundGroup<'_>> {
+    pub(crate) fn live_groups(&self) -> Vec<FoundGroup<'_>> {
         let mut groups = self.groups();
         groups.retain(|group| {
             let is_current =
@@ -272,7 +282,7 @@ impl Inventory {
 
     /// The load of each group of which a replica tells it.
     pub(crate) fn loads(&self) -> BTreeMap<u64, GroupLoad> {
-        self.living_groups().iter().filter_map(|group| Some((group.number, group.load()?))).collect()
+        self.live_groups().iter().filter_map(|group| Some((group.number, group.load()?))).collect()
     }
 
     /// Whether `node` answers with `store`. One with an empty directory may only lack its volume.
@@ -296,9 +306,10 @@ impl Inventory {
     }
 
     /// Those, and the members that answer with another store.
-    pub(crate) fn unheard(&self) -> BTreeSet<u64> {
-        let unheard = self.members.iter().filter(|(id, (store, _))| !self.answers_with(**id, Some(*store)));
-        unheard.map(|(id, _)| *id).collect()
+    pub(crate) fn unavailable(&self) -> BTreeSet<u64> {
+        let unavailable =
+            self.members.iter().filter(|(id, (store, _))| !self.answers_with(**id, Some(*store)));
+        unavailable.map(|(id, _)| *id).collect()
     }
 }
 

@@ -14,16 +14,16 @@ use super::queries::{WithinQuery, query};
 use super::weak_node::WeakNode;
 use crate::base::at_address::may_name_peers;
 use crate::base::status::{FoundNode, MemberStatus, NodeStatus};
-use crate::cluster::inventory::INVENTORY_WITHIN;
+use crate::cluster::inventory::INVENTORY_TIMEOUT;
 use crate::cluster::inventory::health::{self, GroupMap, GroupsHealth};
 use crate::host::group_info::GroupInfo;
 use crate::host::history::Recent;
+use crate::observe::health::refresh_health;
 use crate::observe::metrics::{PROMETHEUS, prometheus};
 use crate::observe::readiness::check_ready;
 use crate::observe::recent::{recent, recent_of_all};
 use crate::observe::resources::{Resources, resources, resources_of_all};
 use crate::observe::status::{self, cluster_status, leader_elsewhere, members};
-use crate::observe::verdicts::refresh_verdict;
 use crate::plan::admin::status::{PlanStatus, plan_status};
 
 pub(super) async fn status(State(weak): State<WeakNode>) -> Result<Json<NodeStatus>, AdminError> {
@@ -60,7 +60,7 @@ pub(super) async fn groups_health(
     uri: Uri,
 ) -> Result<Json<GroupsHealth>, AdminError> {
     let WithinQuery { within_ms } = query(&uri, "?within_ms=MILLISECONDS")?;
-    let within = within_ms.map_or(INVENTORY_WITHIN, Duration::from_millis).min(INVENTORY_WITHIN);
+    let within = within_ms.map_or(INVENTORY_TIMEOUT, Duration::from_millis).min(INVENTORY_TIMEOUT);
     Ok(Json(health::groups_health(&*weak.node()?, within).await))
 }
 
@@ -92,7 +92,7 @@ pub(super) async fn page() -> Response {
 
 pub(super) async fn metrics(State(weak): State<WeakNode>) -> Result<Response, AdminError> {
     let node = weak.node()?;
-    refresh_verdict(&node).await;
+    refresh_health(&node).await;
     let text = prometheus(&node);
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response())
 }

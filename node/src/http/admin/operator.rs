@@ -117,13 +117,13 @@ pub(super) async fn resize(
     method: Method,
     uri: Uri,
 ) -> Result<Json<Resize>, AdminError> {
-    let order = match method {
+    let request = match method {
         Method::POST => ResizeRequest::To(query::<ResizeQuery>(&uri, "?groups=N, from 1 to 16384")?.groups),
         _ => check_no_query(&uri)
-            .map(|()| if method.is_safe() { ResizeRequest::Look } else { ResizeRequest::Stop })?,
+            .map(|()| if method.is_safe() { ResizeRequest::Status } else { ResizeRequest::Stop })?,
     };
     let node = weak.node()?;
-    resize::resize(&node, order)
+    resize::resize(&node, request)
         .await
         .map(Json)
         .map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
@@ -135,8 +135,8 @@ pub(super) async fn move_group(
     group: Id,
     uri: Uri,
 ) -> Result<Json<Option<PlannedGroup>>, AdminError> {
-    let ((group, order), node) = (group_move(group, &uri)?, weak.node()?);
-    pins::move_group(&node, group, order)
+    let ((group, request), node) = (group_move(group, &uri)?, weak.node()?);
+    pins::move_group(&node, group, request)
         .await
         .map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))?;
     Ok(Json(plan_status(&node).and_then(|plan| plan.groups.into_iter().find(|it| it.group == group))))
@@ -148,8 +148,8 @@ pub(super) async fn recover_groups(
     method: Method,
     uri: Uri,
 ) -> Result<Json<Vec<LostGroup>>, AdminError> {
-    let (order, node) = (group_recovery(&uri, !method.is_safe())?, weak.node()?);
-    recover::recover_groups(&node, order)
+    let (request, node) = (group_recovery(&uri, !method.is_safe())?, weak.node()?);
+    recover::recover_groups(&node, request)
         .await
         .map(Json)
         .map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
@@ -193,7 +193,7 @@ pub(super) async fn discard(
 
 #[cfg(not(feature = "sled"))]
 pub(super) async fn discard(_: State<WeakNode>) -> AdminError {
-    AdminError::new(AdminErrorCode::ChangeRefused, crate::host::DISCARDS_ITSELF)
+    AdminError::new(AdminErrorCode::ChangeRefused, crate::host::APPLICATION_MUST_DISCARD)
 }
 
 /// Makes a voter of a learner that has caught up.

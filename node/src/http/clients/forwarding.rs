@@ -19,7 +19,7 @@ use crate::base::at_address::may_name_peers;
 use crate::base::deadline;
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
-use crate::peers::forward::Passed;
+use crate::peers::forward::ProxiedKind;
 use crate::routing::Route;
 use crate::routing::replicas::{Attempt, Failures, Unanswered, try_each};
 
@@ -54,7 +54,7 @@ pub(super) struct Forwarded<'a> {
 impl Forwarded<'_> {
     /// Returns the first answer that a node gives for the group. It takes `limit_ms` at most.
     pub(super) async fn send(&self, failures: &Failures, limit_ms: u64) -> Result<Response, AdminError> {
-        let (limit, ask) = (deadline::time_for(limit_ms), |attempt| self.ask(attempt).boxed());
+        let (limit, ask) = (deadline::cap_timeout_ms(limit_ms), |attempt| self.ask(attempt).boxed());
         let Unanswered { sent, mut errors } =
             match try_each(self.node, failures, self.route, self.sent, limit, ask).await {
                 Ok(answer) => return Ok(answer),
@@ -75,14 +75,14 @@ impl Forwarded<'_> {
     ) -> Result<Response, (Effect, AdminError)> {
         let (host, target) = (&self.node.host, target.address.as_str());
         let kind = match self.sent {
-            _ if self.uri.path().ends_with("/applied") => Passed::LongPoll,
-            Sent::Read => Passed::Read,
-            _ => Passed::Write,
+            _ if self.uri.path().ends_with("/applied") => ProxiedKind::LongPoll,
+            Sent::Read => ProxiedKind::Read,
+            _ => ProxiedKind::Write,
         };
         let is_short =
             self.sent != Sent::Write && number < SHORT_TRIES as usize && self.route.targets.len() > 1;
         let answer =
-            host.forwarder.pass_on(target, self.request(left), self.body.clone(), left, is_short, kind).await;
+            host.forwarder.proxy(target, self.request(left), self.body.clone(), left, is_short, kind).await;
         let answer = answer.map_err(|(effect, reason)| (effect, failed(effect, reason)))?;
         if answer.status.is_success() {
             let mut answer = passed_back(target, answer);

@@ -176,7 +176,7 @@ where
         slot: Option<u16>,
         index: u64,
     ) -> Result<Result<u64, HistoryCut>, AdminError> {
-        let (state, within) = (self.readable(node)?, deadline::time_for(LONG_POLL_MS) / 2);
+        let (state, within) = (self.readable(node)?, deadline::cap_timeout_ms(LONG_POLL_MS) / 2);
         let (gauges, failed) = (state.gauges(), |error| read_failed(node, &error));
         let watched = || watched_slot(gauges, slot).map_err(failed);
         let lead = watched()?.map_or(0, |(gate, _)| gate.version_offset());

@@ -154,7 +154,7 @@ fn takes_part(replica: &Replica) -> bool {
 pub(super) fn record_failure(local: &Replica, error: &AdminError) {
     if let Some((planning, group)) = Planning::on(&local.host).zip(local.group()) {
         let me = local.raft.replica().node_id;
-        planning.failures().note(me, (me, group), Code::from(error.code).effect(), local.host.env.now());
+        planning.failures().record(me, (me, group), Code::from(error.code).effect(), local.host.env.now());
     }
 }
 

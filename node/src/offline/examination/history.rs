@@ -42,7 +42,7 @@ pub(crate) struct Change {
 
 impl PlanHistory {
     /// Records the next readable entry. Entries must be passed in log order.
-    pub(crate) fn note(&mut self, entry: &Entry<AnyTypes>) {
+    pub(crate) fn record_entry(&mut self, entry: &Entry<AnyTypes>) {
         let index = entry.log_id.index;
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             self.no_writes_from = index + 1;

@@ -28,7 +28,7 @@ use self::group::{GroupExamination, LogFault};
 use self::reading::{describe_fault, examine, has_ended};
 use crate::base::any_types::Store;
 use crate::base::requirements::GROUP;
-use crate::bootstrap::rejoining::RejoinNote;
+use crate::bootstrap::rejoining::RejoinMarker;
 use crate::safeguards::succession;
 use crate::state::disk::database::StateOpener;
 
@@ -205,7 +205,7 @@ fn obstacles_to_starting(dir: &Path, store: &Store) -> Vec<String> {
     if store.is_recovering() {
         obstacles.push(OpenError::Recovering { dir: dir.to_owned() }.to_string());
     }
-    if let Err(reason) = RejoinNote::read(dir) {
+    if let Err(reason) = RejoinMarker::read(dir) {
         obstacles.push(reason);
     }
     if let Err(reason) = succession::check(dir, store.identity().replica.store_id) {

@@ -277,7 +277,7 @@ impl GroupExamination {
     /// Adds intact entries to the statistics and to the plan's history.
     fn record_entries(&mut self, entries: &EntryRange<AnyTypes>) {
         for entry in entries.iter() {
-            self.history.note(entry);
+            self.history.record_entry(entry);
             self.entries += 1;
             if matches!(entry.payload, EntryPayload::Normal(_)) {
                 self.writes += 1;

@@ -1,6 +1,6 @@
 //! Examines a group's on-disk state. Without the application, that is possible only for a state in tables.
 //!
-//! Whether a state is usable is decided by [`Surroundings::judge`], as it is when a node starts. The state itself is
+//! Whether a state is usable is decided by [`StoreContents::decide`], as it is when a node starts. The state itself is
 //! never modified.
 
 use openraft_adapters::system::thread::spawn_blocking;
@@ -13,10 +13,10 @@ use super::history::Replay;
 use crate::base::any_types::{AnyTypes, Store};
 use crate::state::disk::checkpoint;
 use crate::state::disk::database::StateOpener;
+use crate::state::disk::decision::{Kind, StartupDecision, StoreContents};
 use crate::state::disk::error::StateError;
 use crate::state::disk::offline::{OF_ANOTHER_HISTORY, StoredState, why_lost};
 use crate::state::disk::records::Position;
-use crate::state::disk::verdict::{Kind, Surroundings, Verdict};
 
 /// Locates the newest state of `group`, which is the one that a node would open. Fails if there is none.
 pub(crate) fn stored_state(
@@ -83,7 +83,7 @@ async fn read_plan_table(
     place: StatePlace,
     number: u64,
     owner: Option<StateOwner>,
-    surroundings: &Surroundings,
+    store_contents: &StoreContents,
 ) -> Option<Replay> {
     let opener = StateOpener::of_any_tables();
     if !opener.can_open(&place.state(number)) {
@@ -91,17 +91,20 @@ async fn read_plan_table(
     }
     let stored = StoredState { opener, place, number };
     let Ok(Ok((position, plan))) = spawn_blocking(move || stored.records(owner)).await else { return None };
-    match surroundings.judge(Some(position.applied)) {
-        Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp => {
+    match store_contents.decide(Some(position.applied)) {
+        StartupDecision::Continue | StartupDecision::Checkpoint | StartupDecision::CatchUp => {
             Some(Replay::at(position.applied, plan))
         }
-        Verdict::Import | Verdict::Create | Verdict::Lost | Verdict::Foreign => None,
+        StartupDecision::Import
+        | StartupDecision::Create
+        | StartupDecision::Lost
+        | StartupDecision::Foreign => None,
     }
 }
 
 /// Whether a node without a usable state would restore one from the stored snapshot at its next start.
-fn can_import_snapshot(surroundings: &Surroundings) -> bool {
-    surroundings.judge(None) == Verdict::Import
+fn can_import_snapshot(store_contents: &StoreContents) -> bool {
+    store_contents.decide(None) == StartupDecision::Import
 }
 
 impl GroupExamination {
@@ -151,18 +154,18 @@ impl GroupExamination {
             (Some(number), None) => Condition::Unexamined { number },
             (Some(number), Some(opener)) => read_state(&place, number, opener, state.owner).await?,
         };
-        let surroundings = Surroundings::new(log, stored_snapshot);
+        let store_contents = StoreContents::new(log, stored_snapshot);
         match condition {
-            Condition::Missing if can_import_snapshot(&surroundings) => {}
+            Condition::Missing if can_import_snapshot(&store_contents) => {}
             Condition::Missing => self.record_unusable_state(&why_lost(false)),
-            Condition::Corrupt { reason } if can_import_snapshot(&surroundings) => self.damage.push(reason),
+            Condition::Corrupt { reason } if can_import_snapshot(&store_contents) => self.damage.push(reason),
             Condition::Corrupt { reason } => self.record_unusable_state(&reason),
             Condition::Intact { position, plan } => {
-                self.record_intact_state(&mut state, &position, plan, &surroundings);
+                self.record_intact_state(&mut state, &position, plan, &store_contents);
             }
             Condition::Unexamined { number } => {
                 state.examined = false;
-                if let Some(replay) = read_plan_table(place, number, state.owner, &surroundings).await {
+                if let Some(replay) = read_plan_table(place, number, state.owner, &store_contents).await {
                     self.history.base = Some(replay);
                 }
             }
@@ -177,26 +180,28 @@ impl GroupExamination {
         state: &mut StateExamination,
         position: &Position,
         plan: PlanTable,
-        surroundings: &Surroundings,
+        store_contents: &StoreContents,
     ) {
         let applied = position.applied;
-        match surroundings.judge(Some(applied)) {
+        match store_contents.decide(Some(applied)) {
             // The stored snapshot is newer, and will replace the state.
-            Verdict::Import => return,
-            Verdict::Foreign => return self.record_unusable_state(OF_ANOTHER_HISTORY),
-            Verdict::Lost | Verdict::Create => return self.record_unusable_state(&why_lost(true)),
-            Verdict::Checkpoint => {
+            StartupDecision::Import => return,
+            StartupDecision::Foreign => return self.record_unusable_state(OF_ANOTHER_HISTORY),
+            StartupDecision::Lost | StartupDecision::Create => {
+                return self.record_unusable_state(&why_lost(true));
+            }
+            StartupDecision::Checkpoint => {
                 // Only durable entries are applied. So a state that is ahead of both the log and the checkpoint proves
                 // that they have lost entries, unless it was just installed. A starting node draws the same conclusion.
-                if surroundings.is_outrun_by(applied) && !state.lacks_checkpoint {
+                if store_contents.is_outrun_by(applied) && !state.lacks_checkpoint {
                     self.fault = Some(LogFault::SetBack);
                 }
             }
-            Verdict::Continue | Verdict::CatchUp => {}
+            StartupDecision::Continue | StartupDecision::CatchUp => {}
         }
 
         // The log's membership is outdated if the log does not reach the state.
-        if applied.is_some_and(|applied| !surroundings.log.holds(&applied)) {
+        if applied.is_some_and(|applied| !store_contents.log.holds(&applied)) {
             self.record_members(&position.membership.membership);
         }
         self.history.base = Some(Replay::at(applied, plan));

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::comparison::{Comparison, LogLosses, all_except, group_numbers, lost_slots, uncompared_caution};
 use super::plan::{GroupPlan, RecoveryPlan, SnapshotStep, SourceIndex, Taken};
-use super::slots::{Replica, Replicas, SlotInventory};
+use super::slots::{KeptReplica, KeptReplicas, SlotInventory};
 use super::unused_rows::UnusedRows;
 use super::{RecoveryError, Survivor, examinations};
 use crate::base::requirements::GROUP;
@@ -221,9 +221,9 @@ impl<'a> Sources<'a> {
 
     /// Step 2: selects the most advanced usable replica of each group.
     fn select_most_advanced(&self) -> Selection<'_> {
-        let mut usable: Vec<Replicas<'_>> = Vec::new();
+        let mut usable: Vec<KeptReplicas<'_>> = Vec::new();
         for (dir, plan) in self.dirs.iter().zip(&self.plans) {
-            usable.push(Replica::all(dir, &self.dirs, plan));
+            usable.push(KeptReplica::all(dir, &self.dirs, plan));
         }
         let mut selection = Selection::default();
         for group in group_numbers(&self.dirs) {
@@ -293,7 +293,7 @@ struct TieBreaker {
 /// The replica from which each group continues. A group without a usable replica is absent.
 #[derive(Clone, Default)]
 struct Selection<'a> {
-    replicas: Replicas<'a>,
+    replicas: KeptReplicas<'a>,
     /// Where each of `replicas` comes from.
     origins: BTreeMap<u64, Origin<'a>>,
     /// The groups that continue from an older replica than the most advanced one, with the source of that replica.
@@ -468,7 +468,7 @@ fn older_replica_cautions(older: &BTreeMap<u64, SourceIndex>, sources: &Sources<
 }
 
 /// Warns about the groups that may lack acknowledged writes, because too few of their members have survived.
-fn membership_cautions(replicas: &Replicas<'_>, sources: &Sources<'_>) -> Vec<String> {
+fn membership_cautions(replicas: &KeptReplicas<'_>, sources: &Sources<'_>) -> Vec<String> {
     let member_dirs = sources.member_dirs();
     let mut only_on_removed_nodes = BTreeSet::new();
     let mut without_quorum = BTreeSet::new();

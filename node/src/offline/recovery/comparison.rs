@@ -15,7 +15,7 @@ use openraft_engine::{LogId, LogIdOptionExt};
 use serde::Serialize;
 
 use super::plan::{RecoveryPlan, describe_entries};
-use super::slots::{Replica, SlotInventory, SlotReport};
+use super::slots::{KeptReplica, SlotInventory, SlotReport};
 use super::{Survivor, examinations};
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
@@ -122,7 +122,7 @@ impl Comparison {
                 }
             }
             let mut choice = Choice::of(dir, &plan);
-            choice.add_losses(log_losses, inventory.report(dir, &Replica::all(dir, &others, &plan)));
+            choice.add_losses(log_losses, inventory.report(dir, &KeptReplica::all(dir, &others, &plan)));
             choices.push(choice);
         }
         let best = recommend(&choices, dirs, &inventory);

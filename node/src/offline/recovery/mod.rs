@@ -42,7 +42,7 @@ use openraft_storage_sled::{OpenError, SledStore};
 
 use self::combination::Combination;
 use self::plan::{GroupPlan, RecoveryPlan};
-use self::slots::{Replica, SlotInventory, SlotReport, plans_that_keep_rows};
+use self::slots::{KeptReplica, SlotInventory, SlotReport, plans_that_keep_rows};
 use self::unused_rows::UnusedRows;
 use super::examination::{Examination, open};
 use crate::base::any_types::Store;
@@ -524,6 +524,6 @@ impl Recovery {
         let target = &self.survivor.examination;
         let mut dirs = examinations(&self.sources);
         dirs.push(target);
-        SlotInventory::of(&dirs).report(target, &Replica::all(target, &dirs, &self.plan))
+        SlotInventory::of(&dirs).report(target, &KeptReplica::all(target, &dirs, &self.plan))
     }
 }

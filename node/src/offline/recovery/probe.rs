@@ -42,7 +42,7 @@ impl OldMember<'_> {
     /// Describes what answers at the member's address, if that may be a node of the old cluster.
     async fn probe(self) -> Option<String> {
         let MemberStatus { id, address, .. } = self.member;
-        let dialer = Dialer::new(None, whois::WITHIN);
+        let dialer = Dialer::new(None, whois::TIMEOUT);
         dialer.look_up(address).await;
         let forwarder = Forwarder::new(Env::tokio(), dialer, None, Default::default());
         match forwarder.whois(address).await {

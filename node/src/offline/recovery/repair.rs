@@ -21,7 +21,7 @@ use crate::base::pipe::CHUNK_BYTES;
 use crate::base::requirements::GROUP;
 use crate::bootstrap::rejoining::MARKER_FILE;
 use crate::directory::fences;
-use crate::directory::notes::remove_marker;
+use crate::directory::markers::remove_marker;
 use crate::offline::examination::reading::{examine, has_ended};
 
 /// How copied entries enter a log: [`RaftLogStorage::append`] or [`RaftLogStorage::repair`].

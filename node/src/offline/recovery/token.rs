@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::any_types::Store;
 use crate::base::requirements::GROUP;
-use crate::directory::notes::{read_marker, remove_marker, write_marker};
+use crate::directory::markers::{read_marker, remove_marker, write_marker};
 
 /// The marker file. It exists until the new cluster requires the token, or longer after a crash.
 const FILE: &str = "recovery-requires-token";

@@ -10,7 +10,7 @@ use openraft_client::WriteError;
 
 use crate::host::replica::Replica;
 use crate::plan::local::{Planning, submit};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 #[derive(Clone, Copy)]
 pub(super) struct Attempt {
@@ -34,7 +34,7 @@ impl Attempt {
         self,
         node: &Replica,
         planning: &Planning,
-    ) -> Result<Option<View>, WriteError> {
+    ) -> Result<Option<PlanView>, WriteError> {
         match planning.confirmed_view(node).await {
             Ok(view) => Ok(view),
             Err(reason) if self.is_first() => Err(WriteError::NotWritten { reason }),

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use super::attempts::attempts;
 use super::{NO_PLAN_TO_MOVE_GROUPS, refused};
 use crate::base::sets::named;
-use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
+use crate::cluster::inventory::{self, INVENTORY_TIMEOUT, Inventory};
 use crate::host::replica::Replica;
 use crate::plan::local::Planning;
 use crate::plan::stored::rows::{NODE, NodeRow, NodeState};
-use crate::plan::stored::view::View;
-use crate::request::hears::hears;
+use crate::plan::stored::view::PlanView;
+use crate::request::reachability::can_reach;
 
 /// How often a request tries to write the node's row. A write fails if the row of any node has changed since it was read.
 const WRITES_MAX: u32 = 5;
@@ -76,7 +76,7 @@ pub(crate) async fn set_draining(
 
         let Some(state) = state_to_write(row.state, drains) else {
             let member = openraft_engine::Replica { node_id: node, store_id: store };
-            let answers = hears(&*replica.raft, &replica.host, member).await;
+            let answers = can_reach(&*replica.raft, &replica.host, member).await;
             return Ok(Drain {
                 node,
                 state: row.state,
@@ -86,7 +86,7 @@ pub(crate) async fn set_draining(
             });
         };
         if state == NodeState::Draining {
-            let inventory = inventory::take(replica, None, INVENTORY_WITHIN).await;
+            let inventory = inventory::take(replica, None, INVENTORY_TIMEOUT).await;
             check_can_finish(&view, &inventory, node).map_err(refused)?;
         }
         let edit = write_node_row(&view, node, &NodeRow { state, ..row });
@@ -106,7 +106,7 @@ fn no_plan(planning: &Planning) -> WriteError {
 }
 
 /// The row to assume for a member that has not written its own yet.
-fn row_of_unregistered(view: &View, node: u64, store: StoreId) -> NodeRow {
+fn row_of_unregistered(view: &PlanView, node: u64, store: StoreId) -> NodeRow {
     let address = view.address_of(node).unwrap_or_default().to_owned();
     NodeRow { store, address, zone: None, may_vote: false, state: NodeState::Up }
 }
@@ -123,7 +123,7 @@ fn state_to_write(current: NodeState, drains: Option<bool>) -> Option<NodeState>
 
 /// The edit fails if the row of any member has changed. Otherwise two concurrent drains could each count on the other's node
 /// to take their replicas.
-fn write_node_row(view: &View, node: u64, row: &NodeRow) -> PlanEdit {
+fn write_node_row(view: &PlanView, node: u64, row: &NodeRow) -> PlanEdit {
     let mut edit = view.set_node(node, row);
     for member in view.node_ids() {
         edit = edit.relying_on(&view.table, (NODE, member));
@@ -132,7 +132,7 @@ fn write_node_row(view: &View, node: u64, row: &NodeRow) -> PlanEdit {
 }
 
 /// Checks that other nodes can take over everything that `node` has.
-fn check_can_finish(view: &View, inventory: &Inventory, node: u64) -> Result<(), DrainBlocker> {
+fn check_can_finish(view: &PlanView, inventory: &Inventory, node: u64) -> Result<(), DrainBlocker> {
     let groups = unplanned_groups_on(view, inventory, node);
     if !groups.is_empty() {
         return Err(DrainBlocker::UnplannedGroups { node, groups });
@@ -151,7 +151,7 @@ fn check_can_finish(view: &View, inventory: &Inventory, node: u64) -> Result<(),
 }
 
 /// The live groups outside the plan of which `node` is a member or has data. The plan does not move them.
-fn unplanned_groups_on(view: &View, inventory: &Inventory, node: u64) -> BTreeSet<u64> {
+fn unplanned_groups_on(view: &PlanView, inventory: &Inventory, node: u64) -> BTreeSet<u64> {
     let mut unplanned = BTreeSet::new();
     for group in inventory.groups() {
         if view.layout.groups().contains(&group.number) || inventory.has_ended(&group) {
@@ -165,7 +165,7 @@ fn unplanned_groups_on(view: &View, inventory: &Inventory, node: u64) -> BTreeSe
 }
 
 /// Whether `node` is reachable, has free disk space, and is not being drained.
-fn accepts_replicas(view: &View, inventory: &Inventory, node: u64) -> bool {
+fn accepts_replicas(view: &PlanView, inventory: &Inventory, node: u64) -> bool {
     let Some(answer) = inventory.answers.get(&node) else { return false };
     let has_free_space = answer.shortages.disk_bytes.is_none() && answer.shortages.waiting.is_empty();
     inventory.answers_with(node, view.store_of(node))
@@ -174,7 +174,7 @@ fn accepts_replicas(view: &View, inventory: &Inventory, node: u64) -> bool {
 }
 
 /// Whether `node` is a voter of group 0, or may be promoted to one.
-fn may_vote(view: &View, node: u64) -> bool {
+fn may_vote(view: &PlanView, node: u64) -> bool {
     view.members.membership.is_voter(&node) || view.node(node).is_some_and(|row| row.may_vote)
 }
 

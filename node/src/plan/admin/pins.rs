@@ -13,8 +13,8 @@ use crate::plan::local::calls::ask;
 use crate::plan::local::{Planning, needs_version};
 use crate::plan::stored::messages::Call;
 use crate::plan::stored::rows::{self, GroupRow, NODE, NodeState, PIN, Pin};
-use crate::plan::stored::view::View;
-use crate::request::hears::hears;
+use crate::plan::stored::view::PlanView;
+use crate::request::reachability::can_reach;
 
 /// How many edits a request submits at most. An edit fails if its rows have changed since they were read.
 const WRITES_MAX: u32 = 5;
@@ -86,20 +86,24 @@ pub(crate) async fn move_group(node: &Replica, group: u64, request: GroupMove) -
     })
 }
 
-async fn check_target_responds(node: &Replica, view: &View, request: GroupMove) -> Result<(), WriteError> {
+async fn check_target_responds(
+    node: &Replica,
+    view: &PlanView,
+    request: GroupMove,
+) -> Result<(), WriteError> {
     let target = match request {
         GroupMove::Replica { to, .. } | GroupMove::Leader(to) => to,
         GroupMove::Release => return Ok(()),
     };
     let Some(store_id) = view.store_of(target) else { return Ok(()) };
     let member = openraft_engine::Replica { node_id: target, store_id };
-    if !hears(&*node.raft, &node.host, member).await {
+    if !can_reach(&*node.raft, &node.host, member).await {
         return Err(refused(format!("node {target} is not responding")));
     }
     Ok(())
 }
 
-async fn transfer_leadership(node: &Replica, view: &View, group: u64, to: u64) -> Result<(), WriteError> {
+async fn transfer_leadership(node: &Replica, view: &PlanView, group: u64, to: u64) -> Result<(), WriteError> {
     let transferred = Box::pin(ask::<()>(node, view, group, Call::Transfer(to))).await;
     // The pin is already written, so a failure here does not mean that the request had no effect.
     transferred.map_err(|cause| WriteError::OutcomeUnknown {
@@ -109,7 +113,7 @@ async fn transfer_leadership(node: &Replica, view: &View, group: u64, to: u64) -
     })
 }
 
-fn next_step(view: &View, group: u64, request: GroupMove) -> Result<MoveStep, MoveRefusal> {
+fn next_step(view: &PlanView, group: u64, request: GroupMove) -> Result<MoveStep, MoveRefusal> {
     let row = validate(view, group, request)?;
 
     // The pin comes first, so that the balancer does not undo the move.
@@ -136,7 +140,7 @@ fn next_step(view: &View, group: u64, request: GroupMove) -> Result<MoveStep, Mo
 }
 
 /// Checks that `request` is possible or already recorded, and returns the group's row.
-fn validate(view: &View, group: u64, request: GroupMove) -> Result<GroupRow, MoveRefusal> {
+fn validate(view: &PlanView, group: u64, request: GroupMove) -> Result<GroupRow, MoveRefusal> {
     if view.members.membership.version() < ClusterVersion::SLOTS {
         return Err(MoveRefusal::ClusterVersionTooLow);
     }
@@ -158,7 +162,7 @@ fn validate(view: &View, group: u64, request: GroupMove) -> Result<GroupRow, Mov
 }
 
 fn validate_replica_move(
-    view: &View,
+    view: &PlanView,
     group: u64,
     row: &GroupRow,
     from: u64,

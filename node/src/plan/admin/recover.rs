@@ -16,7 +16,7 @@ use openraft_engine::{ClusterId, LogId};
 use super::attempts::attempts;
 use super::refused;
 use super::unchosen::{self, UnchosenRows};
-use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
+use crate::cluster::inventory::{self, INVENTORY_TIMEOUT, Inventory};
 use crate::cluster::node_inventory::{NODE_INVENTORY_PATH, NodeInventory};
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
@@ -26,7 +26,7 @@ use crate::plan::decide::recovery::removed;
 use crate::plan::local::Planning;
 use crate::plan::local::checks::add_checks;
 use crate::plan::stored::rows::GroupRow;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How often a request tries to write the groups' rows. A write fails for each row that has changed since it was read.
 const WRITES_MAX: u32 = 5;
@@ -129,7 +129,12 @@ pub(crate) async fn recover_groups(
 }
 
 /// Assesses the groups that `request` names, or all planned groups if it names none.
-async fn assess(node: &Replica, view: &View, cluster: ClusterId, request: &GroupRecovery) -> Vec<Assessment> {
+async fn assess(
+    node: &Replica,
+    view: &PlanView,
+    cluster: ClusterId,
+    request: &GroupRecovery,
+) -> Vec<Assessment> {
     let (mut inventory, removed) = take_inventory(node, view).await;
     let mut judged = judge(view, cluster, &inventory, &removed, request);
 
@@ -154,7 +159,7 @@ async fn assess(node: &Replica, view: &View, cluster: ClusterId, request: &Group
 }
 
 fn judge(
-    view: &View,
+    view: &PlanView,
     cluster: ClusterId,
     inventory: &Inventory,
     removed: &RemovedNodes,
@@ -171,7 +176,7 @@ fn judge(
 /// unless this is a dry run.
 async fn prepare_recovery(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     request: &mut GroupRecovery,
     assessment: &mut Assessment,
 ) -> Option<PlanEdit> {
@@ -190,10 +195,10 @@ async fn prepare_recovery(
 }
 
 /// Queries the cluster's members, and the removed nodes that are still members of groups.
-async fn take_inventory(node: &Replica, view: &View) -> (Inventory, RemovedNodes) {
+async fn take_inventory(node: &Replica, view: &PlanView) -> (Inventory, RemovedNodes) {
     let known_to_plan = removed::addresses(view, &Inventory::default());
     let (inventory, mut answers) = futures::join!(
-        inventory::take(node, None, INVENTORY_WITHIN),
+        inventory::take(node, None, INVENTORY_TIMEOUT),
         ask_removed(node, known_to_plan.clone())
     );
     // The groups' memberships may name removed nodes or addresses that the plan does not.

@@ -10,17 +10,17 @@ use serde::{Deserialize, Serialize};
 
 use super::attempts::attempts;
 use super::refused;
-use crate::cluster::inventory::{self, INVENTORY_WITHIN};
+use crate::cluster::inventory::{self, INVENTORY_TIMEOUT};
 use crate::host::replica::Replica;
-use crate::plan::driver::slots::AT_ONCE;
+use crate::plan::driver::slots::QUERY_CONCURRENCY;
 use crate::plan::driver::slots::fit::check_fit;
 use crate::plan::driver::slots::resizing::check_numbers;
-use crate::plan::local::calls::look;
+use crate::plan::local::calls::query_tables;
 use crate::plan::local::{Planning, needs_version};
-use crate::plan::stored::messages::Look;
+use crate::plan::stored::messages::TableQuery;
 use crate::plan::stored::moves::{Goal, Moves, SlotMove};
 use crate::plan::stored::rows::HOLD;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How often a request tries to write the layout. A write fails if a move has changed the layout since it was read.
 const WRITES_MAX: u32 = 20;
@@ -71,7 +71,7 @@ pub(crate) enum ResizeRequest {
     /// Clear the goal. Slots that have already moved stay where they are.
     Stop,
     /// Only report the progress.
-    Look,
+    Status,
 }
 
 /// Implements [`Node::resize`](crate::Node::resize).
@@ -82,7 +82,7 @@ pub(crate) async fn resize(node: &Replica, request: ResizeRequest) -> Result<Res
         ResizeRequest::To(groups) => {
             return Err(refused(format!("a plan needs 1 to {SLOTS} groups, not {groups}")));
         }
-        ResizeRequest::Stop | ResizeRequest::Look => None,
+        ResizeRequest::Stop | ResizeRequest::Status => None,
     };
     let mut requests_before = 0;
     for attempt in attempts(WRITES_MAX) {
@@ -92,7 +92,7 @@ pub(crate) async fn resize(node: &Replica, request: ResizeRequest) -> Result<Res
         if attempt.is_first() {
             requests_before = moves.orders;
         }
-        if request == ResizeRequest::Look || has_taken_effect(goal, &moves, requests_before) {
+        if request == ResizeRequest::Status || has_taken_effect(goal, &moves, requests_before) {
             return Ok(report);
         }
         if attempt.is_first()
@@ -138,12 +138,12 @@ fn has_taken_effect(goal: Option<Goal>, moves: &Moves, requests_before: u64) -> 
 async fn check_feasible(
     node: &Replica,
     planning: &Planning,
-    view: &View,
+    view: &PlanView,
     groups: u16,
 ) -> Result<(), WriteError> {
     check_slots_can_move(planning, view, node.cluster_id())?;
     if groups > view.layout.groups_with_slots() {
-        let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+        let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
         check_numbers(view, &inventory, groups).map_err(refused)?;
         check_fit(node, view, &inventory, Goal::Groups(groups)).await.map_err(refused)?;
     }
@@ -157,7 +157,7 @@ async fn check_feasible(
 /// `NotWritten` if waiting may be enough.
 fn check_slots_can_move(
     planning: &Planning,
-    view: &View,
+    view: &PlanView,
     cluster: Option<ClusterId>,
 ) -> Result<(), WriteError> {
     if planning.keyed.is_none() {
@@ -184,19 +184,22 @@ fn check_slots_can_move(
 /// Asks all groups whether their slots can move, and returns the first objection.
 ///
 /// A group that does not answer in time is ignored here. The driver asks it again before its first move.
-async fn find_obstacle_in_groups(node: &Replica, view: &View) -> Option<String> {
+async fn find_obstacle_in_groups(node: &Replica, view: &PlanView) -> Option<String> {
     let queries: Vec<_> = view.layout.groups().map(|group| obstacle_of(node, view, group)).collect();
-    let mut obstacles = stream::iter(queries).buffer_unordered(AT_ONCE).filter_map(futures::future::ready);
-    let first = node.host.env.timeout(INVENTORY_WITHIN, obstacles.next()).await;
+    let mut obstacles =
+        stream::iter(queries).buffer_unordered(QUERY_CONCURRENCY).filter_map(futures::future::ready);
+    let first = node.host.env.timeout(INVENTORY_TIMEOUT, obstacles.next()).await;
     first.ok().flatten()
 }
 
-fn obstacle_of<'a>(node: &'a Replica, view: &'a View, group: u64) -> BoxFuture<'a, Option<String>> {
-    look::<Option<String>>(node, view, group, Look::Obstacle).map(|answer| answer.ok().flatten()).boxed()
+fn obstacle_of<'a>(node: &'a Replica, view: &'a PlanView, group: u64) -> BoxFuture<'a, Option<String>> {
+    query_tables::<Option<String>>(node, view, group, TableQuery::Obstacle)
+        .map(|answer| answer.ok().flatten())
+        .boxed()
 }
 
 /// The report for the operator. `moves` is that of `view`, or the default if key checks are not enabled.
-fn progress(planning: &Planning, view: &View, moves: &Moves, cluster: Option<ClusterId>) -> Resize {
+fn progress(planning: &Planning, view: &PlanView, moves: &Moves, cluster: Option<ClusterId>) -> Resize {
     let slots = &view.layout.slots;
     let empty_groups: Vec<u64> =
         slots.owners().into_iter().filter(|(_, owned)| owned.is_empty()).map(|(group, _)| group).collect();
@@ -224,7 +227,7 @@ fn progress(planning: &Planning, view: &View, moves: &Moves, cluster: Option<Clu
 }
 
 /// How many groups will own slots once `goal` is reached, given that `groups_now` do so now.
-fn groups_at_goal(view: &View, goal: Goal, groups_now: u16) -> u16 {
+fn groups_at_goal(view: &PlanView, goal: Goal, groups_now: u16) -> u16 {
     match goal {
         Goal::Groups(groups) => groups,
         Goal::Split { to, .. } | Goal::Divide { to, .. } => {
@@ -235,7 +238,7 @@ fn groups_at_goal(view: &View, goal: Goal, groups_now: u16) -> u16 {
 }
 
 /// The active move, or else the move that an early copy is preparing.
-fn current_move(view: &View, moves: &Moves) -> Option<SlotMove> {
+fn current_move(view: &PlanView, moves: &Moves) -> Option<SlotMove> {
     if moves.current.is_some() {
         return moves.current;
     }
@@ -247,7 +250,7 @@ fn current_move(view: &View, moves: &Moves) -> Option<SlotMove> {
 /// The most fundamental reason why slots are not moving.
 fn current_obstacle(
     planning: &Planning,
-    view: &View,
+    view: &PlanView,
     moves: &Moves,
     cluster: Option<ClusterId>,
 ) -> Option<String> {

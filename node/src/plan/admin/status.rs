@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::host::replica::Replica;
 use crate::plan::local::Planning;
 use crate::plan::stored::rows::NodeState;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// The group plan, as far as one node has applied it. Returned by [`RaftNode::plan`](crate::RaftNode::plan).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,12 +67,12 @@ pub(crate) fn plan_status(node: &Replica) -> Option<PlanStatus> {
     })
 }
 
-fn planned_node(view: &View, id: u64) -> Option<PlannedNode> {
+fn planned_node(view: &PlanView, id: u64) -> Option<PlannedNode> {
     let row = view.node(id)?;
     Some(PlannedNode { id, zone: row.zone, state: row.state })
 }
 
-fn planned_group(view: &View, group: u64) -> PlannedGroup {
+fn planned_group(view: &PlanView, group: u64) -> PlannedGroup {
     let row = view.group(group).unwrap_or_default();
     let members = row.seats.iter().map(|seat| seat.node);
     PlannedGroup {
@@ -92,7 +92,7 @@ pub(crate) fn waits_for_plan(node: &Replica) -> Option<String> {
     if node.group().is_some() {
         return None;
     }
-    let Some(View { layout, .. }) = planning.applied_view(node) else {
+    let Some(PlanView { layout, .. }) = planning.applied_view(node) else {
         return planning.obstacle.lock().as_ref().map(|reason| format!("to start the group plan: {reason}"));
     };
     let requested = planning.settings.size()?;

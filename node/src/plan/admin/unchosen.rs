@@ -16,7 +16,7 @@ use crate::plan::decide::recovery::findings::best;
 use crate::plan::decide::recovery::lost::{LostGroup, LostState};
 use crate::plan::local::calls::ask_along;
 use crate::plan::stored::messages::Call;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 use crate::routing::{Route, Target};
 
 /// How long a request waits for a file. After that, the survivor keeps writing it, and the next request finds it.
@@ -57,7 +57,7 @@ impl Unsaved {
 }
 
 /// Finds the rows that must be saved before `lost` is recovered, and describes them in its `detail`.
-pub(super) fn announce(view: &View, inventory: &Inventory, lost: &mut LostGroup) -> Vec<UnchosenRows> {
+pub(super) fn announce(view: &PlanView, inventory: &Inventory, lost: &mut LostGroup) -> Vec<UnchosenRows> {
     let may_have_moved_slots = view.layout.epoch() > 0;
     if lost.state != LostState::Recoverable || !may_have_moved_slots {
         return Vec::new();
@@ -87,14 +87,14 @@ pub(super) fn announce(view: &View, inventory: &Inventory, lost: &mut LostGroup)
 
 /// The rows that the replica of `group` on `node` has outside `source_slots`, if any.
 fn unchosen_rows_on(
-    view: &View,
+    view: &PlanView,
     inventory: &Inventory,
     node: u64,
     group: u64,
     source_slots: &SlotSet,
 ) -> Option<UnchosenRows> {
     let replica = replica_on(inventory, node, group)?;
-    if !replica.takes_part() {
+    if !replica.is_active_member() {
         return None;
     }
     let slots = slots_with_rows(replica)? - source_slots;

@@ -17,7 +17,7 @@ use super::zones::Zones;
 use crate::cluster::inventory::Inventory;
 use crate::host::group_info::GroupLoad;
 use crate::plan::stored::rows::{self, GroupRow, NODE, NodeState, PIN, Pin};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// The margin is the source's load divided by this.
 const MARGIN_DIVISOR: u64 = 10;
@@ -50,7 +50,7 @@ pub(crate) enum Change {
 
 impl Change {
     /// The edits that record this change in the plan.
-    pub(crate) fn edits(self, view: &View) -> Vec<PlanEdit> {
+    pub(crate) fn edits(self, view: &PlanView) -> Vec<PlanEdit> {
         match self {
             Self::Swap { large, full, small, free } => {
                 let moves = [move_edit(view, large, full, free), move_edit(view, small, free, full)];
@@ -65,7 +65,7 @@ impl Change {
 }
 
 /// The edit that moves one replica. It fails if the target has started draining, or the group has been pinned meanwhile.
-fn move_edit(view: &View, group: u64, from: u64, to: u64) -> Option<PlanEdit> {
+fn move_edit(view: &PlanView, group: u64, from: u64, to: u64) -> Option<PlanEdit> {
     let row = view.group(group)?.with_replica_moved(from, to);
     Some(
         view.set_group(group, &row).relying_on(&view.table, (NODE, to)).relying_on(&view.table, (PIN, group)),
@@ -80,18 +80,18 @@ pub(crate) struct Measured {
     /// The groups with a desired node whose replica is not working. They could not finish a move.
     pub(crate) impaired: BTreeSet<u64>,
     /// The members that did not answer.
-    pub(crate) unheard: BTreeSet<u64>,
+    pub(crate) unavailable: BTreeSet<u64>,
     /// The space for moves, on the nodes that have reported it. The others are assumed to have enough.
     pub(crate) spare_bytes: BTreeMap<u64, u64>,
 }
 
 impl Measured {
     /// An inventory shows only which disks are full. The caller can add the free space of the others.
-    pub(crate) fn of(view: &View, inventory: &Inventory) -> Self {
+    pub(crate) fn of(view: &PlanView, inventory: &Inventory) -> Self {
         let mut working_replicas = BTreeSet::new();
         let mut spare_bytes = BTreeMap::new();
         for (&node, answer) in &inventory.answers {
-            for held in answer.groups.iter().filter(|held| held.takes_part()) {
+            for held in answer.groups.iter().filter(|held| held.is_active_member()) {
                 working_replicas.insert((held.info.group, node));
             }
             if answer.shortages.disk_bytes.is_some() {
@@ -105,7 +105,7 @@ impl Measured {
                 impaired.insert(group);
             }
         }
-        Self { loads: inventory.loads(), impaired, unheard: inventory.unheard(), spare_bytes }
+        Self { loads: inventory.loads(), impaired, unavailable: inventory.unavailable(), spare_bytes }
     }
 
     fn bytes(&self, group: u64) -> u64 {
@@ -157,7 +157,7 @@ impl Balancer {
     }
 
     /// The change to make now. All groups in `view` must be settled.
-    pub(crate) fn decide(&mut self, view: &View, measured: &Measured, now: Timestamp) -> Option<Change> {
+    pub(crate) fn decide(&mut self, view: &PlanView, measured: &Measured, now: Timestamp) -> Option<Change> {
         self.failed_moves.retain(|_, noticed| now.since(*noticed) < FAILED_MOVE_BACKOFF);
         if let Some(Change::Swap { large, full, small, free }) = self.last_change.take() {
             self.check_arrival(view, large, free, now);
@@ -180,7 +180,7 @@ impl Balancer {
     }
 
     /// Records a failed move if `group` no longer wants `node`. `placing` picks another target for a move that is stuck.
-    fn check_arrival(&mut self, view: &View, group: u64, node: u64, now: Timestamp) {
+    fn check_arrival(&mut self, view: &PlanView, group: u64, node: u64, now: Timestamp) {
         if view.group(group).is_some_and(|row| !row.wanted.contains(&node)) {
             tracing::warn!(
                 group,
@@ -194,9 +194,9 @@ impl Balancer {
 }
 
 /// Whether the loads are about to change anyway, because a node with replicas is silent or slots are moving.
-fn loads_are_in_flux(view: &View, measured: &Measured) -> bool {
+fn loads_are_in_flux(view: &PlanView, measured: &Measured) -> bool {
     let has_silent_node =
-        view.groups().flat_map(|(_, row)| row.wanted).any(|node| measured.unheard.contains(&node));
+        view.groups().flat_map(|(_, row)| row.wanted).any(|node| measured.unavailable.contains(&node));
     has_silent_node || view.layout.moves.as_ref().is_some_and(|moves| moves.are_under_way())
 }
 
@@ -247,14 +247,14 @@ struct NodeLoads<'a> {
 
 impl<'a> NodeLoads<'a> {
     fn new(
-        view: &View,
+        view: &PlanView,
         measured: &'a Measured,
         failed_moves: &'a BTreeMap<FailedMove, Timestamp>,
         min_shift: MinShift,
     ) -> Self {
-        let available_nodes = view
-            .node_ids()
-            .filter(|node| view.state_of(*node) == Some(NodeState::Up) && !measured.unheard.contains(node));
+        let available_nodes = view.node_ids().filter(|node| {
+            view.state_of(*node) == Some(NodeState::Up) && !measured.unavailable.contains(node)
+        });
         let mut bytes: BTreeMap<u64, u64> = available_nodes.map(|node| (node, 0)).collect();
         let mut requests = bytes.clone();
         let mut leaders = BTreeMap::new();

@@ -8,7 +8,7 @@ use super::placing::MOVES_PER_NODE;
 use crate::budget::disk::{Purpose, Space};
 use crate::host::group_info::GroupLoad;
 use crate::peers::report::Report;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// The nodes that are short of space. A node is not short if it could receive [`MOVES_PER_NODE`] copies of the largest group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Headroom {
     }
 
     /// Records the nodes' disk space, and forgets the group sizes. A node without a report keeps its last figures.
-    pub(crate) fn record_reports(&mut self, view: &View, reports: &[(u64, Report)]) {
+    pub(crate) fn record_reports(&mut self, view: &PlanView, reports: &[(u64, Report)]) {
         for (node, report) in reports {
             if let Some(space) = report.space() {
                 self.spare_bytes.insert(*node, space.allowance(Purpose::Move, None));

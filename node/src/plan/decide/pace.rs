@@ -54,7 +54,7 @@ impl Pace {
     }
 
     /// Records that `group` attempts `step` now.
-    pub(crate) fn note(&mut self, group: u64, step: &Step, now: Timestamp) {
+    pub(crate) fn record_attempt(&mut self, group: u64, step: &Step, now: Timestamp) {
         // A promotion is refused until the learner has caught up, and should succeed soon after that.
         let backs_off = !matches!(step, Step::Promote(_));
         let backoff = match self.previous_attempt(group, step) {
@@ -100,7 +100,7 @@ mod tests {
         for (steps, backoff_ms) in table {
             let mut pace = Pace::default();
             for step in &steps {
-                pace.note(1, step, Timestamp::ZERO);
+                pace.record_attempt(1, step, Timestamp::ZERO);
             }
             let last = steps.last().unwrap();
             let too_early = Timestamp::ZERO + Duration::from_millis(backoff_ms - 1);

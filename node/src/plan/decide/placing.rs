@@ -20,14 +20,14 @@ use super::recovery;
 use super::silence::{Presence, Presences};
 use super::zones::Zones;
 use crate::plan::stored::rows::{GROUP, GroupRow, NODE, NodeState, Stage};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How many replicas may move to one node at a time, and how many may move away from one that answers.
 pub(crate) const MOVES_PER_NODE: usize = 4;
 
 /// The edits that bring the plan closer to the desired placement.
 pub(crate) fn decide(
-    view: &View,
+    view: &PlanView,
     presences: &Presences,
     blockers: &Blockers,
     cluster: ClusterId,
@@ -76,7 +76,7 @@ pub(crate) fn decide(
     placer.edits
 }
 
-fn can_be_placed(view: &View, row: &GroupRow, cluster: ClusterId) -> bool {
+fn can_be_placed(view: &PlanView, row: &GroupRow, cluster: ClusterId) -> bool {
     if row.is_complete() {
         // If no member of the cluster has a replica, a new node would have nobody to join.
         !view.holders(row).is_empty()
@@ -130,7 +130,7 @@ struct BalancingMove {
 
 /// The state of one pass.
 struct Placer<'a> {
-    view: &'a View,
+    view: &'a PlanView,
     presences: &'a Presences,
     blockers: &'a Blockers,
     zones: Zones,
@@ -148,7 +148,7 @@ struct Placer<'a> {
 
 impl<'a> Placer<'a> {
     fn new(
-        view: &'a View,
+        view: &'a PlanView,
         presences: &'a Presences,
         blockers: &'a Blockers,
         rows: &BTreeMap<u64, GroupRow>,

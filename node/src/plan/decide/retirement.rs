@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::plan::stored::rows::GroupRow;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Retirement {
@@ -24,7 +24,7 @@ pub(crate) struct Retirement {
 
 impl Retirement {
     /// `row` must have the group's current members.
-    pub(crate) fn of(view: &View, row: &GroupRow) -> Self {
+    pub(crate) fn of(view: &PlanView, row: &GroupRow) -> Self {
         let staying: Vec<u64> =
             row.wanted.iter().copied().filter(|node| view.is_in_place(row, *node)).collect();
         let mut leaving = Vec::new();

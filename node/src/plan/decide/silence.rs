@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use openraft_engine::Timestamp;
 
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How long the groups of a removed node wait for it, because `member replace` brings it back with a new store.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -107,7 +107,7 @@ pub(crate) struct Silences {
 }
 
 impl Silences {
-    pub(crate) fn new(view: &View, repair_after: Duration, now: Timestamp) -> Self {
+    pub(crate) fn new(view: &PlanView, repair_after: Duration, now: Timestamp) -> Self {
         // A new driver cannot know when a desired node was removed, so each gets the full grace period.
         let desired_nodes = view.groups().flat_map(|(_, row)| row.wanted);
         let last_seen_as_member = desired_nodes.map(|node| (node, now)).collect();
@@ -115,7 +115,12 @@ impl Silences {
     }
 
     /// Records which members of `view` answer the leader. Returns the silent ones about which the voters must be polled now.
-    pub(crate) fn note(&mut self, view: &View, answers: impl Fn(u64) -> bool, now: Timestamp) -> Vec<u64> {
+    pub(crate) fn record_responses(
+        &mut self,
+        view: &PlanView,
+        answers: impl Fn(u64) -> bool,
+        now: Timestamp,
+    ) -> Vec<u64> {
         self.last_seen_as_member.extend(view.node_ids().map(|node| (node, now)));
         self.last_seen_as_member.retain(|_, seen| now.since(*seen) < REMOVAL_GRACE_PERIOD);
 
@@ -165,7 +170,7 @@ impl Silences {
         }
     }
 
-    pub(crate) fn presences(&self, view: &View, now: Timestamp) -> Presences {
+    pub(crate) fn presences(&self, view: &PlanView, now: Timestamp) -> Presences {
         let nodes = self.last_seen_as_member.keys().map(|node| (*node, self.presence(view, *node))).collect();
         let all_have_reported =
             self.silent.is_empty() && view.node_ids().all(|node| view.node(node).is_some());
@@ -174,7 +179,7 @@ impl Silences {
     }
 
     /// The presence of a node that is a member, or recently was.
-    fn presence(&self, view: &View, node: u64) -> Presence {
+    fn presence(&self, view: &PlanView, node: u64) -> Presence {
         if view.store_of(node).is_none() {
             return Presence::JustRemoved;
         }

@@ -70,7 +70,7 @@ pub(crate) fn divide(
     }
 
     let Boundary { last_leaving_slot, leaving_bytes } =
-        most_even_boundary(&owned_sizes, total_bytes).expect("no slot has half of the bytes");
+        best_boundary(&owned_sizes, total_bytes).expect("no slot has half of the bytes");
     debug_assert!(
         leaving_bytes.min(total_bytes - leaving_bytes) >= total_bytes / 4,
         "moving {leaving_bytes} of {total_bytes} bytes leaves one side with less than a quarter"
@@ -81,7 +81,7 @@ pub(crate) fn divide(
 }
 
 /// The boundary closest to half of the bytes, or the lower of two equally close ones. `sizes` must be sorted by slot.
-fn most_even_boundary(sizes: &[SlotSize], total_bytes: u64) -> Option<Boundary> {
+fn best_boundary(sizes: &[SlotSize], total_bytes: u64) -> Option<Boundary> {
     let mut boundaries = Vec::new();
     let mut leaving_bytes = 0;
     for [lower, upper] in sizes.array_windows() {

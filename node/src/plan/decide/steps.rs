@@ -17,7 +17,7 @@ use super::recovery;
 use super::recovery::steps::RecoveryStep;
 use super::retirement::Retirement;
 use crate::plan::stored::rows::{Claim, GroupRow, Members, Stage};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// The node that decides.
 #[derive(Clone, Copy)]
@@ -97,7 +97,7 @@ pub(crate) enum Step {
 }
 
 /// The next step of a node that has no replica of the group.
-pub(crate) fn without_replica(view: &View, row: &GroupRow, me: Me) -> Option<Step> {
+pub(crate) fn without_replica(view: &PlanView, row: &GroupRow, me: Me) -> Option<Step> {
     if row.declined.contains(&me.id) {
         // The unusable replica is gone, so this node is available again.
         return Some(Step::Record(row.with_declined(me.id, false)));
@@ -145,7 +145,7 @@ fn without_stale_claim(row: &GroupRow, me: Me) -> GroupRow {
 ///
 /// If the group is waiting for this node, the node declines, so that the driver picks another. Only an operator gives up a
 /// voter of a complete group.
-pub(crate) fn with_unusable_replica(view: &View, row: &GroupRow, me: Me) -> Option<Step> {
+pub(crate) fn with_unusable_replica(view: &PlanView, row: &GroupRow, me: Me) -> Option<Step> {
     let is_established_voter = row.is_complete() && view.is_in_place(row, me.id);
     let is_awaited = row.wanted.contains(&me.id) && !is_established_voter;
     if !is_awaited || row.declined.contains(&me.id) {
@@ -158,7 +158,7 @@ pub(crate) fn with_unusable_replica(view: &View, row: &GroupRow, me: Me) -> Opti
 ///
 /// `held` must have been read before `view` was confirmed. Then `view` has the claim of each member in `held`, unless that
 /// claim is void.
-pub(crate) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+pub(crate) fn with_replica(view: &PlanView, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     let Some(group_id) = held.group_id else {
         // The application started this join before the plan adopted the group.
         return if row.is_complete() && held.awaits_log() { Some(Step::DropEmpty) } else { None };
@@ -184,7 +184,7 @@ pub(crate) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> 
 ///
 /// A replica that was down while its slots left still has their rows. It is halted and then set aside instead of deleted,
 /// because the new owner may have lost those rows since.
-pub(crate) fn of_removed_group(view: &View, row: &GroupRow, held: &Held) -> Option<Step> {
+pub(crate) fn of_removed_group(view: &PlanView, row: &GroupRow, held: &Held) -> Option<Step> {
     let group_id = held.group_id?;
     if view.layout.moves.is_none() || !row.abandoned.contains(&group_id) {
         return None;
@@ -197,7 +197,7 @@ pub(crate) fn of_removed_group(view: &View, row: &GroupRow, held: &Held) -> Opti
 }
 
 /// The step for a replica whose group id is not the one in the plan.
-fn with_other_id(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+fn with_other_id(view: &PlanView, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     // A restore or full-cluster recovery makes this node the only member of a new cluster, and of each group in its
     // directory. Those groups get the cluster's id, and have to be entered into the plan.
     let is_from_cluster_recovery = held.group_id == Some(me.cluster_id);
@@ -227,7 +227,7 @@ fn row_of_recovered_replica(me: Me, held: &Held) -> GroupRow {
 }
 
 /// The step for a replica that has the group id in the plan.
-fn with_current_id(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+fn with_current_id(view: &PlanView, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     if row.declined.contains(&me.id) {
         // The replica works, so this node is available again.
         return Some(Step::Record(row.with_declined(me.id, false)));
@@ -253,7 +253,7 @@ fn with_current_id(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<S
 }
 
 /// A desired node asks for the leadership if the leader has to leave the group.
-fn as_follower(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+fn as_follower(view: &PlanView, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     let leader = held.leader?;
     let leader_has_claim = view.claimed(row, leader).is_some();
     let leader_stays = leader_has_claim && row.wanted.contains(&leader);
@@ -266,7 +266,7 @@ fn as_follower(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step>
 }
 
 /// The leader opens the group, keeps the row up to date, and changes the membership towards the desired nodes.
-fn as_leader(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+fn as_leader(view: &PlanView, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     let updated = updated_by_leader(view, row, held);
     // If the plan has a later membership, this leader was deposed and may not know it yet.
     if !held.are_final || updated.stated < row.stated {
@@ -302,7 +302,7 @@ fn as_leader(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
 }
 
 /// The row with the leader's membership, without void or unneeded claims, and complete if the group has become so.
-fn updated_by_leader(view: &View, row: &GroupRow, held: &Held) -> GroupRow {
+fn updated_by_leader(view: &PlanView, row: &GroupRow, held: &Held) -> GroupRow {
     let members = held.members.membership.nodes();
     let mut updated = row.clone().with_members(&held.members);
     updated.claims.retain(|claim| {
@@ -321,7 +321,7 @@ fn updated_by_leader(view: &View, row: &GroupRow, held: &Held) -> GroupRow {
 }
 
 /// The learners that are void, or that the plan does not want.
-fn unwanted_learners(view: &View, row: &GroupRow) -> BTreeSet<u64> {
+fn unwanted_learners(view: &PlanView, row: &GroupRow) -> BTreeSet<u64> {
     let learners = row.seats.iter().filter(|seat| !seat.votes);
     learners
         .filter(|seat| view.is_void(row, seat) || !row.wanted.contains(&seat.node))
@@ -344,7 +344,12 @@ fn learners_to_promote(row: &GroupRow, held: &Held) -> BTreeSet<u64> {
 }
 
 /// The retirement for the leader `me` to attempt. `None` if no voter could be removed even in the best case.
-pub(crate) fn possible_retirement(view: &View, row: &GroupRow, me: u64, held: &Held) -> Option<Retirement> {
+pub(crate) fn possible_retirement(
+    view: &PlanView,
+    row: &GroupRow,
+    me: u64,
+    held: &Held,
+) -> Option<Retirement> {
     let retirement = Retirement::of(view, row);
     // In the best case, every reachable member catches up, and every void voter other than the leader is silent.
     let removable_at_best = retirement.removable(|node| !held.unreachable.contains(&node), |node| node != me);

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use super::silence::{Presence, Presences};
 use super::zones::Zones;
 use crate::plan::stored::rows::NodeState;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How many voters group 0 should have. All other nodes are learners.
 pub(crate) const VOTERS: usize = 5;
 
 /// The new set of voters, if it should change.
-pub(crate) fn decide(view: &View, presences: &Presences, leader: u64) -> Option<BTreeSet<u64>> {
+pub(crate) fn decide(view: &PlanView, presences: &Presences, leader: u64) -> Option<BTreeSet<u64>> {
     let [voters] = view.members.membership.voters() else {
         return None;
     };
@@ -36,7 +36,7 @@ pub(crate) fn decide(view: &View, presences: &Presences, leader: u64) -> Option<
 
 /// The current voters, and what is known about the nodes.
 struct Electorate<'a> {
-    view: &'a View,
+    view: &'a PlanView,
     presences: &'a Presences,
     zones: Zones,
     voters: &'a BTreeSet<u64>,

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// The zone of each member that has one.
 pub(crate) struct Zones(BTreeMap<u64, String>);
 
 impl Zones {
-    pub(crate) fn of(view: &View) -> Self {
+    pub(crate) fn of(view: &PlanView) -> Self {
         Self(view.node_ids().filter_map(|node| Some((node, view.node(node)?.zone?))).collect())
     }
 

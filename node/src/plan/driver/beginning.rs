@@ -13,7 +13,7 @@ use openraft_engine::{ClusterId, ClusterVersion};
 
 use crate::base::sets::named;
 use crate::budget::files::too_many_replicas;
-use crate::cluster::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory, duplicate_number};
+use crate::cluster::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory, duplicate_number};
 use crate::cluster::node_inventory::HeldReplica;
 use crate::host::replica::Replica;
 use crate::plan::local::settings::Size;
@@ -119,8 +119,8 @@ async fn first_edits(
     if node.raft.metrics().membership.membership.version() < ClusterVersion::PLAN {
         return Err(StartError::ClusterTooOld);
     }
-    let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
-    let unreachable = inventory.unheard();
+    let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
+    let unreachable = inventory.unavailable();
     if !unreachable.is_empty() {
         return Err(StartError::Unreachable { nodes: unreachable });
     }
@@ -227,12 +227,12 @@ async fn replica_limit_of(node: &Replica, id: u64, address: &str) -> Option<u64>
     if id == node.raft.replica().node_id {
         return node.host.budget.files.replica_limit();
     }
-    report_of(&node.host, id, address, INVENTORY_WITHIN).await?.replica_limit
+    report_of(&node.host, id, address, INVENTORY_TIMEOUT).await?.replica_limit
 }
 
 /// The existing groups with the plan's numbers. A group of which no member has a replica gets no row, and stays down.
 fn groups_to_adopt<'a>(inventory: &'a Inventory, layout: &Layout) -> Result<Vec<FoundGroup<'a>>, StartError> {
-    let mut groups = inventory.living_groups();
+    let mut groups = inventory.live_groups();
     groups.retain(|group| layout.groups().contains(&group.number));
     match duplicate_number(&groups) {
         Some(group) => Err(StartError::DuplicateGroup { group }),

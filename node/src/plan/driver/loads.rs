@@ -7,12 +7,12 @@ use futures::future::join_all;
 use openraft_engine::ClusterVersion;
 
 use crate::budget::disk::Purpose;
-use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
+use crate::cluster::inventory::{self, INVENTORY_TIMEOUT, Inventory};
 use crate::host::replica::Replica;
 use crate::plan::decide::balancing::{Balancer, Measured};
 use crate::plan::local::reports::report_from;
 use crate::plan::local::{Planning, submit};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Never returns. The caller drops it when this node stops leading group 0.
 pub(super) async fn run(node: &Replica, planning: &Planning) {
@@ -35,12 +35,12 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
 }
 
 /// Returns a confirmed plan and the loads. `None` if the plan cannot be confirmed, or does not allow balancing now.
-async fn measure(node: &Replica, planning: &Planning) -> Option<(View, Measured)> {
+async fn measure(node: &Replica, planning: &Planning) -> Option<(PlanView, Measured)> {
     // Check the local plan first, because an inventory asks every node.
     if !allows_balancing(&planning.applied_view(node)?) {
         return None;
     }
-    let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+    let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
     let Ok(Some(view)) = planning.confirmed_view(node).await else { return None };
     if !allows_balancing(&view) {
         return None;
@@ -55,13 +55,13 @@ async fn measure(node: &Replica, planning: &Planning) -> Option<(View, Measured)
     Some((view, measured))
 }
 
-fn allows_balancing(view: &View) -> bool {
+fn allows_balancing(view: &PlanView) -> bool {
     view.members.membership.version() >= ClusterVersion::SLOTS
         && view.groups().all(|(_, row)| view.is_settled(&row))
 }
 
 /// Asks every node how much space it has for new replicas.
-async fn add_free_space(node: &Replica, view: &View, inventory: &Inventory, measured: &mut Measured) {
+async fn add_free_space(node: &Replica, view: &PlanView, inventory: &Inventory, measured: &mut Measured) {
     let requests: Vec<_> =
         view.node_ids().map(|id| space_for_replicas(node, view, inventory, id).boxed()).collect();
     let responses = join_all(requests).await;
@@ -75,8 +75,8 @@ async fn add_free_space(node: &Replica, view: &View, inventory: &Inventory, meas
 }
 
 /// How many bytes a new replica may take on node `id`. `None` if the node does not say.
-async fn space_for_replicas(node: &Replica, view: &View, inventory: &Inventory, id: u64) -> Option<u64> {
-    let report = report_from(node, view, id, INVENTORY_WITHIN).await?;
+async fn space_for_replicas(node: &Replica, view: &PlanView, inventory: &Inventory, id: u64) -> Option<u64> {
+    let report = report_from(node, view, id, INVENTORY_TIMEOUT).await?;
     let is_out_of_open_files = report.replica_limit.is_some_and(|limit| inventory.replicas_on(id) >= limit);
     if is_out_of_open_files {
         return Some(0);

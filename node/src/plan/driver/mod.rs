@@ -34,7 +34,7 @@ use crate::plan::decide::silence::{Presence, Presences, Silences};
 use crate::plan::decide::{placing, voters};
 use crate::plan::local::{Planning, submit};
 use crate::plan::stored::rows::NODE;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ async fn place_replicas(node: &Replica, planning: &Planning) {
 struct Start {
     /// An entry of this leadership.
     leader_entry: Option<LogId<u64>>,
-    view: View,
+    view: PlanView,
 }
 
 /// If there is no plan yet, this starts it or waits for someone else to. `None` means that the caller should retry.
@@ -121,7 +121,7 @@ struct Driver<'a> {
     watch: Watch,
     /// The plan in which the last decision found nothing to do. It is cleared when `presences` or `blockers` change,
     /// which are the decision's other inputs.
-    idle_view: Option<View>,
+    idle_view: Option<PlanView>,
     presences: Presences,
     blockers: Blockers,
 }
@@ -161,18 +161,21 @@ impl<'a> Driver<'a> {
     }
 
     /// Whether deciding on `view` is already known to change nothing.
-    fn is_idle(&self, view: &View) -> bool {
+    fn is_idle(&self, view: &PlanView) -> bool {
         self.idle_view.as_ref().is_some_and(|idle_view| idle_view.is_same_as(view))
     }
 
     /// Finds out which nodes respond, and which are dead.
-    async fn update_presences(&mut self, view: &View) {
+    async fn update_presences(&mut self, view: &PlanView) {
         let node = self.node;
         let env = &node.host.env;
         let metrics = node.raft.metrics();
         let leader_entry = self.leader_entry;
-        let suspects =
-            self.silences.note(view, |id| responds_to_leader(&metrics, id, leader_entry), env.now());
+        let suspects = self.silences.record_responses(
+            view,
+            |id| responds_to_leader(&metrics, id, leader_entry),
+            env.now(),
+        );
 
         let polls: Vec<_> =
             suspects.iter().map(|id| is_unreachable_for_quorum(node, view, *id).boxed()).collect();
@@ -198,7 +201,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Finds out which disks are full, and which replica moves are stuck.
-    async fn update_blockers(&mut self, view: &View) {
+    async fn update_blockers(&mut self, view: &PlanView) {
         let activity = if self.is_idle(view) { Activity::Idle } else { Activity::Placing };
         if activity == Activity::Placing {
             self.watch.record_moves(view, &self.presences, self.node.host.env.now());
@@ -213,7 +216,7 @@ impl<'a> Driver<'a> {
     }
 
     /// `view` must be confirmed.
-    async fn decide_and_submit(&mut self, view: &View) -> Result<(), RoundError> {
+    async fn decide_and_submit(&mut self, view: &PlanView) -> Result<(), RoundError> {
         let node = self.node;
         let cluster = node.cluster_id().ok_or(RoundError::NodeEnded)?;
         let mut edits = placing::decide(view, &self.presences, &self.blockers, cluster);
@@ -239,7 +242,7 @@ fn responds_to_leader(leader: &Metrics, id: u64, leader_entry: Option<LogId<u64>
 }
 
 /// Replaces the voters of group 0, unless its membership has changed since `view`.
-async fn replace_voters(node: &Replica, view: &View, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
+async fn replace_voters(node: &Replica, view: &PlanView, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
     let preconditions = view.members.log_id.map(ChangePrecondition::Membership).into_iter().collect();
     let change = MembershipChange::ReplaceVoters(voters.clone());
     node.raft.change_membership(change, preconditions, VoterCheck::Ask).await?;
@@ -250,7 +253,7 @@ async fn replace_voters(node: &Replica, view: &View, voters: BTreeSet<u64>) -> R
 /// The edits that delete the rows of nodes which the cluster has removed.
 ///
 /// A row stays while its node is a member of any group, because a recovery of that group needs the address.
-fn delete_rows_of_removed_nodes(view: &View) -> Vec<PlanEdit> {
+fn delete_rows_of_removed_nodes(view: &PlanView) -> Vec<PlanEdit> {
     let mut edits = Vec::new();
     // Rows are sorted by kind, so this skips the many group rows.
     for plan_row in view.table.rows().iter().take_while(|plan_row| plan_row.key.0 <= NODE) {

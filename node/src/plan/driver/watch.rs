@@ -14,7 +14,7 @@ use openraft_engine::{ClusterId, Replica as Store, Timestamp};
 
 use crate::base::message::{Address, LeaderRequest};
 use crate::base::sets::is_quorum;
-use crate::cluster::inventory::{self, INVENTORY_WITHIN};
+use crate::cluster::inventory::{self, INVENTORY_TIMEOUT};
 use crate::cluster::node_inventory::{self, HeldReplica, NodeInventory};
 use crate::host::replica::Replica;
 use crate::peers::report::Report;
@@ -24,7 +24,7 @@ use crate::plan::decide::headroom::Headroom;
 use crate::plan::decide::silence::Presences;
 use crate::plan::local::reports::report_from;
 use crate::plan::stored::rows::GroupRow;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How long a node may take to report its free space or the progress of a move.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -114,7 +114,7 @@ impl Watch {
     /// Starts watching the moves that are new in `view`, and forgets those that have ended.
     ///
     /// This includes moves to silent nodes. A node whose disk stalls accepts no entries, but never counts as dead.
-    pub(crate) fn record_moves(&mut self, view: &View, presences: &Presences, now: Timestamp) {
+    pub(crate) fn record_moves(&mut self, view: &PlanView, presences: &Presences, now: Timestamp) {
         let mut earlier_moves = std::mem::take(&mut self.moves);
         for (_, row) in view.groups() {
             // Another target would not help a group that has no quorum.
@@ -184,7 +184,7 @@ impl Watch {
     pub(super) async fn poll_nodes(
         &mut self,
         node: &Replica,
-        view: &View,
+        view: &PlanView,
         presences: &Presences,
         activity: Activity,
     ) {
@@ -209,13 +209,13 @@ impl Watch {
         self.space_polled_at.is_none_or(|polled_at| now.since(polled_at) >= interval)
     }
 
-    async fn poll_space(&mut self, node: &Replica, view: &View, presences: &Presences) {
+    async fn poll_space(&mut self, node: &Replica, view: &PlanView, presences: &Presences) {
         self.full_nodes.retain(|id| view.store_of(*id).is_some());
         let reports = collect_reports(node, view, presences).await;
 
         self.headroom.record_reports(view, &reports);
         if self.headroom.is_short() {
-            let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+            let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
             self.headroom.record_loads(inventory.loads());
         }
 
@@ -236,7 +236,7 @@ impl Watch {
         }
     }
 
-    async fn poll_progress(&mut self, node: &Replica, view: &View) {
+    async fn poll_progress(&mut self, node: &Replica, view: &PlanView) {
         let env = &node.host.env;
         let due = self.begin_progress_polls(env);
         let polls: Vec<_> = due.keys().map(|target| inventory_of(node, view, *target).boxed()).collect();
@@ -287,7 +287,7 @@ fn has_responding_majority(row: &GroupRow, presences: &Presences) -> bool {
 }
 
 /// Asks all responding nodes concurrently. Returns the reports that arrive in time, each with its node.
-async fn collect_reports(node: &Replica, view: &View, presences: &Presences) -> Vec<(u64, Report)> {
+async fn collect_reports(node: &Replica, view: &PlanView, presences: &Presences) -> Vec<(u64, Report)> {
     let ids: Vec<u64> = view.node_ids().filter(|id| presences.answers(*id)).collect();
     let requests: Vec<_> = ids.iter().map(|id| report_from(node, view, *id, POLL_TIMEOUT).boxed()).collect();
     let responses = join_all(requests).await;
@@ -295,7 +295,7 @@ async fn collect_reports(node: &Replica, view: &View, presences: &Presences) -> 
 }
 
 /// The inventory of node `id`, which may be this node. `None` if it does not arrive in time.
-async fn inventory_of(node: &Replica, view: &View, id: u64) -> Option<NodeInventory> {
+async fn inventory_of(node: &Replica, view: &PlanView, id: u64) -> Option<NodeInventory> {
     if id == node.raft.replica().node_id {
         return Some(node_inventory::of(node));
     }
@@ -307,7 +307,7 @@ async fn inventory_of(node: &Replica, view: &View, id: u64) -> Option<NodeInvent
 ///
 /// `node` is the leader, and counts toward that quorum because it has found `suspect` silent. A voter that does not
 /// respond does not count.
-pub(super) async fn is_unreachable_for_quorum(node: &Replica, view: &View, suspect: u64) -> bool {
+pub(super) async fn is_unreachable_for_quorum(node: &Replica, view: &PlanView, suspect: u64) -> bool {
     let Some((store_id, cluster_id)) = view.store_of(suspect).zip(node.cluster_id()) else { return false };
     let question = LeaderRequest::<()>::Hears(Store { node_id: suspect, store_id });
     let question = postcard::to_stdvec(&question).unwrap_or_default();
@@ -334,13 +334,13 @@ pub(super) async fn is_unreachable_for_quorum(node: &Replica, view: &View, suspe
 /// Sends `voter` the encoded `question` of whether it can reach a node. `None` if it gives no valid answer.
 async fn ask_witness(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     cluster_id: ClusterId,
     voter: u64,
     question: &[u8],
 ) -> Option<bool> {
     // The voter needs time for its own attempt to reach the node.
-    let within_ms = 2 * whois::WITHIN.as_millis() as u64;
+    let within_ms = 2 * whois::TIMEOUT.as_millis() as u64;
     let address = Address { to: voter, cluster_id, within_ms };
     let outcome = node.host.forwarder.send(view.address_of(voter)?, None, address, question).await;
     values::decode(&outcome.into_result().ok()?).ok()

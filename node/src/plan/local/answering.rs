@@ -57,7 +57,8 @@ impl Calls for Planning {
             return Outcome::NotTaken(format!("no replica of group {group} is serving at {}", host.address));
         };
         let handler = Handler { planning: self, replica: &replica, group };
-        let result = deadline::at_most(&host.env, timeout, Box::pin(handler.handle(call, timeout))).await;
+        let result =
+            deadline::with_timeout(&host.env, timeout, Box::pin(handler.handle(call, timeout))).await;
         outcome_of(result)
     }
 }
@@ -115,9 +116,9 @@ impl Handler<'_> {
             Call::Read(consistency, query) => {
                 keyed.read(replica, &query, consistency).await.map_err(to_write_error)
             }
-            Call::Look(look) => {
+            Call::Look(query) => {
                 self.confirm_read().await?;
-                keyed.look(group, look).await.map_err(to_write_error)
+                keyed.query_tables(group, query).await.map_err(to_write_error)
             }
             Call::Survey(edits) => {
                 let survey = self.edit_and_survey(edits).await?;

@@ -19,10 +19,10 @@ use super::{Planning, needs_version};
 use crate::base::deadline;
 use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::plan::stored::messages::{Call, Look, Survey};
+use crate::plan::stored::messages::{Call, Survey, TableQuery};
 #[cfg(feature = "sled")]
 use crate::plan::stored::messages::{FeedAnswer, FeedRequest};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 use crate::routing::calls::{Answered, Encoded};
 use crate::routing::{self, Known, Route};
 
@@ -52,7 +52,7 @@ impl Call {
             Self::Read(..) | Self::Look(_) | Self::Follow(_) => host.config.read_timeout_ms,
             _ => host.config.write_timeout_ms,
         };
-        deadline::time_for(timeout_ms)
+        deadline::cap_timeout_ms(timeout_ms)
     }
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn list(
     let Some(slot) = first_slot(&listing) else {
         return Err(refused("the start position is invalid: use one that an earlier page returned"));
     };
-    let page = read_from_slot(node, (slot, known), Call::Look(Look::List(listing))).await?;
+    let page = read_from_slot(node, (slot, known), Call::Look(TableQuery::List(listing))).await?;
     page.try_map(|bytes| codec::decode_value(&bytes).map_err(refused))
 }
 
@@ -153,7 +153,7 @@ async fn read_from_slot(
 /// Sends `call` to `group` under the id that it has in `view`, and decodes the response.
 pub(crate) async fn ask<T: DeserializeOwned>(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     group: u64,
     call: Call,
 ) -> Result<T, String> {
@@ -163,7 +163,7 @@ pub(crate) async fn ask<T: DeserializeOwned>(
 /// Like [`ask`], but only the replica on node `node_id` may answer.
 pub(crate) async fn ask_node<T: DeserializeOwned>(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     (group, node_id): (u64, u64),
     call: Call,
     timeout: Duration,
@@ -193,7 +193,7 @@ pub(crate) async fn ask_along<T: DeserializeOwned>(
 /// Writes `edits` to the group's own table, if there are any, and returns what the group then says about its slots.
 pub(crate) async fn survey(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     group: u64,
     edits: Vec<PlanEdit>,
 ) -> Result<Survey, String> {
@@ -201,7 +201,7 @@ pub(crate) async fn survey(
 }
 
 /// A [`survey`] without edits that also fetches the group's leftovers.
-pub(crate) async fn inspect(node: &Replica, view: &View, group: u64) -> Result<Survey, String> {
+pub(crate) async fn inspect(node: &Replica, view: &PlanView, group: u64) -> Result<Survey, String> {
     let mut found = survey(node, view, group, Vec::new()).await?;
     // Leftovers are rows of moved slots that a recovery has brought back.
     let may_have_leftovers = found.row.is_some() && found.cut > 0 && view.layout.epoch() > 0;
@@ -213,7 +213,11 @@ pub(crate) async fn inspect(node: &Replica, view: &View, group: u64) -> Result<S
 
 /// Like [`inspect`], for a step that a recovery depends on. That step must also succeed on replicas of release 0.4.0,
 /// which cannot report their leftovers. If such a group has any, they stay where they are.
-pub(crate) async fn inspect_any_release(node: &Replica, view: &View, group: u64) -> Result<Survey, String> {
+pub(crate) async fn inspect_any_release(
+    node: &Replica,
+    view: &PlanView,
+    group: u64,
+) -> Result<Survey, String> {
     let may_have_older_release = view.members.membership.version() < ClusterVersion::SAFE_RECOVERY;
     match inspect(node, view, group).await {
         Err(_) if may_have_older_release => survey(node, view, group, Vec::new()).await,
@@ -222,11 +226,11 @@ pub(crate) async fn inspect_any_release(node: &Replica, view: &View, group: u64)
 }
 
 /// Makes a linearizable read of the tables of `group`.
-pub(crate) async fn look<T: DeserializeOwned>(
+pub(crate) async fn query_tables<T: DeserializeOwned>(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     group: u64,
-    look: Look,
+    query: TableQuery,
 ) -> Result<T, String> {
-    ask(node, view, group, Call::Look(look)).await
+    ask(node, view, group, Call::Look(query)).await
 }

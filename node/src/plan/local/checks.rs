@@ -219,7 +219,7 @@ async fn add_checks_of_member(
         let batch_groups = batch.iter().map(|replica| replica.info.group).collect();
         let mut results = ask_until_read(node, member, batch_groups).await;
         for replica in batch {
-            replica.note(results.remove(&replica.info.group).unwrap_or_default());
+            replica.record_check(results.remove(&replica.info.group).unwrap_or_default());
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::host::Host;
 use crate::host::replica::{Replica, WhichGroup};
 use crate::plan::stored::owned_slots::{Gate, OWNED_SLOTS};
 use crate::plan::stored::rows::{self, NodeState, OPEN, Stage, is_marked};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 impl Planning {
     /// Whether this node's replica of `group` has applied the entry that lets the group accept data.
@@ -69,7 +69,7 @@ impl Planning {
         group_id: ClusterId,
         joining: Store<u64>,
     ) -> Result<(), String> {
-        let view = View::of(self.tables.table(0), cluster.membership.clone());
+        let view = PlanView::of(self.tables.table(0), cluster.membership.clone());
         let row = view.as_ref().and_then(|view| view.group(group)).filter(|row| row.id() == Some(group_id));
 
         // This node's plan may lag, so the group's id and its own log count as evidence too.
@@ -92,7 +92,7 @@ impl Planning {
 fn check_is_cluster_member(cluster: &Metrics, node_id: u64) -> Result<(), String> {
     // A node that is cut off from its cluster has a stale membership. Its groups must still be able to move away.
     let is_cut_off = cluster.removed
-        || cluster.misfit.is_some()
+        || cluster.quarantine.is_some()
         || cluster.fatal.is_some()
         || cluster.current_leader.is_none();
     if is_cut_off || cluster.membership.membership.nodes().contains_key(&node_id) {
@@ -102,7 +102,7 @@ fn check_is_cluster_member(cluster: &Metrics, node_id: u64) -> Result<(), String
 }
 
 /// The plan as far as `node` has applied it.
-fn applied_plan(node: &Replica) -> Option<View> {
+fn applied_plan(node: &Replica) -> Option<PlanView> {
     Planning::on(&node.host)?.applied_view(node)
 }
 
@@ -238,7 +238,7 @@ impl Placement for Planning {
 
 /// Describes the plan's groups for an inventory. It computes what they have in common only once.
 struct PlanSummary<'a> {
-    view: &'a View,
+    view: &'a PlanView,
     cluster: Option<ClusterId>,
     /// How many voters each group should have in a cluster of this size.
     replicas: usize,
@@ -247,7 +247,7 @@ struct PlanSummary<'a> {
 }
 
 impl<'a> PlanSummary<'a> {
-    fn new(view: &'a View, cluster: Option<ClusterId>) -> Self {
+    fn new(view: &'a PlanView, cluster: Option<ClusterId>) -> Self {
         let replicas = view.node_ids().count().min(view.layout.replicas.into());
         let owners = if view.layout.moves.is_some() { Some(view.layout.slots.owners()) } else { None };
         Self { view, cluster, replicas, owners }

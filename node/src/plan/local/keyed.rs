@@ -17,7 +17,7 @@ use super::Planning;
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::Copies;
 use crate::plan::stored::layout::Layout;
-use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look};
+use crate::plan::stored::messages::{FeedAnswer, FeedRequest, TableQuery};
 use crate::plan::stored::owned_slots::OWNED_SLOTS;
 use crate::plan::stored::rows::LAYOUT;
 
@@ -67,7 +67,7 @@ pub(crate) trait Keyed: Send + Sync {
     fn departures(&self) -> &super::departures::Departures;
 
     /// Reads the local state of `group`. For a linearizable result, the caller must confirm the read first.
-    async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError>;
+    async fn query_tables(&self, group: u64, query: TableQuery) -> Result<Vec<u8>, ReadError>;
 
     /// Writes the rows of `slots` in the state of `group` to a file in `dir`. Fails with `Refused` if the file cannot be
     /// written, and with another error if the state cannot be read.
@@ -178,13 +178,13 @@ pub(crate) fn moved() -> ReadError {
     ReadError::Moved { reason: SessionError::Moved.to_string() }
 }
 
-/// Answers `look` for a state that is not stored in the library's tables.
-pub(crate) fn without_tables(look: &Look) -> Result<Vec<u8>, ReadError> {
+/// Answers `query` for a state that is not stored in the library's tables.
+pub(crate) fn without_tables(query: &TableQuery) -> Result<Vec<u8>, ReadError> {
     let reason =
         "only rows of slotted tables can be moved or listed, and this application is not a `TableApp`"
             .to_owned();
-    match look {
-        Look::Obstacle => Ok(codec::encode_value(&Some(reason))),
+    match query {
+        TableQuery::Obstacle => Ok(codec::encode_value(&Some(reason))),
         _ => Err(ReadError::Refused { reason }),
     }
 }

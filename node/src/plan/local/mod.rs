@@ -51,7 +51,7 @@ use crate::base::message::LeaderRequest;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::plan::stored::rows::{self, GROUP, GroupRow, LAYOUT, PIN, Pin};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 use crate::request::submit;
 use crate::routing::replicas::Failures;
 
@@ -86,7 +86,7 @@ pub(crate) struct Planning {
     /// Why this node's last attempt to start the plan failed, whether it tried as the leader or for the application.
     pub(super) obstacle: Mutex<Option<String>>,
     replaced_ids: Mutex<replaced::CachedResponse>,
-    pub(super) heard: replaced::PendingHalts,
+    pub(super) pending_halts: replaced::PendingHalts,
     checks: Mutex<checks::Checks>,
     own_groups: own_groups::Record,
     #[cfg(feature = "sled")]
@@ -112,7 +112,7 @@ impl Planning {
             settings,
             obstacle: Mutex::default(),
             replaced_ids: Mutex::default(),
-            heard: Default::default(),
+            pending_halts: Default::default(),
             checks: Mutex::default(),
             own_groups: Default::default(),
             #[cfg(feature = "sled")]
@@ -137,15 +137,15 @@ impl Planning {
 
     /// The plan as far as `node` has applied it. Use it only as a hint: it may be stale, and its rows and members may be
     /// from different moments.
-    pub(crate) fn applied_view(&self, node: &Replica) -> Option<View> {
-        View::of(self.tables.table(0), node.raft.metrics().membership)
+    pub(crate) fn applied_view(&self, node: &Replica) -> Option<PlanView> {
+        PlanView::of(self.tables.table(0), node.raft.metrics().membership)
     }
 
     /// The plan with everything that was committed before this call, or `None` if there is no plan.
     ///
     /// Its membership is committed, and at least as new as its rows. So if a claim is void in this view, the cluster has
     /// really removed the node that made it.
-    pub(crate) async fn confirmed_view(&self, node: &Replica) -> Result<Option<View>, String> {
+    pub(crate) async fn confirmed_view(&self, node: &Replica) -> Result<Option<PlanView>, String> {
         let read_index =
             node.confirmed(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
         let table = self.tables.table(0);
@@ -159,7 +159,7 @@ impl Planning {
 
         let timeout = Duration::from_millis(node.host.config.read_timeout_ms);
         match node.host.env.timeout(timeout, caught_up).await {
-            Ok(Some(metrics)) => Ok(View::of(table, metrics.membership)),
+            Ok(Some(metrics)) => Ok(PlanView::of(table, metrics.membership)),
             _ => Err("a cluster membership change is in progress".to_owned()),
         }
     }

@@ -18,7 +18,7 @@ use openraft_client::shared::attempts::Attempts;
 use openraft_engine::Timestamp;
 
 use super::Planning;
-use crate::base::deadline::{self, PAUSE};
+use crate::base::deadline::{self, RETRY_PAUSE};
 use crate::host::replica::Replica;
 use crate::plan::stored::messages::Call;
 use crate::request::sessions::in_session;
@@ -44,7 +44,7 @@ pub(crate) async fn write_along(
     command: Bytes,
 ) -> Result<Vec<u8>, WriteError> {
     let env = &node.host.env;
-    let timeout = deadline::time_for(node.host.config.write_timeout_ms);
+    let timeout = deadline::cap_timeout_ms(node.host.config.write_timeout_ms);
     let deadline = env.now() + timeout;
     let mut attempts = Attempts::new(timeout);
     loop {
@@ -59,7 +59,7 @@ pub(crate) async fn write_along(
             }
             result => return result,
         }
-        env.sleep(PAUSE.min(deadline.since(env.now()))).await;
+        env.sleep(RETRY_PAUSE.min(deadline.since(env.now()))).await;
         attempts.check_time(deadline.since(env.now()))?;
     }
 }
@@ -111,7 +111,7 @@ impl Destination<'_> {
                 return Err(error);
             }
             attempts.failed(error, REPEATABLE)?;
-            self.node.host.env.sleep(PAUSE.min(self.time_left())).await;
+            self.node.host.env.sleep(RETRY_PAUSE.min(self.time_left())).await;
             attempts.check_time(self.time_left())?;
         }
     }

@@ -23,7 +23,7 @@ use crate::host::replica::Replica;
 use crate::plan::stored::copies::SlotCopy;
 use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots};
 use crate::plan::stored::rows;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Identifies the data that a check is about.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -134,7 +134,7 @@ async fn save_moved_rows(
 }
 
 /// Whether the plan has `group`, or has had it.
-fn is_in_plan(view: &View, group: u64) -> bool {
+fn is_in_plan(view: &PlanView, group: u64) -> bool {
     view.layout.groups().contains(&group) || view.group(group).is_some()
 }
 
@@ -170,7 +170,7 @@ impl<'a> RemovedReplica<'a> {
         node: &'a Replica,
         planning: &'a Planning,
         keyed: &'a dyn Keyed,
-        view: &View,
+        view: &PlanView,
         group: u64,
     ) -> Self {
         let mut log = None;

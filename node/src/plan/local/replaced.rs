@@ -20,7 +20,7 @@ use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::peers::members::ask_each;
 use crate::peers::whois::Found;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// The route on which a node lists the replaced ids in its plan.
 pub(crate) const REPLACED_PATH: &str = "/node/v1/replaced";
@@ -79,7 +79,7 @@ pub(crate) fn replaced_ids(node: &Replica) -> Arc<ReplacedIds> {
 }
 
 /// The ids that finished recoveries have replaced, and the current id of each group that `cluster` is recovering.
-fn replaced_in(view: &View, cluster: ClusterId) -> ReplacedIds {
+fn replaced_in(view: &PlanView, cluster: ClusterId) -> ReplacedIds {
     let mut ids = Vec::new();
     for (group, row) in view.groups() {
         ids.extend(row.replaced.iter().map(|id| (group, *id)));
@@ -110,7 +110,7 @@ pub(crate) async fn watch(node: &Replica, planning: &Planning) {
         if has_running_replica {
             // Each response takes effect when it arrives, so a silent member does not delay the others.
             ask_each(&node.host.env, members, None, |_, address| async move {
-                ask_and_close(node, &planning.heard, &address).await;
+                ask_and_close(node, &planning.pending_halts, &address).await;
             })
             .await;
         }
@@ -139,7 +139,7 @@ fn members_to_ask(metrics: &Metrics, round: usize) -> Vec<(u64, String)> {
 /// Asks the member at `address` for its replaced ids, and closes the local replicas that have one of them.
 ///
 /// One member's response is enough: it reports only what it has applied, and group ids are random.
-async fn ask_and_close(node: &Replica, heard: &PendingHalts, address: &str) {
+async fn ask_and_close(node: &Replica, pending_halts: &PendingHalts, address: &str) {
     let Found::Node(reported) = node.host.forwarder.ask::<ReplacedIds>(address, REPLACED_PATH).await else {
         return;
     };
@@ -151,17 +151,17 @@ async fn ask_and_close(node: &Replica, heard: &PendingHalts, address: &str) {
     for &(group, id) in &running_here {
         groups.close(group, id);
     }
-    heard.add(running_here);
+    pending_halts.add(running_here);
 }
 
 fn runs_with_id(groups: &dyn AnyGroups, group: u64, id: ClusterId) -> bool {
     groups.replica(group).is_some_and(|replica| replica.named_group == Some(id))
 }
 
-/// Tries once to halt each replica in `replaced`, and then empties `heard`.
+/// Tries once to halt each replica in `replaced`, and then empties `pending_halts`.
 ///
 /// A replica that is still running is reported again by a later poll. That leaves the reconciler time for its other work.
-pub(crate) async fn halt_all(groups: &dyn AnyGroups, heard: &PendingHalts, replaced: ReplacedIds) {
+pub(crate) async fn halt_all(groups: &dyn AnyGroups, pending_halts: &PendingHalts, replaced: ReplacedIds) {
     let halts: Vec<_> = replaced.into_iter().map(|(group, id)| groups.halt(group, id)).collect();
     let mut results = stream::iter(halts).buffer_unordered(MAX_CONCURRENT_HALTS);
     while let Some(result) = results.next().await {
@@ -169,5 +169,5 @@ pub(crate) async fn halt_all(groups: &dyn AnyGroups, heard: &PendingHalts, repla
             tracing::debug!(%error, "a replaced replica is not halted yet");
         }
     }
-    heard.ids.lock().clear();
+    pending_halts.ids.lock().clear();
 }

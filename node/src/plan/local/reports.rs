@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use crate::host::replica::Replica;
 use crate::peers::report::Report;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 use crate::safeguards::dials::report::dial_report;
 use crate::safeguards::space::shortages::report_of;
 
 /// The report of node `node_id`, which may be this node. `None` if `view` lacks its address, or it does not answer in time.
 pub(crate) async fn report_from(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     node_id: u64,
     timeout: Duration,
 ) -> Option<Report> {

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::Planning;
 use crate::host::replica::Replica;
 use crate::plan::stored::rows::{self, GROUP, GroupRow, generation};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 use crate::routing::replicas::Failures;
 use crate::routing::{Directory, Route, Target};
 
@@ -34,7 +34,7 @@ pub(crate) fn slot_map(node: &Replica) -> Result<SlotMap, ErrorBody> {
     Err(ErrorBody::new(Code::Refused, "keys cannot be routed to groups: the nodes were built without a plan"))
 }
 
-impl View {
+impl PlanView {
     /// The replicas of `group`, in the order in which to try them.
     pub(crate) fn route(&self, group: u64) -> Route {
         let row = self.group(group).unwrap_or_default();

@@ -10,7 +10,7 @@ use super::errors::{RoundError, StepError};
 use crate::erased::groups::AnyGroups;
 use crate::plan::decide::steps::{Me, Step};
 use crate::plan::stored::rows::{GroupRow, Seat, Stage, draw};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// A replica that this node will create once the plan has its claim.
 pub(super) struct NewReplica {
@@ -29,7 +29,7 @@ pub(super) struct NewReplica {
 impl NewReplica {
     /// Chooses the ids for a [`Step::Found`] or [`Step::Join`]. Also returns the edit that claims the replica.
     pub(super) fn claim(
-        view: &View,
+        view: &PlanView,
         group: u64,
         mut row: GroupRow,
         me: Me,
@@ -58,7 +58,7 @@ impl NewReplica {
         Ok((edit, replica))
     }
 
-    pub(super) fn is_claimed_in(&self, view: &View, me: Me) -> bool {
+    pub(super) fn is_claimed_in(&self, view: &PlanView, me: Me) -> bool {
         view.group(self.group).is_some_and(|row| view.claimed(&row, me.id) == Some(self.store))
     }
 

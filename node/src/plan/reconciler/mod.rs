@@ -31,7 +31,7 @@ use crate::plan::decide::pace::round_interval;
 use crate::plan::decide::steps::Me;
 use crate::plan::local::{Planning, replaced, submit};
 use crate::plan::stored::rows::{NodeRow, NodeState};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How many steps of a round run at the same time.
 const CONCURRENT_STEPS_MAX: usize = 64;
@@ -47,11 +47,11 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
         // round waits in vain for a confirmed plan, so we cancel it.
         let replaced = tokio::select! {
             biased;
-            replaced = planning.heard.next() => replaced,
+            replaced = planning.pending_halts.next() => replaced,
             () = follow_plan(node, planning).boxed() => return,
         };
         let Some(groups) = node.host.groups() else { return };
-        replaced::halt_all(&*groups, &planning.heard, replaced).await;
+        replaced::halt_all(&*groups, &planning.pending_halts, replaced).await;
     }
 }
 
@@ -93,7 +93,7 @@ enum RoundOutcome {
 
 /// What the last round started from. A round reads the rows of all groups, so it is skipped while that stays the same.
 struct LastRound {
-    view: View,
+    view: PlanView,
     /// The [revision](AnyGroups::revision) of the local replicas.
     revision: u64,
     /// After this many more polls, a round runs anyway.
@@ -101,7 +101,7 @@ struct LastRound {
 }
 
 impl LastRound {
-    fn new(view: View, revision: u64, outcome: RoundOutcome) -> Self {
+    fn new(view: PlanView, revision: u64, outcome: RoundOutcome) -> Self {
         let polls_left = match outcome {
             RoundOutcome::Idle => POLLS_WHILE_IDLE,
             RoundOutcome::Pending => POLLS_WHILE_PENDING,
@@ -110,7 +110,7 @@ impl LastRound {
     }
 
     /// Counts one poll, and returns whether the next round is due.
-    fn poll(&mut self, view: &View, revision: u64) -> bool {
+    fn poll(&mut self, view: &PlanView, revision: u64) -> bool {
         self.polls_left = self.polls_left.saturating_sub(1);
         let has_changed = !self.view.is_same_as(view) || self.revision != revision;
         has_changed || self.polls_left == 0
@@ -131,7 +131,7 @@ impl<'a> Reconciler<'a> {
 
     /// Runs one round. `hint` is the plan as this node has applied it. It may be stale, so it only decides whether it is
     /// worth confirming the plan.
-    async fn round(&mut self, hint: &View, groups: &dyn AnyGroups) -> Result<RoundOutcome, RoundError> {
+    async fn round(&mut self, hint: &PlanView, groups: &dyn AnyGroups) -> Result<RoundOutcome, RoundError> {
         let env = &self.node.host.env;
         let replicas = LocalReplicas::read(self.planning, groups, &mut self.non_voters, env.now());
         let started_at = env.now();
@@ -186,19 +186,19 @@ impl<'a> Reconciler<'a> {
         Ok(())
     }
 
-    async fn confirmed_view(&self) -> Result<View, RoundError> {
+    async fn confirmed_view(&self) -> Result<PlanView, RoundError> {
         let view = self.planning.confirmed_view(self.node).await.map_err(RoundError::Unconfirmed)?;
         view.ok_or(RoundError::NoPlan)
     }
 
-    fn select_steps(&self, view: &View, me: Me, replicas: &LocalReplicas) -> Selection {
+    fn select_steps(&self, view: &PlanView, me: Me, replicas: &LocalReplicas) -> Selection {
         let now = self.node.host.env.now();
         let active_joins = self.non_voters.count_catching_up(view, replicas, now);
         self.selector.select(view, me, replicas, active_joins, now)
     }
 
     /// This node's identity. `None` unless `view` has its store as a member of the cluster.
-    fn me(&self, view: &View) -> Option<Me> {
+    fn me(&self, view: &PlanView) -> Option<Me> {
         let replica = self.node.raft.replica();
         let cluster_id = self.node.cluster_id()?;
         let id = replica.node_id;
@@ -210,7 +210,7 @@ impl<'a> Reconciler<'a> {
     }
 
     /// The row that this node should have, if the plan has a different one or none.
-    fn updated_node_row(&self, view: &View, me: Me, replicas: &LocalReplicas) -> Option<NodeRow> {
+    fn updated_node_row(&self, view: &PlanView, me: Me, replicas: &LocalReplicas) -> Option<NodeRow> {
         let state = match view.state_of(me.id) {
             Some(NodeState::Draining) if has_finished_draining(view, me, replicas) => NodeState::Drained,
             Some(state) => state,
@@ -228,7 +228,7 @@ impl<'a> Reconciler<'a> {
 }
 
 /// Whether this node can be switched off: it has no vote in group 0, no active replica, and no claim in any group.
-fn has_finished_draining(view: &View, me: Me, replicas: &LocalReplicas) -> bool {
+fn has_finished_draining(view: &PlanView, me: Me, replicas: &LocalReplicas) -> bool {
     !view.members.membership.is_voter(&me.id)
         && !replicas.has_active()
         && view.groups_on(me.id).next().is_none()

@@ -13,12 +13,12 @@ use crate::host::replica::Replica;
 use crate::plan::decide::recovery::steps::{self, RecoveryStep};
 use crate::plan::decide::steps::{Me, Step};
 use crate::plan::stored::rows::RecoverySource;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Closes every running replica that must halt, so that it stops serving clients and peers immediately.
 ///
 /// Halting alone would be too slow: it reads the whole replica first, and a round takes only a limited number of steps.
-pub(super) fn close_replaced(groups: &dyn AnyGroups, view: &View, me: Me, replicas: &LocalReplicas) {
+pub(super) fn close_replaced(groups: &dyn AnyGroups, view: &PlanView, me: Me, replicas: &LocalReplicas) {
     for (group, held) in replicas.running() {
         let Some(row) = view.group(group) else { continue };
         if let Some(Step::Recover(RecoveryStep::Halt(group_id))) = steps::of_running(view, &row, me, held) {

@@ -13,7 +13,7 @@ use crate::erased::raft::AnyRaft;
 use crate::plan::decide::recovery::steps::Halted;
 use crate::plan::decide::steps::Held;
 use crate::plan::local::Planning;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// A joining replica that has heard from no leader within this time no longer delays other joins.
 const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,7 +88,12 @@ pub(super) struct NonVoters(BTreeMap<u64, Timestamp>);
 
 impl NonVoters {
     /// How many of these replicas are receiving a group's data, or are expected to soon. An incomplete group has no data.
-    pub(super) fn count_catching_up(&self, view: &View, replicas: &LocalReplicas, now: Timestamp) -> usize {
+    pub(super) fn count_catching_up(
+        &self,
+        view: &PlanView,
+        replicas: &LocalReplicas,
+        now: Timestamp,
+    ) -> usize {
         let mut count = 0;
         for (&group, &since) in &self.0 {
             let is_joining = replicas.knows_leader(group) || now.since(since) < LEADER_CONTACT_TIMEOUT;

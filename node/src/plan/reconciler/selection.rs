@@ -11,7 +11,7 @@ use crate::plan::decide::placing::MOVES_PER_NODE;
 use crate::plan::decide::recovery::steps::{self as recovery_steps, RecoveryStep};
 use crate::plan::decide::steps::{self, Me, Step};
 use crate::plan::stored::rows::GroupRow;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 const STEPS_PER_ROUND_MAX: usize = 512;
 
@@ -41,7 +41,7 @@ impl Selector {
     /// Selects the steps to take now. `active_joins` is the number of local replicas that are already catching up.
     pub(super) fn select(
         &self,
-        view: &View,
+        view: &PlanView,
         me: Me,
         replicas: &LocalReplicas,
         mut active_joins: usize,
@@ -82,7 +82,7 @@ impl Selector {
         self.last_taken = due.group;
         // A step that only writes a row is repeated without backoff.
         if !matches!(due.step, Step::Record(_)) {
-            self.pace.note(due.group, &due.step, now);
+            self.pace.record_attempt(due.group, &due.step, now);
         }
     }
 
@@ -99,7 +99,7 @@ fn rotation(after: u64, last: u64) -> impl Iterator<Item = u64> {
 
 /// The step that a group in the layout needs on this node, if any.
 fn step_of_planned_group(
-    view: &View,
+    view: &PlanView,
     row: &GroupRow,
     me: Me,
     replica: Option<&LocalReplica>,
@@ -118,7 +118,7 @@ fn step_of_planned_group(
 }
 
 /// The step for a group beyond the layout. The only thing to do there is to dispose of a replica with an abandoned id.
-fn step_of_former_group(view: &View, row: &GroupRow, replica: Option<&LocalReplica>) -> Option<Step> {
+fn step_of_former_group(view: &PlanView, row: &GroupRow, replica: Option<&LocalReplica>) -> Option<Step> {
     match replica? {
         LocalReplica::Running(held, _) => steps::of_removed_group(view, row, held),
         LocalReplica::Halted(halted) if row.abandoned.contains(&halted.group_id) => {

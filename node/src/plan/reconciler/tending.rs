@@ -18,7 +18,7 @@ use crate::host::replica::Replica;
 use crate::plan::decide::retirement::Retirement;
 use crate::plan::decide::steps::{Held, Step, possible_retirement};
 use crate::plan::stored::rows::{self, OPEN};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How long the members of a group may take to acknowledge a test entry, and its leader to answer a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,7 +27,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct RunningReplica<'a> {
     pub(super) node: &'a Replica,
     pub(super) groups: &'a dyn AnyGroups,
-    pub(super) view: &'a View,
+    pub(super) view: &'a PlanView,
     pub(super) group: u64,
     /// The replica's state, as read before `view` was confirmed.
     pub(super) held: &'a Held,

@@ -18,7 +18,7 @@ use crate::host::replica::Replica;
 use crate::plan::decide::recovery::steps::{RecoveryStep, inherited};
 use crate::plan::decide::steps::{Me, Step};
 use crate::plan::stored::rows::draw;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// A step on a local replica. It starts when it is first polled, and returns its group with its outcome.
 pub(super) type Action<'a> = BoxFuture<'a, (u64, Result<(), StepError>)>;
@@ -36,7 +36,7 @@ pub(super) struct RoundContext<'a> {
     pub(super) node: &'a Replica,
     pub(super) groups: &'a dyn AnyGroups,
     /// Confirmed after `replicas` were read.
-    pub(super) view: &'a View,
+    pub(super) view: &'a PlanView,
     pub(super) me: Me,
     pub(super) replicas: &'a LocalReplicas,
 }

@@ -27,7 +27,7 @@ pub(crate) enum Call {
     /// they took effect.
     Survey(Vec<PlanEdit>),
     /// Reads the group's tables.
-    Look(Look),
+    Look(TableQuery),
     /// Transfers leadership to this voter.
     Transfer(u64),
     /// Returns the [`LEFTOVERS`] row, if it exists. Release 0.4.0 does not support this call or any below it.
@@ -58,7 +58,7 @@ enum ConsistencyForm {
 
 /// A linearizable read of a group's tables.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Look {
+pub(crate) enum TableQuery {
     /// Returns the reason if the group's slots cannot move, as an `Option<String>`.
     Obstacle,
     /// Returns whether any of these slots has rows.

@@ -1,4 +1,4 @@
-//! [`View`]: the plan's rows together with the cluster's members.
+//! [`PlanView`]: the plan's rows together with the cluster's members.
 //!
 //! The rows cannot be interpreted without the members. A node's row and its claims name its store in group 0, and are
 //! *void* while that store is not a member. So removing a node from the cluster invalidates all of them in one entry.
@@ -19,7 +19,7 @@ use super::rows::{
 
 /// One node's snapshot of the plan.
 #[derive(Clone)]
-pub(crate) struct View {
+pub(crate) struct PlanView {
     /// Group 0's table.
     pub(crate) table: PlanTable,
     /// The decoded layout row of `table`.
@@ -28,7 +28,7 @@ pub(crate) struct View {
     pub(crate) members: Arc<Members>,
 }
 
-impl View {
+impl PlanView {
     /// Returns `None` if there is no plan.
     pub(crate) fn of(table: PlanTable, members: Arc<Members>) -> Option<Self> {
         let layout = Layout::of(&table)?;
@@ -42,7 +42,7 @@ impl View {
 }
 
 // Nodes.
-impl View {
+impl PlanView {
     /// The members of the cluster, in ascending order.
     pub(crate) fn node_ids(&self) -> impl Iterator<Item = u64> {
         self.members.membership.nodes().keys().copied()
@@ -76,7 +76,7 @@ impl View {
 }
 
 // Groups and their replicas.
-impl View {
+impl PlanView {
     /// The row of `group`. `None` until the driver has placed the group.
     pub(crate) fn group(&self, group: u64) -> Option<GroupRow> {
         rows::read(&self.table, (GROUP, group))
@@ -187,7 +187,7 @@ impl View {
 }
 
 // Slots.
-impl View {
+impl PlanView {
     pub(crate) fn settling(&self, group: u64) -> Option<Settling> {
         rows::read(&self.table, (SETTLING, group))
     }
@@ -237,7 +237,7 @@ impl View {
 }
 
 // Edits. Each has no effect if its row has changed since this view.
-impl View {
+impl PlanView {
     pub(crate) fn set_layout(&self, layout: &Layout) -> PlanEdit {
         layout.edit(&self.table)
     }

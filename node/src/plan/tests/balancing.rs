@@ -206,7 +206,7 @@ fn a_group_with_a_failed_replica_stays_and_a_silent_node_without_replicas_holds_
 fn nothing_changes_while_a_node_with_replicas_is_silent_or_slots_move_and_no_group_without_slots_travels() {
     let mut bench = placed(3, &vec![vec![1, 2, 3]; 2]);
     [1, 2].into_iter().for_each(|group| bench.pin(group, 1, false));
-    assert_eq!(bench.balance(&Measured { unheard: [3].into(), ..busy([1, 2], 1_000) }), []);
+    assert_eq!(bench.balance(&Measured { unavailable: [3].into(), ..busy([1, 2], 1_000) }), []);
     bench.view.layout.moves.get_or_insert_default().current =
         Some(SlotMove { first: 0, last: 0, from: 1, to: 2 });
     assert_eq!(bench.balance(&busy([1, 2], 1_000)), []);

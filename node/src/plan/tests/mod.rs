@@ -31,7 +31,7 @@ use crate::plan::stored::layout::Layout;
 use crate::plan::stored::rows::{
     self, Claim, GroupRow, LAYOUT, Members, NodeRow, NodeState, Recovering, RecoverySource, Seat, Stage,
 };
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 use crate::{LostGroup, LostState};
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -88,7 +88,7 @@ fn held(row: &GroupRow, id: u64, leader: u64) -> Held {
 }
 
 struct Bench {
-    view: View,
+    view: PlanView,
     presences: Presences,
     blockers: Blockers,
     index: u64,
@@ -104,7 +104,7 @@ impl Bench {
             is_adopted: false,
             moves: None,
         };
-        let view = View { table: PlanTable::default(), layout: layout.clone(), members: Arc::default() };
+        let view = PlanView { table: PlanTable::default(), layout: layout.clone(), members: Arc::default() };
         let mut bench = Self {
             view,
             presences: Presences { are_known: true, ..Presences::default() },
@@ -336,7 +336,7 @@ fn a_store_id_is_claimed_once_and_only_an_incomplete_group_begins_anew() {
 fn a_voter_goes_only_when_its_successor_votes_with_the_claimed_store_and_all_have_caught_up() {
     let mut bench = Bench::new(1, 4, 0);
     let moving = GroupRow { wanted: vec![1, 2, 4], ..on(&[1, 2, 3, 4]) };
-    let removable = |view: &View, row: &GroupRow, silent: u64| {
+    let removable = |view: &PlanView, row: &GroupRow, silent: u64| {
         Retirement::of(view, row).removable(|id| id != silent, |id| id == silent)
     };
     assert_eq!(
@@ -388,7 +388,7 @@ fn a_node_is_dead_only_if_no_majority_has_heard_it_for_the_whole_time() {
         (Bench::new(1, 3, 0), |minutes: u64| Timestamp::ZERO + Duration::from_secs(60 * minutes));
     let mut silences = Silences::new(&bench.view, Duration::from_secs(600), at(0));
     let dead = (0..30).find(|minute| {
-        for node in silences.note(&bench.view, |id| id != 3, at(*minute)) {
+        for node in silences.record_responses(&bench.view, |id| id != 3, at(*minute)) {
             silences.record_answers(node, *minute != 4, at(*minute));
         }
         silences.presences(&bench.view, at(*minute)).of(3) == Presence::Dead
@@ -400,20 +400,22 @@ fn a_node_is_dead_only_if_no_majority_has_heard_it_for_the_whole_time() {
 fn the_last_node_that_comes_back_from_a_partition_is_not_dead_meanwhile() {
     let bench = Bench::new(1, 5, 0);
     // The seconds at which node 4 is cut off, and at which the other voters hear it again. The leader does at 1,210.
-    for (cut, heard) in [(0, 1_210), (0, 1_100), (700, 1_210)] {
+    for (cut, pending_halts) in [(0, 1_210), (0, 1_100), (700, 1_210)] {
         let mut silences = Silences::new(&bench.view, Duration::from_secs(600), Timestamp::ZERO);
         let is_3_dead = |second: &u64| {
             let now = Timestamp::ZERO + Duration::from_secs(*second);
-            for node in
-                silences.note(&bench.view, |id| id != 3 && (id != 4 || !(cut..1_210).contains(second)), now)
-            {
-                silences.record_answers(node, node == 3 || *second < heard, now);
+            for node in silences.record_responses(
+                &bench.view,
+                |id| id != 3 && (id != 4 || !(cut..1_210).contains(second)),
+                now,
+            ) {
+                silences.record_answers(node, node == 3 || *second < pending_halts, now);
             }
             silences.presences(&bench.view, now).of(3) == Presence::Dead
         };
         let dead: Vec<u64> = (0..1_300).filter(is_3_dead).collect();
         // The voters are asked once a minute.
-        assert_eq!(dead, Vec::from_iter((600..1_210).chain(1_260..1_300)), "{cut}, {heard}");
+        assert_eq!(dead, Vec::from_iter((600..1_210).chain(1_260..1_300)), "{cut}, {pending_halts}");
     }
 }
 
@@ -425,7 +427,7 @@ fn a_return_counts_again_after_the_voters_have_heard_the_silent_node() {
     let is_3_dead = |second: &u64| {
         let now = Timestamp::ZERO + Duration::from_secs(*second);
         let is_4_up = (400..1_000).contains(second) || *second >= 2_000;
-        for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || is_4_up), now) {
+        for node in silences.record_responses(&bench.view, |id| id != 3 && (id != 4 || is_4_up), now) {
             silences.record_answers(node, node == 4 || *second >= 1_000, now);
         }
         is_4_up && silences.presences(&bench.view, now).of(3) == Presence::Dead
@@ -440,7 +442,8 @@ fn a_node_that_comes_and_goes_keeps_no_other_one_alive() {
     let is_4_up = |second: u64| second % 330 >= 310;
     let is_3_dead_beside_4 = |second: u64| {
         let now = Timestamp::ZERO + Duration::from_secs(second);
-        for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || is_4_up(second)), now) {
+        for node in silences.record_responses(&bench.view, |id| id != 3 && (id != 4 || is_4_up(second)), now)
+        {
             silences.record_answers(node, true, now);
         }
         is_4_up(second) && silences.presences(&bench.view, now).of(3) == Presence::Dead
@@ -786,7 +789,7 @@ fn found_with(checked: Checked) -> LostGroup {
         (held.group_id, held.store_id, held.last_log) =
             (Some(GROUP_ID), Some(store(101)), Some(LogId::new(2, 1, 9)));
         held.stores = (1..=3).map(|id| (id, store(100 + id))).collect();
-        held.note(checked);
+        held.record_check(checked);
     });
     let (view, removed) = (&bench.view, &BTreeMap::new());
     let findings =

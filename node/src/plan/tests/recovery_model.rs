@@ -84,7 +84,7 @@ impl<'a> Group<'a> {
             is_planned: true,
             ..HeldReplica::default()
         };
-        held.note(Checked::Read(Readable {
+        held.record_check(Checked::Read(Readable {
             store_id: store(100 + node),
             last,
             damage: None,
@@ -102,7 +102,7 @@ struct Case<'a> {
     groups: Vec<Group<'a>>,
     hazard: Option<Hazard>,
     may_be_empty: bool,
-    view: View,
+    view: PlanView,
     situations: &'a Situations,
 }
 
@@ -116,7 +116,7 @@ impl<'a> Case<'a> {
             bench.set(group.number, &on(&group.voters));
         }
         bench.set_nodes(MEMBERS, 0);
-        let mut view = View { layout: history.layout(), ..bench.view };
+        let mut view = PlanView { layout: history.layout(), ..bench.view };
         if hazard != Some(Hazard::OldVersion) {
             let membership = view.members.membership.clone().with_version(ClusterVersion::SAFE_RECOVERY);
             view.members = Arc::new(StoredMembership::new(LogId::new(1, 1, 2), membership));
@@ -130,7 +130,7 @@ impl<'a> Case<'a> {
             for (node, point) in &group.survivors {
                 let mut held = group.report(*node, point);
                 if *node == 1 && self.hazard == Some(Hazard::Unread) {
-                    held.note(Checked::NotYet);
+                    held.record_check(Checked::NotYet);
                 }
                 inventory.answers.get_mut(node).unwrap().groups.push(held);
             }
@@ -444,7 +444,7 @@ fn a_replica_that_failed_to_start_does_not_hide_a_lost_node_that_still_runs() {
         info: GroupInfo { group: 1, role: "failed".to_owned(), ..GroupInfo::default() },
         ..HeldReplica::default()
     };
-    failed.note(Checked::Unknown);
+    failed.record_check(Checked::Unknown);
     let mut inventory = cluster(3, &MEMBERS);
     inventory.answers.get_mut(&1).unwrap().groups.push(failed);
     inventory.answers.get_mut(&2).unwrap().groups.push(group.report(2, history.tip(1)));

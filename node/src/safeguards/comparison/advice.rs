@@ -116,7 +116,7 @@ fn fence_stages(node: &Replica) -> BTreeMap<u64, Stage> {
     let fences = &Comparisons::on(&node.host).fences;
     let mut stages = BTreeMap::new();
     for fence in recorded_fences(node) {
-        let Some(record) = fences.note(fence.group, fence.store_id) else { continue };
+        let Some(record) = fences.record_for(fence.group, fence.store_id) else { continue };
         // When a state is replaced, the fence is lowered first, and the record follows a moment later.
         let stage = if fence.is_raised { record.stage } else { Stage::Replaced };
         stages.insert(fence.group, stage);

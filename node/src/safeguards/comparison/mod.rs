@@ -82,7 +82,7 @@ impl Comparisons {
     }
 
     /// Answers another member's request for the hashes of `groups`.
-    pub(crate) fn tell(&self, groups: &[u64], app_version: u16) -> HashReport {
+    pub(crate) fn report(&self, groups: &[u64], app_version: u16) -> HashReport {
         let uses_table_hash = self.uses_table_hash.load(Ordering::Relaxed);
         let replicas = self.replicas.lock();
         let mut report = HashReport { app_version, groups: BTreeMap::new() };

@@ -248,7 +248,7 @@ fn log_problem(id: u64, group: u64, finding: &Finding) {
 fn add_donors(comparisons: &Comparisons, subject: &Subject, witnesses: &Witnesses<'_>) {
     let store_id = subject.raft.replica().store_id;
     let Some(fence) = subject.raft.state_fence() else { return };
-    let Some(fence_record) = comparisons.fences.note(subject.group, store_id) else { return };
+    let Some(fence_record) = comparisons.fences.record_for(subject.group, store_id) else { return };
     comparisons.fences.add_donors(subject.group, &fence, witnesses.agreeing_since(fence_record.index));
 }
 
@@ -303,7 +303,7 @@ async fn fetch_hashes(node: &Replica, address: &str, groups: &[u64]) -> Option<H
     let mut combined: Option<HashReport> = None;
     for chunk in groups.chunks(MAX_GROUPS_PER_REQUEST) {
         let answer =
-            node.host.forwarder.tell::<HashReport>(address, HASHES_PATH, &chunk, whois::WITHIN).await;
+            node.host.forwarder.post_json::<HashReport>(address, HASHES_PATH, &chunk, whois::TIMEOUT).await;
         let Found::Node(report) = answer else { break };
         match &mut combined {
             Some(earlier) if earlier.app_version == report.app_version => {

@@ -87,11 +87,11 @@ pub(crate) fn dial_report(node: &Replica) -> Report {
 /// Describes this node, if a leader's claim could stop it or keep it from bootstrapping a cluster.
 pub(crate) fn place_if_alone(node: &Replica) -> Option<Place> {
     let host = &node.host;
-    let first_start = host.rejoining.alone.first_start.borrow().clone();
+    let first_start = host.rejoining.first_start_guard.first_start.borrow().clone();
     let is_alone = match first_start {
         FirstStart::Listens => true,
         FirstStart::Waits { is_confirmed, .. } => !is_confirmed,
-        FirstStart::Over => is_sole_founder(node),
+        FirstStart::Done => is_sole_founder(node),
     };
     if !is_alone {
         return None;

@@ -271,7 +271,7 @@ impl<'a> Request<'a> {
         let last_log = self.raft.metrics().last_log;
         self.raft.wait_for(|metrics| metrics.applied >= last_log).await;
 
-        let fits = budget.lacking(self.need.purpose, self.need.bytes + budget.unflushed_bytes()) == 0;
+        let fits = budget.shortfall(self.need.purpose, self.need.bytes + budget.unflushed_bytes()) == 0;
         if !fits && env.timeout(flush_timeout, budget.flush()).await.is_err() {
             self.need.bytes += budget.unflushed_bytes();
         }

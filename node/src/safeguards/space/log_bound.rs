@@ -176,7 +176,7 @@ impl LogBound {
             let Some(raft) = replicas.get(group) else { continue };
             let metrics = raft.metrics();
             // The log of such a replica may be the last copy of its entries.
-            if metrics.misfit.is_some() || raft.state_loss().is_some() {
+            if metrics.quarantine.is_some() || raft.state_loss().is_some() {
                 continue;
             }
 
@@ -309,7 +309,7 @@ async fn checkpoint_idle_group_0(host: &Host, group_0: &Arc<dyn AnyRaft>, disk: 
     if disk.log > disk.unit
         && group_0.has_state_on_disk()
         && takes_snapshots(host)
-        && group_0.metrics().misfit.is_none()
+        && group_0.metrics().quarantine.is_none()
         && host.budget.probe().oldest_entries(disk.unit).iter().any(|(group, _)| *group == 0)
     {
         // This fails only if the replica has stopped, and then there is nothing to purge.

@@ -101,7 +101,7 @@ fn led_groups_at_limit(node: &Replica) -> BTreeSet<u64> {
 }
 
 /// Completes "the node is waiting", if any of its groups waits for disk space. Only the status of group 0 shows this.
-pub(crate) fn waits_for_room(node: &Replica) -> Option<String> {
+pub(crate) fn space_wait_reason(node: &Replica) -> Option<String> {
     if node.group().is_some() {
         return None;
     }

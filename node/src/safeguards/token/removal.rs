@@ -9,7 +9,7 @@ use std::path::Path;
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_engine::StoreId;
 
-use crate::directory::notes::{read_marker, write_marker};
+use crate::directory::markers::{read_marker, write_marker};
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 

@@ -30,7 +30,7 @@ impl TokenRequirement {
 
     /// Call this before the server starts.
     pub(crate) fn new(raft: &dyn AnyRaft, versions: Arc<Versions>, may_be_joining: bool) -> Arc<Self> {
-        raft.require_token_with_first_raise(Box::new(versions.token_comes_with()));
+        raft.require_token_with_first_raise(Box::new(versions.pending_token_version()));
         let membership_at_start = raft.metrics().membership.log_id;
         Arc::new(Self { versions, membership_at_start, may_be_joining })
     }

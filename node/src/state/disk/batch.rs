@@ -17,7 +17,7 @@ use super::records::{Meta, Position, Record, Stored};
 use super::rehash;
 use crate::base::types::NodeTypes;
 use crate::plan::stored::owned_slots::{Gate, NEEDS_TABLES, RowChange, Scope, admit};
-use crate::state::memory::machine::{execute_with, note_cut};
+use crate::state::memory::machine::{execute_with, record_cut};
 
 /// The commands passed to [`DiskApp::apply`]. A batch may be empty.
 pub struct Batch<'a, A: Protocol> {
@@ -257,7 +257,7 @@ impl<A: DiskApp> Ledger<A> {
 
     /// Records `cut` in `app`, and moves its last applied entry to that of `meta`.
     pub(super) fn pass_cut(&mut self, app: &A, cut: HistoryCut, meta: &Meta) -> Result<(), StateError> {
-        note_cut(&mut self.sessions, cut, meta);
+        record_cut(&mut self.sessions, cut, meta);
         self.position.applied = meta.last_log_id;
         let records = self.position.records(&mut self.sessions, false);
         store_with_cut(app, records, Some(cut))

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft_adapters::system::data_dir::CHECKPOINT;
 use openraft_adapters::{LogIdOf, Snapshot, SnapshotSink, StorageError};
 
-use super::verdict::Kind;
+use super::decision::Kind;
 use crate::base::requirements::NodeTypeConfig;
 
 /// Stores a checkpoint. `writer` must have been opened with its metadata.

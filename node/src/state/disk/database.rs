@@ -1,4 +1,4 @@
-//! `Database` and `View`: a [`DiskApp`] with its type erased, so that most of the library is compiled only once.
+//! `Database` and `DatabaseView`: a [`DiskApp`] with its type erased, so that most of the library is compiled only once.
 //!
 //! Also converts between a database and a snapshot. A snapshot has the same format as that of an
 //! [`App`](crate::App): the client sessions, followed by the application's data.
@@ -35,11 +35,11 @@ pub(crate) trait Database: Send + Sync {
     fn ready(&self) -> Option<BoxFuture<'static, ()>>;
     fn verify(&self) -> Result<(), StateError>;
     fn restore(&self, input: &mut dyn Read) -> Result<(), StateError>;
-    fn view(&self) -> Result<Box<dyn View + '_>, StateError>;
+    fn view(&self) -> Result<Box<dyn DatabaseView + '_>, StateError>;
 }
 
 /// A read transaction. See [`DiskApp`] for the methods that are not described here.
-pub(crate) trait View {
+pub(crate) trait DatabaseView {
     /// `None` if the database has no records yet.
     fn records(&self) -> Result<Option<Stored>, StateError>;
     fn snapshot(&self, out: &mut dyn Write) -> Result<(), StateError>;
@@ -53,7 +53,7 @@ pub(crate) trait View {
 }
 
 /// The records of a state that must have them. They are stored when it is created, so their absence is corruption.
-pub(super) fn required_records(view: &dyn View) -> Result<Stored, StateError> {
+pub(super) fn required_records(view: &dyn DatabaseView) -> Result<Stored, StateError> {
     view.records()?.ok_or_else(|| StateError::damaged("the library's records are missing"))
 }
 
@@ -97,12 +97,12 @@ impl<A: DiskApp> Database for A {
         DiskApp::restore(self, input)
     }
 
-    fn view(&self) -> Result<Box<dyn View + '_>, StateError> {
+    fn view(&self) -> Result<Box<dyn DatabaseView + '_>, StateError> {
         Ok(Box::new(ViewOf::<A>(DiskApp::view(self)?)))
     }
 }
 
-impl<A: DiskApp> View for ViewOf<A> {
+impl<A: DiskApp> DatabaseView for ViewOf<A> {
     fn records(&self) -> Result<Option<Stored>, StateError> {
         Stored::decode(A::records(&self.0)?)
     }
@@ -141,7 +141,7 @@ impl dyn Database {
 
 /// A view that can be written as a snapshot.
 pub(crate) struct Export<'a> {
-    view: Box<dyn View + 'a>,
+    view: Box<dyn DatabaseView + 'a>,
     pub(crate) position: Position,
     encoded_sessions: Vec<u8>,
 }

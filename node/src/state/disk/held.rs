@@ -88,31 +88,31 @@ impl<A: DiskApp<View: Send + Sync>> HeldView<A> {
 
 impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
     /// See [`Group::hold_view`](crate::Group::hold_view).
-    pub(crate) async fn hold(self: Arc<Self>, patience: ViewLimits) -> Result<HeldView<A>, ReadError> {
+    pub(crate) async fn hold(self: Arc<Self>, limits: ViewLimits) -> Result<HeldView<A>, ReadError> {
         let Ok(permit) = self.held_view_permits.clone().try_acquire_owned() else {
             let reason = format!("{MAX_HELD_VIEWS} views are already held, which is the limit");
             return Err(ReadError::Unavailable { reason });
         };
         self.check_memory_for_views()?;
-        self.hold_with_permit(permit, patience).await
+        self.hold_with_permit(permit, limits).await
     }
 
     /// See [`Node::hold_backup`](crate::Node::hold_backup). Once the permits for backups are taken, further
     /// backups compete with other views.
     pub(crate) async fn hold_for_backup(
         self: Arc<Self>,
-        patience: ViewLimits,
+        limits: ViewLimits,
     ) -> Result<HeldView<A>, ReadError> {
         match self.backup_permits.clone().try_acquire_owned() {
-            Ok(permit) => self.hold_with_permit(permit, patience).await,
-            Err(_) => self.hold(patience).await,
+            Ok(permit) => self.hold_with_permit(permit, limits).await,
+            Err(_) => self.hold(limits).await,
         }
     }
 
     async fn hold_with_permit(
         self: Arc<Self>,
         permit: OwnedSemaphorePermit,
-        patience: ViewLimits,
+        limits: ViewLimits,
     ) -> Result<HeldView<A>, ReadError> {
         let opening = self.on_query_thread(move |state| {
             let opened = state.current()?;
@@ -128,7 +128,7 @@ impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
         let watched_view = view.clone();
         let end_reason = EndReason::default();
         let supervisor = Supervisor {
-            patience,
+            limits,
             end_reason: end_reason.clone(),
             // The task has one reference, and each running read has another.
             is_idle: move || watched_view.strong_count() == 1,

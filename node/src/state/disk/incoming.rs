@@ -70,7 +70,7 @@ impl Sink {
     /// Fails rather than let the snapshot use up the reserve, which the log and the other states need.
     fn check_space(&self) -> Result<(), StorageError> {
         let Some(disk) = self.budget.disk() else { return Ok(()) };
-        if disk.lacking(Purpose::Checkpoint, 0) == 0 {
+        if disk.shortfall(Purpose::Checkpoint, 0) == 0 {
             return Ok(());
         }
         let reason = format!(

@@ -20,7 +20,7 @@ use super::site::{Disposal, OpenDatabase, Progress, Site, StagedState};
 use super::space::{ChangeError, RETRY_BACKOFF};
 use super::state::Predecessor;
 use super::syncing::Unsynced;
-use crate::base::threads::CHANGES;
+use crate::base::threads::APPLY;
 use crate::budget::disk::Purpose;
 
 const REPLACING: &str = "replacing";
@@ -87,7 +87,7 @@ impl<A: DiskApp> DiskMachine<A> {
         // An open predecessor disposes of its own files when it is closed. Otherwise there may be a directory
         // that could not be opened.
         if self.adopt(opened, &stored).await? == Predecessor::NotOpen {
-            CHANGES.run(false, move || site.set_others_aside(number)).await;
+            APPLY.run(false, move || site.set_others_aside(number)).await;
         }
         Ok(())
     }
@@ -98,7 +98,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let mut backoff = RETRY_BACKOFF;
         loop {
             let attempt;
-            (attempt, staged) = CHANGES.run(false, move || (staged.complete(), staged)).await;
+            (attempt, staged) = APPLY.run(false, move || (staged.complete(), staged)).await;
             let error = match attempt {
                 Ok(completed) => return Ok(completed),
                 Err(error) => error,
@@ -139,7 +139,7 @@ impl<A: DiskApp> DiskMachine<A> {
         ledger: Ledger<A>,
     ) -> Predecessor {
         // If the size cannot be read, the next sync tries again and reports the error.
-        let (size, opened) = CHANGES.run(false, move || (opened.size().ok(), opened)).await;
+        let (size, opened) = APPLY.run(false, move || (opened.size().ok(), opened)).await;
         let predecessor = self.expose_to_readers(&opened);
         self.start_table_ticker();
         self.state.gauges.record_plan(ledger.sessions.plan());
@@ -152,14 +152,14 @@ impl<A: DiskApp> DiskMachine<A> {
         self.last_sync = None;
 
         if let Some(hook) = A::AFTER_ENTERING_SERVICE {
-            let running = CHANGES.run(false, move || {
+            let running = APPLY.run(false, move || {
                 if let Err(error) = hook(opened.database().typed()) {
                     opened.reporter.failed(error);
                 }
             });
             running.await;
         }
-        self.state.gauges.note(applied_end, size);
+        self.state.gauges.record_applied(applied_end, size);
         predecessor
     }
 

@@ -21,7 +21,7 @@ use super::set_aside::{Destination, RowsOutcome};
 use super::site::{OpenDatabase, Site, StagedState};
 use super::space::{ChangeError, RETRY_BACKOFF};
 use crate::base::any_types::AnyTypes;
-use crate::base::threads::CHANGES;
+use crate::base::threads::APPLY;
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
 use crate::plan::local::departures::{Departure, Rows};
@@ -100,7 +100,7 @@ impl<A: DiskApp> DiskMachine<A> {
             return Ok((staged, OldRows::Saved));
         }
         let site = self.state.site()?;
-        let (records, staged) = CHANGES.run(false, move || (staged.records(), staged)).await;
+        let (records, staged) = APPLY.run(false, move || (staged.records(), staged)).await;
         let new_sessions = records
             .and_then(|records| records.sessions::<AnyTypes>())
             .map_err(|error| self.state.record_error(&site, SAVING, &error))?;
@@ -205,7 +205,7 @@ pub(super) async fn remove_if_safe(file: PathBuf, answer: impl Future<Output = O
     if answer.await == Some(Rows::Safe) {
         tracing::info!(file = %file.display(), "removing rows that were set aside, because their owner has them");
         // If this fails, the file merely takes up space.
-        drop(CHANGES.run(false, move || fs::remove_file(&file)).await);
+        drop(APPLY.run(false, move || fs::remove_file(&file)).await);
     }
 }
 

@@ -36,7 +36,7 @@ use super::space::ChangeError;
 use super::state::DiskState;
 use super::syncing::Unsynced;
 use super::{outgoing, rehash};
-use crate::base::threads::{CHANGES, LOOKS};
+use crate::base::threads::{APPLY, SNAPSHOTS};
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
 use crate::plan::stored::owned_slots::OWNED_SLOTS;
@@ -151,7 +151,7 @@ impl<A: DiskApp> DiskMachine<A> {
     ) -> Result<T, ChangeError> {
         let opened = self.state.current()?;
         let state = self.state.clone();
-        let changing = CHANGES.run(false, move || {
+        let changing = APPLY.run(false, move || {
             let result = opened.reporter.check().and_then(|()| work(&opened));
             let result = result.map_err(|error| state.change_failed(&opened.site, action, &error));
             (result, opened)
@@ -170,7 +170,7 @@ impl<A: DiskApp> DiskMachine<A> {
     /// strict about a log that has been rolled back.
     pub(super) async fn mark_checkpointed(&mut self) {
         if let Ok(site) = self.state.site() {
-            drop(CHANGES.run(false, move || site.place.note_checkpoint()).await);
+            drop(APPLY.run(false, move || site.place.note_checkpoint()).await);
         }
     }
 }
@@ -271,7 +271,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         let (view_opened_tx, view_opened_rx) = oneshot::channel();
         // A view must stay on the thread that opened it, so one thread both opens and hashes it.
         let hashing =
-            LOOKS.run(false, move || hash_state(&state, view_opened_tx, &comparisons, rehash_gap, group));
+            SNAPSHOTS.run(false, move || hash_state(&state, view_opened_tx, &comparisons, rehash_gap, group));
         // The core may apply further entries once this returns, so wait until the view is open.
         match select(hashing.boxed(), view_opened_rx).await {
             Either::Left((hash, _)) => ready(hash).boxed(),
@@ -413,7 +413,7 @@ impl<A: DiskApp> SnapshotAccess<NodeTypes<A>> for Transfers<A> {
         let mut lineage = Lineage::of(meta);
         lineage.record_entries(entries.runs());
 
-        let (applied, staged) = CHANGES.run(false, move || (staged.apply::<A>(&entries), staged)).await;
+        let (applied, staged) = APPLY.run(false, move || (staged.apply::<A>(&entries), staged)).await;
         let mut new_meta =
             applied.map_err(|error| site.error("applying entries to the replacement of", error))?;
         new_meta.snapshot_id = lineage.snapshot_id(new_meta.last_log_id);

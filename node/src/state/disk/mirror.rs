@@ -14,7 +14,7 @@ use openraft_adapters::system::fs::{self, File};
 use tempfile::TempDir;
 
 use super::app::Opening;
-use super::database::{Database, View};
+use super::database::{Database, DatabaseView};
 use super::error::StateError;
 use super::records::Record;
 use crate::base::any_types::AnyTypes;
@@ -138,7 +138,7 @@ impl Database for Mirrored {
         self.database.restore(input)
     }
 
-    fn view(&self) -> Result<Box<dyn View + '_>, StateError> {
+    fn view(&self) -> Result<Box<dyn DatabaseView + '_>, StateError> {
         self.database.view()
     }
 }

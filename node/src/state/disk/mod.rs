@@ -6,7 +6,7 @@
 //! | What is stored | `records` are the library's data in the database. A `checkpoint` takes the place of a snapshot |
 //! | Databases | `site` creates, opens and disposes of them, and `database` erases their type. `state` has the one that is in service |
 //! | The state machine | `machine`, with `applying`, `syncing` and `installing` |
-//! | Startup | `start` opens the database, and `verdict` decides what to do with it |
+//! | Startup | `start` opens the database, and `decision` decides what to do with it |
 //! | A full disk | `space` waits for free space, and `reopening` recovers from a failed write |
 //! | Transfers | `outgoing` streams from a read view through `chunks`. `incoming` restores into a new database |
 //! | Reads | `reader` answers queries, `sharing` lets them share a view, and `held` keeps a view between calls |
@@ -21,6 +21,7 @@ pub(crate) mod batch;
 pub(crate) mod checkpoint;
 mod chunks;
 pub(crate) mod database;
+pub(crate) mod decision;
 pub(crate) mod error;
 pub(crate) mod held;
 mod incoming;
@@ -48,4 +49,3 @@ mod syncing;
 #[cfg(test)]
 mod tests;
 mod unapplied;
-pub(crate) mod verdict;

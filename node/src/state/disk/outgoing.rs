@@ -125,13 +125,13 @@ impl<T> Producer<T> {
 /// Runs `work` on a new thread. It must open a view, and then call [`Producer::serve`].
 pub(super) async fn stream<T: Send + 'static>(
     state: &Arc<DiskState>,
-    patience: ViewLimits,
+    limits: ViewLimits,
     work: impl FnOnce(&OpenDatabase, &mut Producer<T>) -> Result<(), StateError> + Send + 'static,
 ) -> Result<(T, Source), StorageError> {
     let opened = state.current()?;
     let (started_tx, started_rx) = oneshot::channel();
     let end_reason = EndReason::default();
-    let (request_tx, server) = start_supervisor(state, &opened, patience, end_reason.clone());
+    let (request_tx, server) = start_supervisor(state, &opened, limits, end_reason.clone());
 
     let state = state.clone();
     let site = opened.site.clone();
@@ -168,7 +168,7 @@ fn run_thread<T>(
 fn start_supervisor(
     state: &Arc<DiskState>,
     opened: &OpenDatabase,
-    patience: ViewLimits,
+    limits: ViewLimits,
     end_reason: EndReason,
 ) -> (mpsc::Sender<ReadRequest>, ChunkServer) {
     let (request_tx, use_rx) = mpsc::channel(1);
@@ -176,7 +176,7 @@ fn start_supervisor(
     let is_thread_idle = Arc::new(AtomicBool::new(false));
     let idle_flag = is_thread_idle.clone();
     let supervisor = Supervisor {
-        patience,
+        limits,
         end_reason,
         is_idle: move || idle_flag.load(Ordering::Relaxed),
         use_rx,
@@ -188,7 +188,7 @@ fn start_supervisor(
 
 /// Decides when the view of a stream or of a [`HeldView`](crate::HeldView) must end.
 pub(super) struct Supervisor<R, I> {
-    pub(super) patience: ViewLimits,
+    pub(super) limits: ViewLimits,
     pub(super) end_reason: EndReason,
     /// Returns whether nobody is working with the view at the moment.
     pub(super) is_idle: I,
@@ -210,8 +210,8 @@ impl<R: Send + 'static, I: Fn() -> bool + Send + 'static> Supervisor<R, I> {
         let database_closing = opened.until_close_requested();
         let budget = opened.site.budget.clone();
         let has_changed = watch_for_changes(state);
-        let patience = self.patience;
-        let disk_endangered = budget.view_must_close(&env, patience.purpose, has_changed.clone());
+        let limits = self.limits;
+        let disk_endangered = budget.view_must_close(&env, limits.purpose, has_changed.clone());
         async move {
             // The channels stay open until the end of this block. So the reason is set before the reader sees
             // them close.
@@ -220,9 +220,9 @@ impl<R: Send + 'static, I: Fn() -> bool + Send + 'static> Supervisor<R, I> {
                 biased;
                 () = replica_closing => {}
                 () = database_closing => {}
-                () = sleep_or_pend(&env, patience.total) => {}
+                () = sleep_or_pend(&env, limits.total) => {}
                 () = disk_endangered => {
-                    tracing::warn!(?patience.purpose, "closing a view of the state, because the disk is nearly full");
+                    tracing::warn!(patience.purpose = ?limits.purpose, "closing a view of the state, because the disk is nearly full");
                     supervisor.end_reason.is_disk_full.store(true, Ordering::Relaxed);
                 }
                 () = supervisor.forward_while_used(&env, move || has_changed() && budget.is_full()) => {}
@@ -233,10 +233,10 @@ impl<R: Send + 'static, I: Fn() -> bool + Send + 'static> Supervisor<R, I> {
     /// Forwards uses of the view until either side has gone, or the view has been unused for too long. A view
     /// that `holds_needed_space` gets a shorter idle timeout.
     async fn forward_while_used(&mut self, env: &Env, holds_needed_space: impl Fn() -> bool) {
-        let interval = CHECK_INTERVAL.min(self.patience.idle);
+        let interval = CHECK_INTERVAL.min(self.limits.idle);
         let mut unused_for = Duration::ZERO;
         let mut was_idle = false;
-        while unused_for < self.patience.idle {
+        while unused_for < self.limits.idle {
             let received = env.timeout(interval, self.use_rx.recv()).await;
             match received {
                 Ok(Some(message)) => {

@@ -29,7 +29,7 @@ use crate::base::threads::{Lane, QUERY_CONCURRENCY};
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
 use crate::plan::local::keyed::{moved, without_tables};
-use crate::plan::stored::messages::Look;
+use crate::plan::stored::messages::TableQuery;
 use crate::state::{AnyState, Gauges};
 
 /// How many streams of one group may be open. Each takes a thread, a view and a 1 MiB buffer.
@@ -96,7 +96,7 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
 
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
         let key = self.state.gauges.admit::<A>(&query)?;
-        let answering = self.look(move |view| {
+        let answering = self.read_with(move |view| {
             // The slot may have moved since the query was admitted. Only the view itself can tell.
             let served = A::TABLES.and_then(|tables| tables(view).slots());
             if has_slot_left(served, key) {
@@ -111,12 +111,12 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
         A::TABLES.is_some()
     }
 
-    async fn query_slots(self: Arc<Self>, request: Look) -> Result<Vec<u8>, ReadError> {
+    async fn query_slots(self: Arc<Self>, request: TableQuery) -> Result<Vec<u8>, ReadError> {
         let Some(tables) = A::TABLES else { return without_tables(&request) };
-        if matches!(request, Look::List(_)) {
+        if matches!(request, TableQuery::List(_)) {
             self.state.gauges.check_slot(None)?;
         }
-        self.look(move |view| slots::answer::<A>(view, tables(view), request)).await?
+        self.read_with(move |view| slots::answer::<A>(view, tables(view), request)).await?
     }
 
     async fn set_aside(self: Arc<Self>, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {

@@ -19,7 +19,7 @@ use super::batch::Ledger;
 use super::machine::DiskMachine;
 use super::site::OpenDatabase;
 use super::space::{ChangeError, RETRY_BACKOFF};
-use crate::base::threads::CHANGES;
+use crate::base::threads::APPLY;
 use crate::budget::disk::Purpose;
 
 /// How many bytes of entries are replayed in one batch.
@@ -78,7 +78,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let site = self.state.site()?;
         let state = self.state.clone();
         let number = self.state_number;
-        let opening = CHANGES.run(false, move || {
+        let opening = APPLY.run(false, move || {
             site.open_from_device(number)
                 .and_then(|(opened, stored)| Ok((Arc::new(opened), Ledger::<A>::of(&stored)?)))
                 .map_err(|error| state.change_failed(&site, "opening", &error))
@@ -111,7 +111,7 @@ impl<A: DiskApp> DiskMachine<A> {
             let opened = opened.clone();
             let state = self.state.clone();
             let applying =
-                CHANGES.run(false, move || match ledger.apply(opened.database().typed(), &entries) {
+                APPLY.run(false, move || match ledger.apply(opened.database().typed(), &entries) {
                     Ok(_results) => Ok(ledger),
                     Err(error) => Err(state.change_failed(&opened.site, APPLYING, &error)),
                 });
@@ -120,7 +120,7 @@ impl<A: DiskApp> DiskMachine<A> {
 
         let opened = opened.clone();
         let state = self.state.clone();
-        let syncing = CHANGES.run(false, move || {
+        let syncing = APPLY.run(false, move || {
             opened.database().sync().map_err(|error| state.change_failed(&opened.site, "syncing", &error))
         });
         syncing.await

@@ -147,11 +147,11 @@ impl StateReporter {
     /// Whether the disk has `bytes` of free space beyond the node's reserve. Always `true` outside a running
     /// node.
     pub fn has_room(&self, bytes: u64) -> bool {
-        self.0.budget.as_ref().is_none_or(|budget| budget.lacking(Purpose::Apply, bytes) == 0)
+        self.0.budget.as_ref().is_none_or(|budget| budget.shortfall(Purpose::Apply, bytes) == 0)
     }
 
     /// See [`Budget::needs_unused_pages`].
-    pub(crate) fn is_short_of_room(&self) -> bool {
+    pub(crate) fn is_low_on_space(&self) -> bool {
         self.0.budget.as_ref().is_some_and(|budget| budget.needs_unused_pages())
     }
 

@@ -164,7 +164,7 @@ impl<A: DiskApp> ThreadRequest<A> {
 
 impl<A: DiskApp> DiskReader<A> {
     /// Calls `read` on a query thread, with a view that was opened after this call.
-    pub(crate) async fn look<T: Send + 'static>(
+    pub(crate) async fn read_with<T: Send + 'static>(
         self: Arc<Self>,
         read: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {

@@ -19,7 +19,9 @@ use super::error::StateError;
 use super::records::{RECORDS, key_of_row, row_in};
 use crate::plan::local::keyed::moved;
 use crate::plan::stored::copying::{Cursor, Position};
-use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look, Part, Sizes, Update, UpdateRequest};
+use crate::plan::stored::messages::{
+    FeedAnswer, FeedRequest, Part, Sizes, TableQuery, Update, UpdateRequest,
+};
 use crate::plan::stored::owned_slots::{Content, OWNED_SLOTS, OwnedSlots, Transit};
 
 /// The size limit for one part of an export or an update.
@@ -49,19 +51,21 @@ pub(crate) fn owned_slots_in(tables: &View) -> Result<Option<OwnedSlots>, StateE
 pub(super) fn answer<A: DiskApp>(
     view: &A::View,
     tables: &View,
-    request: Look,
+    request: TableQuery,
 ) -> Result<Result<Vec<u8>, ReadError>, StateError> {
     let encoded = match request {
-        Look::Obstacle => Some(encode_value(&resize_blocker::<A>(view, tables)?)),
-        Look::HasRows(slots) => Some(encode_value(&tables.has_rows_in(&slots)?)),
-        Look::Weigh(slots, max_bytes) => Some(encode_value(&tables.weigh_slots(&slots, max_bytes)?)),
-        Look::Export { epoch, offset } => export_frozen(tables, epoch, offset)?.as_ref().map(encode_value),
-        Look::List(listing) => list(tables, listing)?.as_ref().map(encode_value),
-        Look::HashesWrites => Some(encode_value(&uses_hash_of_writes::<A>(view, tables)?)),
-        Look::Measure(slots, cursor) => Some(encode_value(&measure(tables, &slots, &cursor)?)),
-        Look::Feed(request) => feed_events(tables, &request)?.as_ref().map(encode_value),
-        Look::FeedHas(request) => feed_has(tables, &request)?.as_ref().map(encode_value),
-        Look::Update(request) => Some(encode_value(&update(tables, request)?)),
+        TableQuery::Obstacle => Some(encode_value(&resize_blocker::<A>(view, tables)?)),
+        TableQuery::HasRows(slots) => Some(encode_value(&tables.has_rows_in(&slots)?)),
+        TableQuery::Weigh(slots, max_bytes) => Some(encode_value(&tables.weigh_slots(&slots, max_bytes)?)),
+        TableQuery::Export { epoch, offset } => {
+            export_frozen(tables, epoch, offset)?.as_ref().map(encode_value)
+        }
+        TableQuery::List(listing) => list(tables, listing)?.as_ref().map(encode_value),
+        TableQuery::HashesWrites => Some(encode_value(&uses_hash_of_writes::<A>(view, tables)?)),
+        TableQuery::Measure(slots, cursor) => Some(encode_value(&measure(tables, &slots, &cursor)?)),
+        TableQuery::Feed(request) => feed_events(tables, &request)?.as_ref().map(encode_value),
+        TableQuery::FeedHas(request) => feed_has(tables, &request)?.as_ref().map(encode_value),
+        TableQuery::Update(request) => Some(encode_value(&update(tables, request)?)),
     };
     Ok(encoded.ok_or_else(moved))
 }

@@ -51,7 +51,7 @@ impl Site {
     /// Whether more disk space may fix `error`. Few databases pass on the system's error unchanged, so while
     /// the disk is full, every error except corruption counts.
     pub(super) fn is_out_of_space(&self, error: &StateError) -> bool {
-        error.is_lack_of_room() || (!error.is_damage() && self.budget.lacking(Purpose::Apply, 0) > 0)
+        error.is_lack_of_room() || (!error.is_damage() && self.budget.shortfall(Purpose::Apply, 0) > 0)
     }
 
     /// How many more bytes must be free before `purpose` may take `bytes`.
@@ -61,13 +61,13 @@ impl Site {
     fn missing_bytes(&self, purpose: Purpose, bytes: u64) -> u64 {
         match self.opener.pool.tables.get() {
             Some(tables) if purpose == Purpose::Apply => {
-                let missing = self.budget.lacking(purpose, bytes + tables.room_for_folds());
+                let missing = self.budget.shortfall(purpose, bytes + tables.room_for_folds());
                 if missing > 0 {
                     tables.fold_all();
                 }
                 missing
             }
-            _ => self.budget.lacking(purpose, bytes),
+            _ => self.budget.shortfall(purpose, bytes),
         }
     }
 

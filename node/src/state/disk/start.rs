@@ -1,4 +1,4 @@
-//! Starts a [`DiskMachine`]: opens the newest state on disk, and carries out the [`Verdict`] on it.
+//! Starts a [`DiskMachine`]: opens the newest state on disk, and carries out the [`StartupDecision`] on it.
 //!
 //! The core may start the same machine several times: after a full disk, and after it has installed another
 //! member's snapshot in place of a lost state. So each step keeps what an earlier attempt has set up.
@@ -12,15 +12,15 @@ use openraft_storage_sled::{SledStore, StateOwner, StatePlace};
 
 use super::app::DiskApp;
 use super::checkpoint;
+use super::decision::{StartupDecision, StoreContents};
 use super::error::StateError;
 use super::incoming::Sink;
 use super::machine::DiskMachine;
 use super::records::{Position, Stored};
 use super::site::{OpenDatabase, Site};
-use super::verdict::{Surroundings, Verdict};
 use crate::base::any_types::AnyTypes;
 use crate::base::pipe::CHUNK_BYTES;
-use crate::base::threads::CHANGES;
+use crate::base::threads::APPLY;
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
 
@@ -46,35 +46,35 @@ impl<A: DiskApp> DiskMachine<A> {
         let corruption = self.open_state(&site).await?;
 
         let snapshot = self.snapshots.current();
-        let surroundings = Surroundings::new(&log, checkpoint::kind_of(snapshot.as_ref()).await);
+        let store_contents = StoreContents::new(&log, checkpoint::kind_of(snapshot.as_ref()).await);
         self.startup_checkpoint = snapshot.as_ref().map(|snapshot| snapshot.meta.clone());
         self.restore_lineage(&log);
 
-        match surroundings.judge(self.position().map(|position| position.applied)) {
-            Verdict::Continue => {}
-            Verdict::Checkpoint => {
-                if surroundings.is_outrun_by(self.applied()) {
+        match store_contents.decide(self.position().map(|position| position.applied)) {
+            StartupDecision::Continue => {}
+            StartupDecision::Checkpoint => {
+                if store_contents.is_outrun_by(self.applied()) {
                     self.mark_if_rolled_back(&site, &store).await?;
                 }
                 self.make_checkpoint().await?;
             }
-            Verdict::CatchUp => {
+            StartupDecision::CatchUp => {
                 self.sync().await?;
                 // The core must not see a checkpoint that is ahead of the state.
                 let meta = self.position().map(Position::meta);
                 self.startup_checkpoint = meta.filter(|meta| meta.last_log_id.is_some());
             }
-            Verdict::Create => self.create_empty_state(&site, corruption).await?,
-            Verdict::Import => match self.import(snapshot.expect("the verdict has seen it")).await? {
+            StartupDecision::Create => self.create_empty_state(&site, corruption).await?,
+            StartupDecision::Import => match self.import(snapshot.expect("the verdict has seen it")).await? {
                 Import::Restored => self.make_checkpoint().await?,
                 Import::SnapshotUnreadable(cause) => return self.start_without_state(cause, log.purged),
             },
-            Verdict::Lost => {
+            StartupDecision::Lost => {
                 let state_exists = self.ledger.is_some();
                 let cause = corruption.unwrap_or_else(|| site.error("opening", why_lost(state_exists)));
                 return self.start_without_state(cause, log.purged);
             }
-            Verdict::Foreign => return Err(site.error("opening", OF_ANOTHER_HISTORY)),
+            StartupDecision::Foreign => return Err(site.error("opening", OF_ANOTHER_HISTORY)),
         }
         self.mark_checkpointed().await;
         Ok(self.applied())
@@ -106,7 +106,7 @@ impl<A: DiskApp> DiskMachine<A> {
             return Ok(None);
         }
         let thread_site = site.clone();
-        match CHANGES.run(false, move || open_newest(&thread_site)).await {
+        match APPLY.run(false, move || open_newest(&thread_site)).await {
             Ok(Some((opened, stored))) => {
                 self.adopt(opened, &stored).await?;
                 Ok(None)
@@ -159,7 +159,7 @@ impl<A: DiskApp> DiskMachine<A> {
         }
         self.state.wait_for_space("creating", Purpose::Checkpoint, 0).await?;
         let thread_site = site.clone();
-        let staged = CHANGES.run(false, move || thread_site.stage(None)).await;
+        let staged = APPLY.run(false, move || thread_site.stage(None)).await;
         let staged = staged.map_err(|error| self.state.record_error(site, "creating", &error))?;
         self.install(staged).await?;
         self.startup_checkpoint = None;
@@ -208,7 +208,7 @@ impl<A: DiskApp> DiskMachine<A> {
     }
 }
 
-/// Explains [`Verdict::Lost`] to an operator.
+/// Explains [`StartupDecision::Lost`] to an operator.
 pub(crate) fn why_lost(state_exists: bool) -> String {
     let problem =
         if state_exists { "it is older than the log and the checkpoint allow" } else { "it is missing" };

@@ -152,7 +152,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let size = finishing.await?;
         self.last_sync = self.position().map(Position::meta);
         self.unsynced = Unsynced::default();
-        self.state.gauges.note(self.applied().next_index(), Some(size));
+        self.state.gauges.record_applied(self.applied().next_index(), Some(size));
         Ok(())
     }
 
@@ -222,7 +222,7 @@ impl<A: DiskApp> DiskMachine<A> {
         loop {
             self.state.wait_for_space("storing the checkpoint of", Purpose::Checkpoint, 0).await?;
             let written = checkpoint::write(self.snapshots.writer(meta)).await;
-            let ran_out_of_space = written.is_err() && site.budget.lacking(Purpose::Checkpoint, 0) > 0;
+            let ran_out_of_space = written.is_err() && site.budget.shortfall(Purpose::Checkpoint, 0) > 0;
             if !ran_out_of_space {
                 self.clear_waiting();
                 return written;

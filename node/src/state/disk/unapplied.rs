@@ -22,7 +22,7 @@ use super::last_copy::{OWNER_TIMEOUT_FOR_SNAPSHOT, OldRows, remove_if_safe};
 use super::machine::DiskMachine;
 use super::set_aside::{Destination, FileKind, hex};
 use super::site::Site;
-use crate::base::threads::CHANGES;
+use crate::base::threads::APPLY;
 use crate::budget::disk::Purpose;
 use crate::plan::local::departures::{Departure, Rows};
 
@@ -110,7 +110,7 @@ pub(super) async fn save<C: RaftTypeConfig>(
     let partial_path = destination.partial_path(FileKind::Entries);
     let max_bytes = destination.max_bytes.unwrap_or(u64::MAX);
     let written = write_entries(log, first_index, &partial_path, max_bytes).await;
-    let finishing = CHANGES.run(false, move || match written {
+    let finishing = APPLY.run(false, move || match written {
         Ok(Some(partial)) => partial.finish(&destination, first_index).map(Some),
         Ok(None) => Ok(None),
         Err(error) => {
@@ -164,7 +164,7 @@ async fn write_entries<C: RaftTypeConfig>(
         bytes_left -= lines.len() as u64;
         hasher.update(lines.as_bytes());
         let path = path.to_owned();
-        file = Some(CHANGES.run(false, move || append(file, &path, &lines)).await?);
+        file = Some(APPLY.run(false, move || append(file, &path, &lines)).await?);
     }
     Ok(file.map(|file| PartialFile { file, checksum: hasher.finalize() }))
 }

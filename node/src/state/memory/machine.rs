@@ -31,7 +31,7 @@ use openraft_engine::{
 
 use super::shared::SharedApp;
 use super::snapshots::{self, CheckContent, WriteContent};
-use crate::base::threads::{CHANGES, LOOKS};
+use crate::base::threads::{APPLY, SNAPSHOTS};
 use crate::base::types::NodeTypes;
 use crate::plan::stored::owned_slots::{Gate, NEEDS_TABLES, OWNED_SLOTS, admit};
 use crate::safeguards::comparison::gaps::Gap;
@@ -130,7 +130,8 @@ impl<A: App> AppMachine<A> {
         if let Some((context, group)) = self.of_node.clone().filter(|_| is_needed) {
             // An attempt that fills the disk would stop the logs of all groups.
             #[cfg(feature = "sled")]
-            if let Some(lacking) = super::space::lack_of_room(self.state.view().await, &context.budget).await
+            if let Some(lacking) =
+                super::space::space_shortfall(self.state.view().await, &context.budget).await
                 && let bytes @ 1.. = lacking()
             {
                 return Err(StorageError::message(
@@ -140,7 +141,7 @@ impl<A: App> AppMachine<A> {
             }
             let view = self.state.view().await;
             let writing = move || context.comparisons.fences.set_aside(group, |out| view.snapshot(out));
-            LOOKS.run(false, writing).await.map_err(|error| StorageError::new(ACTION, &error))?;
+            SNAPSHOTS.run(false, writing).await.map_err(|error| StorageError::new(ACTION, &error))?;
             self.is_set_aside = true;
         }
         Ok(())
@@ -158,7 +159,7 @@ impl<A: App> AppMachine<A> {
         (self.sessions, self.last_applied, self.is_set_aside) = (sessions, last, false);
         self.state.gauges().record_plan(self.sessions.plan());
         self.state.gauges().record_cuts(self.sessions.cuts());
-        self.state.gauges().note(last.next_index(), size);
+        self.state.gauges().record_applied(last.next_index(), size);
     }
 
     /// Applies the entries in order with `apply`, and returns what it returns.
@@ -182,7 +183,7 @@ impl<A: App> AppMachine<A> {
         let (results, size);
         (results, self.sessions, self.last_applied, size) = applying.await;
         self.state.gauges().record_plan(self.sessions.plan());
-        self.state.gauges().note(self.last_applied.next_index(), size);
+        self.state.gauges().record_applied(self.last_applied.next_index(), size);
         self.state.gauges().traffic.record_commands(results.len());
         results
     }
@@ -190,7 +191,7 @@ impl<A: App> AppMachine<A> {
 
 /// Keeps `cut` with the sessions, if snapshots of the version in `meta` have any. Otherwise other replicas would not
 /// know it.
-pub(crate) fn note_cut<C: RaftTypeConfig>(
+pub(crate) fn record_cut<C: RaftTypeConfig>(
     sessions: &mut ClientSessions<C>,
     cut: HistoryCut,
     meta: &SnapshotMetaOf<C>,
@@ -342,7 +343,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
             size.map(|size| size(state))
         });
         let size = telling.await;
-        note_cut(&mut self.sessions, cut, meta);
+        record_cut(&mut self.sessions, cut, meta);
         (self.last_applied, self.lineage) = (meta.last_log_id, Lineage::of(meta));
         while let Err(error) = self.snapshot_builder(meta.membership.clone()).await?.build().await {
             if !self.wait_if_full().await {
@@ -350,7 +351,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
             }
         }
         self.state.gauges().record_cuts(self.sessions.cuts());
-        self.state.gauges().note(self.last_applied.next_index(), size);
+        self.state.gauges().record_applied(self.last_applied.next_index(), size);
         Ok(())
     }
 
@@ -367,7 +368,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
             return ready(context.comparisons.record_hash(*group, Err(Gap::NoHash.into()))).boxed();
         };
         let view = self.state.view().await;
-        LOOKS.run(false, move || Some(hash(&view))).boxed()
+        SNAPSHOTS.run(false, move || Some(hash(&view))).boxed()
     }
 
     fn fence(&mut self, replica: Replica<u64>) -> Option<Arc<StateFence<u64>>> {
@@ -469,7 +470,7 @@ impl<A: App> SnapshotAccess<NodeTypes<A>> for Access<A> {
         attach(&self.of_node, &mut state);
         let mut lineage = Lineage::of(&meta);
         lineage.record_entries(entries.runs());
-        let applying = CHANGES.run(false, move || {
+        let applying = APPLY.run(false, move || {
             for entry in entries.iter() {
                 apply_in_session(&mut sessions, &mut state, entry);
                 if let EntryPayload::Membership(membership) = &entry.payload {

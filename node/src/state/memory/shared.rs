@@ -16,7 +16,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::base::threads::{CHANGES, Lane, QUERY_CONCURRENCY};
+use crate::base::threads::{APPLY, Lane, QUERY_CONCURRENCY};
 use crate::state::{AnyState, Gauges, OTHER_KIND, SharedState, downcast};
 
 /// How long [`SharedApp::read_soon`] waits.
@@ -54,7 +54,7 @@ impl<A: App> AnyState<A> for LockedState<A> {
         self.gauges.check_fence()?;
         self.gauges.admit::<A>(&query)?;
         self.gauges.traffic.record_query();
-        Ok(SharedApp(self).look(A::QUERY_IS_QUICK, |state| state.query(query)).await)
+        Ok(SharedApp(self).read_with(A::QUERY_IS_QUICK, |state| state.query(query)).await)
     }
 }
 
@@ -109,20 +109,20 @@ impl<A: App> SharedApp<A> {
 
     /// A clone of the state, for a snapshot.
     pub(crate) async fn view(&self) -> A {
-        self.look(Self::IS_QUICK, A::clone).await
+        self.read_with(Self::IS_QUICK, A::clone).await
     }
 
-    async fn look<T: Send + 'static>(
+    async fn read_with<T: Send + 'static>(
         &self,
         is_quick: bool,
-        look: impl FnOnce(&A) -> T + Send + 'static,
+        read: impl FnOnce(&A) -> T + Send + 'static,
     ) -> T {
         if Self::IS_QUICK {
-            return look(&self.read());
+            return read(&self.read());
         }
         let (shared, turns) = (self.clone(), self.0.turns.clone());
         // The work holds the turn, because it goes on if the caller gives up.
-        let work = move |_turn| look(&shared.read());
+        let work = move |_turn| read(&shared.read());
         if let Ok(turn) = turns.clone().try_read_owned() {
             return self.0.lane.run(is_quick, move || work(Some(turn))).await;
         }
@@ -162,13 +162,13 @@ impl<A: App> SharedApp<A> {
             let _turn = turn;
             apply(&mut shared.0.state.write())
         };
-        CHANGES.run(A::APPLY_IS_QUICK, work).await
+        APPLY.run(A::APPLY_IS_QUICK, work).await
     }
 
     /// Puts `new` in the place of the state. Dropping a large state takes long, so that happens outside the
     /// lock.
     pub(crate) async fn replace(&self, new: A) {
         let old = self.change(|state| std::mem::replace(state, new)).await;
-        CHANGES.run(false, move || drop(old)).await;
+        APPLY.run(false, move || drop(old)).await;
     }
 }

@@ -17,19 +17,19 @@ const PAUSE: Duration = Duration::from_secs(1);
 const MARGIN_BYTES: u64 = 1 << 20;
 
 /// A function that says how many bytes the disk lacks for a snapshot of `view`. `None` if that cannot be written.
-pub(super) async fn lack_of_room<A: App>(view: A, budget: &Budget) -> Option<impl Fn() -> u64> {
+pub(super) async fn space_shortfall<A: App>(view: A, budget: &Budget) -> Option<impl Fn() -> u64> {
     let counting = spawn_blocking(move || {
         let mut counter = Counter(0);
         view.snapshot(&mut counter).map(|()| counter.0)
     });
     let bytes = counting.await.ok()?.ok()?;
-    Some(move || budget.lacking(Purpose::Checkpoint, bytes + MARGIN_BYTES))
+    Some(move || budget.shortfall(Purpose::Checkpoint, bytes + MARGIN_BYTES))
 }
 
 /// Call this when a snapshot of `view` has failed. Returns `true` when there is room for it, and `false` at once if
 /// room is not what it lacks.
 pub(super) async fn wait_if_full<A: App>(view: A, group: u64, budget: &Budget, env: &Env) -> bool {
-    let Some(lacking) = lack_of_room(view, budget).await else { return false };
+    let Some(lacking) = space_shortfall(view, budget).await else { return false };
     let lacking_bytes @ 1.. = lacking() else { return false };
     tracing::error!(
         group,

@@ -33,7 +33,7 @@ struct Assignment {
 }
 
 /// What the directories show about the moves of slots.
-struct Evidence {
+struct MoveFacts {
     /// The replicas that a recovery can keep.
     usable: Vec<GroupState>,
     /// Each log after all of its readable entries, including those that a recovery cannot keep.
@@ -45,23 +45,23 @@ struct Evidence {
 
 impl SlotInventory<'_> {
     pub(super) fn find_handed_over(&self) -> SlotSet {
-        let evidence = self.gather_evidence();
+        let facts = self.gather_move_facts();
         let mut handed_over = SlotSet::default();
-        for replica in &evidence.usable {
+        for replica in &facts.usable {
             // Rows that it still has but has stopped serving, if no usable replica serves them at their epoch or later.
-            handed_over = &handed_over | &evidence.served.lacking(&replica.slots.copies);
-            handed_over = &handed_over | &evidence.given_away_later(replica);
+            handed_over = &handed_over | &facts.served.lacking(&replica.slots.copies);
+            handed_over = &handed_over | &facts.given_away_later(replica);
         }
-        for end in &evidence.log_ends {
-            handed_over = &handed_over | &evidence.arrived_too_late(end);
+        for end in &facts.log_ends {
+            handed_over = &handed_over | &facts.arrived_too_late(end);
         }
         for log in self.dirs.iter().flat_map(|dir| &dir.groups) {
-            handed_over = &handed_over | &evidence.seen_moving_in(log);
+            handed_over = &handed_over | &facts.seen_moving_in(log);
         }
         handed_over
     }
 
-    fn gather_evidence(&self) -> Evidence {
+    fn gather_move_facts(&self) -> MoveFacts {
         let mut usable = Vec::new();
         let mut served = Epochs::empty();
         for (group, replica) in self.replicas.iter().flatten() {
@@ -76,7 +76,7 @@ impl SlotInventory<'_> {
                 log_ends.push(GroupState { group: log.group, slots });
             }
         }
-        Evidence { usable, log_ends, assignments: self.assignments(), served }
+        MoveFacts { usable, log_ends, assignments: self.assignments(), served }
     }
 
     /// Every assignment of slots that the directories know.
@@ -96,7 +96,7 @@ impl SlotInventory<'_> {
     }
 }
 
-impl Evidence {
+impl MoveFacts {
     /// The slots that `replica` serves, and that no usable replica serves in a later epoch.
     fn last_served_by(&self, replica: &GroupState) -> SlotSet {
         self.served.not_newer_than(replica.slots.epoch, &replica.slots.served)

@@ -7,7 +7,7 @@ use openraft_client::SlotSet;
 use openraft_engine::{LogId, LogIdOptionExt};
 
 use super::epochs::Epochs;
-use super::replica::{Replica, Replicas, SlotState};
+use super::replica::{KeptReplica, KeptReplicas, SlotState};
 use crate::base::requirements::GROUP;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
@@ -25,7 +25,7 @@ pub(in crate::offline::recovery) struct SlotInventory<'a> {
     /// For each directory, the plan that keeps its own logs, with `dirs` as the sources.
     pub(in crate::offline::recovery) plans: Vec<RecoveryPlan>,
     /// What each of those plans keeps: the *usable* replicas.
-    pub(super) replicas: Vec<Replicas<'a>>,
+    pub(super) replicas: Vec<KeptReplicas<'a>>,
     /// What each group has until it checks keys. Empty if no directory says.
     pub(super) first_slots: BTreeMap<u64, SlotSet>,
     /// The latest epoch in any directory. `None` if none of them knows of keys.
@@ -40,7 +40,7 @@ impl<'a> SlotInventory<'a> {
         let mut replicas = Vec::new();
         for dir in dirs {
             let plan = RecoveryPlan::within_own_logs(dir, dirs);
-            replicas.push(Replica::all(dir, dirs, &plan));
+            replicas.push(KeptReplica::all(dir, dirs, &plan));
             plans.push(plan);
         }
         let epoch = latest_epoch(&replicas);
@@ -65,7 +65,7 @@ impl<'a> SlotInventory<'a> {
     }
 
     /// `None` if its table is unknown, and slots may have moved.
-    pub(super) fn state_of(&self, replica: &Replica<'_>) -> Option<SlotState> {
+    pub(super) fn state_of(&self, replica: &KeptReplica<'_>) -> Option<SlotState> {
         let group = replica.group();
         match replica.table() {
             Some(table) => Some(self.state_in(group, table)),
@@ -81,7 +81,7 @@ impl<'a> SlotInventory<'a> {
     }
 
     /// The slots of those `replicas` for which they are known.
-    pub(super) fn states_of(&self, replicas: &Replicas<'_>) -> BTreeMap<u64, SlotState> {
+    pub(super) fn states_of(&self, replicas: &KeptReplicas<'_>) -> BTreeMap<u64, SlotState> {
         let mut states = BTreeMap::new();
         for (group, replica) in replicas {
             if let Some(state) = self.state_of(replica) {
@@ -92,7 +92,7 @@ impl<'a> SlotInventory<'a> {
     }
 
     /// How the new cluster will assign the slots, if it has the replicas `kept`.
-    pub(super) fn ownership(&self, kept: &Replicas<'_>) -> Ownership {
+    pub(super) fn ownership(&self, kept: &KeptReplicas<'_>) -> Ownership {
         let mut groups = BTreeMap::new();
         for (group, replica) in kept {
             if let Some(slots) = replica.table().and_then(recorded_slots) {
@@ -111,7 +111,7 @@ impl<'a> SlotInventory<'a> {
     /// Whether `log` may have writes up to `last` that `kept`, the new cluster's replica of that group, lacks.
     pub(super) fn may_add_writes(
         &self,
-        kept: Option<&Replica<'_>>,
+        kept: Option<&KeptReplica<'_>>,
         log: &GroupExamination,
         last: LogId<u64>,
     ) -> bool {
@@ -135,7 +135,7 @@ impl<'a> SlotInventory<'a> {
     }
 
     /// The longest log of `group` that continues `kept` without an application write.
-    fn continuation(&self, group: u64, kept: Option<&Replica<'_>>) -> Option<&'a GroupExamination> {
+    fn continuation(&self, group: u64, kept: Option<&KeptReplica<'_>>) -> Option<&'a GroupExamination> {
         let kept_log = kept.map(|kept| kept.found);
         let last_kept = kept.map(|kept| kept.last);
         let without_writes = self.logs_of(group).filter(|log| log.adds_no_writes(kept_log, last_kept));
@@ -146,8 +146,8 @@ impl<'a> SlotInventory<'a> {
     ///
     /// That can be later than the epoch of the kept copy, because entries that the recovery does not keep may have
     /// moved the rows, or left them alone, without writing to them.
-    pub(super) fn reached_epochs(&self, kept: &Replicas<'_>) -> Epochs {
-        let groups: BTreeSet<u64> = self.replicas.iter().flat_map(Replicas::keys).copied().collect();
+    pub(super) fn reached_epochs(&self, kept: &KeptReplicas<'_>) -> Epochs {
+        let groups: BTreeSet<u64> = self.replicas.iter().flat_map(KeptReplicas::keys).copied().collect();
         let mut continuations = Vec::new();
         for group in groups {
             if group != GROUP {
@@ -169,7 +169,7 @@ impl<'a> SlotInventory<'a> {
     }
 
     /// The slots of `group` at the end of `kept`, and after each change in its [continuation](Self::continuation).
-    fn later_states(&self, group: u64, kept: Option<&Replica<'_>>) -> Option<Vec<SlotState>> {
+    fn later_states(&self, group: u64, kept: Option<&KeptReplica<'_>>) -> Option<Vec<SlotState>> {
         let mut replay = match kept {
             Some(kept) => kept.replay.clone()?,
             None => Replay::empty(),
@@ -205,7 +205,7 @@ fn follow_rows(states: &[SlotState], epochs: &mut Epochs) -> bool {
 }
 
 /// The table of group 0, which has the plan.
-pub(super) fn plan_table<'r>(replicas: &'r Replicas<'_>) -> Option<&'r PlanTable> {
+pub(super) fn plan_table<'r>(replicas: &'r KeptReplicas<'_>) -> Option<&'r PlanTable> {
     replicas.get(&GROUP)?.table()
 }
 
@@ -223,10 +223,10 @@ fn recorded_slots(table: &PlanTable) -> Option<GroupSlots> {
 }
 
 /// The latest epoch in any group or plan of the `directories`. `None` if none of them checks keys.
-fn latest_epoch(directories: &[Replicas<'_>]) -> Option<u64> {
+fn latest_epoch(directories: &[KeptReplicas<'_>]) -> Option<u64> {
     let mut latest = None;
     for replicas in directories {
-        for table in replicas.values().filter_map(Replica::table) {
+        for table in replicas.values().filter_map(KeptReplica::table) {
             latest = latest.max(SlotState::in_table(table).map(|state| state.epoch));
         }
         if let Some((_, epoch)) = plan_table(replicas).and_then(first_slots) {
@@ -237,7 +237,7 @@ fn latest_epoch(directories: &[Replicas<'_>]) -> Option<u64> {
 }
 
 /// The slots that each group began with, in a cluster in which some group or plan checks keys.
-fn find_first_slots(directories: &[Replicas<'_>]) -> BTreeMap<u64, SlotSet> {
+fn find_first_slots(directories: &[KeptReplicas<'_>]) -> BTreeMap<u64, SlotSet> {
     let plans: Vec<&PlanTable> = directories.iter().filter_map(plan_table).collect();
     if let Some((slots, _)) = plans.iter().copied().find_map(first_slots) {
         return slots;

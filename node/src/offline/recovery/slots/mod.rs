@@ -24,5 +24,5 @@ mod report;
 
 pub(super) use self::inventory::SlotInventory;
 pub(super) use self::older::plans_that_keep_rows;
-pub(super) use self::replica::{Replica, Replicas};
+pub(super) use self::replica::{KeptReplica, KeptReplicas};
 pub(super) use self::report::SlotReport;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use openraft_client::SlotSet;
 
 use super::inventory::{SlotInventory, fixed_slots};
-use super::replica::{Replica, Replicas};
+use super::replica::{KeptReplica, KeptReplicas};
 use super::report::SlotReport;
 use crate::offline::examination::Examination;
 use crate::offline::recovery::plan::{GroupPlan, RecoveryPlan};
@@ -24,7 +24,7 @@ pub(in crate::offline::recovery) fn plans_that_keep_rows(
     let target_index = dirs.len();
     dirs.push(target);
     let inventory = SlotInventory::of(&dirs);
-    let mut kept = Replica::all(target, sources, &RecoveryPlan::of(target, sources));
+    let mut kept = KeptReplica::all(target, sources, &RecoveryPlan::of(target, sources));
 
     let mut plans = BTreeMap::new();
     for (group, dir_index) in inventory.prefer_older(target, &mut kept, target_index) {
@@ -42,7 +42,7 @@ pub(in crate::offline::recovery) fn plans_that_keep_rows(
 struct Candidate<'a> {
     /// The index of its directory in the inventory.
     dir_index: usize,
-    replica: Replica<'a>,
+    replica: KeptReplica<'a>,
 }
 
 /// A candidate that loses less than the replica that it replaces.
@@ -58,7 +58,7 @@ impl<'a> SlotInventory<'a> {
     pub(in crate::offline::recovery) fn prefer_older(
         &self,
         target: &Examination,
-        kept: &mut Replicas<'a>,
+        kept: &mut KeptReplicas<'a>,
         first_dir_index: usize,
     ) -> BTreeMap<u64, usize> {
         let mut report = self.report(target, kept);
@@ -77,8 +77,8 @@ impl<'a> SlotInventory<'a> {
     pub(in crate::offline::recovery) fn gained_slots(
         &self,
         target: &Examination,
-        before: &Replicas<'_>,
-        after: &Replicas<'_>,
+        before: &KeptReplicas<'_>,
+        after: &KeptReplicas<'_>,
     ) -> SlotSet {
         let report_before = self.report(target, before);
         let saved = self.report(target, after).saved_from(&report_before);
@@ -89,7 +89,7 @@ impl<'a> SlotInventory<'a> {
     fn next_improvement(
         &self,
         target: &Examination,
-        kept: &Replicas<'a>,
+        kept: &KeptReplicas<'a>,
         report: &SlotReport,
         first_dir_index: usize,
     ) -> Option<Improvement<'a>> {
@@ -122,7 +122,7 @@ impl<'a> SlotInventory<'a> {
     fn candidates(
         &self,
         target: &Examination,
-        kept: &Replicas<'a>,
+        kept: &KeptReplicas<'a>,
         lost: &SlotSet,
         first_dir_index: usize,
     ) -> Vec<Candidate<'a>> {
@@ -145,12 +145,12 @@ impl<'a> SlotInventory<'a> {
         candidates
     }
 
-    fn has_rows_of(&self, replica: &Replica<'_>, slots: &SlotSet) -> bool {
+    fn has_rows_of(&self, replica: &KeptReplica<'_>, slots: &SlotSet) -> bool {
         self.state_of(replica).is_some_and(|state| !(&state.copies.slots() & slots).is_empty())
     }
 
     /// Whether `later` only continues `older` with entries that have no writes.
-    fn may_replace(&self, older: &Replica<'_>, later: &Replica<'_>) -> bool {
+    fn may_replace(&self, older: &KeptReplica<'_>, later: &KeptReplica<'_>) -> bool {
         later.last > older.last
             && later.found.is_of_same_group(older.found)
             && !self.may_add_writes(Some(older), later.found, later.last)
@@ -158,7 +158,7 @@ impl<'a> SlotInventory<'a> {
 
     /// Whether replacing the replica of `group` leaves any slot that it held with older rows than before.
     /// Reports do not show that for a slot that is lost either way.
-    fn makes_rows_older(&self, group: u64, before: &Replicas<'_>, after: &Replicas<'_>) -> bool {
+    fn makes_rows_older(&self, group: u64, before: &KeptReplicas<'_>, after: &KeptReplicas<'_>) -> bool {
         let Some(displaced) = before.get(&group).and_then(|replica| self.state_of(replica)) else {
             // Its slots are unknown, so assume the worst.
             return true;
@@ -173,14 +173,19 @@ impl<'a> SlotInventory<'a> {
     }
 
     /// Whether the replicas `after` leave slots in their first group that those `before` serve from another one.
-    fn takes_slots_back(&self, before: &Replicas<'_>, after: &Replicas<'_>) -> bool {
+    fn takes_slots_back(&self, before: &KeptReplicas<'_>, after: &KeptReplicas<'_>) -> bool {
         let newly_fixed = &fixed_slots(&self.ownership(after)) - &fixed_slots(&self.ownership(before));
         let states = self.states_of(after);
         states.values().any(|state| state.checks_keys && !(&state.copies.slots() & &newly_fixed).is_empty())
     }
 
     /// Those of `slots` that have later rows `after` than `before`. Reports do not show that either if the slot stays lost.
-    fn with_newer_rows(&self, slots: &SlotSet, before: &Replicas<'_>, after: &Replicas<'_>) -> SlotSet {
+    fn with_newer_rows(
+        &self,
+        slots: &SlotSet,
+        before: &KeptReplicas<'_>,
+        after: &KeptReplicas<'_>,
+    ) -> SlotSet {
         self.reached_epochs(after).ahead_of(&self.reached_epochs(before), slots)
     }
 }

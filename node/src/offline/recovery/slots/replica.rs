@@ -17,7 +17,7 @@ use crate::plan::stored::rows;
 
 /// A replica as a recovery would leave it.
 #[derive(Clone)]
-pub(in crate::offline::recovery) struct Replica<'a> {
+pub(in crate::offline::recovery) struct KeptReplica<'a> {
     pub(in crate::offline::recovery) found: &'a GroupExamination,
     /// The last entry that the recovery keeps.
     pub(in crate::offline::recovery) last: LogId<u64>,
@@ -26,16 +26,16 @@ pub(in crate::offline::recovery) struct Replica<'a> {
 }
 
 /// At most one replica of each group.
-pub(in crate::offline::recovery) type Replicas<'a> = BTreeMap<u64, Replica<'a>>;
+pub(in crate::offline::recovery) type KeptReplicas<'a> = BTreeMap<u64, KeptReplica<'a>>;
 
-impl<'a> Replica<'a> {
+impl<'a> KeptReplica<'a> {
     /// The replicas that `plan` keeps in the directory `dir`. The plan was made with these `sources`.
     pub(in crate::offline::recovery) fn all(
         dir: &'a Examination,
         sources: &[&Examination],
         plan: &RecoveryPlan,
-    ) -> Replicas<'a> {
-        let mut replicas = Replicas::new();
+    ) -> KeptReplicas<'a> {
+        let mut replicas = KeptReplicas::new();
         for found in &dir.groups {
             if let Some(GroupPlan::Kept(kept)) = plan.groups.get(&found.group) {
                 let replay = replay_kept_entries(found, sources, kept);
@@ -59,7 +59,7 @@ impl<'a> Replica<'a> {
     }
 
     /// Whether both are the same files, kept up to the same entry.
-    pub(super) fn is_same_as(&self, other: &Replica<'_>) -> bool {
+    pub(super) fn is_same_as(&self, other: &KeptReplica<'_>) -> bool {
         std::ptr::eq(self.found, other.found) && self.last == other.last
     }
 

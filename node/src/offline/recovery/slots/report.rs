@@ -9,7 +9,7 @@ use openraft_client::SlotSet;
 
 use super::epochs::Epochs;
 use super::inventory::{SlotInventory, fixed_slots, plan_table};
-use super::replica::{Replica, Replicas, SlotState};
+use super::replica::{KeptReplica, KeptReplicas, SlotState};
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::offline::examination::Examination;
@@ -102,7 +102,7 @@ impl SlotInventory<'_> {
     pub(in crate::offline::recovery) fn report(
         &self,
         target: &Examination,
-        kept: &Replicas<'_>,
+        kept: &KeptReplicas<'_>,
     ) -> SlotReport {
         let mut report = SlotReport::default();
         if self.epoch.is_none() {
@@ -140,7 +140,7 @@ impl SlotInventory<'_> {
     }
 
     /// The groups of which some replica's slots are unknown. `states` has the known slots of the `kept` replicas.
-    fn unread_groups(&self, kept: &Replicas<'_>, states: &BTreeMap<u64, SlotState>) -> BTreeSet<u64> {
+    fn unread_groups(&self, kept: &KeptReplicas<'_>, states: &BTreeMap<u64, SlotState>) -> BTreeSet<u64> {
         let mut unread = BTreeSet::new();
         for (group, replica) in self.replicas.iter().flatten() {
             if self.state_of(replica).is_none() {
@@ -164,7 +164,7 @@ fn has_unchecked_group(states: &BTreeMap<u64, SlotState>) -> bool {
 /// The cluster that a recovery would create from one choice of replicas.
 struct NewCluster<'a> {
     inventory: &'a SlotInventory<'a>,
-    kept: &'a Replicas<'a>,
+    kept: &'a KeptReplicas<'a>,
     /// The slots of every kept replica.
     states: BTreeMap<u64, SlotState>,
     /// The owned slots of those kept replicas that check keys.
@@ -180,7 +180,7 @@ struct NewCluster<'a> {
 impl<'a> NewCluster<'a> {
     fn of(
         inventory: &'a SlotInventory<'a>,
-        kept: &'a Replicas<'a>,
+        kept: &'a KeptReplicas<'a>,
         states: BTreeMap<u64, SlotState>,
     ) -> Self {
         debug_assert!(states.keys().eq(kept.keys()), "the slots of every kept replica must be known");
@@ -189,7 +189,7 @@ impl<'a> NewCluster<'a> {
             inventory,
             kept,
             states,
-            owners: kept.values().filter_map(Replica::owned_slots).collect(),
+            owners: kept.values().filter_map(KeptReplica::owned_slots).collect(),
             epochs: Epochs::of_owners(&ownership),
             reached: inventory.reached_epochs(kept),
             fixed: fixed_slots(&ownership),
@@ -200,7 +200,7 @@ impl<'a> NewCluster<'a> {
     fn compare_with(
         &self,
         dir: &Examination,
-        replicas: &Replicas<'_>,
+        replicas: &KeptReplicas<'_>,
         is_target: bool,
         report: &mut SlotReport,
     ) {
@@ -231,7 +231,7 @@ impl<'a> NewCluster<'a> {
     }
 
     /// The [`lost`](SlotReport::lost) slots of one replica.
-    fn lost_slots(&self, replica: &Replica<'_>) -> SlotSet {
+    fn lost_slots(&self, replica: &KeptReplica<'_>) -> SlotSet {
         let Some(state) = self.inventory.state_of(replica) else {
             return SlotSet::default();
         };
@@ -243,7 +243,7 @@ impl<'a> NewCluster<'a> {
     }
 
     /// The slots to which `replica`, whose slots are `state`, may have applied writes that this cluster lacks.
-    fn with_lost_writes(&self, replica: &Replica<'_>, state: &SlotState) -> SlotSet {
+    fn with_lost_writes(&self, replica: &KeptReplica<'_>, state: &SlotState) -> SlotSet {
         let group = replica.group();
         let kept = self.kept.get(&group);
         if self.inventory.may_add_writes(kept, replica.found, replica.last) {
@@ -259,7 +259,7 @@ impl<'a> NewCluster<'a> {
     }
 
     /// The [`dropped`](SlotReport::dropped) slots of one replica.
-    fn dropped_slots(&self, replica: &Replica<'_>) -> SlotSet {
+    fn dropped_slots(&self, replica: &KeptReplica<'_>) -> SlotSet {
         let deleted = replica.pending_deletions();
         let present = self.inventory.state_of(replica).map(|state| state.copies.slots()).unwrap_or_default();
         let superseded = replica.superseded(&self.owners, &(&present | &deleted.slots()));

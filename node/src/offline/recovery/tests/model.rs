@@ -111,9 +111,9 @@ impl Replica {
             if !self.can_read(log_id.index) {
                 found.history.no_writes_from = log_id.index + 1;
             } else if log_id.index > self.last_true {
-                found.history.note(&write_entry(*log_id));
+                found.history.record_entry(&write_entry(*log_id));
             } else {
-                found.history.note(&history.point(self.group, log_id.index).entry);
+                found.history.record_entry(&history.point(self.group, log_id.index).entry);
             }
         }
         if self.corrupt_entries.is_empty() { found } else { found.damaged(self.corrupt_entries.clone()) }

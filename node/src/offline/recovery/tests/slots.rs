@@ -42,7 +42,7 @@ impl Log {
         let edits = PlanEdit::encode(&[self.1.edit(OWNED_SLOTS, Some(codec::encode_value(&self.2)))]);
         let log_id = self.next();
         self.1.apply(log_id.index, &edits);
-        self.0.history.note(&Entry::changing_plan(log_id, edits.into()));
+        self.0.history.record_entry(&Entry::changing_plan(log_id, edits.into()));
         self
     }
 
@@ -52,13 +52,13 @@ impl Log {
         change(&mut proposed);
         let edit = PlanTable::default().edit(OWNED_SLOTS, Some(codec::encode_value(&proposed)));
         let entry = Entry::changing_plan(self.next(), PlanEdit::encode(&[edit]).into());
-        self.0.history.note(&entry);
+        self.0.history.record_entry(&entry);
         self
     }
 
     fn write(mut self) -> Self {
         let entry = Entry::new(self.next(), EntryPayload::Normal(codec::decode_value(&[]).unwrap()));
-        self.0.history.note(&entry);
+        self.0.history.record_entry(&entry);
         self
     }
 

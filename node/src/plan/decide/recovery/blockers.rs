@@ -84,7 +84,7 @@ fn unaccounted_replica(facts: &GroupFacts<'_>, row: &GroupRow) -> Option<String>
 
 fn is_accounted_for(facts: &GroupFacts<'_>, row: &GroupRow, node: u64, held: &HeldReplica) -> bool {
     let is_claimed = facts.is_claimed(row, node, held);
-    let is_survivor = is_claimed && held.takes_part();
+    let is_survivor = is_claimed && held.is_active_member();
     let has_current_id = held.group_id.is_some() && held.group_id == row.id();
     // The recovery also halts a replica that its group has removed.
     let was_removed = has_current_id && !is_claimed && row.seat(node).is_none();
@@ -145,5 +145,5 @@ fn runs_replica(answer: &NodeInventory, group: u64, group_id: Option<ClusterId>)
     answer
         .groups
         .iter()
-        .any(|held| held.info.group == group && held.group_id == group_id && held.takes_part())
+        .any(|held| held.info.group == group && held.group_id == group_id && held.is_active_member())
 }

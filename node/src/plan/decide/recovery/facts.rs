@@ -12,7 +12,7 @@ use crate::cluster::node_inventory::{Checked, HeldReplica, NodeInventory};
 use crate::host::quarantine::Quarantine;
 use crate::host::role::ReplicaRole;
 use crate::plan::stored::rows::GroupRow;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Whether a group can be recovered, with the explanation for the operator.
 pub(super) struct Assessment {
@@ -32,7 +32,7 @@ impl Assessment {
 
 /// [`Findings`](super::findings::Findings), narrowed to one group number.
 pub(super) struct GroupFacts<'a> {
-    pub(super) view: &'a View,
+    pub(super) view: &'a PlanView,
     pub(super) cluster: ClusterId,
     pub(super) inventory: &'a Inventory,
     pub(super) removed: &'a BTreeMap<u64, Option<NodeInventory>>,

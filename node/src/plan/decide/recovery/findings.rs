@@ -20,11 +20,11 @@ use super::{blockers, progress, survivors};
 use crate::cluster::inventory::{FoundGroup, Inventory};
 use crate::cluster::node_inventory::NodeInventory;
 use crate::plan::stored::rows::{GroupRow, Recovering};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Everything that was gathered to judge a request.
 pub(crate) struct Findings<'a> {
-    pub(crate) view: &'a View,
+    pub(crate) view: &'a PlanView,
     pub(crate) cluster: ClusterId,
     /// The answers of the cluster's members.
     pub(crate) inventory: &'a Inventory,
@@ -121,7 +121,7 @@ fn assess(facts: &GroupFacts<'_>, row: &mut GroupRow) -> Assessment {
 }
 
 /// Once slots have moved, a recovery may have to return them or set their rows aside. Release 0.4.0 can do neither.
-fn refusal_unless_upgraded(view: &View) -> Option<Assessment> {
+fn refusal_unless_upgraded(view: &PlanView) -> Option<Assessment> {
     if view.layout.epoch() == 0 || view.members.membership.version() >= ClusterVersion::SAFE_RECOVERY {
         return None;
     }

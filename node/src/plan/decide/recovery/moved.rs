@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use openraft_client::SlotSet;
 
 use super::lost::LostGroup;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How the rows of a survivor differ from the slots that the plan gives its group.
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub(super) struct SlotDifference {
 }
 
 /// Compares the plan with a survivor of `group` that has the rows of the `stored` slots.
-pub(super) fn compare(view: &View, group: u64, stored: &SlotSet) -> SlotDifference {
+pub(super) fn compare(view: &PlanView, group: u64, stored: &SlotSet) -> SlotDifference {
     let layout = &view.layout;
     if layout.epoch() == 0 {
         // No slot has ever moved.
@@ -37,7 +37,7 @@ pub(super) fn compare(view: &View, group: u64, stored: &SlotSet) -> SlotDifferen
 /// Extends the detail of each group that has missing or leftover slots.
 ///
 /// The groups are explained together, because one group's leftovers may be the rows that another is missing.
-pub(super) fn explain<'a>(view: &View, groups: impl Iterator<Item = &'a mut LostGroup>) {
+pub(super) fn explain<'a>(view: &PlanView, groups: impl Iterator<Item = &'a mut LostGroup>) {
     let affected: Vec<&mut LostGroup> =
         groups.filter(|lost| !lost.missing_slots.is_empty() || !lost.leftover_slots.is_empty()).collect();
     let leftovers: Vec<Leftovers> = affected
@@ -57,7 +57,7 @@ struct Leftovers {
 }
 
 /// Mentions each missing slot once: as available in another group, as moving, or as lost.
-fn explain_missing(view: &View, lost: &mut LostGroup, leftovers: &[Leftovers]) {
+fn explain_missing(view: &PlanView, lost: &mut LostGroup, leftovers: &[Leftovers]) {
     let mut unexplained = lost.missing_slots.clone();
     for Leftovers { group: other, slots } in leftovers {
         let available = slots & &unexplained;

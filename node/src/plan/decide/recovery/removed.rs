@@ -10,10 +10,10 @@ use openraft_engine::StoreId;
 use crate::cluster::inventory::Inventory;
 use crate::cluster::node_inventory::{HeldReplica, NodeInventory};
 use crate::plan::stored::rows::NodeRow;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Every removed node that is still a member of a group, paired with each address at which it may be running.
-pub(crate) fn addresses(view: &View, inventory: &Inventory) -> BTreeSet<(u64, String)> {
+pub(crate) fn addresses(view: &PlanView, inventory: &Inventory) -> BTreeSet<(u64, String)> {
     let mut removed_nodes = BTreeSet::new();
     for (_, row) in view.groups() {
         let void_seats = row.seats.iter().filter(|seat| view.is_void(&row, seat));
@@ -33,7 +33,7 @@ pub(crate) fn addresses(view: &View, inventory: &Inventory) -> BTreeSet<(u64, St
 ///
 /// If another machine has joined under the same id, the plan has that machine's address. Earlier addresses then remain only
 /// in the memberships of the replicas in `inventory`.
-pub(super) fn addresses_of(view: &View, inventory: &Inventory, node: u64) -> Vec<String> {
+pub(super) fn addresses_of(view: &PlanView, inventory: &Inventory, node: u64) -> Vec<String> {
     let replicas = inventory.answers.values().flat_map(|answer| &answer.groups);
     let mut addresses: BTreeSet<String> =
         replicas.filter_map(|held| held.elsewhere.get(&node)).cloned().collect();
@@ -45,14 +45,14 @@ pub(super) fn addresses_of(view: &View, inventory: &Inventory, node: u64) -> Vec
     addresses.into_iter().collect()
 }
 
-fn describes_removed_machine(view: &View, node: u64, node_row: &NodeRow) -> bool {
+fn describes_removed_machine(view: &PlanView, node: u64, node_row: &NodeRow) -> bool {
     view.store_of(node) != Some(node_row.store)
 }
 
 /// Whether the plan has the address of the machine that ran `node` with `node_store` in group 0.
 ///
 /// If that store is unknown, the plan's address counts unless it belongs to a current member that has reused the id.
-pub(super) fn plan_knows_address(view: &View, node: u64, node_store: Option<StoreId>) -> bool {
+pub(super) fn plan_knows_address(view: &PlanView, node: u64, node_store: Option<StoreId>) -> bool {
     let Some(node_row) = view.last_row_of(node) else {
         return false;
     };

@@ -17,7 +17,7 @@ use openraft_multi::HaltedReplica;
 use super::ranking::{self, Candidate};
 use crate::plan::decide::steps::{self, Held, Me, Step};
 use crate::plan::stored::rows::{GroupRow, NodeState, Recovering, RecoverySource, Stage};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// With this many voters, a recovered group no longer needs the replaced replicas as a fallback.
 const SAFE_VOTER_COUNT: u8 = 2;
@@ -72,7 +72,7 @@ pub(crate) enum SourceChoice {
     NoData,
 }
 
-pub(crate) fn choose_source(view: &View, row: &GroupRow, recovery: &Recovering) -> SourceChoice {
+pub(crate) fn choose_source(view: &PlanView, row: &GroupRow, recovery: &Recovering) -> SourceChoice {
     let mut unreported = Vec::new();
     let mut candidates = Vec::new();
     for (node, store) in view.claimants(row) {
@@ -97,7 +97,7 @@ pub(crate) fn choose_source(view: &View, row: &GroupRow, recovery: &Recovering) 
 
 /// The last readable entry that `node` has reported for its claimed replica, if any.
 pub(super) fn reported_by(
-    view: &View,
+    view: &PlanView,
     row: &GroupRow,
     recovery: &Recovering,
     node: u64,
@@ -107,14 +107,14 @@ pub(super) fn reported_by(
 }
 
 /// The survivors that have reported more than the recovery source. A survivor can correct its report after the choice.
-pub(super) fn ahead_of_source(view: &View, row: &GroupRow, recovery: &Recovering) -> Vec<u64> {
+pub(super) fn ahead_of_source(view: &PlanView, row: &GroupRow, recovery: &Recovering) -> Vec<u64> {
     let source_last = recovery.heir.and_then(|source| reported_by(view, row, recovery, source.claim.node));
     let survivors = view.claimants(row).into_iter().map(|(node, _)| node);
     survivors.filter(|node| reported_by(view, row, recovery, *node) > source_last).collect()
 }
 
 /// The next step of a node whose replica is running. `None` if no recovery concerns the replica.
-pub(crate) fn of_running(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+pub(crate) fn of_running(view: &PlanView, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     let group_id = held.group_id?;
     let recovery = row.recovery_in(me.cluster_id);
     let is_being_replaced = recovery.is_some() && row.id() == Some(group_id);
@@ -132,7 +132,7 @@ pub(crate) fn of_running(view: &View, row: &GroupRow, me: Me, held: &Held) -> Op
 
 /// The next step of the recovery source, once it has recreated the group: publish the new id, if the group may serve.
 fn of_running_source(
-    view: &View,
+    view: &PlanView,
     row: &GroupRow,
     recovery: &Recovering,
     source: RecoverySource,
@@ -165,7 +165,7 @@ fn of_running_source(
 }
 
 /// The next step of a node whose replica is halted.
-pub(crate) fn of_halted(view: &View, row: &GroupRow, me: Me, halted: &Halted) -> Option<Step> {
+pub(crate) fn of_halted(view: &PlanView, row: &GroupRow, me: Me, halted: &Halted) -> Option<Step> {
     if row.replaced.contains(&halted.group_id) {
         return of_replaced(view, row, me, halted);
     }
@@ -176,7 +176,13 @@ pub(crate) fn of_halted(view: &View, row: &GroupRow, me: Me, halted: &Halted) ->
 }
 
 /// The next step of a node that has a halted replica of the group under recovery.
-fn of_survivor(view: &View, row: &GroupRow, recovery: &Recovering, me: Me, halted: &Halted) -> Option<Step> {
+fn of_survivor(
+    view: &PlanView,
+    row: &GroupRow,
+    recovery: &Recovering,
+    me: Me,
+    halted: &Halted,
+) -> Option<Step> {
     if view.claimed(row, me.id) != Some(halted.store) {
         // The request did not count this replica, or a node of release 0.3.0 has dropped its claim. It may be the most
         // advanced, so it enters the choice unless that has been made.
@@ -237,7 +243,7 @@ fn row_with_report(row: &GroupRow, recovery: &Recovering, me: Me, halted: &Halte
 }
 
 /// The next step of a node whose halted replica has an id that a recovery has replaced.
-fn of_replaced(view: &View, row: &GroupRow, me: Me, halted: &Halted) -> Option<Step> {
+fn of_replaced(view: &PlanView, row: &GroupRow, me: Me, halted: &Halted) -> Option<Step> {
     // This node cannot join the new group while it has the old replica, so the driver should pick another node.
     if let Some(decline) = steps::with_unusable_replica(view, row, me) {
         return Some(decline);
@@ -252,7 +258,7 @@ fn of_replaced(view: &View, row: &GroupRow, me: Me, halted: &Halted) -> Option<S
 }
 
 /// Whether this node keeps its replaced replica, because the new group has too few voters and may need another recovery.
-fn must_keep_as_fallback(view: &View, row: &GroupRow, me: Me) -> bool {
+fn must_keep_as_fallback(view: &PlanView, row: &GroupRow, me: Me) -> bool {
     let voters = row.wanted.iter().filter(|node| view.is_in_place(row, **node)).count();
     let enough_voters = usize::from(view.layout.replicas.min(SAFE_VOTER_COUNT));
     if !me.is_up || !row.is_complete() || voters >= enough_voters {
@@ -266,7 +272,7 @@ fn must_keep_as_fallback(view: &View, row: &GroupRow, me: Me) -> bool {
     view.node_ids().any(|node| node != me.id && could_become_voter(view, row, node))
 }
 
-fn could_become_voter(view: &View, row: &GroupRow, node: u64) -> bool {
+fn could_become_voter(view: &PlanView, row: &GroupRow, node: u64) -> bool {
     view.state_of(node) == Some(NodeState::Up)
         && !row.declined.contains(&node)
         && !view.is_in_place(row, node)
@@ -286,7 +292,7 @@ pub(crate) fn inherited(mut row: GroupRow, me: Me, store_random: u128, group_ran
 }
 
 /// The row that restarts the group empty, if no survivor has data and the operator has allowed that.
-pub(crate) fn emptied(view: &View, row: &GroupRow, cluster: ClusterId) -> Option<GroupRow> {
+pub(crate) fn emptied(view: &PlanView, row: &GroupRow, cluster: ClusterId) -> Option<GroupRow> {
     let recovery = row.recovery_in(cluster)?;
     if !recovery.may_be_empty || recovery.heir.is_some() {
         return None;

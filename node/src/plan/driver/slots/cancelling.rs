@@ -18,7 +18,7 @@ use crate::plan::stored::layout::Layout;
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::owned_slots::{OwnedSlots, RowChange, Transit};
 use crate::plan::stored::rows::{GROUP, RECONCILED, SETTLING};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Whether finishing `moving` would pass over surviving rows, unless its other group has them. [`prepare`] checks that.
 ///
@@ -48,7 +48,7 @@ pub(crate) fn would_save_rows<'a>(
 /// Returns the edit that cancels `moving`, or `None` if the move should continue. Fails while the other group cannot say.
 pub(super) async fn prepare(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     moving: &SlotMove,
     recovered_group: u64,
 ) -> Result<Option<PlanEdit>, StepError> {
@@ -84,7 +84,11 @@ pub(super) async fn prepare(
     Ok(Some(edit))
 }
 
-async fn has_source_deleted_rows(node: &Replica, view: &View, moving: &SlotMove) -> Result<bool, StepError> {
+async fn has_source_deleted_rows(
+    node: &Replica,
+    view: &PlanView,
+    moving: &SlotMove,
+) -> Result<bool, StepError> {
     match requests::survey(node, view, moving.from).await?.reconciled() {
         Some(source) => Ok(!source.whole().contains(moving.first)),
         // The source was recovered too. It decides after its target, so the target must not wait for it.
@@ -102,7 +106,7 @@ enum Target {
 
 /// Deletes what the target has received, and rewrites its owned slots so that any chunk still in flight fails. If the move
 /// continues after all, it starts again from the first chunk.
-async fn stop_target(node: &Replica, view: &View, moving: &SlotMove) -> Result<Target, StepError> {
+async fn stop_target(node: &Replica, view: &PlanView, moving: &SlotMove) -> Result<Target, StepError> {
     let group = moving.to;
     let before = requests::inspect(node, view, group).await?;
     let owned_slots = owned_slots_as_of(view, &before).ok_or(Wait::SlotsUnknown { group })?;

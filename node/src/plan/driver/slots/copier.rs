@@ -24,7 +24,7 @@ use crate::plan::stored::messages::{Update, UpdateRequest};
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::owned_slots::{Content, OwnedSlots, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::rows::{self, LAYOUT};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// A journal may hold this many times the size of a move.
 const JOURNAL_FACTOR: u64 = 64;
@@ -33,7 +33,7 @@ const JOURNAL_FACTOR: u64 = 64;
 pub(super) struct Copier<'a> {
     pub(super) node: &'a Replica,
     /// A confirmed plan that has this copy, or is about to get it.
-    pub(super) view: &'a View,
+    pub(super) view: &'a PlanView,
     pub(super) moving: SlotMove,
     pub(super) settings: &'a GroupPlan,
 }
@@ -63,7 +63,7 @@ pub(super) struct Sent {
 ///
 /// A position in a journal counts the bytes of all writes. Replicas agree on it only if their application promises to make
 /// the same writes on each of them, as it does by using the default hash.
-pub(super) async fn may_copy_early(node: &Replica, view: &View, source: u64) -> Result<bool, StepError> {
+pub(super) async fn may_copy_early(node: &Replica, view: &PlanView, source: u64) -> Result<bool, StepError> {
     Ok(view.copies_early() && requests::hashes_writes(node, view, source).await?)
 }
 

@@ -12,17 +12,17 @@ use crate::base::deadline;
 use crate::host::replica::Replica;
 use crate::plan::local::calls::ask_node;
 use crate::plan::stored::messages::Call;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Asks every voter of `group` to write its rows of `slots` to a file, and waits for all of them. Succeeds if a majority has
 /// done so.
 pub(super) async fn set_aside(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     group: u64,
     slots: &SlotSet,
 ) -> Result<(), StepError> {
-    let timeout = deadline::time_for(node.host.config.read_timeout_ms);
+    let timeout = deadline::cap_timeout_ms(node.host.config.read_timeout_ms);
     let mut writes = Vec::new();
     for voter in view.voters(group) {
         writes

@@ -9,12 +9,12 @@ use openraft_client::{SLOTS, SlotSet};
 
 use crate::budget::disk::Purpose;
 use crate::budget::files::too_many_replicas;
-use crate::cluster::inventory::{INVENTORY_WITHIN, Inventory};
+use crate::cluster::inventory::{INVENTORY_TIMEOUT, Inventory};
 use crate::host::replica::Replica;
 use crate::plan::local::reports::report_from;
 use crate::plan::stored::moves::Goal;
 use crate::plan::stored::rows::NodeState;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Moved rows need this many times their size. They leave their new pages partly empty, and stay in the source's file until
 /// that is rewritten.
@@ -24,7 +24,7 @@ const MIB: u64 = 1 << 20;
 /// Fails, with the figures, if `goal` spreads the slots over more groups than fit. A merge always passes.
 pub(crate) async fn check_fit(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     inventory: &Inventory,
     goal: Goal,
 ) -> Result<(), String> {
@@ -43,7 +43,7 @@ pub(crate) async fn check_fit(
 
     nodes.retain(|id| inventory.answers.contains_key(id));
     let queries: Vec<_> =
-        nodes.iter().map(|id| report_from(node, view, *id, INVENTORY_WITHIN).boxed()).collect();
+        nodes.iter().map(|id| report_from(node, view, *id, INVENTORY_TIMEOUT).boxed()).collect();
     let reports = join_all(queries).await;
     for (id, report) in nodes.into_iter().zip(reports) {
         let Some(report) = report else { continue };
@@ -69,14 +69,14 @@ pub(crate) async fn check_fit(
 }
 
 /// What each of `node_count` nodes gets, rounded up, if `amount` is replicated and spread evenly.
-fn share_per_node(view: &View, node_count: usize, amount: u64) -> u64 {
+fn share_per_node(view: &PlanView, node_count: usize, amount: u64) -> u64 {
     let node_count = node_count as u64;
     let replicas = u64::from(view.layout.replicas).min(node_count);
     amount.saturating_mul(replicas).div_ceil(node_count)
 }
 
 /// About how many bytes `goal` moves. Unless a split was measured, all slots are assumed to have the same size.
-fn bytes_to_move(view: &View, inventory: &Inventory, goal: Goal) -> u64 {
+fn bytes_to_move(view: &PlanView, inventory: &Inventory, goal: Goal) -> u64 {
     let loads = inventory.loads();
     match goal {
         Goal::Groups(_) => {

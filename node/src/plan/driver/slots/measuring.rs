@@ -9,13 +9,13 @@ use super::requests;
 use crate::host::replica::Replica;
 use crate::plan::local::Planning;
 use crate::plan::stored::copying::Cursor;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Returns the bytes of each slot that has rows. This reads all rows of `slots`, so it can take minutes. It fails if an admin
 /// request arrives meanwhile.
 pub(super) async fn measure(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     group: u64,
     slots: &SlotSet,
 ) -> Result<BTreeMap<u16, u64>, StepError> {
@@ -37,7 +37,7 @@ pub(super) async fn measure(
 
 /// Fails if the plan has recorded an admin request since `view`. That request must not wait for slow work that it may have made
 /// pointless.
-pub(super) fn check_no_new_admin_request(node: &Replica, view: &View) -> Result<(), StepError> {
+pub(super) fn check_no_new_admin_request(node: &Replica, view: &PlanView) -> Result<(), StepError> {
     let latest = Planning::on(&node.host).and_then(|planning| planning.applied_view(node));
     match latest {
         Some(latest) if admin_request_count(&latest) == admin_request_count(view) => Ok(()),
@@ -45,6 +45,6 @@ pub(super) fn check_no_new_admin_request(node: &Replica, view: &View) -> Result<
     }
 }
 
-fn admin_request_count(view: &View) -> Option<u64> {
+fn admin_request_count(view: &PlanView) -> Option<u64> {
     view.layout.moves.as_ref().map(|moves| moves.orders)
 }

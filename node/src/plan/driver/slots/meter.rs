@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use openraft_engine::Timestamp;
 
-use crate::cluster::inventory::{self, INVENTORY_WITHIN};
+use crate::cluster::inventory::{self, INVENTORY_TIMEOUT};
 use crate::host::replica::Replica;
 use crate::plan::local::submit;
 use crate::plan::stored::copying::{PROGRESS, Progress};
 use crate::plan::stored::moves::{Goal, Moves};
 use crate::plan::stored::rows;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// The rate is a moving average over about this time.
@@ -44,7 +44,7 @@ impl Meter {
     }
 
     /// Writes, updates or deletes the row, if that is due.
-    pub(super) async fn publish(&mut self, node: &Replica, view: &View) {
+    pub(super) async fn publish(&mut self, node: &Replica, view: &PlanView) {
         let Some(moves) = &view.layout.moves else { return };
         let may_be_frozen =
             moves.current.is_some_and(|moving| view.layout.slots.group_of(moving.first) != moving.to);
@@ -91,8 +91,8 @@ impl Meter {
 }
 
 /// The row for a new `goal`, with a total that is estimated from the sizes of the groups.
-async fn first_estimate(node: &Replica, view: &View, moves: &Moves, goal: Goal) -> Progress {
-    let loads = inventory::take(node, None, INVENTORY_WITHIN).await.loads();
+async fn first_estimate(node: &Replica, view: &PlanView, moves: &Moves, goal: Goal) -> Progress {
+    let loads = inventory::take(node, None, INVENTORY_TIMEOUT).await.loads();
     let total_bytes = goal
         .bytes_left(&view.layout.slots, |group| loads.get(&group).and_then(|load| load.bytes).unwrap_or(0));
     Progress { of: (moves.orders, goal), moved_bytes: 0, total_bytes, bytes_per_s: 0 }

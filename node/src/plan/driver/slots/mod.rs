@@ -45,14 +45,14 @@ use openraft_engine::{ClusterId, Timestamp};
 use crate::host::replica::Replica;
 use crate::plan::local::{Planning, submit};
 use crate::plan::stored::moves::Obstacle;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// An obstacle is written to the plan once it has lasted this long, and at most once per this interval.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 /// How many groups are queried concurrently.
-pub(in crate::plan) const AT_ONCE: usize = 16;
+pub(in crate::plan) const QUERY_CONCURRENCY: usize = 16;
 
 /// Runs while this node leads group 0, and never returns.
 pub(super) async fn drive(node: &Replica, planning: &Planning) {
@@ -64,7 +64,7 @@ pub(super) async fn drive(node: &Replica, planning: &Planning) {
 }
 
 /// The id of `group` in the plan. Every recovery of the group changes it.
-fn group_id(view: &View, group: u64) -> Option<ClusterId> {
+fn group_id(view: &PlanView, group: u64) -> Option<ClusterId> {
     view.group(group)?.id()
 }
 
@@ -92,7 +92,7 @@ impl ReportTimer {
 }
 
 /// Stores in the plan why no slots move, for operators to see. It has no effect if the layout has changed since `view`.
-async fn report_obstacle(node: &Replica, view: &View, reason: Obstacle) {
+async fn report_obstacle(node: &Replica, view: &PlanView, reason: Obstacle) {
     let Some(moves) = &view.layout.moves else { return };
     if moves.obstacle.as_ref() == Some(&reason) {
         return;

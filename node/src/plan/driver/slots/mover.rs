@@ -36,7 +36,7 @@ use crate::plan::stored::copying::{COPY, CopyStep, EarlyCopy};
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::owned_slots::{Content, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::rows::{self, GROUP, HOLD, LAYOUT, SETTLING};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How long a passed check remains valid: those before a move for its freeze, and that of the disks during an early copy.
 const CHECK_VALID_FOR: Duration = Duration::from_secs(2);
@@ -83,7 +83,7 @@ enum CopyMode {
 }
 
 impl CopyMode {
-    fn of(view: &View, moving: SlotMove) -> Self {
+    fn of(view: &PlanView, moving: SlotMove) -> Self {
         if view.early_copy().is_some_and(|copy| copy.moving == moving) { Self::Early } else { Self::Frozen }
     }
 }
@@ -111,11 +111,11 @@ impl<'a> Mover<'a> {
         }
     }
 
-    pub(super) fn copier<'c>(&'c self, view: &'c View, moving: SlotMove) -> Copier<'c> {
+    pub(super) fn copier<'c>(&'c self, view: &'c PlanView, moving: SlotMove) -> Copier<'c> {
         Copier { node: self.node, view, moving, settings: &self.settings }
     }
 
-    fn preflight<'c>(&'c self, view: &'c View, moving: SlotMove) -> Preflight<'c> {
+    fn preflight<'c>(&'c self, view: &'c PlanView, moving: SlotMove) -> Preflight<'c> {
         Preflight { node: self.node, view, moving, settings: &self.settings }
     }
 
@@ -139,7 +139,7 @@ impl<'a> Mover<'a> {
 // Beginning a move.
 impl Mover<'_> {
     /// Records a move of the first slots of `wanted`, or their early copy if they are too large to freeze.
-    pub(super) async fn begin(&mut self, view: &View, wanted: SlotMove) -> Result<(), StepError> {
+    pub(super) async fn begin(&mut self, view: &PlanView, wanted: SlotMove) -> Result<(), StepError> {
         let node = self.node;
         let target = Side::read(node, view, wanted.to).await?;
         self.preflight(view, wanted).check_source_tables().await?;
@@ -159,7 +159,7 @@ impl Mover<'_> {
     }
 
     /// Makes `moving` the active move under a new epoch, unless a backup has begun or the early copy has changed since `view`.
-    async fn record_move(&mut self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+    async fn record_move(&mut self, view: &PlanView, moving: SlotMove) -> Result<(), StepError> {
         debug_assert!(
             view.layout.moving_slots().is_empty(),
             "{moving:?} overlaps a move: {:?}",
@@ -184,7 +184,7 @@ impl Mover<'_> {
 
     async fn begin_early_copy(
         &mut self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         target: &Side,
         known_bytes: Option<u64>,
@@ -222,7 +222,7 @@ impl Mover<'_> {
     }
 
     /// Reads all rows of the slots. The result is kept, so that retrying a failed check does not read them again.
-    async fn measure_slots(&mut self, view: &View, moving: SlotMove) -> Result<u64, StepError> {
+    async fn measure_slots(&mut self, view: &PlanView, moving: SlotMove) -> Result<u64, StepError> {
         let bytes = measure(self.node, view, moving.from, &moving.slots()).await?.values().sum();
         self.last_measurement = Some(Measurement { moving, measured_at: self.now(), bytes });
         Ok(bytes)
@@ -234,7 +234,7 @@ impl Mover<'_> {
     /// Runs one round of the early copy of `moving`. If the target has caught up, this records the move.
     pub(super) async fn copy_early(
         &mut self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         hold: HoldState,
     ) -> Result<(), StepError> {
@@ -279,7 +279,7 @@ impl Mover<'_> {
     /// Sends the next part to the target. Returns `None` if there was no copy to continue, so that it has started one instead.
     async fn send_round(
         &mut self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         started_at: Timestamp,
     ) -> Result<Option<Round>, StepError> {
@@ -316,7 +316,7 @@ impl Mover<'_> {
     }
 
     /// Checks the target's voters, and remembers the outcome for the next rounds.
-    async fn check_voters_of_copy(&mut self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+    async fn check_voters_of_copy(&mut self, view: &PlanView, moving: SlotMove) -> Result<(), StepError> {
         let outcome = self.preflight(view, moving).check_voters().await;
         self.catch_up.lacked_voters = outcome.is_err();
         outcome
@@ -326,7 +326,7 @@ impl Mover<'_> {
 // The steps of a recorded move.
 impl Mover<'_> {
     /// Takes the next step of `moving`, which is the active move in `view`.
-    pub(super) async fn advance(&mut self, view: &View, moving: SlotMove) -> Result<(), Stalled> {
+    pub(super) async fn advance(&mut self, view: &PlanView, moving: SlotMove) -> Result<(), Stalled> {
         debug_assert_eq!(view.layout.move_of(moving.from), Some(moving), "only the active move advances");
         let sides = Sides::read(self.node, view, &moving).await;
         let source_slots = sides.source.as_ref().ok().map(|source| &source.owned_slots);
@@ -347,7 +347,7 @@ impl Mover<'_> {
 
     async fn take_step(
         &mut self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         step: Step,
         sides: Sides,
@@ -376,7 +376,7 @@ impl Mover<'_> {
     /// Freezes the slots in the source if the move can still succeed, and declines it otherwise.
     async fn freeze_or_decline(
         &mut self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         source: &Side,
         target: Option<&Side>,
@@ -412,7 +412,7 @@ impl Mover<'_> {
     }
 
     /// Checks a move again that another leader has recorded, or that was recorded a while ago.
-    async fn repeat_checks(&self, view: &View, moving: SlotMove, target: &Side) -> Result<(), StepError> {
+    async fn repeat_checks(&self, view: &PlanView, moving: SlotMove, target: &Side) -> Result<(), StepError> {
         let preflight = self.preflight(view, moving);
         preflight.check_source_tables().await?;
         match CopyMode::of(view, moving) {
@@ -426,7 +426,7 @@ impl Mover<'_> {
     /// for the freeze: clients must have written only a little since.
     async fn send_last_changes(
         &self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         source: &Side,
         target: &Side,
@@ -444,7 +444,7 @@ impl Mover<'_> {
     /// has rows, because those would stay behind.
     async fn freeze(
         &self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         source: &Side,
         journal_check: Option<CopyStep>,
@@ -458,7 +458,7 @@ impl Mover<'_> {
 
     /// Aborts the move: the source keeps its slots. This is safe after a freeze with an unknown outcome. Both edits are
     /// compare-and-sets against the same snapshot, so at most one of them takes effect.
-    async fn decline(&self, view: &View, source: &Side) -> Result<(), StepError> {
+    async fn decline(&self, view: &PlanView, source: &Side) -> Result<(), StepError> {
         let declined = source.owned_slots.declining(view.layout.epoch());
         source.write(self.node, view, declined, RowChange::default()).await?;
         Ok(())
@@ -468,7 +468,7 @@ impl Mover<'_> {
     ///
     /// `cancelling` rewrites the target, which fails every edit that is based on an earlier read. This check covers the later
     /// reads: by then, the recovery has given the source a new id in the plan.
-    async fn check_not_cancelled(&self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+    async fn check_not_cancelled(&self, view: &PlanView, moving: SlotMove) -> Result<(), StepError> {
         let latest = requests::confirmed_plan(self.node).await?;
         if latest.layout.epoch() != view.layout.epoch()
             || group_id(&latest, moving.from) != group_id(view, moving.from)
@@ -481,7 +481,7 @@ impl Mover<'_> {
     /// Sends the next part of an early copy whose source is frozen. After a recovery, the copy may have to start again.
     async fn finish_early_copy(
         &mut self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         source: &Side,
         target: &Side,
@@ -498,7 +498,7 @@ impl Mover<'_> {
     /// Sends the next part of the frozen rows, which is usually all of them. The target starts serving with the last chunk.
     async fn copy_frozen_rows(
         &mut self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         source: &Side,
         mut target: Side,
@@ -540,7 +540,7 @@ impl Mover<'_> {
     /// Makes the target serve the slots empty: the source has deleted the rows, and a recovery of the target has lost them.
     async fn serve_without_rows(
         &self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         source: &Side,
         target: &Side,
@@ -559,7 +559,12 @@ impl Mover<'_> {
 
     /// Call this before sending the first chunk, which deletes whatever the target has in the slots. After a recovery, the
     /// source may no longer have those rows.
-    async fn save_earlier_rows(&self, view: &View, moving: SlotMove, target: &Side) -> Result<(), StepError> {
+    async fn save_earlier_rows(
+        &self,
+        view: &PlanView,
+        moving: SlotMove,
+        target: &Side,
+    ) -> Result<(), StepError> {
         let may_have_rows = !target.owned_slots.arriving().is_empty() || view.settling(moving.to).is_some();
         if may_have_rows && requests::has_rows(self.node, view, moving.to, moving.range()).await? {
             disposal::set_aside(self.node, view, moving.to, &moving.slots()).await?;
@@ -568,7 +573,7 @@ impl Mover<'_> {
     }
 
     /// Names the target in the plan, once it serves the slots.
-    async fn record_new_owner(&self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+    async fn record_new_owner(&self, view: &PlanView, moving: SlotMove) -> Result<(), StepError> {
         let edit = view.set_layout(&view.layout.with_owner(&moving));
         requests::edit_plan(self.node, vec![unless_recovered(view, &moving, edit)]).await
     }
@@ -576,7 +581,7 @@ impl Mover<'_> {
     /// Deletes the source's rows, once they are equally safe in the target.
     async fn delete_source_rows(
         &self,
-        view: &View,
+        view: &PlanView,
         moving: SlotMove,
         source: &Side,
         target: &Side,
@@ -606,7 +611,7 @@ impl Mover<'_> {
     }
 
     /// Ends the move in the plan, whether it was completed or declined.
-    async fn finish(&self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+    async fn finish(&self, view: &PlanView, moving: SlotMove) -> Result<(), StepError> {
         let mut edits = Vec::new();
         // If the source has declined, the early copy stays in the plan, and its rounds continue.
         let have_slots_moved = view.layout.slots.group_of(moving.first) == moving.to;
@@ -624,12 +629,12 @@ impl Mover<'_> {
 }
 
 /// Makes `edit` fail if a recovery has given either group a new id, because the group may have lost what it reported.
-fn unless_recovered(view: &View, moving: &SlotMove, edit: PlanEdit) -> PlanEdit {
+fn unless_recovered(view: &PlanView, moving: &SlotMove, edit: PlanEdit) -> PlanEdit {
     edit.relying_on(&view.table, (GROUP, moving.from)).relying_on(&view.table, (GROUP, moving.to))
 }
 
 /// Like [`unless_recovered`], and `edit` also fails if either group has begun to settle its slots.
-fn unless_recovered_or_settling(view: &View, moving: &SlotMove, edit: PlanEdit) -> PlanEdit {
+fn unless_recovered_or_settling(view: &PlanView, moving: &SlotMove, edit: PlanEdit) -> PlanEdit {
     unless_recovered(view, moving, edit)
         .relying_on(&view.table, (SETTLING, moving.from))
         .relying_on(&view.table, (SETTLING, moving.to))

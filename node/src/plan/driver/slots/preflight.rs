@@ -16,7 +16,7 @@ use crate::host::replica::Replica;
 use crate::plan::local::reports::report_from;
 use crate::plan::local::settings::GroupPlan;
 use crate::plan::stored::moves::SlotMove;
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 use crate::safeguards::space::Capacity;
 
 /// Without an early copy, the frozen slots may be up to this many times the size of a move.
@@ -28,7 +28,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Preflight<'a> {
     pub(super) node: &'a Replica,
-    pub(super) view: &'a View,
+    pub(super) view: &'a PlanView,
     pub(super) moving: SlotMove,
     pub(super) settings: &'a GroupPlan,
 }

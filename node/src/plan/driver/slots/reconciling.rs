@@ -15,8 +15,10 @@ use openraft_adapters::PlanEdit;
 use openraft_engine::{ClusterId, ClusterVersion, Timestamp};
 
 use super::error::{Retry, StepError, Wait};
-use super::{AT_ONCE, RETRY_AFTER, ReportTimer, disposal, group_id, report_obstacle, requests, settling};
-use crate::cluster::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory};
+use super::{
+    QUERY_CONCURRENCY, RETRY_AFTER, ReportTimer, disposal, group_id, report_obstacle, requests, settling,
+};
+use crate::cluster::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory};
 use crate::host::replica::Replica;
 use crate::plan::decide::pace::round_interval;
 use crate::plan::decide::recovered;
@@ -26,7 +28,7 @@ use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::Obstacle;
 use crate::plan::stored::owned_slots::RowChange;
 use crate::plan::stored::rows::{self, LAYOUT, RECONCILED};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// Since when this leader has seen each group id unreconciled.
 type WaitingSince = BTreeMap<Option<ClusterId>, Timestamp>;
@@ -40,7 +42,7 @@ enum Outcome {
 
 pub(super) async fn run(node: &Replica, planning: &Planning) {
     // The last plan in which there was nothing to do.
-    let mut idle_plan: Option<View> = None;
+    let mut idle_plan: Option<PlanView> = None;
     let mut report_timer = ReportTimer::default();
     let mut waiting_since = WaitingSince::new();
     while let Some(hint) = planning.applied_view(node) {
@@ -70,7 +72,7 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
 async fn round(
     node: &Replica,
     planning: &Planning,
-    hint: &View,
+    hint: &PlanView,
     waiting_since: &mut WaitingSince,
 ) -> Result<Outcome, StepError> {
     let cluster = node.cluster_id().ok_or(Retry::NodeStopped)?;
@@ -89,11 +91,11 @@ async fn round(
     Ok(Outcome::Worked)
 }
 
-fn supports_slots(view: &View) -> bool {
+fn supports_slots(view: &PlanView) -> bool {
     view.members.membership.version() >= ClusterVersion::SLOTS
 }
 
-fn is_fully_reconciled(view: &View, cluster: ClusterId) -> bool {
+fn is_fully_reconciled(view: &PlanView, cluster: ClusterId) -> bool {
     view.agreed_moves(Some(cluster)).is_some()
         && view.groups().all(|(group, row)| !row.is_complete() || view.is_reconciled(group))
         && view.layout.groups().all(|group| view.settling(group).is_none())
@@ -105,11 +107,11 @@ fn is_fully_reconciled(view: &View, cluster: ClusterId) -> bool {
 async fn next_edits_to_agree(
     node: &Replica,
     planning: &Planning,
-    view: &View,
+    view: &PlanView,
     cluster: ClusterId,
 ) -> Result<Vec<PlanEdit>, StepError> {
     let was_restored_or_recovered = !planning.tables.cuts(0).is_empty();
-    let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+    let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
     if view.layout.moves.is_none() {
         check_all_nodes_have_keys(&inventory)?;
         // Adding `Moves` to the layout, with their defaults, is what enables key checks.
@@ -126,7 +128,7 @@ async fn next_edits_to_agree(
 }
 
 fn check_all_nodes_have_keys(inventory: &Inventory) -> Result<(), StepError> {
-    let silent = inventory.unheard();
+    let silent = inventory.unavailable();
     if !silent.is_empty() {
         return Err(Wait::SilentNodes { nodes: silent }.into());
     }
@@ -144,7 +146,7 @@ fn check_all_nodes_have_keys(inventory: &Inventory) -> Result<(), StepError> {
 /// groups of which a member has a replica.
 async fn adopt_slots_of_groups(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     cluster: ClusterId,
     inventory: &Inventory,
 ) -> Result<Vec<PlanEdit>, StepError> {
@@ -169,7 +171,7 @@ async fn adopt_slots_of_groups(
     let lost_slots = agreed.moves.as_ref().map(|moves| moves.emptied.clone()).unwrap_or_default();
 
     // A silent node may have what seems to be lost.
-    let silent = inventory.unheard();
+    let silent = inventory.unavailable();
     if !silent.is_empty() && (!lost_slots.is_empty() || !lost_groups.is_empty()) {
         return Err(Wait::SilentNodes { nodes: silent }.into());
     }
@@ -207,10 +209,9 @@ fn may_have_slots(layout: &Layout, cluster: ClusterId, group: &FoundGroup<'_>) -
 /// Only valid for a group that a restore or a recovery has kept. Its replicas apply everything that was kept before they run,
 /// so they know whether it is planned.
 fn was_created_by_application(group: &FoundGroup<'_>) -> bool {
-    group
-        .replicas
-        .values()
-        .any(|replica| replica.takes_part() && replica.info.applied_index.is_some() && !replica.is_planned)
+    group.replicas.values().any(|replica| {
+        replica.is_active_member() && replica.info.applied_index.is_some() && !replica.is_planned
+    })
 }
 
 /// The highest number among the planned `groups` that `layout` does not have yet.
@@ -226,7 +227,7 @@ fn last_group_beyond(layout: &Layout, groups: &[FoundGroup<'_>]) -> Option<u16> 
 /// Fails unless all `groups` answer. The result is in the form that [`recovered::agreed`] takes, and has no `None`.
 async fn survey_all(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     groups: BTreeSet<u64>,
 ) -> Result<BTreeMap<u64, Option<Survey>>, StepError> {
     let mut queries = Vec::new();
@@ -236,7 +237,7 @@ async fn survey_all(
         );
     }
     let surveys: BTreeMap<u64, Option<Survey>> =
-        stream::iter(queries).buffer_unordered(AT_ONCE).collect().await;
+        stream::iter(queries).buffer_unordered(QUERY_CONCURRENCY).collect().await;
     let silent: BTreeSet<u64> =
         surveys.iter().filter(|(_, survey)| survey.is_none()).map(|(group, _)| *group).collect();
     if !silent.is_empty() {
@@ -250,7 +251,7 @@ async fn survey_all(
 /// Takes one step for each group that is unreconciled or settling. All steps run to their end, even if one of them fails.
 async fn reconcile_groups(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     waiting_since: &mut WaitingSince,
 ) -> Result<(), StepError> {
     let donors = settling::find_donors(node, view).boxed().shared();
@@ -267,7 +268,7 @@ async fn reconcile_groups(
             steps.push(settling::settle(node, view, group, settling).boxed());
         }
     }
-    let outcomes: Vec<_> = stream::iter(steps).buffer_unordered(AT_ONCE).collect().await;
+    let outcomes: Vec<_> = stream::iter(steps).buffer_unordered(QUERY_CONCURRENCY).collect().await;
     outcomes.into_iter().collect()
 }
 
@@ -276,7 +277,7 @@ async fn reconcile_groups(
 /// The group answers only under the id that `view` has. So if it answers, `view` is not older than its last recovery.
 async fn reconcile(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     group: u64,
     waited: Duration,
     donors: settling::LazyDonors<'_>,
@@ -299,7 +300,12 @@ async fn reconcile(
 ///
 /// The group keeps its rows of other groups' slots as leftovers. If it would hand over a slot of which it has only some
 /// rows, those are saved to a file and then deleted.
-async fn assign_slots(node: &Replica, view: &View, group: u64, survey: &Survey) -> Result<Survey, StepError> {
+async fn assign_slots(
+    node: &Replica,
+    view: &PlanView,
+    group: u64,
+    survey: &Survey,
+) -> Result<Survey, StepError> {
     // Slots that return to this group continue above this version, which their last owner may have reached.
     let floor = view.settling(group).unwrap_or_default().floor;
     let mut owned_slots = recovered::reconciled(&view.layout, group, survey, floor);

@@ -14,7 +14,7 @@ use super::error::VoterShortage;
 use crate::host::replica::Replica;
 use crate::plan::local::calls::ask_node;
 use crate::plan::stored::messages::{Call, Survey};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How long a voter may take to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ pub(super) enum Before {
 /// Fails unless group `to` has enough voters to take over rows from group `from`. Returns as soon as enough have answered.
 pub(super) async fn check(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     from: u64,
     to: u64,
     before: Before,
@@ -63,7 +63,7 @@ pub(super) async fn check(
 /// Asks the voters of group `to`, each on its own.
 struct Probe<'a> {
     node: &'a Replica,
-    view: &'a View,
+    view: &'a PlanView,
     from: u64,
     to: u64,
     before: Before,

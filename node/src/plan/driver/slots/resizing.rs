@@ -23,7 +23,7 @@ use super::sides::owned_slots_as_of;
 use super::splitter::{Finding, Splitter};
 use super::{RETRY_AFTER, ReportTimer, report_obstacle, requests};
 use crate::base::sets::named;
-use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
+use crate::cluster::inventory::{self, INVENTORY_TIMEOUT, Inventory};
 use crate::host::replica::Replica;
 use crate::plan::decide::pace::round_interval;
 use crate::plan::local::Planning;
@@ -33,7 +33,7 @@ use crate::plan::stored::copying::{COPY, EarlyCopy};
 use crate::plan::stored::moves::{Goal, Moves, Obstacle, SlotMove};
 use crate::plan::stored::owned_slots::{OwnedSlots, RowChange};
 use crate::plan::stored::rows::{self, GroupRow, HOLD, LAYOUT};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How many groups are added at a time. The next ones follow when these have their slots.
 const ADDED_GROUPS_MAX: u16 = 8;
@@ -84,7 +84,7 @@ impl<'a> Resizer<'a> {
         }
     }
 
-    async fn round(&mut self, hint: &View) -> Result<Outcome, StepError> {
+    async fn round(&mut self, hint: &PlanView) -> Result<Outcome, StepError> {
         let node = self.node;
         let now = node.host.env.now();
         // Until `reconciling` has agreed on the plan, it may be wrong about who owns which slot.
@@ -121,7 +121,7 @@ impl<'a> Resizer<'a> {
     }
 
     /// Updates the timers from `hint`, and returns whether it is worth confirming the plan.
-    fn has_work(&mut self, hint: &View, moves: &Moves, now: Timestamp) -> bool {
+    fn has_work(&mut self, hint: &PlanView, moves: &Moves, now: Timestamp) -> bool {
         self.schedule.observe(hint, now);
         let hold = self.hold_watch.observe(&hint.table, now);
         let may_resize = hold != HoldState::Held && !self.mover.is_throttled(now);
@@ -131,7 +131,7 @@ impl<'a> Resizer<'a> {
     }
 
     /// Pauses after a failed round. If rounds keep failing, it reports `error` in the plan.
-    async fn back_off(&mut self, hint: &View, error: StepError) {
+    async fn back_off(&mut self, hint: &PlanView, error: StepError) {
         let node = self.node;
         let reason = error.to_string();
         tracing::debug!(reason, "no slots move now");
@@ -154,7 +154,7 @@ impl<'a> Resizer<'a> {
         node.host.env.sleep(pause).await;
     }
 
-    async fn begin_move(&mut self, view: &View, moves: &Moves, goal: Goal) -> Result<(), StepError> {
+    async fn begin_move(&mut self, view: &PlanView, moves: &Moves, goal: Goal) -> Result<(), StepError> {
         let Some(wanted) = moves.next(&view.layout.slots) else {
             tracing::info!(?goal, too_large = %moves.too_large, "all movable slots have moved");
             return self.end_goal(view, None).await;
@@ -170,7 +170,7 @@ impl<'a> Resizer<'a> {
     }
 
     /// Leaves the first slot of `wanted` in its group, until the next resize or split begins.
-    async fn skip_first_slot(&self, view: &View, wanted: SlotMove) -> Result<(), StepError> {
+    async fn skip_first_slot(&self, view: &PlanView, wanted: SlotMove) -> Result<(), StepError> {
         tracing::warn!(
             slot = wanted.first,
             group = wanted.from,
@@ -182,7 +182,12 @@ impl<'a> Resizer<'a> {
 
     /// Continues an early copy for as long as the goal needs it and neither group was recovered. Otherwise it is cancelled, and
     /// a later round discards it.
-    async fn continue_copy(&mut self, view: &View, moves: &Moves, copy: EarlyCopy) -> Result<(), StepError> {
+    async fn continue_copy(
+        &mut self,
+        view: &PlanView,
+        moves: &Moves,
+        copy: EarlyCopy,
+    ) -> Result<(), StepError> {
         let moving = copy.moving;
         let now = self.node.host.env.now();
         if copy.is_cancelled {
@@ -211,14 +216,14 @@ impl<'a> Resizer<'a> {
     }
 
     /// The edit fails if the layout has changed since `view`, because the move may have been recorded.
-    async fn cancel_copy(&self, view: &View, copy: EarlyCopy) -> Result<(), StepError> {
+    async fn cancel_copy(&self, view: &PlanView, copy: EarlyCopy) -> Result<(), StepError> {
         let cancelled = EarlyCopy { is_cancelled: true, ..copy };
         let edit = rows::write(&view.table, COPY, &cancelled).relying_on(&view.table, LAYOUT);
         requests::edit_plan(self.node, vec![edit]).await
     }
 
     /// Cleans up both groups of a cancelled copy, and only then removes the copy from the plan.
-    async fn discard_copy(&self, view: &View, moving: SlotMove) -> Result<(), StepError> {
+    async fn discard_copy(&self, view: &PlanView, moving: SlotMove) -> Result<(), StepError> {
         let groups = view.layout.groups();
         if groups.contains(&moving.from) && groups.contains(&moving.to) {
             self.mover.copier(view, moving).discard().await?;
@@ -226,7 +231,12 @@ impl<'a> Resizer<'a> {
         requests::edit_plan(self.node, vec![view.table.edit(COPY, None)]).await
     }
 
-    async fn advance_move(&mut self, view: &View, moves: &Moves, moving: SlotMove) -> Result<(), StepError> {
+    async fn advance_move(
+        &mut self,
+        view: &PlanView,
+        moves: &Moves,
+        moving: SlotMove,
+    ) -> Result<(), StepError> {
         match self.mover.advance(view, moving).await {
             Ok(()) => Ok(()),
             Err(Stalled::Transfer(error)) => Err(error),
@@ -246,7 +256,7 @@ impl<'a> Resizer<'a> {
 
     /// Adds the next groups for `goal`, in two rounds. The first writes their rows, which let this cluster create them. The
     /// second extends the layout.
-    async fn add_groups(&mut self, view: &View, goal: Goal, cluster: ClusterId) -> Result<(), StepError> {
+    async fn add_groups(&mut self, view: &PlanView, goal: Goal, cluster: ClusterId) -> Result<(), StepError> {
         check_all_groups_check_keys(view)?;
         let groups = goal.groups().min(view.layout.slots.groups + ADDED_GROUPS_MAX);
         let mut missing_rows = Vec::new();
@@ -268,15 +278,19 @@ impl<'a> Resizer<'a> {
     }
 
     /// Why `goal` must be abandoned before any more groups are created for it, if there is a reason.
-    async fn reason_not_to_add_groups(&self, view: &View, goal: Goal) -> Result<Option<String>, StepError> {
+    async fn reason_not_to_add_groups(
+        &self,
+        view: &PlanView,
+        goal: Goal,
+    ) -> Result<Option<String>, StepError> {
         let node = self.node;
         // The admin request asks this too, but is accepted even if no group answers.
         let source = goal.split_group().unwrap_or(1);
         if let Some(reason) = requests::obstacle(node, view, source).await? {
             return Ok(Some(reason));
         }
-        let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
-        let silent = inventory.unheard();
+        let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
+        let silent = inventory.unavailable();
         if !silent.is_empty() && may_have_own_groups(node) {
             return Err(Wait::SilentNodesMayHaveGroups { nodes: silent }.into());
         }
@@ -288,7 +302,7 @@ impl<'a> Resizer<'a> {
 
     /// Takes the next step of removing the last group, which has no slots. One round closes it, and a later one removes it
     /// if it is still empty. So no command can add a row after the check that has found none.
-    async fn remove_last_group(&self, view: &View) -> Result<(), StepError> {
+    async fn remove_last_group(&self, view: &PlanView) -> Result<(), StepError> {
         let node = self.node;
         let group_count = view.layout.slots.groups;
         let group = u64::from(group_count);
@@ -316,7 +330,7 @@ impl<'a> Resizer<'a> {
     }
 
     /// Changes the number of groups under a new epoch, unless a backup has begun since `view`.
-    async fn set_group_count(&self, view: &View, groups: u16) -> Result<(), StepError> {
+    async fn set_group_count(&self, view: &PlanView, groups: u16) -> Result<(), StepError> {
         let layout = view.layout.with_groups(groups).with_moves(|moves| {
             moves.epoch += 1;
             moves.obstacle = None;
@@ -324,7 +338,7 @@ impl<'a> Resizer<'a> {
         requests::edit_plan(self.node, vec![view.set_layout(&layout).relying_on(&view.table, HOLD)]).await
     }
 
-    async fn split_if_large(&mut self, view: &View, moves: &Moves) -> Result<(), StepError> {
+    async fn split_if_large(&mut self, view: &PlanView, moves: &Moves) -> Result<(), StepError> {
         let Some(split_bytes) = self.settings.split_above else { return Ok(()) };
         match self.splitter.check(self.node, view, moves, split_bytes).await {
             Finding::Split(goal) => self.begin_split(view, goal).await?,
@@ -335,7 +349,7 @@ impl<'a> Resizer<'a> {
         Ok(())
     }
 
-    async fn begin_split(&self, view: &View, goal: Goal) -> Result<(), StepError> {
+    async fn begin_split(&self, view: &PlanView, goal: Goal) -> Result<(), StepError> {
         tracing::info!(?goal, "splitting a group that exceeds the split size");
         self.update_moves(view, |moves| {
             moves.goal = Some(goal);
@@ -349,7 +363,7 @@ impl<'a> Resizer<'a> {
     }
 
     /// Abandons the goal, and leaves `reason` in the plan.
-    async fn give_up(&mut self, view: &View, reason: String) -> Result<(), StepError> {
+    async fn give_up(&mut self, view: &PlanView, reason: String) -> Result<(), StepError> {
         tracing::warn!(reason, "abandoning the resize or split");
         let goal = view.layout.moves.as_ref().and_then(|moves| moves.goal);
         let is_split = goal.and_then(Goal::split_group).is_some();
@@ -359,7 +373,7 @@ impl<'a> Resizer<'a> {
         outcome
     }
 
-    async fn end_goal(&self, view: &View, obstacle: Option<Obstacle>) -> Result<(), StepError> {
+    async fn end_goal(&self, view: &PlanView, obstacle: Option<Obstacle>) -> Result<(), StepError> {
         self.update_moves(view, |moves| {
             moves.goal = None;
             moves.obstacle = obstacle;
@@ -368,7 +382,7 @@ impl<'a> Resizer<'a> {
     }
 
     /// The edit fails if a move was recorded since `view`, but that has cleared the obstacle too.
-    async fn clear_obstacle(&self, view: &View, moves: &Moves) -> Result<(), StepError> {
+    async fn clear_obstacle(&self, view: &PlanView, moves: &Moves) -> Result<(), StepError> {
         if moves.obstacle.is_none() {
             return Ok(());
         }
@@ -376,7 +390,7 @@ impl<'a> Resizer<'a> {
     }
 
     /// The edit fails if the layout has changed since `view`.
-    async fn update_moves(&self, view: &View, update: impl FnOnce(&mut Moves)) -> Result<(), StepError> {
+    async fn update_moves(&self, view: &PlanView, update: impl FnOnce(&mut Moves)) -> Result<(), StepError> {
         requests::edit_plan(self.node, vec![view.set_layout(&view.layout.with_moves(update))]).await
     }
 }
@@ -390,7 +404,7 @@ fn begins_with(range: SlotMove, prefix: SlotMove) -> bool {
 }
 
 /// Appends to `reason` the nodes that the groups of the current or next move need, and that the leader `node` cannot reach.
-fn with_unreachable_nodes(node: &Replica, view: &View, reason: String) -> String {
+fn with_unreachable_nodes(node: &Replica, view: &PlanView, reason: String) -> String {
     let mut needed = BTreeSet::new();
     if let Some(moving) = current_or_next_move(view) {
         for group in [moving.from, moving.to] {
@@ -408,14 +422,14 @@ fn with_unreachable_nodes(node: &Replica, view: &View, reason: String) -> String
     format!("{reason}; {} cannot be reached", named("node", &unreachable))
 }
 
-fn current_or_next_move(view: &View) -> Option<SlotMove> {
+fn current_or_next_move(view: &PlanView) -> Option<SlotMove> {
     let moves = view.layout.moves.as_ref()?;
     let copied = view.early_copy().map(|copy| copy.moving);
     moves.current.or(copied).or(moves.next(&view.layout.slots))
 }
 
 /// Fails unless both groups know their slots, and have nothing left from a recovery.
-fn check_ready(view: &View, moving: &SlotMove) -> Result<(), Wait> {
+fn check_ready(view: &PlanView, moving: &SlotMove) -> Result<(), Wait> {
     for group in [moving.from, moving.to] {
         if !view.is_reconciled(group) {
             return Err(Wait::GroupNotReconciled { group });
@@ -425,7 +439,7 @@ fn check_ready(view: &View, moving: &SlotMove) -> Result<(), Wait> {
     check_settled(view, moving.to)
 }
 
-fn check_settled(view: &View, group: u64) -> Result<(), Wait> {
+fn check_settled(view: &PlanView, group: u64) -> Result<(), Wait> {
     match view.settling(group) {
         None => Ok(()),
         Some(_) => Err(Wait::GroupSettling { group }),
@@ -433,7 +447,7 @@ fn check_settled(view: &View, group: u64) -> Result<(), Wait> {
 }
 
 /// Guards the first change of the epoch. From then on, a group that does not check keys serves nobody.
-fn check_all_groups_check_keys(view: &View) -> Result<(), Wait> {
+fn check_all_groups_check_keys(view: &PlanView) -> Result<(), Wait> {
     if view.layout.epoch() > 0 {
         return Ok(());
     }
@@ -442,12 +456,12 @@ fn check_all_groups_check_keys(view: &View) -> Result<(), Wait> {
 }
 
 /// The numbers that a plan with this many `groups` has, and the one in `view` has not.
-fn added_numbers(view: &View, groups: u16) -> RangeInclusive<u64> {
+fn added_numbers(view: &PlanView, groups: u16) -> RangeInclusive<u64> {
     *view.layout.groups().end() + 1..=u64::from(groups)
 }
 
 /// Fails if the application has created a group with a number that a plan with this many `groups` needs.
-pub(crate) fn check_numbers(view: &View, inventory: &Inventory, groups: u16) -> Result<(), String> {
+pub(crate) fn check_numbers(view: &PlanView, inventory: &Inventory, groups: u16) -> Result<(), String> {
     let needed = added_numbers(view, groups);
     let mut taken = BTreeSet::new();
     for replica in inventory.answers.values().flat_map(|answer| &answer.groups) {

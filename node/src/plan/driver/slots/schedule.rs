@@ -14,7 +14,7 @@ use crate::plan::local::settings::GroupPlan;
 use crate::plan::stored::copying::EarlyCopy;
 use crate::plan::stored::moves::{Goal, Moves, Obstacle};
 use crate::plan::stored::rows::{HOLD, LAYOUT, PIN};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How often the sizes of the groups are checked.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ pub(super) struct Schedule {
     /// No split or removal begins before this.
     quiet_until: Timestamp,
     /// The last plan that was observed. Its rows are not read again until it changes.
-    last_plan: Option<View>,
+    last_plan: Option<PlanView>,
     /// Whether `last_plan` has rows of removed groups to clear.
     has_obsolete_rows: bool,
 }
@@ -69,7 +69,7 @@ impl Schedule {
 
     /// Records since when each group has been empty, and whether removed groups need cleanup. Call this at the start of
     /// each round, with this node's copy of the plan.
-    pub(super) fn observe(&mut self, view: &View, now: Timestamp) {
+    pub(super) fn observe(&mut self, view: &PlanView, now: Timestamp) {
         if self.last_plan.as_ref().is_some_and(|last| last.is_same_as(view)) {
             return;
         }
@@ -84,7 +84,7 @@ impl Schedule {
     }
 
     /// Whether the observed plan has work that neither a backup nor the rate limit postpones.
-    pub(super) fn has_upkeep(&self, view: &View, moves: &Moves, hold: HoldState) -> bool {
+    pub(super) fn has_upkeep(&self, view: &PlanView, moves: &Moves, hold: HoldState) -> bool {
         self.has_obsolete_rows
             || hold == HoldState::Expired
             || self.has_outdated_obstacle(view, moves)
@@ -92,12 +92,12 @@ impl Schedule {
     }
 
     /// Whether slots should move, or groups be added or removed.
-    pub(super) fn has_resizing_work(&self, view: &View, moves: &Moves, now: Timestamp) -> bool {
+    pub(super) fn has_resizing_work(&self, view: &PlanView, moves: &Moves, now: Timestamp) -> bool {
         moves.goal.is_some() || self.is_removal_due(view, now) || self.is_size_check_due(now)
     }
 
     /// The next task in the confirmed plan `view`, which has these `moves`.
-    pub(super) fn next_task(&self, view: &View, moves: &Moves, hold: HoldState, now: Timestamp) -> Task {
+    pub(super) fn next_task(&self, view: &PlanView, moves: &Moves, hold: HoldState, now: Timestamp) -> Task {
         debug_assert_eq!(moves.current, None, "an active move comes before any other task");
         let mut cleanup = clear_removed_groups(view);
         if hold == HoldState::Expired {
@@ -130,7 +130,7 @@ impl Schedule {
     }
 
     /// Whether the last group has had no slots for long enough. Only the last can go, because groups are numbered consecutively.
-    pub(super) fn is_removal_due(&self, view: &View, now: Timestamp) -> bool {
+    pub(super) fn is_removal_due(&self, view: &PlanView, now: Timestamp) -> bool {
         let last_group = *view.layout.groups().end();
         let Some(empty_since) = self.empty_since.get(&last_group) else { return false };
         now >= self.quiet_until && now.since(*empty_since) >= self.settings.keep_empty_for
@@ -140,7 +140,7 @@ impl Schedule {
         self.settings.split_above.is_some() && now >= self.quiet_until && now >= self.next_size_check
     }
 
-    fn has_outdated_obstacle(&self, view: &View, moves: &Moves) -> bool {
+    fn has_outdated_obstacle(&self, view: &PlanView, moves: &Moves) -> bool {
         match moves.obstacle {
             // The application no longer sets a split size.
             Some(Obstacle::ToSplit(_)) => self.settings.split_above.is_none(),
@@ -166,7 +166,7 @@ impl Schedule {
 
 /// The edits after which the nodes delete their replicas of removed groups. The pins of those groups are deleted too, or a
 /// later group with the same number would inherit them.
-fn clear_removed_groups(view: &View) -> Vec<PlanEdit> {
+fn clear_removed_groups(view: &PlanView) -> Vec<PlanEdit> {
     let mut edits = Vec::new();
     for group in view.former_groups() {
         if let Some(row) = view.group(group)
@@ -204,7 +204,7 @@ mod tests {
     }
 
     /// A plan in which groups 1 and 2 have all slots, and group 3 has none.
-    fn plan(early_copy: Option<EarlyCopy>) -> View {
+    fn plan(early_copy: Option<EarlyCopy>) -> PlanView {
         let layout =
             Layout { slots: SlotMap::even(2), replicas: 1, begun_by: None, is_adopted: false, moves: None };
         let mut table = PlanTable::default();
@@ -213,11 +213,11 @@ mod tests {
             table.apply(2, &PlanEdit::encode(&[rows::write(&table, COPY, &copy)]));
         }
         let membership = Membership::new_initial([(1, StoreId(1), BasicNode::default())]);
-        View::of(table, Arc::new(StoredMembership::new(LogId::new(1, 1, 0), membership))).unwrap()
+        PlanView::of(table, Arc::new(StoredMembership::new(LogId::new(1, 1, 0), membership))).unwrap()
     }
 
     /// A leader that has seen `view` since second 0, splits large groups, and keeps empty ones for five seconds.
-    fn schedule(view: &View) -> Schedule {
+    fn schedule(view: &PlanView) -> Schedule {
         let settings = GroupPlan::deferred().split_above(1 << 20).keep_empty_for(Duration::from_secs(5));
         let mut schedule = Schedule::new(settings, second(0));
         schedule.observe(view, second(0));

@@ -19,14 +19,14 @@ use openraft_engine::{ClusterId, ClusterVersion};
 use super::error::{Retry, StepError, Wait};
 use super::redundancy::{self, Before};
 use super::sides::owned_slots_as_of;
-use super::{AT_ONCE, cancelling, disposal, group_id, requests};
+use super::{QUERY_CONCURRENCY, cancelling, disposal, group_id, requests};
 use crate::host::replica::Replica;
 use crate::plan::decide::recovered;
 use crate::plan::stored::copies::{SlotCopy, Stage};
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::owned_slots::{OwnedSlots, RowChange, Transit, may_be_the_only_copy};
 use crate::plan::stored::rows::{self, GROUP, GroupRow, LAYOUT, RECONCILED, SETTLING, Settling};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// How long a group that may have missed a move waits for other lost groups to be recovered, in case they have newer rows.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(10);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All rows that `group` has according to its `survey`, whether or not it serves them.
-pub(super) fn copies_of(view: &View, group: u64, survey: &Survey) -> Vec<SlotCopy> {
+pub(super) fn copies_of(view: &PlanView, group: u64, survey: &Survey) -> Vec<SlotCopy> {
     if let Some(owned_slots) = survey.owned_slots() {
         return SlotCopy::all(&owned_slots, survey.leftovers());
     }
@@ -47,7 +47,7 @@ pub(super) fn copies_of(view: &View, group: u64, survey: &Survey) -> Vec<SlotCop
 }
 
 /// Whether it is decided which slots `group` keeps. It must not serve until then.
-pub(super) fn is_decided(view: &View, group: u64, survey: &Survey) -> bool {
+pub(super) fn is_decided(view: &PlanView, group: u64, survey: &Survey) -> bool {
     let no_slot_has_moved = view.layout.epoch() == 0;
     let is_new_and_empty = survey.row.is_none()
         && view.layout.slots_at_risk(group).is_empty()
@@ -68,14 +68,14 @@ pub(super) struct Donors {
 /// Runs [`find_donors`] at most once per round, when the first decision needs it.
 pub(super) type LazyDonors<'a> = Shared<BoxFuture<'a, Arc<Donors>>>;
 
-pub(super) async fn find_donors(node: &Replica, view: &View) -> Arc<Donors> {
+pub(super) async fn find_donors(node: &Replica, view: &PlanView) -> Arc<Donors> {
     let mut queries = Vec::new();
     for (group, row) in view.groups() {
         if row.is_complete() && (!view.is_reconciled(group) || view.settling(group).is_some()) {
             queries.push(requests::inspect(node, view, group).map(move |answer| (group, answer)).boxed());
         }
     }
-    let mut answers = stream::iter(queries).buffered(AT_ONCE);
+    let mut answers = stream::iter(queries).buffered(QUERY_CONCURRENCY);
     let mut donors = Donors::default();
     while let Some((group, answer)) = answers.next().await {
         if let Ok(survey) = answer {
@@ -90,7 +90,7 @@ pub(super) async fn find_donors(node: &Replica, view: &View) -> Arc<Donors> {
 /// Makes one edit of the plan towards [`is_decided`], for a group that has been unreconciled for `waited`.
 pub(super) async fn decide(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     group: u64,
     survey: &Survey,
     waited: Duration,
@@ -124,7 +124,7 @@ pub(super) async fn decide(
 
 /// A group that was recovered on its own, and does not serve yet.
 struct RecoveredGroup<'a> {
-    view: &'a View,
+    view: &'a PlanView,
     group: u64,
     survey: &'a Survey,
     /// The rows that have survived in it.
@@ -206,7 +206,7 @@ impl RecoveredGroup<'_> {
 }
 
 /// Whether the group with this `row` is being recovered, or must be because the cluster has removed too many of its voters.
-fn is_lost(view: &View, row: &GroupRow, cluster: ClusterId) -> bool {
+fn is_lost(view: &PlanView, row: &GroupRow, cluster: ClusterId) -> bool {
     let voters = row.seats.iter().filter(|seat| seat.votes).count();
     let remaining = row.seats.iter().filter(|seat| seat.votes && !view.is_void(row, seat)).count();
     let has_majority = 2 * remaining > voters;
@@ -214,7 +214,7 @@ fn is_lost(view: &View, row: &GroupRow, cluster: ClusterId) -> bool {
 }
 
 /// The edit fails if the layout has changed since `view`, because a slot may have a new owner.
-fn set_settling(view: &View, group: u64, settling: &Settling) -> PlanEdit {
+fn set_settling(view: &PlanView, group: u64, settling: &Settling) -> PlanEdit {
     rows::write(&view.table, (SETTLING, group), settling).relying_on(&view.table, LAYOUT)
 }
 
@@ -252,7 +252,7 @@ impl SettleStep {
 /// Takes the next [`SettleStep`] for `group`, which is reconciled and has this `settling` row.
 pub(super) async fn settle(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     group: u64,
     settling: Settling,
 ) -> Result<(), StepError> {
@@ -305,7 +305,7 @@ fn check_not_receiving(group: u64, owned_slots: &OwnedSlots) -> Result<(), StepE
 /// first, unless they are equally safe with the owner.
 async fn prepare_disposal(
     node: &Replica,
-    view: &View,
+    view: &PlanView,
     group: u64,
     owned_slots: &OwnedSlots,
     foreign: SlotSet,

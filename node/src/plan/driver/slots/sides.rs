@@ -11,7 +11,7 @@ use crate::host::replica::Replica;
 use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::owned_slots::{OwnedSlots, RowChange};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 pub(super) struct Side {
     group: u64,
@@ -26,7 +26,7 @@ impl Side {
         Ok(Self { group, survey, owned_slots })
     }
 
-    pub(super) async fn read(node: &Replica, view: &View, group: u64) -> Result<Self, StepError> {
+    pub(super) async fn read(node: &Replica, view: &PlanView, group: u64) -> Result<Self, StepError> {
         Self::from_survey(group, requests::survey(node, view, group).await?)
     }
 
@@ -37,7 +37,7 @@ impl Side {
     pub(super) async fn write(
         &self,
         node: &Replica,
-        view: &View,
+        view: &PlanView,
         owned_slots: OwnedSlots,
         change: RowChange,
     ) -> Result<Self, StepError> {
@@ -59,7 +59,7 @@ pub(super) struct Sides {
 
 impl Sides {
     /// Reads both groups concurrently.
-    pub(super) async fn read(node: &Replica, view: &View, moving: &SlotMove) -> Self {
+    pub(super) async fn read(node: &Replica, view: &PlanView, moving: &SlotMove) -> Self {
         let (source, target) = futures::join!(
             Side::read(node, view, moving.from).boxed(),
             Side::read(node, view, moving.to).boxed()
@@ -69,6 +69,6 @@ impl Sides {
 }
 
 /// The owned slots in `survey`, unless they are not reconciled, or are of a later epoch than the plan in `view`.
-pub(super) fn owned_slots_as_of(view: &View, survey: &Survey) -> Option<OwnedSlots> {
+pub(super) fn owned_slots_as_of(view: &PlanView, survey: &Survey) -> Option<OwnedSlots> {
     survey.reconciled().filter(|owned_slots| owned_slots.epoch <= view.layout.epoch())
 }

@@ -13,12 +13,12 @@ use super::copier::may_copy_early;
 use super::error::StepError;
 use super::fit::check_fit;
 use super::measuring::{check_no_new_admin_request, measure};
-use super::{AT_ONCE, requests};
-use crate::cluster::inventory::{self, INVENTORY_WITHIN};
+use super::{QUERY_CONCURRENCY, requests};
+use crate::cluster::inventory::{self, INVENTORY_TIMEOUT};
 use crate::host::replica::Replica;
 use crate::plan::decide::splitting::{Division, deserves_a_group, divide};
 use crate::plan::stored::moves::{Goal, Moves};
-use crate::plan::stored::view::View;
+use crate::plan::stored::view::PlanView;
 
 /// A group with a dominant slot is measured again once its size has changed by the split size divided by this.
 const REMEASURE_DIVISOR: u64 = 64;
@@ -85,11 +85,11 @@ impl Splitter {
     pub(super) async fn check(
         &mut self,
         node: &Replica,
-        view: &View,
+        view: &PlanView,
         moves: &Moves,
         split_bytes: u64,
     ) -> Finding {
-        let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+        let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
         let loads = inventory.loads();
         let owners = view.layout.slots.owners();
         let mut large = BTreeMap::new();
@@ -117,7 +117,7 @@ impl Splitter {
             let candidate = Candidate { from, to, bytes: large[&from], split_bytes };
             queries.push(requests::obstacle(node, view, from).map(move |answer| (candidate, answer)).boxed());
         }
-        let mut answers = stream::iter(queries).buffered(AT_ONCE);
+        let mut answers = stream::iter(queries).buffered(QUERY_CONCURRENCY);
         let mut first_obstacle = None;
         while let Some((candidate, answer)) = answers.next().await {
             let planned = match answer {
@@ -165,7 +165,7 @@ impl Splitter {
     async fn plan_split(
         &mut self,
         node: &Replica,
-        view: &View,
+        view: &PlanView,
         candidate: Candidate,
     ) -> Result<Goal, NoSplit> {
         let Candidate { from, to, bytes, split_bytes } = candidate;
@@ -207,7 +207,7 @@ impl Splitter {
 }
 
 /// A group that cannot copy early is not measured. It gives away half of its `owned` slots.
-fn split_by_slot_count(view: &View, candidate: Candidate, owned: &SlotSet) -> Result<Goal, NoSplit> {
+fn split_by_slot_count(view: &PlanView, candidate: Candidate, owned: &SlotSet) -> Result<Goal, NoSplit> {
     let Candidate { from, to, .. } = candidate;
     let too_large = view.layout.moves.as_ref().map(|moves| moves.too_large.clone()).unwrap_or_default();
     let movable = owned - &too_large;

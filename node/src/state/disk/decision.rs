@@ -12,7 +12,7 @@ use crate::base::requirements::NodeTypeConfig;
 type Id = Option<LogId<u64>>;
 
 /// What a replica's store contains apart from the state.
-pub(crate) struct Surroundings {
+pub(crate) struct StoreContents {
     pub(crate) log: LogIds<u64>,
     purged: Id,
     /// The last entry that the log has recorded as committed. This is only a hint.
@@ -36,7 +36,7 @@ pub(crate) enum Kind {
 
 /// What to do with the state at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum StartupDecision {
     /// Use the state and the stored checkpoint as they are.
     Continue,
     /// Use the state, but first sync it and write a checkpoint, because the stored one does not describe it.
@@ -53,7 +53,7 @@ pub(crate) enum Verdict {
     Foreign,
 }
 
-impl Surroundings {
+impl StoreContents {
     /// `snapshot` is the last entry and the kind of the stored snapshot, if there is one.
     pub(crate) fn new<C: NodeTypeConfig>(log: &LogState<C>, snapshot: Option<(Id, Kind)>) -> Self {
         Self {
@@ -67,7 +67,7 @@ impl Surroundings {
 
     /// `state` is the state's last applied entry: `Some(None)` for an empty state, and `None` if the state is
     /// missing or corrupt.
-    pub(crate) fn judge(&self, state: Option<Id>) -> Verdict {
+    pub(crate) fn decide(&self, state: Option<Id>) -> StartupDecision {
         let Some(applied) = state else { return self.judge_missing_state() };
         if applied.next_index() < self.snapshot_last.next_index() {
             self.judge_state_behind_snapshot(applied)
@@ -76,35 +76,35 @@ impl Surroundings {
         }
     }
 
-    fn judge_missing_state(&self) -> Verdict {
+    fn judge_missing_state(&self) -> StartupDecision {
         if self.snapshot_kind == Some(Kind::Whole) {
-            Verdict::Import
+            StartupDecision::Import
         } else if self.can_replay_to_snapshot(None) {
-            Verdict::Create
+            StartupDecision::Create
         } else {
-            Verdict::Lost
+            StartupDecision::Lost
         }
     }
 
-    fn judge_state_behind_snapshot(&self, applied: Id) -> Verdict {
+    fn judge_state_behind_snapshot(&self, applied: Id) -> StartupDecision {
         if self.snapshot_kind == Some(Kind::Whole) {
-            Verdict::Import
+            StartupDecision::Import
         } else if self.can_replay_to_snapshot(applied) {
-            Verdict::CatchUp
+            StartupDecision::CatchUp
         } else {
-            Verdict::Lost
+            StartupDecision::Lost
         }
     }
 
-    fn judge_state_at_or_after_snapshot(&self, applied: Id) -> Verdict {
+    fn judge_state_at_or_after_snapshot(&self, applied: Id) -> StartupDecision {
         if self.is_purged_beyond(applied) {
-            Verdict::Lost
+            StartupDecision::Lost
         } else if !self.agrees_with_committed_entries(applied) {
-            Verdict::Foreign
+            StartupDecision::Foreign
         } else if self.is_checkpoint_valid_for(applied) {
-            Verdict::Continue
+            StartupDecision::Continue
         } else {
-            Verdict::Checkpoint
+            StartupDecision::Checkpoint
         }
     }
 
@@ -148,7 +148,7 @@ impl Surroundings {
 #[cfg(test)]
 mod tests {
     use super::Kind::{Unreadable, Whole};
-    use super::Verdict::*;
+    use super::StartupDecision::*;
     use super::*;
 
     fn id(index: u64) -> Id {
@@ -156,60 +156,60 @@ mod tests {
     }
 
     /// Uses a log with a single leader that ends at entry 30, and is committed up to entry 25.
-    fn judge(purged: Id, stored: Option<(Id, Kind)>, state: Option<Id>) -> Verdict {
+    fn decide(purged: Id, stored: Option<(Id, Kind)>, state: Option<Id>) -> StartupDecision {
         let log = LogIds::new(purged, id(purged.next_index()).into_iter().collect(), id(30));
         let snapshot_last = stored.and_then(|(last, _)| last);
         let snapshot_kind = stored.map(|(_, kind)| kind);
-        Surroundings { log, purged, committed: id(25), snapshot_last, snapshot_kind }.judge(state)
+        StoreContents { log, purged, committed: id(25), snapshot_last, snapshot_kind }.decide(state)
     }
 
     #[test]
     fn a_complete_log_can_rebuild_any_state() {
         let checkpoint = Some((id(20), Kind::Checkpoint));
-        assert_eq!(judge(None, None, None), Create);
-        assert_eq!(judge(None, checkpoint, None), Create);
-        assert_eq!(judge(None, None, Some(None)), Continue);
-        assert_eq!(judge(None, None, Some(id(7))), Continue);
-        assert_eq!(judge(None, checkpoint, Some(None)), CatchUp);
-        assert_eq!(judge(None, Some((id(40), Kind::Checkpoint)), None), Lost, "only the state had 31 to 40");
+        assert_eq!(decide(None, None, None), Create);
+        assert_eq!(decide(None, checkpoint, None), Create);
+        assert_eq!(decide(None, None, Some(None)), Continue);
+        assert_eq!(decide(None, None, Some(id(7))), Continue);
+        assert_eq!(decide(None, checkpoint, Some(None)), CatchUp);
+        assert_eq!(decide(None, Some((id(40), Kind::Checkpoint)), None), Lost, "only the state had 31 to 40");
     }
 
     #[test]
     fn a_state_must_reach_the_beginning_of_a_purged_log() {
         let checkpoint = Some((id(20), Kind::Checkpoint));
-        for (state, verdict) in [
+        for (state, decision) in [
             (None, Lost),
             (Some(id(9)), Lost),
             (Some(id(10)), CatchUp),
             (Some(id(20)), Continue),
             (Some(id(30)), Continue),
         ] {
-            assert_eq!(judge(id(10), checkpoint, state), verdict, "{state:?}");
+            assert_eq!(decide(id(10), checkpoint, state), decision, "{state:?}");
         }
     }
 
     #[test]
     fn a_missing_or_outdated_checkpoint_is_rewritten() {
-        assert_eq!(judge(id(10), None, Some(id(22))), Checkpoint);
-        assert_eq!(judge(id(10), Some((id(20), Unreadable)), Some(id(22))), Checkpoint);
+        assert_eq!(decide(id(10), None, Some(id(22))), Checkpoint);
+        assert_eq!(decide(id(10), Some((id(20), Unreadable)), Some(id(22))), Checkpoint);
         for installed in [id(40), Some(LogId::new(3, 2, 28))] {
-            assert_eq!(judge(id(10), Some((id(20), Kind::Checkpoint)), Some(installed)), Checkpoint);
+            assert_eq!(decide(id(10), Some((id(20), Kind::Checkpoint)), Some(installed)), Checkpoint);
         }
     }
 
     #[test]
     fn a_state_from_another_history_gets_no_checkpoint() {
         for foreign in [LogId::new(3, 2, 22), LogId::new(1, 1, 40)] {
-            assert_eq!(judge(id(10), Some((id(20), Kind::Checkpoint)), Some(Some(foreign))), Foreign);
+            assert_eq!(decide(id(10), Some((id(20), Kind::Checkpoint)), Some(Some(foreign))), Foreign);
         }
     }
 
     #[test]
     fn a_full_snapshot_is_restored_unless_the_state_includes_it() {
         let whole = Some((id(20), Whole));
-        assert_eq!(judge(id(20), whole, None), Import);
-        assert_eq!(judge(id(10), whole, Some(id(15))), Import);
-        assert_eq!(judge(id(20), whole, Some(id(20))), Checkpoint);
-        assert_eq!(judge(id(20), Some((id(20), Unreadable)), None), Lost);
+        assert_eq!(decide(id(20), whole, None), Import);
+        assert_eq!(decide(id(10), whole, Some(id(15))), Import);
+        assert_eq!(decide(id(20), whole, Some(id(20))), Checkpoint);
+        assert_eq!(decide(id(20), Some((id(20), Unreadable)), None), Lost);
     }
 }

@@ -8,10 +8,10 @@ use crate::host::role::ReplicaRole;
 use crate::peers::whois::{self, Found};
 
 /// Answers `LeaderRequest::Hears`. An empty process with the id of the node is not that store.
-pub(crate) async fn hears(raft: &dyn AnyRaft, host: &Host, store: Store<u64>) -> bool {
+pub(crate) async fn can_reach(raft: &dyn AnyRaft, host: &Host, store: Store<u64>) -> bool {
     let members = raft.metrics().membership;
     let Some(member) = members.membership.nodes().get(&store.node_id) else { return false };
-    let found = host.env.timeout(whois::WITHIN, host.forwarder.whois(&member.node.addr)).await;
+    let found = host.env.timeout(whois::TIMEOUT, host.forwarder.whois(&member.node.addr)).await;
     matches!(found, Ok(Found::Node(status))
         if status.id == store.node_id && status.store_id == store.store_id.to_string()
             && ReplicaRole::named(&status.role) != ReplicaRole::Stopped)

@@ -66,15 +66,15 @@ impl BodyMemory {
 
 /// What one body holds. It is given back when this is dropped.
 pub(super) struct Upload<'a> {
-    room: &'a BodyMemory,
+    memory: &'a BodyMemory,
     reserve: Reserve<'a>,
     /// Its number among the holders, and the other end of [`Holder::stays`].
     held: Option<(u64, oneshot::Receiver<()>)>,
 }
 
 impl<'a> Upload<'a> {
-    pub(super) fn new(room: &'a BodyMemory, reserve: Reserve<'a>) -> Self {
-        Self { room, reserve, held: None }
+    pub(super) fn new(memory: &'a BodyMemory, reserve: Reserve<'a>) -> Self {
+        Self { memory, reserve, held: None }
     }
 
     /// From now on the body holds `bytes` in all. It has kept the least rate until `kept`.
@@ -82,7 +82,7 @@ impl<'a> Upload<'a> {
     /// # Errors
     /// Why there is no room. Call [`release`](Self::release) then.
     pub(super) fn hold(&mut self, bytes: u64, kept: Timestamp, now: Timestamp) -> Result<(), String> {
-        let (limit, mut holders) = (self.room.limit, self.room.holders.lock());
+        let (limit, mut holders) = (self.memory.limit, self.memory.holders.lock());
         let earlier =
             self.held.as_ref().and_then(|(number, _)| Some((*number, holders.remove(*number)?.stays)));
         while holders.bytes > 0 && holders.bytes + bytes > limit {
@@ -94,7 +94,7 @@ impl<'a> Upload<'a> {
                 ));
             }
         }
-        let reserved = (self.reserve)(bytes.min(self.room.share.saturating_sub(holders.bytes)))?;
+        let reserved = (self.reserve)(bytes.min(self.memory.share.saturating_sub(holders.bytes)))?;
         let (number, stays) = earlier.unwrap_or_else(|| {
             let (stays, ended) = oneshot::channel();
             holders.last_number += 1;
@@ -109,12 +109,12 @@ impl<'a> Upload<'a> {
     /// Gives back what the body holds.
     pub(super) fn release(&mut self) {
         if let Some((number, _)) = self.held.take() {
-            self.room.holders.lock().remove(number);
+            self.memory.holders.lock().remove(number);
         }
     }
 
     /// Completes when another body has taken this one's memory.
-    pub(super) async fn must_make_room(&mut self) {
+    pub(super) async fn evicted(&mut self) {
         match &mut self.held {
             Some((_, ended)) => drop(ended.await),
             None => pending().await,

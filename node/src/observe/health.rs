@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft_engine::Timestamp;
 use tokio::sync::watch;
 
-use crate::cluster::inventory::INVENTORY_WITHIN;
+use crate::cluster::inventory::INVENTORY_TIMEOUT;
 use crate::cluster::inventory::health::{GroupsHealth, groups_health};
 use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
@@ -19,27 +19,27 @@ const FRESH_FOR: Duration = Duration::from_secs(1);
 const AWAITED_FOR: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
-pub(crate) struct LastVerdict {
+pub(crate) struct LastHealth {
     /// With the time at which its inventory has ended.
     found: Option<(Timestamp, GroupsHealth)>,
     is_asked: bool,
 }
 
-impl LastVerdict {
-    pub(crate) fn on(host: &Host) -> &Verdicts {
+impl LastHealth {
+    pub(crate) fn on(host: &Host) -> &HealthCache {
         host.features.get()
     }
 }
 
-pub(crate) type Verdicts = watch::Sender<LastVerdict>;
+pub(crate) type HealthCache = watch::Sender<LastHealth>;
 
 /// The last verdict and its age. Begins an inventory if that is old. `None` on a node that knows of no groups.
-pub(super) fn last_verdict(replica: &Replica) -> Option<(Duration, GroupsHealth)> {
+pub(super) fn last_health(replica: &Replica) -> Option<(Duration, GroupsHealth)> {
     let (host, now) = (&replica.host, replica.host.env.now());
     if !has_plan(replica) && host.group_statuses().is_empty() {
         return None;
     }
-    let begins = LastVerdict::on(host).send_if_modified(|last| {
+    let begins = LastHealth::on(host).send_if_modified(|last| {
         let is_fresh = last.found.as_ref().is_some_and(|(at, _)| now.since(*at) < FRESH_FOR);
         !is_fresh && !std::mem::replace(&mut last.is_asked, true)
     });
@@ -49,19 +49,19 @@ pub(super) fn last_verdict(replica: &Replica) -> Option<(Duration, GroupsHealth)
             let found = tokio::select! {
                 biased;
                 () = closing => None,
-                health = groups_health(&node, INVENTORY_WITHIN) => Some((node.host.env.now(), health)),
+                health = groups_health(&node, INVENTORY_TIMEOUT) => Some((node.host.env.now(), health)),
             };
-            LastVerdict::on(&node.host).send_replace(LastVerdict { found, is_asked: false });
+            LastHealth::on(&node.host).send_replace(LastHealth { found, is_asked: false });
         });
     }
-    LastVerdict::on(host).borrow().found.as_ref().map(|(at, health)| (now.since(*at), health.clone()))
+    LastHealth::on(host).borrow().found.as_ref().map(|(at, health)| (now.since(*at), health.clone()))
 }
 
 /// Gives a new inventory a short time to end.
 #[cfg(feature = "routes")]
-pub(crate) async fn refresh_verdict(node: &Replica) {
-    last_verdict(node);
-    let mut last = LastVerdict::on(&node.host).subscribe();
+pub(crate) async fn refresh_health(node: &Replica) {
+    last_health(node);
+    let mut last = LastHealth::on(&node.host).subscribe();
     let ended = async { drop(last.wait_for(|last| !last.is_asked).await) };
     // After that time, the metrics show the one before.
     let _ = node.host.env.timeout(AWAITED_FOR, ended).await;
