@@ -36,7 +36,7 @@ backup)
     tests=(backup::tests inventory::tests)
     ;;
 state)
-    files=(node/src/state/disk/{start,verdict,space,syncing,site,machine,applying,installing,reopening,incoming}.rs node/src/tables/store.rs)
+    files=(node/src/state/disk/{start,decision,space,syncing,site,machine,applying,installing,reopening,incoming}.rs node/src/tables/store.rs)
     tests=(state::disk:: tables::store::)
     ;;
 *)
