@@ -62,6 +62,14 @@ impl PendingHalts {
         }
         self.ids.lock().iter().copied().collect()
     }
+
+    /// Forgets the replicas in `tried`. Those that were reported in the meantime stay pending.
+    fn remove(&self, tried: &[(u64, ClusterId)]) {
+        let mut ids = self.ids.lock();
+        for replica in tried {
+            ids.remove(replica);
+        }
+    }
 }
 
 /// Answers a request on [`REPLACED_PATH`] from the plan that this node has applied.
@@ -158,16 +166,35 @@ fn runs_with_id(groups: &dyn AnyGroups, group: u64, id: ClusterId) -> bool {
     groups.replica(group).is_some_and(|replica| replica.named_group == Some(id))
 }
 
-/// Tries once to halt each replica in `replaced`, and then empties `pending_halts`.
+/// Tries once to halt each replica in `replaced`, and then removes them from `pending_halts`.
 ///
 /// A replica that is still running is reported again by a later poll. That leaves the reconciler time for its other work.
 pub(crate) async fn halt_all(groups: &dyn AnyGroups, pending_halts: &PendingHalts, replaced: ReplacedIds) {
-    let halts: Vec<_> = replaced.into_iter().map(|(group, id)| groups.halt(group, id)).collect();
+    let halts: Vec<_> = replaced.iter().map(|&(group, id)| groups.halt(group, id)).collect();
     let mut results = stream::iter(halts).buffer_unordered(MAX_CONCURRENT_HALTS);
     while let Some(result) = results.next().await {
         if let Err(error) = result {
             tracing::debug!(%error, "a replaced replica is not halted yet");
         }
     }
-    pending_halts.ids.lock().clear();
+    pending_halts.remove(&replaced);
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_that_is_reported_while_others_are_being_halted_stays_pending() {
+        let pending = PendingHalts::default();
+        pending.add(vec![(1, ClusterId(10))]);
+        let tried = pending.next().now_or_never().unwrap();
+
+        pending.add(vec![(2, ClusterId(20))]);
+        pending.remove(&tried);
+
+        assert_eq!(pending.next().now_or_never(), Some(vec![(2, ClusterId(20))]));
+    }
 }
