@@ -435,8 +435,10 @@ fn margin(source_load: u64, min_shift: u64) -> u64 {
 
 /// By how much the higher of two loads falls if `shift` moves from the source to the target.
 ///
-/// `None` if `shift` is below `min_shift`, or the target would come within the margin of what the source had.
+/// `None` if `shift` is below `min_shift`, or the target would come within the margin of what the source had. The result
+/// is never 0, so callers may divide by it.
 fn relief(source_load: u64, target_load: u64, shift: u64, min_shift: u64) -> Option<u64> {
+    let min_shift = min_shift.max(1);
     let remaining_gap = source_load.checked_sub(target_load + shift)?;
     if shift < min_shift || remaining_gap < margin(source_load, min_shift) {
         return None;
@@ -465,5 +467,12 @@ mod tests {
         for (source, target, shift, expected) in table {
             assert_eq!(relief(source, target, shift, 20), expected, "{source}, {target}, {shift}");
         }
+    }
+
+    #[test]
+    fn a_shift_that_changes_nothing_is_no_relief_even_without_a_minimum() {
+        assert_eq!(relief(5, 0, 0, 0), None);
+        assert_eq!(relief(5, 0, 5, 0), None);
+        assert_eq!(relief(5, 0, 1, 0), Some(1));
     }
 }
