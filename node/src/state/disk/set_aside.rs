@@ -188,7 +188,7 @@ fn weigh(tables: &View, slots: &SlotSet, max_weight: u64) -> Result<Option<u64>,
 }
 
 /// Removes a partial file. If that fails, the file merely takes up space.
-fn discard(partial_path: &Path) {
+pub(super) fn discard(partial_path: &Path) {
     drop(fs::remove_file(partial_path));
 }
 

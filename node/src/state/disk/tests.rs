@@ -40,6 +40,8 @@ use super::error::StateError;
 use super::machine::OnDisk;
 use super::records::Meta;
 use super::reporter::StateReporter;
+use super::set_aside::{Destination, FileKind};
+use super::unapplied;
 use crate::base::types::NodeTypes;
 use crate::budget::{Budget, Limits};
 use crate::state::{Context, SharedState, StateKind, StateSettings};
@@ -796,6 +798,33 @@ async fn a_batch_stays_applied_if_the_state_lacks_the_space_to_measure_itself() 
         assert!(replica.state.clone().query(()).await.unwrap() == history.rows[5]);
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_to_set_entries_aside_leaves_no_partial_file() {
+    for failing_call in [DiskCallKind::Write, DiskCallKind::Sync, DiskCallKind::Rename] {
+        let world = new_world(0);
+        let machine = world.machine();
+        let disk = machine.disk().clone();
+        let saving = machine.start().run(async move {
+            let history = History::<Journal>::generate();
+            let replica = Replica::<Journal>::open(Digests::default()).await;
+            flushed(|done| replica.log.append(history.range(0, 5), done)).await.unwrap();
+            let destination =
+                Destination { dir: DIRECTORY.into(), group: 0, max_bytes: None, is_provisional: false };
+            let partial_path = destination.partial_path(FileKind::Entries);
+            disk.aim(move |call: DiskCall<'_>| {
+                let is_target =
+                    call.kind == failing_call && call.path.to_string_lossy().contains("set-aside");
+                is_target.then_some(Strike::Failure)
+            });
+
+            unapplied::save(&*replica.log, 0, destination).await.unwrap_err();
+            disk.files(Path::new(DIRECTORY)).iter().any(|(path, _)| *path == partial_path)
+        });
+        assert_eq!(saving.await, Some(false), "after a failed {failing_call:?}");
+        machine.kill();
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use futures::FutureExt;
-use openraft_adapters::system::fs::{self, File, Open};
+use openraft_adapters::system::fs::{File, Open};
 use openraft_adapters::{
     Entry, EntryPayload, PlanTable, RaftLogStorage, RaftTypeConfig, StorageError, codec,
 };
@@ -20,7 +20,7 @@ use serde_json::json;
 use super::app::DiskApp;
 use super::last_copy::{OWNER_TIMEOUT_FOR_SNAPSHOT, OldRows, remove_if_safe};
 use super::machine::DiskMachine;
-use super::set_aside::{Destination, FileKind, hex};
+use super::set_aside::{Destination, FileKind, discard, hex};
 use super::site::Site;
 use crate::base::threads::APPLY;
 use crate::budget::disk::Purpose;
@@ -110,13 +110,16 @@ pub(super) async fn save<C: RaftTypeConfig>(
     let partial_path = destination.partial_path(FileKind::Entries);
     let max_bytes = destination.max_bytes.unwrap_or(u64::MAX);
     let written = write_entries(log, first_index, &partial_path, max_bytes).await;
-    let finishing = APPLY.run(false, move || match written {
-        Ok(Some(partial)) => partial.finish(&destination, first_index).map(Some),
-        Ok(None) => Ok(None),
-        Err(error) => {
-            drop(fs::remove_file(&partial_path));
-            Err(error)
+    let finishing = APPLY.run(false, move || {
+        let saved = match written {
+            Ok(Some(partial)) => partial.finish(&destination, first_index).map(Some),
+            Ok(None) => Ok(None),
+            Err(error) => Err(error),
+        };
+        if saved.is_err() {
+            discard(&partial_path);
         }
+        saved
     });
     finishing.await
 }
