@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A larger fold keeps the disk from the log for too long.
-const LARGEST_FOLD: u64 = 4 << 20;
+const MAX_FLUSH_BYTES: u64 = 4 << 20;
 
 pub(crate) struct Budget {
     bytes: u64,
     /// By [`Stage`].
     used: Mutex<[u64; 3]>,
     /// How many bytes of the disk the folds of all layers may take.
-    pub(crate) room: AtomicU64,
+    pub(crate) reserved_disk_bytes: AtomicU64,
     /// How many bytes of unsorted rows all loads may hold, and how many they do.
     pub(crate) load_limit: AtomicU64,
     pub(crate) loading: AtomicU64,
@@ -37,8 +37,8 @@ pub(crate) enum Stage {
 /// The share of one layer. It ends with the last view of the layer.
 pub(crate) struct Charge {
     budget: Arc<Budget>,
-    booked: Mutex<(Stage, u64)>,
-    room: AtomicU64,
+    accounted: Mutex<(Stage, u64)>,
+    reserved_disk_bytes: AtomicU64,
 }
 
 impl Budget {
@@ -46,7 +46,7 @@ impl Budget {
         Self {
             bytes,
             used: Mutex::default(),
-            room: AtomicU64::new(0),
+            reserved_disk_bytes: AtomicU64::new(0),
             load_limit: AtomicU64::new(bytes),
             loading: AtomicU64::new(0),
             changed: Notify::new(),
@@ -54,8 +54,8 @@ impl Budget {
     }
 
     /// A layer of this size is full.
-    pub(crate) fn fold_bytes(&self) -> u64 {
-        scaled(LARGEST_FOLD.min(self.bytes / 8)).max(1)
+    pub(crate) fn flush_bytes(&self) -> u64 {
+        scaled(MAX_FLUSH_BYTES.min(self.bytes / 8)).max(1)
     }
 
     pub(crate) fn used(&self) -> u64 {
@@ -63,13 +63,13 @@ impl Budget {
     }
 
     /// Whether writers must wait. Views count only up to their share: so when this holds, a fold will end it.
-    pub(crate) fn is_used_up(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         let [active, frozen, kept] = *self.used.lock();
         active + frozen + kept.min(self.share_of_views()) > scaled(self.bytes)
     }
 
     /// Whether a layer should be frozen before it is full.
-    pub(crate) fn wants_fold(&self) -> bool {
+    pub(crate) fn needs_flush(&self) -> bool {
         self.used.lock()[Stage::Active as usize] > scaled(self.bytes) / 2
     }
 
@@ -81,11 +81,11 @@ impl Budget {
         scaled(self.bytes) / 2
     }
 
-    /// Completes with the first result of `look`.
-    pub(crate) async fn until<T>(&self, mut look: impl FnMut() -> Option<T>) -> T {
+    /// Completes with the first result of `poll`.
+    pub(crate) async fn until<T>(&self, mut poll: impl FnMut() -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(found) = look() {
+            if let Some(found) = poll() {
                 return found;
             }
             changed.await;
@@ -95,28 +95,30 @@ impl Budget {
 
 impl Charge {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
-        Self { budget, booked: Mutex::new((Stage::Active, 0)), room: AtomicU64::new(0) }
+        Self { budget, accounted: Mutex::new((Stage::Active, 0)), reserved_disk_bytes: AtomicU64::new(0) }
     }
 
-    pub(crate) fn book(&self, stage: Stage, bytes: u64) {
-        let (mut booked, mut used) = (self.booked.lock(), self.budget.used.lock());
-        used[booked.0 as usize] -= booked.1;
+    pub(crate) fn account(&self, stage: Stage, bytes: u64) {
+        let (mut accounted, mut used) = (self.accounted.lock(), self.budget.used.lock());
+        used[accounted.0 as usize] -= accounted.1;
         used[stage as usize] += bytes;
-        *booked = (stage, bytes);
+        *accounted = (stage, bytes);
         if matches!(stage, Stage::Kept) {
-            self.book_room(0);
+            self.reserve_disk(0);
         }
     }
 
-    pub(crate) fn book_room(&self, bytes: u64) {
-        self.budget.room.fetch_add(bytes, Ordering::Relaxed);
-        self.budget.room.fetch_sub(self.room.swap(bytes, Ordering::Relaxed), Ordering::Relaxed);
+    pub(crate) fn reserve_disk(&self, bytes: u64) {
+        self.budget.reserved_disk_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.budget
+            .reserved_disk_bytes
+            .fetch_sub(self.reserved_disk_bytes.swap(bytes, Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.book(Stage::Kept, 0);
+        self.account(Stage::Kept, 0);
         self.budget.changed.notify_waiters();
     }
 }

@@ -36,7 +36,7 @@ impl Error {
         Self { kind, message: message.to_string().into() }
     }
 
-    pub(crate) fn damaged(message: impl fmt::Display) -> Self {
+    pub(crate) fn corrupt(message: impl fmt::Display) -> Self {
         Self::new(ErrorKind::Damaged, message)
     }
 
@@ -48,7 +48,7 @@ impl Error {
         Self::other("the tables are closed")
     }
 
-    pub(crate) fn of_io(action: impl fmt::Display, cause: &io::Error) -> Self {
+    pub(crate) fn from_io(action: impl fmt::Display, cause: &io::Error) -> Self {
         let kind = if is_shortage(cause) { ErrorKind::NoRoom } else { ErrorKind::Other };
         Self::new(kind, format_args!("{action}: {cause}"))
     }

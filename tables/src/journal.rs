@@ -27,21 +27,21 @@ pub struct Journal {
     /// The position after its last write.
     pub end: u64,
     /// It is deleted rather than holding more than this.
-    most_bytes: u64,
+    max_bytes: u64,
 }
 
 impl Journal {
     /// Six big-endian numbers of eight bytes. This is a stored format.
     fn encode(&self) -> Vec<u8> {
         let (first, last) = (u64::from(*self.slots.start()), u64::from(*self.slots.end()));
-        [self.id, first, last, self.start, self.end, self.most_bytes].map(u64::to_be_bytes).concat()
+        [self.id, first, last, self.start, self.end, self.max_bytes].map(u64::to_be_bytes).concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (numbers, []) = bytes.as_chunks() else { return None };
-        let [id, first, last, start, end, most_bytes] =
+        let [id, first, last, start, end, max_bytes] =
             <[_; 6]>::try_from(numbers).ok()?.map(u64::from_be_bytes);
-        Some(Self { id, slots: first.try_into().ok()?..=last.try_into().ok()?, start, end, most_bytes })
+        Some(Self { id, slots: first.try_into().ok()?..=last.try_into().ok()?, start, end, max_bytes })
     }
 }
 
@@ -57,7 +57,7 @@ impl Recording {
         Some(Self { journal: view.journal().ok()??, items: Vec::new() })
     }
 
-    pub(crate) fn note(&mut self, table: Table<'_>, kind: u8, parts: &[&[u8]]) {
+    pub(crate) fn record(&mut self, table: Table<'_>, kind: u8, parts: &[&[u8]]) {
         if table.slot().is_some_and(|slot| self.journal.slots.contains(&slot)) {
             push_item(&mut self.items, TABLE, &[table.name.1.as_bytes()]);
             push_item(&mut self.items, kind, parts);
@@ -67,7 +67,7 @@ impl Recording {
     pub(crate) fn store(self, tables: &mut Writer) {
         let Self { mut journal, items } = self;
         journal.end += items.len() as u64;
-        if journal.end - journal.start > journal.most_bytes {
+        if journal.end - journal.start > journal.max_bytes {
             tables.delete_range(JOURNAL, ..);
         } else if !items.is_empty() {
             tables.put(JOURNAL, journal.end.to_be_bytes(), items);
@@ -87,17 +87,17 @@ impl View {
     }
 
     /// Appends the journal's writes after the position `from` to `out`, for [`Writer::import_piece`]. It stops after the command
-    /// that reaches `most_bytes`, and returns that position.
+    /// that reaches `max_bytes`, and returns that position.
     ///
     /// # Errors
     /// If a read fails.
-    pub fn export_journal(&self, from: u64, most_bytes: u64, out: &mut Vec<u8>) -> Result<u64, Error> {
+    pub fn export_journal(&self, from: u64, max_bytes: u64, out: &mut Vec<u8>) -> Result<u64, Error> {
         let mut end = from;
         for row in self.range(JOURNAL, from.saturating_add(1).to_be_bytes()..) {
             let (_, items) = row?;
             end += items.len() as u64;
             out.extend(items);
-            if end - from >= most_bytes {
+            if end - from >= max_bytes {
                 break;
             }
         }
@@ -108,9 +108,9 @@ impl View {
 #[doc(hidden)]
 impl Writer {
     /// Records the writes of all later [commands](Self::command) to `slots`. This replaces any earlier journal.
-    pub fn begin_journal(&mut self, id: u64, slots: RangeInclusive<u16>, most_bytes: u64) {
+    pub fn begin_journal(&mut self, id: u64, slots: RangeInclusive<u16>, max_bytes: u64) {
         self.delete_range(JOURNAL, ..);
-        self.put(JOURNAL, [], Journal { id, slots, start: 0, end: 0, most_bytes }.encode());
+        self.put(JOURNAL, [], Journal { id, slots, start: 0, end: 0, max_bytes }.encode());
     }
 
     /// Deletes the writes up to `position`, if the journal has this `id`.

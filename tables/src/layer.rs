@@ -113,24 +113,24 @@ impl Layer {
         self.bytes += unpacked * ROW_BYTES;
     }
 
-    pub(crate) fn book(&self, stage: Stage) {
-        self.common.charge.book(stage, self.bytes);
+    pub(crate) fn account(&self, stage: Stage) {
+        self.common.charge.account(stage, self.bytes);
     }
 
     /// A fold writes its rows, and a copy of each page that it changes, before it frees any. The file has `in_use` bytes.
     /// Only half of its `free_bytes` count: the frozen layer needs some too, and not every gap fits a large row.
-    pub(crate) fn book_room(&self, in_use: u64, free_bytes: u64) {
+    pub(crate) fn reserve_disk(&self, in_use: u64, free_bytes: u64) {
         let rows: usize =
             self.tables().map(|(_, changes)| changes.rows.size() + changes.deleted.size()).sum();
         // Appended rows copy few pages, but may leave theirs half empty.
         let runs = self.tables().filter_map(|(_, changes)| changes.run.as_ref());
         let slack: u64 = runs.map(|run| run.data_bytes()).sum();
         let written = self.bytes + in_use.min(rows as u64 * PAGE_BYTES) + slack;
-        self.common.charge.book_room(written.saturating_sub(free_bytes / 2));
+        self.common.charge.reserve_disk(written.saturating_sub(free_bytes / 2));
     }
 
     /// A read has passed over many of its deletions. They cost nothing once they are folded.
-    pub(crate) fn note_slow_read(&self) {
+    pub(crate) fn record_slow_read(&self) {
         self.common.slows_reads.store(true, Ordering::Relaxed);
     }
 
@@ -164,7 +164,8 @@ impl Changes {
         let mut newer = iter::from_fn(move || direction.next(&mut rows)).peekable();
         iter::from_fn(move || {
             let next_newer = newer.peek().map(|(key, _)| &key[..]);
-            match older.next_if(|(key, _)| next_newer.is_none_or(|newer| direction.order(key, newer).is_le()))
+            match older
+                .next_if(|(key, _)| next_newer.is_none_or(|newer| direction.compare(key, newer).is_le()))
             {
                 Some((key, value)) if Some(key) != next_newer => Some((key, Some(value))),
                 _ => newer.next().map(|(key, value)| (&**key, value.as_deref())),

@@ -38,7 +38,7 @@ impl Loader {
     /// Whether the unsorted rows must be passed on. Each load may hold one fold, however much the others do.
     pub(crate) fn is_full(&self) -> bool {
         let Budget { loading, load_limit, .. } = &*self.budget;
-        self.held_bytes >= self.budget.fold_bytes()
+        self.held_bytes >= self.budget.flush_bytes()
             && loading.load(Relaxed) > scaled(load_limit.load(Relaxed))
     }
 

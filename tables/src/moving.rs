@@ -34,7 +34,7 @@ pub(crate) enum Item<'a> {
 
 /// Between two pieces, its one row has the item of the present table, and what has arrived of the next item. It is a plain
 /// table, so that snapshots carry it.
-pub(crate) const REST: Table = Table::new("openraft: the rest of a piece");
+pub(crate) const REMAINDER: Table = Table::new("openraft: the rest of a piece");
 
 #[doc(hidden)]
 impl View {
@@ -43,7 +43,7 @@ impl View {
     /// # Errors
     /// If the file or `out` fails.
     pub fn export_slots(&self, slots: &RangeInclusive<u16>, out: &mut dyn Write) -> Result<(), Error> {
-        let failed = |error| Error::of_io("exporting slots", &error);
+        let failed = |error| Error::from_io("exporting slots", &error);
         for name in self.slotted_names() {
             for (number, row) in self.0.scan(name, Span::of_slots(slots), Direction::Up).enumerate() {
                 let row = row?;
@@ -56,7 +56,7 @@ impl View {
         self.check()
     }
 
-    /// Like [`export_slots`](Self::export_slots), but appends only the rows from `cursor` on that weigh about `most` bytes.
+    /// Like [`export_slots`](Self::export_slots), but appends only the rows from `cursor` on that weigh about `max_weight` bytes.
     /// Returns where to continue, or `None` at the end.
     ///
     /// # Errors
@@ -65,11 +65,11 @@ impl View {
         &self,
         slots: &RangeInclusive<u16>,
         cursor: &Cursor,
-        most: u64,
+        max_weight: u64,
         out: &mut Vec<u8>,
     ) -> Result<Option<Cursor>, Error> {
         let mut table = None;
-        self.visit_page(slots, cursor, most, |name, key, value| {
+        self.visit_page(slots, cursor, max_weight, |name, key, value| {
             if table.replace(name) != Some(name) {
                 push_item(out, TABLE, &[name.as_bytes()]);
             }
@@ -85,10 +85,10 @@ impl View {
         &self,
         slots: &RangeInclusive<u16>,
         cursor: &Cursor,
-        most: u64,
+        max_weight: u64,
         sizes: &mut BTreeMap<u16, u64>,
     ) -> Result<Option<Cursor>, Error> {
-        self.visit_page(slots, cursor, most, |_, key, value| {
+        self.visit_page(slots, cursor, max_weight, |_, key, value| {
             let slot = key.first_chunk().map_or(*slots.start(), |slot| u16::from_be_bytes(*slot));
             // Its kind and two lengths.
             *sizes.entry(slot).or_default() += (9 + key.len() + value.len()) as u64;
@@ -99,7 +99,7 @@ impl View {
         &'a self,
         slots: &RangeInclusive<u16>,
         (table, key): &Cursor,
-        most: u64,
+        max_weight: u64,
         mut visit: impl FnMut(&'a str, &[u8], &[u8]),
     ) -> Result<Option<Cursor>, Error> {
         let mut weight = 0;
@@ -110,7 +110,7 @@ impl View {
             }
             for row in self.0.scan(name, span, Direction::Up) {
                 let row = row?;
-                if weight >= most.max(1) {
+                if weight >= max_weight.max(1) {
                     let key = last.map(|last| separator(last.key(), row.key())).unwrap_or_default();
                     return Ok(Some((name.1.to_owned(), key)));
                 }
@@ -154,7 +154,7 @@ impl Writer {
 
     /// Forgets the incomplete item at the end of the last piece, so that the next piece begins a new stream.
     pub fn forget_pieces(&mut self) {
-        self.delete(REST, []);
+        self.delete(REMAINDER, []);
     }
 
     /// Takes the next piece of what [`View::export_slots`], [`View::export_page`] and [`View::export_journal`] have written.
@@ -162,7 +162,7 @@ impl Writer {
     /// # Errors
     /// If a read fails, or the stream is not valid.
     pub fn import_piece(&mut self, piece: &[u8], is_last: bool) -> Result<(), Error> {
-        let bytes = [&self.get(REST, [])?.unwrap_or_default()[..], piece].concat();
+        let bytes = [&self.get(REMAINDER, [])?.unwrap_or_default()[..], piece].concat();
         let (table, rest) = read_piece(&bytes, |table, item| {
             let name = Name(Kind::Slotted, table);
             match item {
@@ -174,8 +174,8 @@ impl Writer {
             }
         })?;
         match (is_last, rest) {
-            (false, _) => self.put(REST, [], [table, rest].concat()),
-            (true, []) => self.delete(REST, []),
+            (false, _) => self.put(REMAINDER, [], [table, rest].concat()),
+            (true, []) => self.delete(REMAINDER, []),
             (true, _) => return Err(invalid("it ends in the middle of an item")),
         }
         Ok(())
@@ -185,29 +185,29 @@ impl Writer {
 /// Passes on each complete item with its table's name. Returns the item of the last table, and the incomplete item at the end.
 pub(crate) fn read_piece<'a>(
     bytes: &'a [u8],
-    mut each: impl FnMut(&'a str, Item<'a>),
+    mut visit: impl FnMut(&'a str, Item<'a>),
 ) -> Result<(&'a [u8], &'a [u8]), Error> {
     // The item of the present table, and its name.
     let (mut rest, mut table) = (bytes, None::<(&[u8], &str)>);
     while let Some((kind, parts)) = rest.split_first() {
-        let Some((first, behind)) = counted(parts) else { break };
+        let Some((first, tail)) = length_prefixed(parts) else { break };
         rest = match (*kind, table) {
             (TABLE, _) => {
                 let name = str::from_utf8(first).map_err(|_| invalid("a table name is malformed"))?;
-                table = Some((&rest[..rest.len() - behind.len()], name));
-                behind
+                table = Some((&rest[..rest.len() - tail.len()], name));
+                tail
             }
             (DELETION, Some((_, name))) => {
-                each(name, Item::Deletion(first));
-                behind
+                visit(name, Item::Deletion(first));
+                tail
             }
             (ROW | RANGE_DELETION, Some((_, name))) => {
-                let Some((second, behind)) = counted(behind) else { break };
-                each(
+                let Some((second, tail)) = length_prefixed(tail) else { break };
+                visit(
                     name,
                     if *kind == ROW { Item::Row(first, second) } else { Item::RangeDeletion(first, second) },
                 );
-                behind
+                tail
             }
             _ => return Err(invalid("it contains an unknown or misplaced item")),
         };
@@ -216,7 +216,7 @@ pub(crate) fn read_piece<'a>(
 }
 
 /// The bytes behind a length, and what follows them. `None` if not all have arrived.
-fn counted(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
@@ -272,7 +272,7 @@ mod tests {
             };
             target.write(import).unwrap();
             assert_eq!(
-                (exported(&target.view(), &ALL), target.view().get(REST, []).unwrap()),
+                (exported(&target.view(), &ALL), target.view().get(REMAINDER, []).unwrap()),
                 (stream.clone(), None)
             );
         }
@@ -281,9 +281,9 @@ mod tests {
         assert_eq!([&slots, &ALL].map(|slots| source.view().has_rows_in(slots).unwrap()), [false, true]);
     }
 
-    fn begin_journal(store: &Store, slots: RangeInclusive<u16>, most_bytes: u64) {
+    fn begin_journal(store: &Store, slots: RangeInclusive<u16>, max_bytes: u64) {
         let begin = |tables: &mut Writer| {
-            tables.begin_journal(7, slots, most_bytes);
+            tables.begin_journal(7, slots, max_bytes);
             Ok::<_, Error>(())
         };
         store.write(begin).unwrap();
@@ -364,10 +364,10 @@ mod tests {
     #[test]
     fn pages_of_any_size_measure_every_row_once() {
         let (store, _kept) = filled();
-        let measured = [1, 700, u64::MAX].map(|most| {
+        let measured = [1, 700, u64::MAX].map(|max_weight| {
             let (mut sizes, mut cursor) = (BTreeMap::new(), Some(Cursor::default()));
             while let Some(from) = cursor {
-                cursor = store.view().measure_page(&ALL, &from, most, &mut sizes).unwrap();
+                cursor = store.view().measure_page(&ALL, &from, max_weight, &mut sizes).unwrap();
             }
             sizes
         });
@@ -395,9 +395,9 @@ mod tests {
     fn the_first_slots_are_weighed_over_all_tables() {
         let (store, _kept) = filled();
         let (view, (_, all)) = (store.view(), store.view().weigh_slots(&ALL, u64::MAX).unwrap());
-        for most in (0..all).step_by(500) {
-            let (count, weight) = view.weigh_slots(&ALL, most).unwrap();
-            assert!(weight <= most && view.weigh_slots(&(0..=count), u64::MAX).unwrap().1 > most);
+        for max_weight in (0..all).step_by(500) {
+            let (count, weight) = view.weigh_slots(&ALL, max_weight).unwrap();
+            assert!(weight <= max_weight && view.weigh_slots(&(0..=count), u64::MAX).unwrap().1 > max_weight);
             assert_eq!(view.weigh_slots(&(0..=count - 1), u64::MAX).unwrap(), (count, weight));
         }
     }

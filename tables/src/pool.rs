@@ -26,7 +26,7 @@ pub struct Pool(Arc<Inner>);
 
 struct Inner {
     budget: Arc<Budget>,
-    folds: Arc<Durations>,
+    flush_times: Arc<Durations>,
     state: Mutex<State>,
     /// Wakes the threads that linger.
     changed: Condvar,
@@ -63,7 +63,7 @@ impl Pool {
     pub fn new(budget_bytes: u64) -> Self {
         Self(Arc::new(Inner {
             budget: Arc::new(Budget::new(budget_bytes)),
-            folds: Arc::default(),
+            flush_times: Arc::default(),
             state: Mutex::default(),
             changed: Condvar::default(),
         }))
@@ -85,7 +85,7 @@ impl Pool {
     /// How long each fold has taken to write and sync its file. The pool goes on counting in it.
     #[doc(alias("flush", "fsync"))]
     pub fn fold_times(&self) -> Arc<Durations> {
-        self.0.folds.clone()
+        self.0.flush_times.clone()
     }
 
     /// Whether old views keep at most half of the budget. Otherwise, open no view that lives long.
@@ -96,21 +96,21 @@ impl Pool {
     /// About how many bytes of their disk the stores may take at most, to fold what is in memory now. Write no more while
     /// the disk lacks them: a fold that waits for room takes each byte that becomes free.
     pub fn room_for_folds(&self) -> u64 {
-        self.0.budget.room.load(Ordering::Relaxed)
+        self.0.budget.reserved_disk_bytes.load(Ordering::Relaxed)
     }
 
     /// Begins to fold all that is in memory.
     #[doc(alias = "flush")]
     pub fn fold_all(&self) {
-        self.stores().iter().for_each(|store| _ = store.want_fold());
+        self.stores().iter().for_each(|store| _ = store.request_flush());
     }
 
     /// Like [`fold_all`](Self::fold_all), but completes when each store has finished or failed.
     pub async fn fold_all_and_wait(&self) {
-        let wanted: Vec<_> = self.stores().into_iter().map(|store| (store.want_fold(), store)).collect();
+        let wanted: Vec<_> = self.stores().into_iter().map(|store| (store.request_flush(), store)).collect();
         for (batch, store) in wanted {
             // The store has reported its error.
-            let _ = store.folded(batch).await;
+            let _ = store.flushed(batch).await;
         }
     }
 
@@ -130,7 +130,7 @@ impl Pool {
         let mut state = self.0.state.lock();
         let passed = scrubbing.map_or(0, |place| place + 1).min(state.stores.len());
         state.stores.rotate_left(passed);
-        self.staff(state);
+        self.wake_or_start_thread(state);
     }
 
     pub(crate) fn budget(&self) -> &Arc<Budget> {
@@ -151,11 +151,11 @@ impl Pool {
     }
 
     /// Orders the fold of the largest active layer, if all together have too much.
-    pub(crate) fn relieve(&self) {
-        if self.0.budget.wants_fold() {
-            let sized = self.stores().into_iter().map(|store| (store.unordered_bytes(), store));
+    pub(crate) fn relieve_memory_pressure(&self) {
+        if self.0.budget.needs_flush() {
+            let sized = self.stores().into_iter().map(|store| (store.unrequested_bytes(), store));
             if let Some((1.., largest)) = sized.max_by_key(|(bytes, _)| *bytes) {
-                largest.want_fold();
+                largest.request_flush();
             }
         }
     }
@@ -163,20 +163,20 @@ impl Pool {
     pub(crate) fn enqueue(&self, store: Weak<Shared>) {
         let mut state = self.0.state.lock();
         state.queue.push_back(store);
-        self.staff(state);
+        self.wake_or_start_thread(state);
     }
 
     /// Another thread may take the caller's place while `wait` runs.
     pub(crate) fn step_aside(&self, wait: impl FnOnce()) {
         let mut state = self.0.state.lock();
         state.waiting += 1;
-        self.staff(state);
+        self.wake_or_start_thread(state);
         wait();
         self.0.state.lock().waiting -= 1;
     }
 
     /// Wakes a thread if there is work, or starts one if there is a place for it.
-    fn staff(&self, mut state: MutexGuard<'_, State>) {
+    fn wake_or_start_thread(&self, mut state: MutexGuard<'_, State>) {
         if !state.queue.is_empty() {
             self.0.changed.notify_all();
         }

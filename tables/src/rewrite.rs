@@ -25,35 +25,35 @@ enum Progress {
     Complete,
 }
 
-type HasRoom<'a> = &'a dyn Fn(u64) -> bool;
+type HasSpace<'a> = &'a dyn Fn(u64) -> bool;
 
-fn check_room(has_room: HasRoom<'_>, bytes: u64) -> Result<(), Error> {
+fn check_space(has_space: HasSpace<'_>, bytes: u64) -> Result<(), Error> {
     let lacking = || {
         format!(
             "not enough disk space to copy the tables: the copy needs another {} MiB",
             bytes.div_ceil(1 << 20)
         )
     };
-    if has_room(bytes) { Ok(()) } else { Err(Error::new(ErrorKind::NoRoom, lacking())) }
+    if has_space(bytes) { Ok(()) } else { Err(Error::new(ErrorKind::NoRoom, lacking())) }
 }
 
 impl Rewrite {
-    pub(crate) fn begin(base: &Base, has_room: HasRoom<'_>) -> Result<Self, Error> {
-        check_room(has_room, base.sizes.in_use)?;
+    pub(crate) fn begin(base: &Base, has_space: HasSpace<'_>) -> Result<Self, Error> {
+        check_space(has_space, base.sizes.in_use)?;
         Ok(Self { file: base.database().begin_successor()?, progress: Progress::Beginning })
     }
 
-    /// Copies about `slice_bytes`. `base` must have `folded`, and no other fold that the new file lacks.
+    /// Copies about `slice_bytes`. `base` must have `flushed`, and no other fold that the new file lacks.
     pub(crate) fn step(
         mut self,
         base: &Base,
-        folded: Option<&Layer>,
+        flushed: Option<&Layer>,
         slice_bytes: u64,
-        has_room: HasRoom<'_>,
+        has_space: HasSpace<'_>,
     ) -> Result<Self, Error> {
-        check_room(has_room, slice_bytes.min(base.sizes.in_use))?;
+        check_space(has_space, slice_bytes.min(base.sizes.in_use))?;
         self.progress = self.file.database().commit(base.hash, |tables| {
-            folded.map_or(Ok(()), |layer| tables.apply(layer))?;
+            flushed.map_or(Ok(()), |layer| tables.apply(layer))?;
             let mut copied = 0;
             for name in base.names() {
                 let from = match &self.progress {
@@ -87,6 +87,6 @@ impl Rewrite {
 
     /// After an error, either file may have the name, and the store must end.
     pub(crate) fn finish(self) -> Result<Arc<Database>, Error> {
-        self.file.take_name()
+        self.file.install()
     }
 }

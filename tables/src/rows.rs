@@ -97,7 +97,7 @@ where
                 // Nobody knows which keys the error hides.
                 (None, _) | (_, Some(Err(_))) => Ordering::Greater,
                 (Some(_), None) => Ordering::Less,
-                (Some((key, _)), Some(Ok(row))) => self.direction.order(key, row.key()),
+                (Some((key, _)), Some(Ok(row))) => self.direction.compare(key, row.key()),
             };
             let older = if order.is_ge() { self.older.next() } else { None };
             let row = match if order.is_le() { self.newer.next() } else { None } {
@@ -106,7 +106,7 @@ where
                 Some((_, None)) => {
                     self.deletions += 1;
                     if self.deletions == MANY_DELETIONS {
-                        self.layer.note_slow_read();
+                        self.layer.record_slow_read();
                     }
                     continue;
                 }

@@ -19,12 +19,12 @@ use crate::layer::Layer;
 use crate::pool::Pool;
 use crate::store::Observer;
 use crate::view::{Layers, Origin, View};
-use crate::worker::{Frozen, Needs, Orders, Reply, Worker};
+use crate::worker::{Frozen, Job, Needs, Reply, Worker};
 
 /// A layer that has had changes for so many ticks is folded, so that the sizes are true and a start has little to do.
-const OLDEST_LAYER_TICKS: u32 = 5;
+const MAX_LAYER_AGE_TICKS: u32 = 5;
 /// How often a fold tries again on a full disk.
-const ROOM_PAUSE: Duration = Duration::from_millis(200);
+const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct Shared {
     me: Weak<Self>,
@@ -72,19 +72,19 @@ impl State {
 
     /// Whether the active layer is full, and cannot be frozen yet.
     fn is_full(&self, budget: &Budget) -> bool {
-        self.frozen.is_some() && self.view.0.active.bytes >= budget.fold_bytes()
+        self.frozen.is_some() && self.view.0.active.bytes >= budget.flush_bytes()
     }
 
     fn freeze_if_due(&mut self, budget: &Arc<Budget>) {
         let active = &self.view.0.active;
         let is_due =
-            self.wanted > self.durable || active.bytes >= budget.fold_bytes() || active.slows_reads();
+            self.wanted > self.durable || active.bytes >= budget.flush_bytes() || active.slows_reads();
         if !is_due || self.last == self.durable || self.frozen.is_some() || self.is_writing {
             return;
         }
         let layers = self.layers();
         let (layer, hash) = (std::mem::replace(&mut layers.active, Layer::new(budget.clone())), layers.hash);
-        layer.book(Stage::Frozen);
+        layer.account(Stage::Frozen);
         layers.frozen = Some(layer.clone());
         let may_lag = !std::mem::take(&mut self.has_whole_batch);
         (self.frozen, self.ticks) = (Some(Frozen { layer, hash, batch: self.last, may_lag }), 0);
@@ -92,11 +92,12 @@ impl State {
 
     /// Whether the worker is free, and has something to do.
     fn has_work(&self) -> bool {
-        let is_ordered = self.frozen.is_some()
+        let is_requested = self.frozen.is_some()
             || self.wants_scrub
             || self.wants_upkeep
             || self.rewrites.iter().any(|(batch, _)| *batch <= self.durable);
-        self.fault.is_none() && self.worker.as_ref().is_some_and(|worker| is_ordered || worker.is_rewriting())
+        self.fault.is_none()
+            && self.worker.as_ref().is_some_and(|worker| is_requested || worker.is_rewriting())
     }
 
     fn outcome(&self, batch: u64) -> Option<Result<(), Error>> {
@@ -146,8 +147,8 @@ impl Shared {
         self.pool.budget()
     }
 
-    pub(crate) fn fold_bytes(&self) -> u64 {
-        self.budget().fold_bytes()
+    pub(crate) fn flush_bytes(&self) -> u64 {
+        self.budget().flush_bytes()
     }
 
     pub(crate) fn serve(&self, observer: Box<dyn Observer>) {
@@ -156,7 +157,7 @@ impl Shared {
         fault.zip(self.observer.get()).inspect(|(fault, observer)| observer.failed(fault));
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_healthy(&self) -> bool {
         self.state.lock().fault.is_none()
     }
 
@@ -182,18 +183,18 @@ impl Shared {
         let budget = self.budget();
         let is_ready = || {
             let state = self.state.lock();
-            (state.fault.is_some() || !(state.is_full(budget) || budget.is_used_up())).then_some(())
+            (state.fault.is_some() || !(state.is_full(budget) || budget.is_exhausted())).then_some(())
         };
         budget.until(is_ready).await;
     }
 
-    /// Blocks until `look` has a result. Meanwhile the caller works on the file itself, since the threads of the pool may
+    /// Blocks until `poll` has a result. Meanwhile the caller works on the file itself, since the threads of the pool may
     /// all be busy.
-    fn work_until<T>(&self, mut look: impl FnMut(&mut State) -> Option<T>) -> T {
+    fn work_until<T>(&self, mut poll: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             let found = block_on(self.budget().until(|| {
                 let mut state = self.state.lock();
-                look(&mut state).map(Some).or(state.has_work().then_some(None))
+                poll(&mut state).map(Some).or(state.has_work().then_some(None))
             }));
             match found {
                 Some(found) => return found,
@@ -232,19 +233,19 @@ impl Shared {
             // A fold may have changed the layers below meanwhile.
             let layers = state.layers();
             (layers.active, layers.hash) = (written.active.clone(), written.hash);
-            layers.active.book(Stage::Active);
-            layers.active.book_room(layers.base.sizes.in_use, layers.base.sizes.free);
+            layers.active.account(Stage::Active);
+            layers.active.reserve_disk(layers.base.sizes.in_use, layers.base.sizes.free);
             state.last += 1;
             state.has_whole_batch |= is_whole;
         }
         self.advance(state);
         drop(before);
-        self.pool.relieve();
+        self.pool.relieve_memory_pressure();
         checked
     }
 
     /// Orders the fold of all batches so far, and returns the number of the last.
-    pub(crate) fn want_fold(&self) -> u64 {
+    pub(crate) fn request_flush(&self) -> u64 {
         let mut state = self.state.lock();
         let last = state.last;
         state.wanted = last;
@@ -252,17 +253,17 @@ impl Shared {
         last
     }
 
-    pub(crate) async fn folded(&self, batch: u64) -> Result<(), Error> {
+    pub(crate) async fn flushed(&self, batch: u64) -> Result<(), Error> {
         self.budget().until(|| self.state.lock().outcome(batch)).await
     }
 
     pub(crate) fn sync(&self) -> Result<(), Error> {
-        let batch = self.want_fold();
+        let batch = self.request_flush();
         self.work_until(|state| state.outcome(batch))
     }
 
     pub(crate) fn want_rewrite(&self) -> oneshot::Receiver<Result<(), Error>> {
-        let (batch, (reply, replied)) = (self.want_fold(), oneshot::channel());
+        let (batch, (reply, replied)) = (self.request_flush(), oneshot::channel());
         let mut state = self.state.lock();
         match state.check() {
             Ok(()) => state.rewrites.push((batch, reply)),
@@ -273,7 +274,7 @@ impl Shared {
     }
 
     /// The bytes of the active layer, unless its fold is ordered already.
-    pub(crate) fn unordered_bytes(&self) -> u64 {
+    pub(crate) fn unrequested_bytes(&self) -> u64 {
         let state = self.state.lock();
         let last_frozen = state.frozen.as_ref().map_or(state.durable, |frozen| frozen.batch);
         if state.fault.is_some() || state.wanted > last_frozen { 0 } else { state.view.0.active.bytes }
@@ -290,11 +291,11 @@ impl Shared {
         let can_reclaim = self.needs().is_some_and(|needs| needs.are_due(self));
         let mut state = self.state.lock();
         state.ticks += u32::from(state.view.0.active.bytes > 0);
-        if state.ticks >= OLDEST_LAYER_TICKS {
+        if state.ticks >= MAX_LAYER_AGE_TICKS {
             state.wanted = state.last;
         }
-        let is_sound = state.fault.is_none() && self.observer.get().is_some();
-        let worker = state.worker.as_mut().filter(|_| is_sound);
+        let is_healthy = state.fault.is_none() && self.observer.get().is_some();
+        let worker = state.worker.as_mut().filter(|_| is_healthy);
         let (scrubs, releases) =
             worker.map(|worker| (worker.tick() && may_scrub, worker.can_release())).unwrap_or_default();
         state.wants_scrub |= scrubs;
@@ -319,12 +320,12 @@ impl Shared {
         let (durable, is_rewriting) = (state.durable, worker.is_rewriting());
         let due = state.rewrites.extract_if(.., |(batch, _)| *batch <= durable && !is_rewriting);
         let rewrites = due.map(|(_, reply)| reply).collect();
-        let orders =
-            Orders { frozen: state.frozen.clone(), rewrites, scrub: std::mem::take(&mut state.wants_scrub) };
+        let job =
+            Job { frozen: state.frozen.clone(), rewrites, scrub: std::mem::take(&mut state.wants_scrub) };
         state.wants_upkeep = false;
         drop(state);
         // The store has the error.
-        let _ = self.lend(worker, |worker| worker.step(self, orders));
+        let _ = self.run_on_worker(worker, |worker| worker.step(self, job));
     }
 
     /// Waits until nobody else works on the file.
@@ -336,19 +337,19 @@ impl Shared {
             let mut state = self.state.lock();
             state.fault.clone().map(Err).or_else(|| state.worker.take().map(Ok))
         }));
-        self.lend(worker?, work)
+        self.run_on_worker(worker?, work)
     }
 
     /// Any error of `work` ends the store.
-    fn lend<T>(
+    fn run_on_worker<T>(
         &self,
         mut worker: Box<Worker>,
         work: impl FnOnce(&mut Worker) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let panicked =
             |panic: Box<_>| Err(Error::other(format_args!("the database panicked: {}", panic_text(&*panic))));
-        let done = catch_unwind(AssertUnwindSafe(|| work(&mut worker))).unwrap_or_else(panicked);
-        if let Err(error) = &done {
+        let result = catch_unwind(AssertUnwindSafe(|| work(&mut worker))).unwrap_or_else(panicked);
+        if let Err(error) = &result {
             self.failed(&worker.database().fail(error.clone()));
         }
         let fault = self.state.lock().fault.clone();
@@ -356,26 +357,26 @@ impl Shared {
         let mut state = self.state.lock();
         state.worker = Some(worker);
         self.advance(state);
-        self.pool.relieve();
-        done
+        self.pool.relieve_memory_pressure();
+        result
     }
 
-    /// Readers use `base` from now on. With `folded`, it has the frozen layer. Returns the base before it.
-    pub(crate) fn publish(&self, base: Arc<Base>, folded: Option<u64>) -> Arc<Base> {
+    /// Readers use `base` from now on. With `flushed`, it has the frozen layer. Returns the base before it.
+    pub(crate) fn publish(&self, base: Arc<Base>, flushed: Option<u64>) -> Arc<Base> {
         let mut state = self.state.lock();
         let before = state.view.clone();
         state.layers().base = base;
-        if let Some(batch) = folded {
-            state.layers().frozen.take().inspect(|layer| layer.book(Stage::Kept));
+        if let Some(batch) = flushed {
+            state.layers().frozen.take().inspect(|layer| layer.account(Stage::Kept));
             (state.frozen, state.durable) = (None, batch);
         }
         self.advance(state);
-        self.observer.get().inspect(|observer| self.tell_sizes(&***observer));
+        self.observer.get().inspect(|observer| self.report_sizes(&***observer));
         before.0.base.clone()
     }
 
     /// Tells them again if a batch has ended meanwhile. Under steady writes, the next fold does that.
-    fn tell_sizes(&self, observer: &dyn Observer) {
+    fn report_sizes(&self, observer: &dyn Observer) {
         let mut view = self.view();
         for _ in 0..3 {
             observer.resized(&view);
@@ -392,7 +393,7 @@ impl Shared {
             return false;
         }
         state.fault = Some(error.clone());
-        state.view.0.in_memory().for_each(|layer| layer.book(Stage::Kept));
+        state.view.0.in_memory().for_each(|layer| layer.account(Stage::Kept));
         // Those who have asked may have given up.
         state.rewrites.drain(..).for_each(|(_, reply)| drop(reply.send(Err(error.clone()))));
         true
@@ -409,7 +410,7 @@ impl Shared {
 
 impl Owner for Shared {
     fn failed(&self, error: &Error) {
-        if self.is_sound() {
+        if self.is_healthy() {
             self.observer.get().inspect(|observer| observer.failed(error));
         }
         if self.stop(error) {
@@ -418,22 +419,22 @@ impl Owner for Shared {
         }
     }
 
-    fn note_activity(&self) {
+    fn record_activity(&self) {
         self.activity.get().inspect(|counter| _ = counter.fetch_add(1, Ordering::Relaxed));
     }
 
     fn share_of_next_layer(&self, whole: u64) -> u64 {
-        let full = self.fold_bytes();
+        let full = self.flush_bytes();
         whole * self.state.lock().view.0.active.bytes.min(full) / full
     }
 
-    fn await_room(&self, has_room: &mut dyn FnMut() -> bool) {
+    fn wait_for_space(&self, retry: &mut dyn FnMut() -> bool) {
         let Some(observer) = self.observer.get() else { return };
         observer.waits_for_room(true);
         self.pool.step_aside(|| {
-            sleep(ROOM_PAUSE);
-            while self.is_sound() && !has_room() {
-                sleep(ROOM_PAUSE);
+            sleep(FULL_DISK_RETRY_INTERVAL);
+            while self.is_healthy() && !retry() {
+                sleep(FULL_DISK_RETRY_INTERVAL);
             }
         });
         observer.waits_for_room(false);

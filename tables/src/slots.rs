@@ -9,7 +9,7 @@ use openraft_adapters::slots::SlotSet;
 
 use crate::error::Error;
 use crate::journal::JOURNAL;
-use crate::moving::REST;
+use crate::moving::REMAINDER;
 use crate::span::{Direction, End, Span, after};
 use crate::stream::invalid;
 use crate::table::{Kind, Name, Table, split_key};
@@ -57,7 +57,7 @@ impl View {
     }
 
     /// Returns the slot of `table` if that is outside the limit, and notes this.
-    pub(crate) fn note_slot(&self, table: Table<'_>) -> Option<u16> {
+    pub(crate) fn track_slot_access(&self, table: Table<'_>) -> Option<u16> {
         let limit = self.2.as_ref()?;
         let slot = table.slot().filter(|slot| !limit.slots.contains(*slot))?;
         limit.was_crossed.store(true, Ordering::Relaxed);
@@ -65,7 +65,7 @@ impl View {
     }
 
     pub(crate) fn check_slot(&self, table: Table<'_>) -> Result<(), Error> {
-        self.note_slot(table).map_or(Ok(()), |slot| {
+        self.track_slot_access(table).map_or(Ok(()), |slot| {
             Err(Error::other(format_args!(
                 "a routing key in the table {} has the slot {slot}, which is not that of the request's key, or not served by its group",
                 table.name.1
@@ -86,7 +86,8 @@ impl View {
     /// # Errors
     /// If a read fails.
     pub fn plain_table(&self) -> Result<Option<String>, Error> {
-        let is_plain = |name: &Name<'_>| name.0 == Kind::Plain && ![REST.name, JOURNAL.name].contains(name);
+        let is_plain =
+            |name: &Name<'_>| name.0 == Kind::Plain && ![REMAINDER.name, JOURNAL.name].contains(name);
         for name in self.0.names().into_iter().filter(is_plain) {
             if self.has_row(name, Span::ALL)? {
                 return Ok(Some(name.1.to_owned()));
@@ -104,12 +105,12 @@ impl View {
             .try_fold(false, |found, name| Ok(found || self.has_row(name, Span::of_slots(slots))?))
     }
 
-    /// How many of `slots`, from the first on, have rows that weigh `most` bytes at most, and their weight. It reads about
+    /// How many of `slots`, from the first on, have rows that weigh `max_weight` bytes at most, and their weight. It reads about
     /// that much of each table.
     ///
     /// # Errors
     /// If a read fails.
-    pub fn weigh_slots(&self, slots: &RangeInclusive<u16>, most: u64) -> Result<(u16, u64), Error> {
+    pub fn weigh_slots(&self, slots: &RangeInclusive<u16>, max_weight: u64) -> Result<(u16, u64), Error> {
         let mut weights = BTreeMap::<u16, u64>::new();
         for name in self.slotted_names() {
             let mut of_table = 0;
@@ -119,14 +120,14 @@ impl View {
                 let weight = ROW_WEIGHT + (row.key().len() + row.value().len()) as u64;
                 *weights.entry(u16::from_be_bytes(*slot)).or_default() += weight;
                 of_table += weight;
-                if of_table > most {
+                if of_table > max_weight {
                     break;
                 }
             }
         }
         let mut sum = 0;
         for (slot, weight) in weights {
-            if sum + weight > most {
+            if sum + weight > max_weight {
                 return Ok((slot - slots.start(), sum));
             }
             sum += weight;

@@ -19,7 +19,7 @@ pub struct Prefix<K>(pub K);
 
 impl<K: AsRef<[u8]>> KeyRange for Prefix<K> {
     fn ends(&self) -> (Vec<u8>, Option<Vec<u8>>) {
-        (self.0.as_ref().to_vec(), behind_prefix(self.0.as_ref()))
+        (self.0.as_ref().to_vec(), prefix_end(self.0.as_ref()))
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn after(key: &[u8]) -> Vec<u8> {
 }
 
 /// The first key behind all that begin with `prefix`, if there is one.
-fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
@@ -102,7 +102,7 @@ impl Span {
     pub(crate) fn of(table: Table<'_>, (from, to): (Vec<u8>, Option<Vec<u8>>)) -> Self {
         let prefix = table.prefix();
         let stored = |key: Vec<u8>| if prefix.is_empty() { key } else { [&prefix[..], &key].concat() };
-        let end = to.map(stored).or_else(|| behind_prefix(&prefix));
+        let end = to.map(stored).or_else(|| prefix_end(&prefix));
         Self { from: stored(from), end: end.map_or(End::Never, End::Before) }
     }
 
@@ -129,11 +129,11 @@ impl RangeBounds<[u8]> for Span {
 }
 
 impl Direction {
-    /// `Less` if a scan meets `one` first.
-    pub(crate) fn order(self, one: &[u8], other: &[u8]) -> std::cmp::Ordering {
+    /// `Less` if a scan meets `left` first.
+    pub(crate) fn compare(self, left: &[u8], right: &[u8]) -> std::cmp::Ordering {
         match self {
-            Self::Up => one.cmp(other),
-            Self::Down => other.cmp(one),
+            Self::Up => left.cmp(right),
+            Self::Down => right.cmp(left),
         }
     }
 

@@ -69,7 +69,7 @@ impl Store {
 
     fn start(database: Arc<Database>, pool: &Pool) -> Result<Self, Error> {
         let base = database.base()?;
-        Ok(Self(Shared::new(pool, Worker::new(database, pool.budget().fold_bytes()), base)))
+        Ok(Self(Shared::new(pool, Worker::new(database, pool.budget().flush_bytes()), base)))
     }
 
     /// Whether `dir` has tables.
@@ -77,7 +77,7 @@ impl Store {
     /// # Errors
     /// If the disk cannot tell.
     pub fn is_in(dir: &Path) -> Result<bool, Error> {
-        file::is_there(&dir.join(file::NAME), fs::entry)
+        file::path_exists(&dir.join(file::NAME), fs::entry)
     }
 
     /// Moves the closed tables in `from` to the directory `to` on the same disk, atomically and durably.
@@ -86,7 +86,7 @@ impl Store {
     /// If the disk fails.
     pub fn relocate(from: &Path, to: &Path) -> Result<(), Error> {
         let moved = fs::rename(&from.join(file::NAME), &to.join(file::NAME)).and_then(|()| fs::sync_dir(to));
-        moved.map_err(|error| Error::of_io(format_args!("moving the tables to {}", to.display()), &error))
+        moved.map_err(|error| Error::from_io(format_args!("moving the tables to {}", to.display()), &error))
     }
 
     /// From now on, a fold waits for room on a full disk instead of failing, the store shrinks when it has much unused
@@ -143,8 +143,8 @@ impl Store {
     /// If the store fails or is dropped first.
     #[doc(alias("fsync", "flush"))]
     pub fn begin_sync(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let (shared, batch) = (self.0.clone(), self.0.want_fold());
-        async move { shared.folded(batch).await }
+        let (shared, batch) = (self.0.clone(), self.0.request_flush());
+        async move { shared.flushed(batch).await }
     }
 
     /// Blocks until all batches so far are durable.
@@ -157,7 +157,7 @@ impl Store {
         self.0.sync()?;
         if is_loaded {
             // One bit without a checksum selects the commit before the last. So that one must have the whole load too.
-            self.0.with_worker(|worker| worker.commit_nothing(&self.0))?;
+            self.0.with_worker(|worker| worker.commit_empty(&self.0))?;
         }
         Ok(())
     }
@@ -186,7 +186,7 @@ impl Store {
     #[doc(alias("scrub", "corrupt", "corruption"))]
     pub fn verify(&self) -> Result<(), Error> {
         let mut scrub = Scrub::default();
-        while !self.0.with_worker(|worker| worker.database().verify(&mut scrub, self.0.fold_bytes()))? {}
+        while !self.0.with_worker(|worker| worker.database().verify(&mut scrub, self.0.flush_bytes()))? {}
         Ok(())
     }
 }
@@ -195,13 +195,13 @@ fn finish<T, E: From<Error>>(
     mut writer: Writer,
     work: impl FnOnce(&mut Writer) -> Result<T, E>,
 ) -> Result<T, E> {
-    let done = work(&mut writer);
+    let result = work(&mut writer);
     // The caller may have turned damage into another error.
     writer.check_all()?;
-    let done = done?;
-    writer.pass_unsorted_on();
+    let result = result?;
+    writer.drain_unsorted();
     writer.commit()?;
-    Ok(done)
+    Ok(result)
 }
 
 impl Drop for Store {

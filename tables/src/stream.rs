@@ -26,7 +26,7 @@ impl View {
     /// If the file or `out` fails.
     pub fn export(&self, out: &mut dyn Write) -> Result<(), Error> {
         let mut write = |kind: &[u8], parts: &[&[u8]]| {
-            write_item(out, kind, parts).map_err(|error| Error::of_io("writing a table snapshot", &error))
+            write_item(out, kind, parts).map_err(|error| Error::from_io("writing a table snapshot", &error))
         };
         write(&header(self.0.hash), &[])?;
         for name in self.0.names().into_iter().filter(|name| name.is_data()) {
@@ -81,34 +81,34 @@ impl Writer {
 
 /// Returns the hash.
 pub(crate) fn read_header(input: &mut dyn Read) -> Result<Option<u64>, Error> {
-    let [FORMAT] = fixed(input)? else {
+    let [FORMAT] = read_array(input)? else {
         return Err(invalid(
             "its format is unknown. A newer release may have written it. To create tables from your own data, use `Backup::import`",
         ));
     };
-    match (fixed(input)?, u64::from_le_bytes(fixed(input)?)) {
+    match (read_array(input)?, u64::from_le_bytes(read_array(input)?)) {
         ([0], 0) => Ok(None),
         ([1], hash) => Ok(Some(hash)),
         _ => Err(invalid("its hash is malformed")),
     }
 }
 
-type EachRow<'a> = &'a mut dyn FnMut(Name<'_>, &[u8], &[u8]) -> Result<(), Error>;
+type VisitRow<'a> = &'a mut dyn FnMut(Name<'_>, &[u8], &[u8]) -> Result<(), Error>;
 
 /// Reads the items after the header, up to the end.
-pub(crate) fn read_rows(input: &mut dyn Read, each: EachRow<'_>) -> Result<(), Error> {
+pub(crate) fn read_rows(input: &mut dyn Read, visit: VisitRow<'_>) -> Result<(), Error> {
     let (mut table, mut last_key) = (None::<OwnedName>, None);
     loop {
         let may_end = table.is_none() || last_key.is_some();
-        match (fixed(input)?, &table) {
+        match (read_array(input)?, &table) {
             ([END], _) if may_end => return Ok(()),
             ([TABLE], _) if may_end => (table, last_key) = (Some(next_table(input, table.as_ref())?), None),
             ([ROW], Some(table)) => {
-                let (key, value) = (counted(input)?, counted(input)?);
+                let (key, value) = (length_prefixed(input)?, length_prefixed(input)?);
                 if last_key.as_ref() >= Some(&key) {
                     return Err(invalid("its keys are out of order"));
                 }
-                each(table.get(), &key, &value)?;
+                visit(table.get(), &key, &value)?;
                 last_key = Some(key);
             }
             _ => return Err(invalid("it contains an unknown or misplaced item")),
@@ -117,28 +117,28 @@ pub(crate) fn read_rows(input: &mut dyn Read, each: EachRow<'_>) -> Result<(), E
 }
 
 fn next_table(input: &mut dyn Read, last: Option<&OwnedName>) -> Result<OwnedName, Error> {
-    let text = counted(input)?;
+    let text = length_prefixed(input)?;
     let name = str::from_utf8(&text).ok().and_then(Name::parse);
     let name = name.filter(|name| name.is_data() && Some(*name) > last.map(OwnedName::get));
     name.map(Name::owned).ok_or_else(|| invalid("a table name is malformed or out of order"))
 }
 
-fn fixed<const BYTES: usize>(input: &mut dyn Read) -> Result<[u8; BYTES], Error> {
+fn read_array<const BYTES: usize>(input: &mut dyn Read) -> Result<[u8; BYTES], Error> {
     let mut bytes = [0; BYTES];
     input.read_exact(&mut bytes).map_err(unreadable)?;
     Ok(bytes)
 }
 
 /// Takes memory only for bytes that arrive.
-fn counted(input: &mut dyn Read) -> Result<Vec<u8>, Error> {
-    let length = u32::from_le_bytes(fixed(input)?) as usize;
+fn length_prefixed(input: &mut dyn Read) -> Result<Vec<u8>, Error> {
+    let length = u32::from_le_bytes(read_array(input)?) as usize;
     let mut bytes = Vec::with_capacity(length.min(1 << 16));
     input.take(length as u64).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() == length { Ok(bytes) } else { Err(unreadable(io::ErrorKind::UnexpectedEof.into())) }
 }
 
 fn unreadable(cause: io::Error) -> Error {
-    Error::of_io("reading a table snapshot", &cause)
+    Error::from_io("reading a table snapshot", &cause)
 }
 
 pub(crate) fn invalid(reason: &str) -> Error {

@@ -5,7 +5,7 @@ use std::fmt;
 
 use openraft_adapters::slots::slot_of;
 
-const LONGEST_NAME: usize = 64;
+const MAX_NAME_BYTES: usize = 64;
 
 /// An ordered map from bytes to bytes. It needs no creation: a table that was never written is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(crate) const fn checked(name: &str) -> &str {
 }
 
 const fn is_valid(name: &str) -> bool {
-    !name.is_empty() && name.len() <= LONGEST_NAME
+    !name.is_empty() && name.len() <= MAX_NAME_BYTES
 }
 
 impl SlottedTable {

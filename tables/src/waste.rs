@@ -16,7 +16,7 @@ pub(crate) enum Space {
 }
 
 pub(crate) struct Waste {
-    fold_bytes: u64,
+    flush_bytes: u64,
     /// What was in use when the last rewrite began.
     rewritten_bytes: u64,
     /// Until the next one is allowed.
@@ -26,28 +26,28 @@ pub(crate) struct Waste {
 }
 
 impl Waste {
-    pub(crate) fn new(fold_bytes: u64) -> Self {
-        Self { fold_bytes, rewritten_bytes: 0, steps_left: 0, empty_commits: 0 }
+    pub(crate) fn new(flush_bytes: u64) -> Self {
+        Self { flush_bytes, rewritten_bytes: 0, steps_left: 0, empty_commits: 0 }
     }
 
-    pub(crate) fn note_tick(&mut self) {
+    pub(crate) fn record_tick(&mut self) {
         self.steps_left = self.steps_left.saturating_sub(1);
     }
 
-    pub(crate) fn note_fold(&mut self) {
-        self.note_tick();
+    pub(crate) fn record_flush(&mut self) {
+        self.record_tick();
         self.empty_commits = 0;
     }
 
-    pub(crate) fn note_empty_commit(&mut self) {
+    pub(crate) fn record_empty_commit(&mut self) {
         self.empty_commits += 1;
     }
 
-    pub(crate) fn note_rewrite(&mut self, sizes: Sizes) {
+    pub(crate) fn record_rewrite(&mut self, sizes: Sizes) {
         (self.rewritten_bytes, self.steps_left) = (sizes.in_use, STEPS_BETWEEN_REWRITES);
     }
 
-    pub(crate) fn note_shortage(&mut self) {
+    pub(crate) fn record_shortage(&mut self) {
         self.steps_left = STEPS_AFTER_SHORTAGE;
     }
 
@@ -55,8 +55,8 @@ impl Waste {
     /// the other stores need it more.
     pub(crate) fn calls_for_rewrite(&self, Sizes { allocated, in_use, .. }: Sizes, space: Space) -> bool {
         let (tolerated, much_smaller) = match space {
-            Space::Plenty => (4 * (self.fold_bytes + in_use), self.rewritten_bytes / 2),
-            Space::Short => (self.fold_bytes / 8 + in_use + in_use / 2, self.rewritten_bytes / 4 * 3),
+            Space::Plenty => (4 * (self.flush_bytes + in_use), self.rewritten_bytes / 2),
+            Space::Short => (self.flush_bytes / 8 + in_use + in_use / 2, self.rewritten_bytes / 4 * 3),
         };
         allocated > tolerated && (self.steps_left == 0 || in_use < much_smaller)
     }
@@ -64,7 +64,7 @@ impl Waste {
     /// Whether an empty commit may free many pages. A node that refuses writes for lack of them makes no other commit.
     pub(crate) fn calls_for_empty_commit(&self, sizes: Sizes) -> bool {
         let held = sizes.allocated - sizes.in_use - sizes.free;
-        held > self.fold_bytes / 4 && self.empty_commits < COMMITS_TO_FREE_PAGES
+        held > self.flush_bytes / 4 && self.empty_commits < COMMITS_TO_FREE_PAGES
     }
 }
 
@@ -82,10 +82,10 @@ mod tests {
         let mut waste = Waste::new(25);
         assert!(!is_due(&waste, 500, 100, Plenty) && is_due(&waste, 501, 100, Plenty));
         assert!(!is_due(&waste, 153, 100, Short) && is_due(&waste, 154, 100, Short));
-        waste.note_rewrite(Sizes { in_use: 100, ..Sizes::default() });
+        waste.record_rewrite(Sizes { in_use: 100, ..Sizes::default() });
         assert!(!is_due(&waste, 900, 50, Plenty) && is_due(&waste, 900, 49, Plenty));
         assert!(!is_due(&waste, 900, 75, Short) && is_due(&waste, 900, 74, Short));
-        (0..STEPS_BETWEEN_REWRITES).for_each(|_| waste.note_fold());
+        (0..STEPS_BETWEEN_REWRITES).for_each(|_| waste.record_flush());
         assert!(is_due(&waste, 900, 100, Plenty));
     }
 }

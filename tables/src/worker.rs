@@ -17,8 +17,8 @@ use crate::view::Sizes;
 use crate::waste::{Space, Waste};
 
 /// The ticks before the first pass of the scrub, and between two passes.
-const FIRST_REST: u64 = 60;
-const REST: u64 = 3_600;
+const FIRST_SCRUB_DELAY_TICKS: u64 = 60;
+const SCRUB_INTERVAL_TICKS: u64 = 3_600;
 
 pub(crate) type Reply = oneshot::Sender<Result<(), Error>>;
 
@@ -33,7 +33,7 @@ pub(crate) struct Frozen {
 }
 
 /// What one step is to do.
-pub(crate) struct Orders {
+pub(crate) struct Job {
     pub(crate) frozen: Option<Frozen>,
     /// Those who wait for a rewrite that begins now.
     pub(crate) rewrites: Vec<Reply>,
@@ -75,19 +75,19 @@ pub(crate) struct Worker {
     replies: Vec<Reply>,
     waste: Waste,
     scrub: Scrub,
-    rest_ticks: u64,
+    ticks_until_scrub: u64,
 }
 
 impl Worker {
-    pub(crate) fn new(database: Arc<Database>, fold_bytes: u64) -> Self {
+    pub(crate) fn new(database: Arc<Database>, flush_bytes: u64) -> Self {
         Self {
             database,
             retired: Vec::new(),
             rewrite: None,
             replies: Vec::new(),
-            waste: Waste::new(fold_bytes),
+            waste: Waste::new(flush_bytes),
             scrub: Scrub::default(),
-            rest_ticks: scaled(FIRST_REST),
+            ticks_until_scrub: scaled(FIRST_SCRUB_DELAY_TICKS),
         }
     }
 
@@ -101,9 +101,9 @@ impl Worker {
 
     /// Returns whether the scrub is due.
     pub(crate) fn tick(&mut self) -> bool {
-        self.waste.note_tick();
-        self.rest_ticks = self.rest_ticks.saturating_sub(1);
-        self.rest_ticks == 0
+        self.waste.record_tick();
+        self.ticks_until_scrub = self.ticks_until_scrub.saturating_sub(1);
+        self.ticks_until_scrub == 0
     }
 
     /// Whether a step would close a file that a rewrite has replaced.
@@ -126,7 +126,7 @@ impl Worker {
     pub(crate) fn step(
         &mut self,
         shared: &Shared,
-        Orders { frozen, rewrites, scrub }: Orders,
+        Job { frozen, rewrites, scrub }: Job,
     ) -> Result<(), Error> {
         self.replies.extend(rewrites);
         self.release();
@@ -139,26 +139,26 @@ impl Worker {
             committed?;
             shared.pool.fold_times().add(1, took);
             self.retired.push(shared.publish(self.database.base()?.into(), Some(*batch)));
-            self.waste.note_fold();
+            self.waste.record_flush();
         } else {
             self.free_pages_if_due(shared)?;
         }
         self.continue_rewrite(shared, frozen.as_ref().map(|frozen| &frozen.layer))?;
-        if scrub && self.database.scrub(&mut self.scrub, shared.fold_bytes() / 4)? {
-            (self.scrub, self.rest_ticks) = (Scrub::default(), scaled(REST));
+        if scrub && self.database.scrub(&mut self.scrub, shared.flush_bytes() / 4)? {
+            (self.scrub, self.ticks_until_scrub) = (Scrub::default(), scaled(SCRUB_INTERVAL_TICKS));
         }
         Ok(())
     }
 
     fn free_pages_if_due(&mut self, shared: &Shared) -> Result<(), Error> {
         if self.needs(shared.view().0.base.sizes).is_empty_commit_due(shared) {
-            self.commit_nothing(shared)?;
-            self.waste.note_empty_commit();
+            self.commit_empty(shared)?;
+            self.waste.record_empty_commit();
         }
         Ok(())
     }
 
-    pub(crate) fn commit_nothing(&mut self, shared: &Shared) -> Result<(), Error> {
+    pub(crate) fn commit_empty(&mut self, shared: &Shared) -> Result<(), Error> {
         let hash = shared.view().0.base.hash;
         self.database.commit(hash, |_| Ok(()))?;
         self.retired.push(shared.publish(self.database.base()?.into(), None));
@@ -169,16 +169,16 @@ impl Worker {
         self.retired.retain(|base| Arc::strong_count(base) > 1);
     }
 
-    /// Begins a rewrite if one is due, and copies its next slice. `folded` is what this step has folded.
-    fn continue_rewrite(&mut self, shared: &Shared, folded: Option<&Layer>) -> Result<(), Error> {
+    /// Begins a rewrite if one is due, and copies its next slice. `flushed` is what this step has folded.
+    fn continue_rewrite(&mut self, shared: &Shared, flushed: Option<&Layer>) -> Result<(), Error> {
         let (base, observer) = (shared.view().0.base.clone(), shared.observer.get());
         let has_room = |bytes| observer.is_none_or(|observer| observer.has_room(bytes));
-        let slice_bytes = 2 * shared.fold_bytes();
+        let slice_bytes = 2 * shared.flush_bytes();
         let is_wasteful = self.needs(base.sizes).is_rewrite_due(shared);
         let copied = match self.rewrite.take() {
-            Some(rewrite) => rewrite.step(&base, folded, slice_bytes, &has_room),
+            Some(rewrite) => rewrite.step(&base, flushed, slice_bytes, &has_room),
             None if is_wasteful || !self.replies.is_empty() => {
-                self.waste.note_rewrite(base.sizes);
+                self.waste.record_rewrite(base.sizes);
                 Rewrite::begin(&base, &has_room)
                     .and_then(|rewrite| rewrite.step(&base, None, slice_bytes, &has_room))
             }
@@ -191,22 +191,22 @@ impl Worker {
                 self.retired.push(shared.publish(self.database.base()?.into(), None));
                 drop(base);
                 self.release();
-                self.answer(&Ok(()));
+                self.reply_to_all(&Ok(()));
             }
             Ok(rewrite) => self.rewrite = Some(rewrite),
             Err(error) => {
                 base.check()?;
                 if error.kind() == ErrorKind::NoRoom {
-                    self.waste.note_shortage();
+                    self.waste.record_shortage();
                 }
                 tracing::warn!(%error, "cannot shrink the tables file, so no disk space was freed");
-                self.answer(&Err(error));
+                self.reply_to_all(&Err(error));
             }
         }
         Ok(())
     }
 
-    fn answer(&mut self, result: &Result<(), Error>) {
+    fn reply_to_all(&mut self, result: &Result<(), Error>) {
         // Those who have asked may have given up.
         self.replies.drain(..).for_each(|reply| drop(reply.send(result.clone())));
     }
@@ -214,7 +214,7 @@ impl Worker {
     /// The store has failed with `error`.
     pub(crate) fn give_up(&mut self, error: &Error) {
         self.rewrite = None;
-        self.answer(&Err(error.clone()));
+        self.reply_to_all(&Err(error.clone()));
     }
 
     /// Views may keep the files open, but cannot use them.

@@ -76,7 +76,7 @@ impl fmt::Debug for Writer {
 impl Writer {
     /// Sets the value of `key`. Key and value may have up to 1 GiB each.
     pub fn put(&mut self, table: Table<'_>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.view.note_slot(table);
+        self.view.track_slot_access(table);
         let (key, value) = (table.stored_key(key.as_ref()), value.as_ref());
         self.record(table, ROW, &[&key, value]);
         self.set(table.name, &key, Some(value));
@@ -84,7 +84,7 @@ impl Writer {
 
     /// Deletes `key`, if it is there.
     pub fn delete(&mut self, table: Table<'_>, key: impl AsRef<[u8]>) {
-        self.view.note_slot(table);
+        self.view.track_slot_access(table);
         let key = table.stored_key(key.as_ref());
         self.record(table, DELETION, &[&key]);
         self.set(table.name, &key, None);
@@ -92,7 +92,7 @@ impl Writer {
 
     /// Deletes all keys of a range. This reads nothing from the disk, however many there are.
     pub fn delete_range(&mut self, table: Table<'_>, keys: impl KeyRange) {
-        self.view.note_slot(table);
+        self.view.track_slot_access(table);
         let span = Span::of(table, keys.ends());
         // In a slotted table, every range ends before the next routing key.
         if let End::Before(end) = &span.end {
@@ -103,7 +103,7 @@ impl Writer {
 
     fn record(&mut self, table: Table<'_>, kind: u8, parts: &[&[u8]]) {
         if let Some(recording) = &mut self.recording {
-            recording.note(table, kind, parts);
+            recording.record(table, kind, parts);
         }
     }
 
@@ -127,7 +127,7 @@ impl Writer {
         let before = slots.is_some().then(|| self.view.0.clone());
         self.recording = slots.as_ref().and_then(|_| Recording::begin(&self.view));
         (self.version, self.view.2) = (version, slots.map(Limit::new));
-        let done = work(self);
+        let result = work(self);
         self.version = 0;
         self.marked_command = None;
         if let Some(recording) = self.recording.take() {
@@ -138,7 +138,7 @@ impl Writer {
                 self.view.0 = before;
                 None
             }
-            _ => Some(done),
+            _ => Some(result),
         }
     }
 
@@ -176,13 +176,13 @@ impl Writer {
         {
             loader.set(Arc::make_mut(&mut self.view.0), name, key, value);
             if loader.is_full() {
-                self.pass_unsorted_on();
+                self.drain_unsorted();
             }
         }
     }
 
     /// Moves the rows that a load has held back into the active layer, in order.
-    pub(crate) fn pass_unsorted_on(&mut self) {
+    pub(crate) fn drain_unsorted(&mut self) {
         let layers = if self.loader.is_some() { self.layers() } else { None };
         let Some(unsorted) = layers.and_then(|layers| layers.unsorted.take()) else { return };
         for (name, changes) in unsorted.tables() {
@@ -199,7 +199,7 @@ impl Writer {
 
     pub(crate) fn delete_span(&mut self, name: Name<'_>, span: Span) {
         if self.view.0.unsorted.as_ref().is_some_and(|unsorted| unsorted.table(name).is_some()) {
-            self.pass_unsorted_on();
+            self.drain_unsorted();
         }
         let layers = match &span.end {
             _ if span.is_empty() => None,
@@ -222,7 +222,7 @@ impl Writer {
     }
 
     fn commit_if_full(&mut self) {
-        if matches!(self.mode, Mode::Load) && self.view.0.active.bytes >= self.shared.fold_bytes() {
+        if matches!(self.mode, Mode::Load) && self.view.0.active.bytes >= self.shared.flush_bytes() {
             match self.end(Shared::end_part).and_then(|()| self.shared.begin()) {
                 Ok(mut view) => {
                     Arc::make_mut(&mut view.0).unsorted = self.view.0.unsorted.clone();

@@ -10,7 +10,7 @@ use openraft_adapters::system::thread::Condvar;
 use parking_lot::Mutex;
 
 /// A little more than the pages of one full layer.
-const MOST_BYTES: u64 = 8 << 20;
+const MAX_BYTES: u64 = 8 << 20;
 
 pub(super) enum Call {
     /// A position, and whole pages or the header.
@@ -46,7 +46,7 @@ impl Backlog {
     #[must_use]
     pub(super) fn push(&self, call: Call) -> bool {
         let mut state = self.state.lock();
-        while state.bytes >= scaled(MOST_BYTES) {
+        while state.bytes >= scaled(MAX_BYTES) {
             self.shrunk.wait(&mut state);
         }
         state.bytes += call.bytes().len() as u64;
@@ -76,10 +76,10 @@ impl Backlog {
     }
 
     /// Fills `page` from the last write that covers it, if there is one.
-    pub(super) fn read(&self, at: u64, page: &mut [u8]) -> bool {
+    pub(super) fn read(&self, offset: u64, page: &mut [u8]) -> bool {
         let state = self.state.lock();
         let found = state.calls.iter().rev().find_map(|call| match &**call {
-            Call::Write(start, bytes) => bytes.get(at.checked_sub(*start)? as usize..)?.get(..page.len()),
+            Call::Write(start, bytes) => bytes.get(offset.checked_sub(*start)? as usize..)?.get(..page.len()),
             Call::Sync => None,
         });
         found.map(|bytes| page.copy_from_slice(bytes)).is_some()
@@ -97,9 +97,9 @@ mod tests {
         let (backlog, made) = (Backlog::default(), RefCell::new(Vec::new()));
         let calls = [Call::Write(4, "abcd".into()), Call::Sync, Call::Write(6, "XY".into())];
         assert_eq!(calls.map(|call| backlog.push(call)), [true, false, false]);
-        let read = |at| {
+        let read = |offset| {
             let mut page = [b'-'; 2];
-            backlog.read(at, &mut page);
+            backlog.read(offset, &mut page);
             page
         };
         assert_eq!([2, 4, 6, 8].map(read), [*b"--", *b"ab", *b"XY", *b"--"]);

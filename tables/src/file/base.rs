@@ -22,7 +22,7 @@ pub(super) const DATA_BYTES_ROW: &str = "data_bytes";
 /// It is missing if there is no hash.
 pub(super) const HASH_ROW: &str = "hash";
 
-pub(super) fn of_newer_release() -> Error {
+pub(super) fn newer_release_error() -> Error {
     Error::other("the tables were written by a newer release of the library: run that release")
 }
 
@@ -56,12 +56,12 @@ impl Database {
         let total =
             |row| Ok(totals.get(row).map_err(|error| pages.explain(error))?.map(|total| total.value()));
         if total(FORMAT_ROW)? != Some(FORMAT) {
-            return Err(of_newer_release());
+            return Err(newer_release_error());
         }
         let mut tables = Vec::new();
         for handle in transaction.list_tables().map_err(|error| pages.explain(error))? {
             if handle.name() != TOTALS.name() {
-                let name = Name::parse(handle.name()).ok_or_else(of_newer_release)?.owned();
+                let name = Name::parse(handle.name()).ok_or_else(newer_release_error)?.owned();
                 let table = transaction.open_table(TableDefinition::new(handle.name()));
                 tables.push((name, table.map_err(|error| pages.explain(error))?));
             }

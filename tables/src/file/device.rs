@@ -33,7 +33,7 @@ struct Unwritten {
 
 impl Device {
     pub(super) fn open(path: &Path, how: Open) -> Result<Self, Error> {
-        let failed = |error| Error::of_io(format_args!("opening {}", path.display()), &error);
+        let failed = |error| Error::from_io(format_args!("opening {}", path.display()), &error);
         let (file, is_read_only) = (File::private(path, how).map_err(failed)?, how == Open::Read);
         match file.try_lock(if is_read_only { LockKind::Shared } else { LockKind::Exclusive }) {
             Ok(()) => Ok(Self { file, unwritten: is_read_only.then(Mutex::default) }),
@@ -57,32 +57,32 @@ impl Device {
         self.file.allocated_bytes()
     }
 
-    pub(super) fn read(&self, source: &Source, bytes: &mut [u8], at: u64) -> io::Result<()> {
+    pub(super) fn read(&self, source: &Source, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let read_stored = |bytes: &mut [u8]| match source {
-            Source::Cache => self.file.read_at(bytes, at),
-            Source::Direct(direct) => direct.read_at(bytes, at),
+            Source::Cache => self.file.read_at(bytes, offset),
+            Source::Direct(direct) => direct.read_at(bytes, offset),
         };
         let Some(unwritten) = &self.unwritten else { return read_stored(bytes) };
-        let end = at + bytes.len() as u64;
+        let end = offset + bytes.len() as u64;
         if end > self.len()? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let (stored, added) = bytes.split_at_mut((self.file.len()?.clamp(at, end) - at) as usize);
+        let (stored, added) = bytes.split_at_mut((self.file.len()?.clamp(offset, end) - offset) as usize);
         read_stored(stored)?;
         added.fill(0);
         for (start, written) in &unwritten.lock().writes {
-            let (from, to) = (at.max(*start), end.min(start + written.len() as u64));
+            let (from, to) = (offset.max(*start), end.min(start + written.len() as u64));
             if from < to {
                 let part = &written[(from - start) as usize..(to - start) as usize];
-                bytes[(from - at) as usize..(to - at) as usize].copy_from_slice(part);
+                bytes[(from - offset) as usize..(to - offset) as usize].copy_from_slice(part);
             }
         }
         Ok(())
     }
 
-    pub(super) fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        let Some(unwritten) = &self.unwritten else { return self.file.write_at(bytes, at) };
-        unwritten.lock().writes.push((at, bytes.to_vec()));
+    pub(super) fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let Some(unwritten) = &self.unwritten else { return self.file.write_at(bytes, offset) };
+        unwritten.lock().writes.push((offset, bytes.to_vec()));
         Ok(())
     }
 

@@ -48,14 +48,14 @@ impl Direct {
         false
     }
 
-    /// Fills `bytes` from position `at`. Fails unless the file has all of each block that this touches.
-    pub(super) fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        let skipped = (at % ALIGNMENT as u64) as usize;
+    /// Fills `bytes` from position `offset`. Fails unless the file has all of each block that this touches.
+    pub(super) fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        let skipped = (offset % ALIGNMENT as u64) as usize;
         let len = (skipped + bytes.len()).next_multiple_of(ALIGNMENT);
         let mut buffer = vec![0; len + ALIGNMENT];
         let address = buffer.as_ptr().addr();
         let blocks = &mut buffer[address.next_multiple_of(ALIGNMENT) - address..][..len];
-        self.0.read_exact_at(blocks, at - skipped as u64)?;
+        self.0.read_exact_at(blocks, offset - skipped as u64)?;
         bytes.copy_from_slice(&blocks[skipped..][..bytes.len()]);
         Ok(())
     }

@@ -70,22 +70,22 @@ pub(super) struct Header {
 
 impl Header {
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let damaged = || Error::damaged("the header of the tables file does not match its checksum");
-        let header = bytes.first_chunk::<HEADER_BYTES>().ok_or_else(damaged)?;
+        let corrupt = || Error::corrupt("the header of the tables file does not match its checksum");
+        let header = bytes.first_chunk::<HEADER_BYTES>().ok_or_else(corrupt)?;
         // No checksum covers the bit that selects the commit. If it changes, the file is an older one, or damaged.
         let (commit, sum) = header[64 + 128 * usize::from(header[9] & 1)..][..128].split_at(112);
         let geometry = [12, 16, 20].map(|at| number(header, at, 4));
         if XxHash3_128::oneshot(commit).to_le_bytes() != sum
             || geometry != [PAGE_BYTES, 0, PAGES_IN_A_REGION].map(Some)
         {
-            return Err(damaged());
+            return Err(corrupt());
         }
         if commit[0] != VERSION {
-            return Err(super::base::of_newer_release());
+            return Err(super::base::newer_release_error());
         }
         let root = |is_there: usize, at| {
             (commit[is_there] != 0)
-                .then(|| Link::read(commit, at, at + 8, Shape::CATALOGUE).ok_or_else(damaged))
+                .then(|| Link::read(commit, at, at + 8, Shape::CATALOGUE).ok_or_else(corrupt))
         };
         Ok(Self { data: root(1, 8).transpose()?, system: root(2, 40).transpose()? })
     }

@@ -16,36 +16,36 @@ impl Gathered {
         self.bytes
     }
 
-    pub(super) fn insert(&mut self, at: u64, page: Vec<u8>) {
-        self.discard(at, page.len());
+    pub(super) fn insert(&mut self, offset: u64, page: Vec<u8>) {
+        self.discard(offset, page.len());
         self.bytes += page.len() as u64;
-        self.pages.insert(at, page);
+        self.pages.insert(offset, page);
     }
 
     /// Drops the pages that overlap a range. Either they were written, or redb has freed them and reuses their space.
-    pub(super) fn discard(&mut self, at: u64, len: usize) {
-        while let Some((&start, page)) = self.pages.range(..at + len as u64).next_back()
-            && start + page.len() as u64 > at
+    pub(super) fn discard(&mut self, offset: u64, len: usize) {
+        while let Some((&start, page)) = self.pages.range(..offset + len as u64).next_back()
+            && start + page.len() as u64 > offset
         {
             self.bytes -= page.len() as u64;
             self.pages.remove(&start);
         }
     }
 
-    /// Fills `bytes` if the page at `at` is here.
-    pub(super) fn read(&self, at: u64, bytes: &mut [u8]) -> bool {
-        let page = self.pages.get(&at).and_then(|page| page.get(..bytes.len()));
+    /// Fills `bytes` if the page at `offset` is here.
+    pub(super) fn read(&self, offset: u64, bytes: &mut [u8]) -> bool {
+        let page = self.pages.get(&offset).and_then(|page| page.get(..bytes.len()));
         page.map(|page| bytes.copy_from_slice(page)).is_some()
     }
 
-    /// Copies the first pages into `joined`, while they adjoin and have at most `most_bytes`. Returns their position.
+    /// Copies the first pages into `joined`, while they adjoin and have at most `max_bytes`. Returns their position.
     /// They stay readable until they are discarded.
-    pub(super) fn join_first(&self, most_bytes: u64, joined: &mut Vec<u8>) -> Option<u64> {
+    pub(super) fn join_first(&self, max_bytes: u64, joined: &mut Vec<u8>) -> Option<u64> {
         let first = *self.pages.first_key_value()?.0;
         joined.clear();
-        for (at, page) in &self.pages {
-            let fits = joined.is_empty() || (joined.len() + page.len()) as u64 <= most_bytes;
-            if *at != first + joined.len() as u64 || !fits {
+        for (offset, page) in &self.pages {
+            let fits = joined.is_empty() || (joined.len() + page.len()) as u64 <= max_bytes;
+            if *offset != first + joined.len() as u64 || !fits {
                 break;
             }
             joined.extend_from_slice(page);
@@ -61,15 +61,16 @@ mod tests {
     #[test]
     fn neighbours_are_joined_in_file_order_and_a_page_replaces_those_it_overlaps() {
         let mut gathered = Gathered::default();
-        for (at, page) in [(9, "z"), (4, "cd"), (2, "XY"), (6, "ef"), (0, "W"), (1, "a"), (2, "b"), (3, "B")]
+        for (offset, page) in
+            [(9, "z"), (4, "cd"), (2, "XY"), (6, "ef"), (0, "W"), (1, "a"), (2, "b"), (3, "B")]
         {
-            gathered.insert(at, page.into());
+            gathered.insert(offset, page.into());
         }
         let (mut joined, mut writes) = (Vec::new(), Vec::new());
-        while let Some(at) = gathered.join_first(6, &mut joined) {
-            assert!(gathered.read(at, &mut [0]));
-            gathered.discard(at, joined.len());
-            writes.push((at, String::from_utf8(joined.clone()).unwrap()));
+        while let Some(offset) = gathered.join_first(6, &mut joined) {
+            assert!(gathered.read(offset, &mut [0]));
+            gathered.discard(offset, joined.len());
+            writes.push((offset, String::from_utf8(joined.clone()).unwrap()));
         }
         assert_eq!(writes, [(0, "WabBcd".into()), (6, "ef".into()), (9, "z".into())]);
         assert_eq!((gathered.bytes(), gathered.read(0, &mut [0])), (0, false));

@@ -50,27 +50,27 @@ pub(crate) struct Database {
 }
 
 /// Whether `call` finds `path`.
-pub(crate) fn is_there<T>(path: &Path, call: fn(&Path) -> io::Result<T>) -> Result<bool, Error> {
+pub(crate) fn path_exists<T>(path: &Path, call: fn(&Path) -> io::Result<T>) -> Result<bool, Error> {
     match call(path) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(Error::of_io(path.display(), &error)),
+        Err(error) => Err(Error::from_io(path.display(), &error)),
     }
 }
 
 fn sync_dir(dir: &Path) -> Result<(), Error> {
-    fs::sync_dir(dir).map_err(|error| Error::of_io(format_args!("syncing {}", dir.display()), &error))
+    fs::sync_dir(dir).map_err(|error| Error::from_io(format_args!("syncing {}", dir.display()), &error))
 }
 
 impl Database {
     pub(crate) fn open_or_create(dir: &Path, cache_bytes: usize) -> Result<Arc<Self>, Error> {
-        if !is_there(&dir.join(NAME), fs::entry)? {
+        if !path_exists(&dir.join(NAME), fs::entry)? {
             let new = NewFile::create(dir, cache_bytes)?;
             new.database().commit(Some(0), |_| Ok(()))?;
-            return new.take_name();
+            return new.install();
         }
         let device = Device::open(&dir.join(NAME), Open::Existing)?;
-        is_there(&dir.join(NEW_NAME), fs::remove_file)?;
+        path_exists(&dir.join(NEW_NAME), fs::remove_file)?;
         // A killed process may have renamed the file. Later folds must not go to one whose name a power failure takes.
         sync_dir(dir)?;
         Self::on_existing(device, dir, cache_bytes)
@@ -83,9 +83,9 @@ impl Database {
     fn on_existing(device: Device, dir: &Path, cache_bytes: usize) -> Result<Arc<Self>, Error> {
         // After a failed sync, the page cache shows what the device lacks.
         device.drop_cached();
-        match device.len().map_err(|error| Error::of_io("measuring the tables file", &error))? {
+        match device.len().map_err(|error| Error::from_io("measuring the tables file", &error))? {
             // redb would make an empty database in it.
-            0 => Err(Error::damaged("the tables file is empty")),
+            0 => Err(Error::corrupt("the tables file is empty")),
             _ => Self::on(device, dir, cache_bytes),
         }
     }
@@ -124,11 +124,11 @@ impl Database {
         // pages after a crash, on purpose.
         transaction.set_quick_repair(true);
         let mut tables = Tables::new(&transaction, &self.pages)?;
-        let done = work(&mut tables)?;
+        let result = work(&mut tables)?;
         tables.finish(hash)?;
         transaction.commit().map_err(|error| self.pages.explain(error))?;
         // redb goes on after some failed writes.
-        self.pages.check().map(|()| done)
+        self.pages.check().map(|()| result)
     }
 
     /// Like [`commit`](Self::commit), but may return before the transaction is durable. The next ordinary commit waits for it.
@@ -168,7 +168,7 @@ impl NewFile {
     fn create(dir: &Path, cache_bytes: usize) -> Result<Self, Error> {
         let path = dir.join(NEW_NAME);
         let device = Device::open(&path, Open::Any)?;
-        let emptied = device.set_len(0).map_err(|error| Error::of_io(path.display(), &error));
+        let emptied = device.set_len(0).map_err(|error| Error::from_io(path.display(), &error));
         let created = emptied.and_then(|()| Database::on(device, dir, cache_bytes));
         // Otherwise the next opening removes it.
         Ok(Self(Some(created.inspect_err(|_| drop(fs::remove_file(&path)))?)))
@@ -179,10 +179,10 @@ impl NewFile {
     }
 
     /// Makes it the file of the store, durably.
-    pub(crate) fn take_name(mut self) -> Result<Arc<Database>, Error> {
+    pub(crate) fn install(mut self) -> Result<Arc<Database>, Error> {
         let dir = &self.database().dir;
         fs::rename(&dir.join(NEW_NAME), &dir.join(NAME)).map_err(|error| {
-            Error::of_io(format_args!("renaming {NEW_NAME} in {}", dir.display()), &error)
+            Error::from_io(format_args!("renaming {NEW_NAME} in {}", dir.display()), &error)
         })?;
         sync_dir(dir)?;
         Ok(self.0.take().expect("only the end of this value takes it"))

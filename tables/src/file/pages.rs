@@ -32,13 +32,13 @@ pub(crate) trait Owner: Send + Sync {
     fn failed(&self, error: &Error);
 
     /// A write or a sync has succeeded.
-    fn note_activity(&self);
+    fn record_activity(&self);
 
     /// The part of `whole` that stands for how full the next layer is. When that is full, writers wait.
     fn share_of_next_layer(&self, whole: u64) -> u64;
 
-    /// Calls `has_room` now and then until it says yes, if the store waits for room at all.
-    fn await_room(&self, has_room: &mut dyn FnMut() -> bool);
+    /// Calls `retry` now and then until it says yes, if the store waits for room at all.
+    fn wait_for_space(&self, retry: &mut dyn FnMut() -> bool);
 }
 
 pub(super) struct Pages {
@@ -109,7 +109,7 @@ impl Pages {
                 Error::other(format_args!("a row is too large: {error}"))
             }
             // The file has answered every call, so its content is not what redb expects.
-            error => Error::damaged(format_args!("the tables file is inconsistent: {error}")),
+            error => Error::corrupt(format_args!("the tables file is inconsistent: {error}")),
         })
     }
 
@@ -122,7 +122,7 @@ impl Pages {
         self.check()?;
         self.device.read(source, bytes, at).or_else(|_| self.device.read(source, bytes, at)).map_err(
             |error| {
-                self.fail(Error::damaged(format_args!(
+                self.fail(Error::corrupt(format_args!(
                     "the tables file cannot be read at byte {at}: {error}"
                 )))
             },
@@ -130,7 +130,7 @@ impl Pages {
     }
 
     pub(super) fn mismatch(&self, at: u64) -> Error {
-        self.fail(Error::damaged(format_args!(
+        self.fail(Error::corrupt(format_args!(
             "the page at byte {at} of the tables file does not match its checksum"
         )))
     }
@@ -171,7 +171,7 @@ impl Pages {
             *self.header.lock() = bytes[..HEADER_BYTES.min(bytes.len())].to_vec();
             return Ok(());
         }
-        self.sums.note_written(at, bytes);
+        self.sums.record_write(at, bytes);
         if is_huge(bytes) {
             self.gathered.lock().discard(at, bytes.len());
             return self.write_now(at, bytes);
@@ -256,14 +256,15 @@ impl Pages {
     /// Unlike a sync, `call` may be repeated: it changes all that the one before may have changed.
     fn change(&self, action: &str, call: impl Fn() -> io::Result<()>) -> Result<(), Error> {
         self.check()?;
-        let (mut done, lacks_room) = (call(), |done: &io::Result<()>| done.as_ref().is_err_and(is_full));
-        if let Some(owner) = self.owner().filter(|_| lacks_room(&done)) {
-            owner.await_room(&mut || {
-                done = call();
-                !lacks_room(&done)
+        let (mut result, lacks_room) =
+            (call(), |result: &io::Result<()>| result.as_ref().is_err_and(is_full));
+        if let Some(owner) = self.owner().filter(|_| lacks_room(&result)) {
+            owner.wait_for_space(&mut || {
+                result = call();
+                !lacks_room(&result)
             });
         }
-        self.outcome_of(action, done)
+        self.outcome_of(action, result)
     }
 
     fn write_device(&self, at: u64, bytes: &[u8]) -> Result<(), Error> {
@@ -275,9 +276,9 @@ impl Pages {
         self.outcome_of("syncing", self.device.sync())
     }
 
-    fn outcome_of(&self, action: &str, done: io::Result<()>) -> Result<(), Error> {
-        done.map_err(|error| self.failed_in(action, &error))?;
-        self.owner().inspect(|owner| owner.note_activity());
+    fn outcome_of(&self, action: &str, result: io::Result<()>) -> Result<(), Error> {
+        result.map_err(|error| self.failed_in(action, &error))?;
+        self.owner().inspect(|owner| owner.record_activity());
         Ok(())
     }
 
@@ -287,7 +288,7 @@ impl Pages {
     }
 
     pub(super) fn failed_in(&self, action: &str, cause: &io::Error) -> Error {
-        self.fail(Error::of_io(format_args!("{action} the tables file"), cause))
+        self.fail(Error::from_io(format_args!("{action} the tables file"), cause))
     }
 }
 

@@ -52,25 +52,25 @@ impl Walk<'_> {
         Ok(tables)
     }
 
-    /// Verifies the pages that have keys after `done`. When it has read `left` bytes, it breaks off with the key up to
+    /// Verifies the pages that have keys after `verified`. When it has read `bytes_left` bytes, it breaks off with the key up to
     /// which it has come.
     fn verify_after(
         &self,
         link: Link,
-        done: Option<&[u8]>,
-        left: &mut u64,
+        verified: Option<&[u8]>,
+        bytes_left: &mut u64,
     ) -> Result<ControlFlow<Vec<u8>>, Error> {
         let malformed = || self.pages.mismatch(link.at);
-        *left = left.saturating_sub(link.bytes);
+        *bytes_left = bytes_left.saturating_sub(link.bytes);
         self.with_node(link, |node| {
             for (index, child) in node.links().ok_or_else(malformed)?.into_iter().enumerate() {
                 let bound =
                     (index < node.count).then(|| node.key(index).ok_or_else(malformed)).transpose()?;
-                if bound.is_some() && bound <= done {
+                if bound.is_some() && bound <= verified {
                     continue;
                 }
-                match (self.verify_after(child, done, left)?, bound) {
-                    (Continue(()), Some(bound)) if *left == 0 => return Ok(Break(bound.to_vec())),
+                match (self.verify_after(child, verified, bytes_left)?, bound) {
+                    (Continue(()), Some(bound)) if *bytes_left == 0 => return Ok(Break(bound.to_vec())),
                     (Continue(()), _) => {}
                     (stopped, _) => return Ok(stopped),
                 }
@@ -82,31 +82,36 @@ impl Walk<'_> {
 
 impl Database {
     /// Verifies about `bytes` more, from the device. Clients keep their cached pages. Returns whether the pass is complete.
-    pub(crate) fn scrub(&self, place: &mut Scrub, bytes: u64) -> Result<bool, Error> {
-        let source = self.pages.device.bypass_cache(place.0.is_none());
-        self.verify_slice(source, place, bytes)
+    pub(crate) fn scrub(&self, progress: &mut Scrub, bytes: u64) -> Result<bool, Error> {
+        let source = self.pages.device.bypass_cache(progress.0.is_none());
+        self.verify_slice(source, progress, bytes)
     }
 
     /// Like [`scrub`](Self::scrub), for a caller that waits for the whole pass. It empties the file's cache and reads
     /// through it, because direct reads have no readahead.
-    pub(crate) fn verify(&self, place: &mut Scrub, bytes: u64) -> Result<bool, Error> {
+    pub(crate) fn verify(&self, progress: &mut Scrub, bytes: u64) -> Result<bool, Error> {
         self.pages.device.drop_cached();
-        self.verify_slice(Source::Cache, place, bytes)
+        self.verify_slice(Source::Cache, progress, bytes)
     }
 
-    fn verify_slice(&self, source: Source, Scrub(place): &mut Scrub, mut bytes: u64) -> Result<bool, Error> {
+    fn verify_slice(
+        &self,
+        source: Source,
+        Scrub(progress): &mut Scrub,
+        mut bytes: u64,
+    ) -> Result<bool, Error> {
         let (walk, header) = (Walk { pages: &self.pages, source }, self.pages.header()?);
-        if place.is_none() {
+        if progress.is_none() {
             self.pages.verify_header(&walk.source)?;
             for (_, root) in walk.tables(header.system)? {
                 walk.rows(root, &mut |_, _| Some(()))?;
             }
         }
-        let (first, mut done) = place.take().unwrap_or_default();
+        let (first, mut verified) = progress.take().unwrap_or_default();
         for (name, root) in walk.tables(header.data)?.into_iter().filter(|(name, _)| *name >= first) {
-            let done = done.take().filter(|_| name == first);
-            if let Break(key) = walk.verify_after(root, done.as_deref(), &mut bytes)? {
-                *place = Some((name, Some(key)));
+            let verified = verified.take().filter(|_| name == first);
+            if let Break(key) = walk.verify_after(root, verified.as_deref(), &mut bytes)? {
+                *progress = Some((name, Some(key)));
                 return Ok(false);
             }
         }
@@ -147,8 +152,9 @@ mod tests {
             if read_from_device(|| drop(std::fs::read(dir.path().join(NAME)).unwrap())) < VALUE_BYTES {
                 return eprintln!("skipped: the temporary directory is not on a device");
             }
-            let mut place = Scrub::default();
-            let read = read_from_device(|| while !verify_slice(&database, &mut place, 1 << 20).unwrap() {});
+            let mut progress = Scrub::default();
+            let read =
+                read_from_device(|| while !verify_slice(&database, &mut progress, 1 << 20).unwrap() {});
             assert!(read >= VALUE_BYTES, "only {read} bytes came from the device");
         }
     }

@@ -22,11 +22,11 @@ enum Expected {
 
 const _: () = assert!(size_of::<Expected>() == 8);
 
-fn number(at: u64) -> usize {
-    (at / PAGE_BYTES) as usize
+fn page_index(offset: u64) -> usize {
+    (offset / PAGE_BYTES) as usize
 }
 
-fn cover(pages: &mut Vec<Expected>, count: usize) {
+fn grow_to(pages: &mut Vec<Expected>, count: usize) {
     if pages.len() < count {
         pages.resize(count, Expected::Nothing);
     }
@@ -34,7 +34,7 @@ fn cover(pages: &mut Vec<Expected>, count: usize) {
 
 impl Sums {
     pub(super) fn learn_header(&self, header: &Header, file_bytes: u64) {
-        cover(&mut self.0.lock(), number(file_bytes));
+        grow_to(&mut self.0.lock(), page_index(file_bytes));
         self.learn(header.data.into_iter().chain(header.system));
     }
 
@@ -42,22 +42,22 @@ impl Sums {
     fn learn(&self, links: impl IntoIterator<Item = Link>) {
         let mut pages = self.0.lock();
         for link in links {
-            match pages.get_mut(number(link.at)) {
+            match pages.get_mut(page_index(link.at)) {
                 None | Some(Expected::Written(_)) => {}
                 Some(expected) => *expected = Expected::Stated(link.sum, link.shape),
             }
         }
     }
 
-    pub(super) fn note_written(&self, at: u64, page: &[u8]) {
+    pub(super) fn record_write(&self, offset: u64, page: &[u8]) {
         let (sum, mut pages) = (crc32fast::hash(page), self.0.lock());
-        cover(&mut pages, number(at) + 1);
-        pages[number(at)] = Expected::Written(sum);
+        grow_to(&mut pages, page_index(offset) + 1);
+        pages[page_index(offset)] = Expected::Written(sum);
     }
 
-    /// `None` if `page` is not what the file must have at `at`.
-    pub(super) fn verify(&self, at: u64, page: &[u8]) -> Option<()> {
-        let expected = *self.0.lock().get(number(at))?;
+    /// `None` if `page` is not what the file must have at `offset`.
+    pub(super) fn verify(&self, offset: u64, page: &[u8]) -> Option<()> {
+        let expected = *self.0.lock().get(page_index(offset))?;
         match expected {
             Expected::Nothing => None,
             // Its children were written too, or were named by the page that it replaces.

@@ -11,7 +11,7 @@ const REGION: u8 = 3;
 
 /// The bytes of the pages that the last commit needs, and of those that only older views may need.
 pub(super) fn bytes_in_use(pages: &Pages) -> Result<(u64, u64), Error> {
-    let (walk, mut allocated, mut given_up) = (Walk { pages, source: Source::Cache }, 0, 0);
+    let (walk, mut allocated, mut retained) = (Walk { pages, source: Source::Cache }, 0, 0);
     for (name, root) in walk.tables(pages.header()?.system)? {
         match &name[..] {
             b"allocator_state" => walk.rows(root, &mut |key, row| {
@@ -20,12 +20,12 @@ pub(super) fn bytes_in_use(pages: &Pages) -> Result<(u64, u64), Error> {
             })?,
             // Only older views need these.
             b"data_pages_unreachable" | b"system_pages_unreachable" => {
-                walk.rows(root, &mut |_, list| listed_in(list).map(|listed| given_up += listed))?;
+                walk.rows(root, &mut |_, list| listed_in(list).map(|listed| retained += listed))?;
             }
             _ => {}
         }
     }
-    Ok((PAGE_BYTES * (1 + allocated.saturating_sub(given_up)), PAGE_BYTES * given_up))
+    Ok((PAGE_BYTES * (1 + allocated.saturating_sub(retained)), PAGE_BYTES * retained))
 }
 
 /// A region has its highest order, its number of pages, and for each order the end of a bitmap. Then the bitmaps follow.
@@ -86,8 +86,11 @@ mod tests {
             let walked: u64 =
                 header.data.into_iter().chain(header.system).map(|root| bytes_below(&walk, root)).sum();
             // redb frees the former copy of its own state only after it has stored the new one.
-            let (counted, _) = bytes_in_use(&database.pages).unwrap();
-            assert!((walked..=walked + 8 * PAGE_BYTES).contains(&counted), "{round}: {counted} for {walked}");
+            let (length_prefixed, _) = bytes_in_use(&database.pages).unwrap();
+            assert!(
+                (walked..=walked + 8 * PAGE_BYTES).contains(&length_prefixed),
+                "{round}: {length_prefixed} for {walked}"
+            );
         }
     }
 }

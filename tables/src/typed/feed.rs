@@ -216,7 +216,7 @@ impl View {
             || self.get(table, key::encode::<(u64, u32)>(&(position, 0)))?.is_some())
     }
 
-    /// Reads about `most_bytes` of the events after a position. The page ends with the last event of a position.
+    /// Reads about `max_bytes` of the events after a position. The page ends with the last event of a position.
     ///
     /// # Errors
     /// If a read fails.
@@ -224,7 +224,7 @@ impl View {
         &self,
         (name, routing_key): (&str, Option<&[u8]>),
         after: u64,
-        most_bytes: u64,
+        max_bytes: u64,
     ) -> Result<FeedPage, Error> {
         let table = Table::named(name, routing_key);
         let Head { trimmed, last, .. } = Head::read(self, table)?;
@@ -237,7 +237,7 @@ impl View {
             let size = KEY_BYTES + event.len() as u64;
             match page.last_mut() {
                 Some((last, events)) if *last == position => events.push(event),
-                Some(_) if bytes >= most_bytes => break,
+                Some(_) if bytes >= max_bytes => break,
                 _ => page.push((position, vec![event])),
             }
             bytes += size;

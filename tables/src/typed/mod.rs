@@ -64,7 +64,7 @@ macro_rules! handle {
     };
 }
 
-handle!([T] Slotted<T>, |it| it.0);
-handle!([K, V] TypedTable<'_, K, V>, |it| it.table.name.1);
-handle!([E] Feed<'_, E>, |it| it.table.name.1);
-handle!([K] Deadlines<'_, K>, |it| it.table.name.1);
+handle!([T] Slotted<T>, |this| this.0);
+handle!([K, V] TypedTable<'_, K, V>, |this| this.table.name.1);
+handle!([E] Feed<'_, E>, |this| this.table.name.1);
+handle!([K] Deadlines<'_, K>, |this| this.table.name.1);

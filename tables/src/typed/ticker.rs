@@ -13,8 +13,8 @@ const PAUSE_PER_CLOCK: Duration = Duration::from_micros(50);
 const SAVED_EVERY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 /// How long a clock gets no ticks after `apply` has ignored one.
 const IGNORED_FOR: Duration = Duration::from_secs(10);
-const MOST_STEPS: usize = 128;
-const MOST_ROWS: usize = 512;
+const MAX_STEPS: usize = 128;
+const MAX_ROWS: usize = 512;
 
 /// One leader's count of time, for one term.
 #[doc(hidden)]
@@ -22,7 +22,7 @@ const MOST_ROWS: usize = 512;
 pub struct Ticker {
     /// By the mark of a tick: when this leader measured it, or first saw it. Neither is earlier than the time that the tick reported.
     since: BTreeMap<u64, Duration>,
-    rests_until: Duration,
+    paused_until: Duration,
     /// The steps of the tick that was applied since the last check.
     applied: Vec<Step>,
     /// By table and slot: until when the clock gets no ticks.
@@ -47,7 +47,7 @@ impl Ticker {
     }
 
     /// Sets aside the clocks that the last tick should have advanced, so that they neither fill the log nor starve the others.
-    fn note_ignored(&mut self, clocks: &[Clock], now: Duration) {
+    fn back_off_ignored_clocks(&mut self, clocks: &[Clock], now: Duration) {
         self.ignored.retain(|_, until| now < *until);
         for Step { table, slot, after, arms, .. } in std::mem::take(&mut self.applied) {
             // A clock that was deleted and created again has no mark either, but it has newer deadlines.
@@ -70,7 +70,7 @@ impl Ticker {
 
     /// `now` must be measured after the `clocks` were read, and `random` must be new.
     pub fn next(&mut self, mut clocks: Vec<Clock>, now: Duration, random: u64) -> Next {
-        self.note_ignored(&clocks, now);
+        self.back_off_ignored_clocks(&clocks, now);
         let known =
             |clock: &Clock| (clock.reading.mark, self.since.get(&clock.reading.mark).copied().unwrap_or(now));
         self.since = clocks.iter().map(known).collect();
@@ -81,7 +81,7 @@ impl Ticker {
             None if clock.reading.is_behind => Duration::ZERO,
             None => interval(clock.reading)
                 .saturating_sub(passed(clock))
-                .max(self.rests_until.saturating_sub(now)),
+                .max(self.paused_until.saturating_sub(now)),
         };
         let soonest = clocks.iter().map(left).min();
         clocks.retain(|clock| left(clock).is_zero());
@@ -96,11 +96,11 @@ impl Ticker {
             passed_us: passed(clock).as_micros() as u64,
             arms: clock.reading.waiting,
         };
-        let steps: Vec<_> = clocks.iter().take(MOST_STEPS).map(step).collect();
-        let tick = Tick { mark: random | 1, most_rows: (MOST_ROWS / steps.len()) as u32, steps };
+        let steps: Vec<_> = clocks.iter().take(MAX_STEPS).map(step).collect();
+        let tick = Tick { mark: random | 1, most_rows: (MAX_ROWS / steps.len()) as u32, steps };
         self.since.insert(tick.mark, now);
-        if clocks.len() <= MOST_STEPS && now >= self.rests_until {
-            self.rests_until = now + pause;
+        if clocks.len() <= MAX_STEPS && now >= self.paused_until {
+            self.paused_until = now + pause;
         }
         Next::Write(tick)
     }
