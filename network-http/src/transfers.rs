@@ -164,12 +164,12 @@ impl SnapshotTransfers {
     }
 
     /// Waits until this node may send one more snapshot.
-    pub(crate) async fn place_to_send(&self) -> OwnedSemaphorePermit {
+    pub(crate) async fn acquire_send_permit(&self) -> OwnedSemaphorePermit {
         self.0.sending.clone().acquire_owned().await.expect("these places are never closed")
     }
 
     /// `None` if this node receives as many snapshots as it may.
-    pub(crate) fn place_to_receive(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn try_acquire_receive_permit(&self) -> Option<OwnedSemaphorePermit> {
         self.0.receiving.clone().try_acquire_owned().ok()
     }
 
@@ -273,11 +273,11 @@ impl Progress {
             let SnapshotTransfer { peer, group, snapshot_id, length, breaks, .. } = &*transfer;
             let length = Some(*length).filter(|length| *length > 0);
             let percent = length.map(|length| (offset as f64 * 100.0 / length as f64) as u64);
-            let words = if transfer.sends { "sending a snapshot" } else { "receiving a snapshot" };
+            let message = if transfer.sends { "sending a snapshot" } else { "receiving a snapshot" };
             let time = HumanTime(begun.elapsed());
             tracing::info!(
                 peer, snapshot = snapshot_id, percent, bytes = offset, length, breaks, %time, group,
-                "{words}"
+                "{message}"
             );
         }
         let sum =
@@ -306,8 +306,8 @@ impl Progress {
         state.totals.given_up += 1;
         drop(state);
         let SnapshotTransfer { peer, group, snapshot_id, bytes, length, sends, .. } = transfer;
-        let words = if sends { "stopped sending a snapshot" } else { "stopped receiving a snapshot" };
-        tracing::info!(peer, snapshot = snapshot_id, bytes, length, %reason, group, "{words}");
+        let message = if sends { "stopped sending a snapshot" } else { "stopped receiving a snapshot" };
+        tracing::info!(peer, snapshot = snapshot_id, bytes, length, %reason, group, "{message}");
     }
 
     /// The whole snapshot has arrived.
@@ -318,9 +318,9 @@ impl Progress {
         let length = length.max(bytes);
         *(if sends { &mut state.totals.sent } else { &mut state.totals.received }) += 1;
         drop(state);
-        let words = if sends { "a snapshot was sent" } else { "a snapshot was received" };
+        let message = if sends { "a snapshot was sent" } else { "a snapshot was received" };
         tracing::info!(
-            peer, snapshot = snapshot_id, length, breaks, time = %HumanTime(begun.elapsed()), group, "{words}"
+            peer, snapshot = snapshot_id, length, breaks, time = %HumanTime(begun.elapsed()), group, "{message}"
         );
     }
 }

@@ -38,7 +38,7 @@ struct Waiting {
     id: u64,
     bytes: u64,
     sent: Instant,
-    may_take: Duration,
+    time_limit: Duration,
 }
 
 enum StreamState {
@@ -75,7 +75,8 @@ impl AppendSender {
     /// timer. The timer is set again only when it has ended and the oldest message still has time.
     fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(oldest) = self.waiting.front() else { return Poll::Pending };
-        let deadline = self.last_reply.map_or(oldest.sent, |reply| reply.max(oldest.sent)) + oldest.may_take;
+        let deadline =
+            self.last_reply.map_or(oldest.sent, |reply| reply.max(oldest.sent)) + oldest.time_limit;
         loop {
             let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
             ready!(timer.as_mut().poll(context));
@@ -124,8 +125,8 @@ impl AppendSender {
         let queued = self.share()?.send(id, bytes, message);
         match queued {
             Ok(others) => {
-                let may_take = self.within + transfer_time(others + bytes);
-                self.waiting.push_back(Waiting { id, bytes, sent: Instant::now(), may_take });
+                let time_limit = self.within + transfer_time(others + bytes);
+                self.waiting.push_back(Waiting { id, bytes, sent: Instant::now(), time_limit });
                 Ok(())
             }
             Err(Full) => {

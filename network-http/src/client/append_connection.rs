@@ -159,13 +159,13 @@ impl Drop for ConnectionShare {
 impl Expected {
     /// Notes that a message is sent. Returns the bytes of other streams that have no answer yet.
     fn expect(&mut self, id: u64, expecting: Expecting) -> u64 {
-        let mut own = 0;
+        let mut own_bytes = 0;
         if let Some(stream) = self.streams.get_mut(&expecting.stream) {
-            own = stream.bytes;
+            own_bytes = stream.bytes;
             stream.messages += 1;
             stream.bytes += expecting.bytes;
         }
-        let others = self.bytes - own;
+        let others = self.bytes - own_bytes;
         self.bytes += expecting.bytes;
         self.messages.insert(id, expecting);
         others
@@ -213,7 +213,7 @@ async fn run(route: Arc<Route>, shared: Arc<ConnectionState>) {
     let error = loop {
         match link.reader.next().await {
             Ok(Some(frame)) => {
-                if let Some(buffer) = link.small_buffer.take_if(|_| route.line_is_fast()) {
+                if let Some(buffer) = link.small_buffer.take_if(|_| route.link_is_fast()) {
                     buffer.enlarge();
                 }
                 match &mut *shared.expected.lock() {

@@ -22,15 +22,16 @@ const FIRST_BUFFER_BYTES: usize = 16 * 1024;
 const FAST_BUFFER_BYTES: usize = 4 << 20;
 /// The buffer is limited only if a round trip takes no longer than this. A longer line is fast only if much
 /// data is on its way at the same time, and the kernel finds out how much.
-const SHORT: Duration = Duration::from_millis(5);
+const MAX_SHORT_ROUND_TRIP: Duration = Duration::from_millis(5);
 /// From this speed on, a line counts as fast, in bytes per second.
-const FAST: u64 = 1 << 20;
+const FAST_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Smaller messages do not show whether a line is fast.
 const MIN_SAMPLE_BYTES: u64 = 16 * 1024;
 
 /// Whether a message of this size, answered after this time, shows that the line is fast.
 pub(super) fn is_fast(bytes: u64, time: Duration) -> bool {
-    bytes >= MIN_SAMPLE_BYTES && u128::from(bytes) * 1_000_000 >= u128::from(FAST) * time.as_micros()
+    bytes >= MIN_SAMPLE_BYTES
+        && u128::from(bytes) * 1_000_000 >= u128::from(FAST_BYTES_PER_SECOND) * time.as_micros()
 }
 
 /// The small send buffer of a connection. It stays small until the line is known to be fast.
@@ -67,7 +68,7 @@ pub(super) fn prepare(
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(silence))?;
     // A busy machine makes both measurements too long, so the shorter one counts.
-    if round_trip.into_iter().chain(connection.round_trip).min() > Some(SHORT) {
+    if round_trip.into_iter().chain(connection.round_trip).min() > Some(MAX_SHORT_ROUND_TRIP) {
         return Ok(None);
     }
     socket.set_send_buffer_size(FIRST_BUFFER_BYTES)?;
@@ -93,6 +94,9 @@ mod tests {
         let connection = dialling.await.unwrap();
 
         assert!(prepare(&connection, LONG, None).unwrap().is_none());
-        assert!(prepare(&connection, LONG, Some(SHORT)).unwrap().is_some(), "the line is known to be short");
+        assert!(
+            prepare(&connection, LONG, Some(MAX_SHORT_ROUND_TRIP)).unwrap().is_some(),
+            "the line is known to be short"
+        );
     }
 }

@@ -64,7 +64,7 @@ pub fn innermost(error: &dyn std::error::Error) -> String {
 }
 
 /// The error if a connection was made, but the other side does not answer as a node does.
-pub(crate) fn no_node(target: &str, error: &dyn std::error::Error) -> NetworkError {
+pub(crate) fn not_a_node(target: &str, error: &dyn std::error::Error) -> NetworkError {
     let cause = innermost(error);
     let reason =
         format!("connected, but the response did not come from a node ({cause}): is a node listening there?");
@@ -154,7 +154,7 @@ where
         .keep_alive_while_idle(true)
         .handshake(TokioIo::new(stream))
         .await
-        .map_err(|e| no_node(target, &e))?;
+        .map_err(|e| not_a_node(target, &e))?;
     let name = target.to_owned();
     open.0.execute(async move {
         if let Err(error) = connection.await {
@@ -194,7 +194,7 @@ pub(crate) async fn open_stream(
     options: &HttpOptions,
 ) -> Result<Link, OpenError> {
     let Destination { name, target, address, kind, round_trip, authorization } = destination;
-    let body = body.preceded_by(target.hello(stream.shown()).map_err(OpenError::Refused)?);
+    let body = body.preceded_by(target.hello(stream.peer_certificate()).map_err(OpenError::Refused)?);
     let mut request = post(name, address, kind.path(), authorization, body)?;
     if kind == StreamKind::Snapshot {
         request.headers_mut().insert(RESUME_HEADER, 1.into());
@@ -212,7 +212,7 @@ pub(crate) async fn open_stream(
     }
     let (mut sender, connection) = http2(name, stream, options, keep_alive).await?;
     let opening = async {
-        let response = sender.send_request(request).await.map_err(|e| no_node(name, &e))?;
+        let response = sender.send_request(request).await.map_err(|e| not_a_node(name, &e))?;
         if !response.status().is_success() {
             return Err(another_server(name, response.status(), kind.path()).into());
         }

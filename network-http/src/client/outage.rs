@@ -42,7 +42,7 @@ struct OutageState {
     /// The groups whose messages the peer rejects, although it is connected, with the reasons.
     rejected: BTreeMap<u64, NetworkError>,
     /// Makes the pauses random, so that many nodes do not try to reach a returning peer at the same moment.
-    chance: SmallRng,
+    rng: SmallRng,
 }
 
 impl Outage {
@@ -58,7 +58,7 @@ impl Outage {
                 reported: None,
                 trouble: None,
                 rejected: BTreeMap::new(),
-                chance: SmallRng::seed_from_u64(seed),
+                rng: SmallRng::seed_from_u64(seed),
             }),
             round_trip: AtomicU64::new(u64::MAX),
         }
@@ -112,7 +112,7 @@ impl Outage {
     pub(crate) fn failed(&self, now: Instant, error: &NetworkError) {
         let mut state = self.state.lock();
         let longest = state.backoff.next_pause();
-        let pause = longest.mul_f64(state.chance.random_range(0.5..=1.0));
+        let pause = longest.mul_f64(state.rng.random_range(0.5..=1.0));
         state.pause = Some((now + pause, error.clone()));
         state.earliest_retry = Some(now + self.min);
         state.trouble = Some(error.clone());
@@ -129,7 +129,7 @@ impl Outage {
         let error = NetworkError::Refused { target: self.target.clone(), reason: refusal.reason.clone() };
         let mut state = self.state.lock();
         let shortest = if refusal.lasting { self.refused } else { self.min };
-        let pause = shortest.mul_f64(state.chance.random_range(1.0..=2.0));
+        let pause = shortest.mul_f64(state.rng.random_range(1.0..=2.0));
         state.pause = Some((now + pause, error.clone()));
         state.earliest_retry = None;
         state.trouble = Some(error.clone());
@@ -172,7 +172,7 @@ impl Outage {
     /// accepts every connection and then breaks it would be tried again without end.
     pub(crate) fn broke(&self, now: Instant, error: &NetworkError) {
         let mut state = self.state.lock();
-        let pause = self.min.mul_f64(state.chance.random_range(0.5..=1.0));
+        let pause = self.min.mul_f64(state.rng.random_range(0.5..=1.0));
         state.pause = Some((now + pause, error.clone()));
         state.earliest_retry = None;
         tracing::debug!(target = self.target, %error, "a connection to the peer broke");
@@ -184,7 +184,7 @@ pub(crate) struct Acceptance {
     outage: Arc<Outage>,
     group: u64,
     /// The greatest log index that the replica has acknowledged.
-    taken: AtomicU64,
+    acknowledged: AtomicU64,
     /// Whether it has rejected messages since then.
     rejecting: AtomicBool,
 }
@@ -201,7 +201,7 @@ impl Drop for Acceptance {
 
 impl Acceptance {
     pub(crate) fn new(outage: Arc<Outage>, group: u64) -> Self {
-        Self { outage, group, taken: AtomicU64::new(0), rejecting: AtomicBool::new(false) }
+        Self { outage, group, acknowledged: AtomicU64::new(0), rejecting: AtomicBool::new(false) }
     }
 
     /// The replica has rejected a message.
@@ -213,8 +213,8 @@ impl Acceptance {
     /// The replica has acknowledged the log up to `index`. Only a greater index than before clears a
     /// [rejection](Self::rejected). An equal one shows nothing: after a rejection, the leader probes the log
     /// again, and the replica acknowledges entries that it already had.
-    pub(crate) fn taken(&self, index: u64) {
-        if self.taken.fetch_max(index, Ordering::Relaxed) < index
+    pub(crate) fn acknowledged(&self, index: u64) {
+        if self.acknowledged.fetch_max(index, Ordering::Relaxed) < index
             && self.rejecting.swap(false, Ordering::Relaxed)
         {
             self.outage.accepted_again(self.group);
@@ -263,13 +263,13 @@ mod tests {
         let (outage, _, error) = outage();
         let outage = Arc::new(outage);
         let (one, other) = (Acceptance::new(outage.clone(), 1), Acceptance::new(outage.clone(), 2));
-        one.taken(7);
+        one.acknowledged(7);
         one.rejected(&error);
         outage.up();
-        one.taken(7);
-        other.taken(8);
+        one.acknowledged(7);
+        other.acknowledged(8);
         assert_eq!(outage.trouble(), Some(error));
-        one.taken(8);
+        one.acknowledged(8);
         assert_eq!(outage.trouble(), None);
     }
 

@@ -238,7 +238,7 @@ impl<C: RaftTypeConfig> AppendStream<C> for HttpAppendStream<C> {
         let reply = decode_answer(&frame, peer, group, |reply: &AppendReply<C::NodeId>| reply.from)
             .map_err(|reason| self.sender.malformed(reason))?;
         match &reply.result {
-            AppendResult::Matched(Some(log_id)) => self.sender.peer.acceptance.taken(log_id.index),
+            AppendResult::Matched(Some(log_id)) => self.sender.peer.acceptance.acknowledged(log_id.index),
             AppendResult::Refused => self.sender.peer.refuses_its_leader(),
             _ => {}
         }

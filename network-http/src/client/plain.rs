@@ -103,7 +103,7 @@ impl PlainRequest<'_> {
         if let Some(meant) = &meant {
             meant.write(request.headers_mut());
         }
-        let response = sender.send_request(request).await.map_err(|e| connect::no_node(target, &e))?;
+        let response = sender.send_request(request).await.map_err(|e| connect::not_a_node(target, &e))?;
         let status = response.status();
         if !response.headers().contains_key(VERSION_HEADER) {
             return Err(connect::another_server(target, status, path));

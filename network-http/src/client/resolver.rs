@@ -69,20 +69,20 @@ impl Resolver for BTreeMap<String, SocketAddr> {
 
 /// How long an answer is used without asking again. It saves questions when several connections to a node are
 /// opened one after the other.
-const FRESH: Duration = Duration::from_secs(5);
+const CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// Answers that are older than this are forgotten when there are more than [`MANY`].
-const OLD: Duration = Duration::from_secs(3600);
-const MANY: usize = 1024;
+/// Answers that are older than this are forgotten when there are more than [`EVICTION_THRESHOLD`].
+const EVICTION_AGE: Duration = Duration::from_secs(3600);
+const EVICTION_THRESHOLD: usize = 1024;
 
 /// When a lookup is given up, so that another one can begin. With three dead name servers, the system needs
 /// half of this.
-const LONGEST: Duration = Duration::from_secs(60);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs one lookup at a time for each address, to its end, and remembers the answers.
 pub(crate) struct Lookups {
     resolver: Arc<dyn Resolver>,
-    known: Arc<Mutex<LookupCache>>,
+    cache: Arc<Mutex<LookupCache>>,
 }
 
 #[derive(Default)]
@@ -107,7 +107,7 @@ struct Lookup {
 
 impl Lookups {
     pub(crate) fn new(resolver: Arc<dyn Resolver>) -> Self {
-        Self { resolver, known: Arc::default() }
+        Self { resolver, cache: Arc::default() }
     }
 
     /// Returns the socket addresses for `address`. It waits for the resolver until the lookup has taken as
@@ -121,23 +121,23 @@ impl Lookups {
             return Ok(vec![address]);
         }
         let Lookup { begun, mut result } = {
-            let mut known = self.known.lock();
-            match known.answers.get(address) {
-                Some(answer) if !answer.failed && answer.at.elapsed() < FRESH => {
+            let mut cache = self.cache.lock();
+            match cache.answers.get(address) {
+                Some(answer) if !answer.failed && answer.at.elapsed() < CACHE_TTL => {
                     return Ok(answer.found.clone());
                 }
-                _ => self.lookup(&mut known, address),
+                _ => self.lookup(&mut cache, address),
             }
         };
         let ended =
             async { result.wait_for(Option::is_some).await.ok().and_then(|result| (*result).clone()) };
-        let cause = match timeout_at(begun + within.min(LONGEST), ended).await {
+        let cause = match timeout_at(begun + within.min(LOOKUP_TIMEOUT), ended).await {
             Ok(Some(Ok(found))) => return Ok(found),
             Ok(Some(Err(cause))) => cause,
             Ok(None) => "the lookup was aborted".to_owned(),
             Err(_) => no_answer(within),
         };
-        if let Some(answer) = self.known.lock().answers.get(address) {
+        if let Some(answer) = self.cache.lock().answers.get(address) {
             return Ok(answer.found.clone());
         }
         Err(format!(
@@ -146,23 +146,23 @@ impl Lookups {
     }
 
     /// The lookup that runs for `address`, or a new one.
-    fn lookup(&self, known: &mut LookupCache, address: &str) -> Lookup {
+    fn lookup(&self, cache: &mut LookupCache, address: &str) -> Lookup {
         // A task that has panicked, or whose runtime has ended, has left its entry behind.
-        if let Some(lookup) = known.running.get(address).filter(|lookup| lookup.result.has_changed().is_ok())
+        if let Some(lookup) = cache.running.get(address).filter(|lookup| lookup.result.has_changed().is_ok())
         {
             return lookup.clone();
         }
         let (report, result) = watch::channel(None);
         let lookup = Lookup { begun: Instant::now(), result };
-        known.running.insert(address.to_owned(), lookup.clone());
-        let (resolver, known, address) = (self.resolver.clone(), self.known.clone(), address.to_owned());
+        cache.running.insert(address.to_owned(), lookup.clone());
+        let (resolver, cache, address) = (self.resolver.clone(), self.cache.clone(), address.to_owned());
         task::spawn(async move {
-            let result = match timeout(LONGEST, resolver.resolve(&address)).await {
+            let result = match timeout(LOOKUP_TIMEOUT, resolver.resolve(&address)).await {
                 Ok(Ok(found)) if found.is_empty() => Err("it has no address".to_owned()),
                 Ok(found) => found.map_err(|error| error.to_string()),
-                Err(_) => Err(no_answer(LONGEST)),
+                Err(_) => Err(no_answer(LOOKUP_TIMEOUT)),
             };
-            known.lock().ended(address, result.as_deref().ok());
+            cache.lock().ended(address, result.as_deref().ok());
             report.send_replace(Some(result));
         });
         lookup
@@ -170,12 +170,12 @@ impl Lookups {
 
     /// Whether `address` needs no lookup, or one has answered.
     pub(crate) fn knows(&self, address: &str) -> bool {
-        address.parse::<SocketAddr>().is_ok() || self.known.lock().answers.contains_key(address)
+        address.parse::<SocketAddr>().is_ok() || self.cache.lock().answers.contains_key(address)
     }
 
     /// No connection to `address` came about: the next attempt asks the resolver again.
     pub(crate) fn failed(&self, address: &str) {
-        if let Some(answer) = self.known.lock().answers.get_mut(address) {
+        if let Some(answer) = self.cache.lock().answers.get_mut(address) {
             answer.failed = true;
         }
     }
@@ -185,8 +185,8 @@ impl LookupCache {
     fn ended(&mut self, address: String, found: Option<&[SocketAddr]>) {
         self.running.remove(&address);
         let Some(found) = found else { return };
-        if self.answers.len() >= MANY {
-            self.answers.retain(|_, answer| answer.at.elapsed() < OLD);
+        if self.answers.len() >= EVICTION_THRESHOLD {
+            self.answers.retain(|_, answer| answer.at.elapsed() < EVICTION_AGE);
         }
         self.answers.insert(address, Resolved { found: found.to_vec(), at: Instant::now(), failed: false });
     }
@@ -224,16 +224,16 @@ mod tests {
     async fn an_answer_is_used_for_a_while_and_after_a_failure_only_if_there_is_no_other() {
         let resolver = Arc::new(Counting::default());
         let lookups = Lookups::new(Arc::new(resolver.clone()));
-        let port = async || lookups.resolve("node:1", FRESH).await.unwrap()[0].port();
+        let port = async || lookups.resolve("node:1", CACHE_TTL).await.unwrap()[0].port();
         assert_eq!((port().await, port().await), (1, 1));
-        tokio::time::advance(FRESH).await;
+        tokio::time::advance(CACHE_TTL).await;
         assert_eq!((port().await, port().await), (2, 2));
         lookups.failed("node:1");
         assert_eq!((port().await, port().await), (3, 3));
         resolver.off.store(1, Ordering::Relaxed);
         lookups.failed("node:1");
         assert_eq!(port().await, 3);
-        let unknown = lookups.resolve("other:1", FRESH).await.unwrap_err();
+        let unknown = lookups.resolve("other:1", CACHE_TTL).await.unwrap_err();
         assert!(unknown.contains("other:1") && unknown.contains("no answer within 5 s"), "{unknown}");
     }
 
@@ -276,7 +276,7 @@ mod tests {
         let lookups = Lookups::new(Arc::new(resolver.clone()));
         lookups.resolve("node:1", SECOND).await.unwrap_err();
         resolver.off.store(0, Ordering::Relaxed);
-        tokio::time::sleep(LONGEST).await;
+        tokio::time::sleep(LOOKUP_TIMEOUT).await;
         lookups.resolve("node:1", SECOND).await.unwrap();
     }
 
@@ -299,7 +299,7 @@ mod tests {
         let (begun, has_begun) = oneshot::channel();
         runtime.spawn(detached(move || {
             begun.send(()).unwrap();
-            hang.recv_timeout(LONGEST).map_err(io::Error::other)
+            hang.recv_timeout(LOOKUP_TIMEOUT).map_err(io::Error::other)
         }));
         runtime.block_on(has_begun).unwrap();
         drop(runtime);
@@ -310,11 +310,11 @@ mod tests {
     async fn a_table_answers_for_the_names_in_it_and_no_one_is_asked_about_numbers() {
         let there = SocketAddr::from(([10, 0, 0, 7], 7000));
         let lookups = Lookups::new(Arc::new(maplit::btreemap! {"shop-1:7000".to_owned() => there}));
-        assert_eq!(lookups.resolve("shop-1:7000", FRESH).await, Ok(vec![there]));
+        assert_eq!(lookups.resolve("shop-1:7000", CACHE_TTL).await, Ok(vec![there]));
         assert!(
-            lookups.resolve("shop-2:7000", FRESH).await.unwrap_err().contains("not in the address table")
+            lookups.resolve("shop-2:7000", CACHE_TTL).await.unwrap_err().contains("not in the address table")
         );
         let numbers = SocketAddr::from(([127, 0, 0, 1], 9));
-        assert_eq!(lookups.resolve("127.0.0.1:9", FRESH).await, Ok(vec![numbers]));
+        assert_eq!(lookups.resolve("127.0.0.1:9", CACHE_TTL).await, Ok(vec![numbers]));
     }
 }

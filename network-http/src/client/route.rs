@@ -56,7 +56,7 @@ pub(crate) struct Route {
     control: Mutex<ControlSlot>,
     /// The connections for appends. They close when no stream uses them.
     appends: [Mutex<Weak<AppendConnection>>; APPEND_CONNECTIONS],
-    line_is_fast: AtomicBool,
+    link_is_fast: AtomicBool,
     /// The newest version of a cluster that the peer has shown to understand; 0 before it has answered.
     known_version: AtomicU16,
 }
@@ -86,7 +86,7 @@ impl Route {
             next_address: Mutex::new(0),
             control: Mutex::new(ControlSlot::None),
             appends: Default::default(),
-            line_is_fast: AtomicBool::new(false),
+            link_is_fast: AtomicBool::new(false),
             known_version: AtomicU16::new(0),
         })
     }
@@ -138,7 +138,7 @@ impl Route {
         let address = &addresses[used];
         let result = self.open_at(&describe(&self.node_id, address), address, kind, body).await;
         if result.is_ok() {
-            self.target.note_answer(address);
+            self.target.record_working_address(address);
         }
         *self.next_address.lock() = used + usize::from(result.is_err());
         result
@@ -195,7 +195,7 @@ impl Route {
         let opening = {
             let mut slot = self.control.lock();
             match &*slot {
-                ControlSlot::Open(control) if control.is_open() && self.knows_the_version() => {
+                ControlSlot::Open(control) if control.is_open() && self.supports_cluster_version() => {
                     return Ok(control.clone());
                 }
                 ControlSlot::Opening(opening) => opening.clone(),
@@ -245,7 +245,8 @@ impl Route {
     /// If the last attempt to connect has failed and it is too soon for another.
     pub(crate) fn appends(self: &Arc<Self>, group: u64) -> Result<Arc<AppendConnection>, NetworkError> {
         let mut slot = self.appends[group as usize % APPEND_CONNECTIONS].lock();
-        if let Some(connection) = slot.upgrade().filter(|c| c.is_usable() && self.knows_the_version()) {
+        if let Some(connection) = slot.upgrade().filter(|c| c.is_usable() && self.supports_cluster_version())
+        {
             return Ok(connection);
         }
         self.outage.gate(Instant::now())?;
@@ -267,19 +268,19 @@ impl Route {
 
     /// Whether the peer's program, when it last shook hands, knew the version that the cluster has now. If
     /// not, only a new handshake can show that there is a newer program.
-    fn knows_the_version(&self) -> bool {
+    fn supports_cluster_version(&self) -> bool {
         self.known_version().is_none_or(|known| known >= self.shared.version())
     }
 
     /// Whether an answer has shown that the line to the peer is fast.
-    pub(crate) fn line_is_fast(&self) -> bool {
-        self.line_is_fast.load(Ordering::Relaxed)
+    pub(crate) fn link_is_fast(&self) -> bool {
+        self.link_is_fast.load(Ordering::Relaxed)
     }
 
     /// An answer came `after` this time to a message of this size.
     pub(crate) fn answered(&self, bytes: u64, after: Duration) {
         if bulk::is_fast(bytes, after) {
-            self.line_is_fast.store(true, Ordering::Relaxed);
+            self.link_is_fast.store(true, Ordering::Relaxed);
         }
     }
 }

@@ -59,7 +59,7 @@ impl<'a> SentPart<'a> {
     }
 
     /// The receiver has had all that was sent. If it has nothing when the transfer continues, nothing is sent again.
-    pub(super) fn note_arrival(&mut self) {
+    pub(super) fn record_fully_received(&mut self) {
         self.arrived = Some(self.offset);
     }
 

@@ -61,10 +61,10 @@ pub(super) fn offer(
     peer: GroupRoute,
     within: Duration,
 ) -> BoxFuture<'static, Result<Connection, NetworkError>> {
-    wait_for_place(peer, within).boxed()
+    wait_until_ready(peer, within).boxed()
 }
 
-async fn wait_for_place(peer: GroupRoute, within: Duration) -> Result<Connection, NetworkError> {
+async fn wait_until_ready(peer: GroupRoute, within: Duration) -> Result<Connection, NetworkError> {
     let mut backoff = PAUSES;
     loop {
         let pause = backoff.next_pause();
@@ -152,7 +152,7 @@ async fn send_and_resume(mut connection: Connection, snapshot: Outgoing) -> Resu
         let broke = matches!(failure, TransferError::Broken(_));
         let error = failure.error();
         if is_installing {
-            sent.note_arrival();
+            sent.record_fully_received();
         } else {
             // The route repeats its last error to all groups for a moment. A refusal would end their transfers too.
             if !matches!(error, NetworkError::Refused { .. }) {
@@ -204,7 +204,7 @@ async fn reconnect(
 /// A connection to a peer that can take a snapshot, and this node's place for sending it. While a peer is out
 /// of reach or has no place, others get theirs.
 pub(super) struct Connection {
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
     peer: GroupRoute,
     within: Duration,
     link: Link,
@@ -221,13 +221,13 @@ enum Step {
 impl Connection {
     /// Waits for a place, connects, and waits until the peer says whether it can take a snapshot.
     async fn open(peer: &GroupRoute, within: Duration) -> Result<Self, TransferError> {
-        let place = peer.route.transfers().place_to_send().await;
+        let permit = peer.route.transfers().acquire_send_permit().await;
         let (outbound, body) = FrameBody::bounded(QUEUED_PIECES);
         let link = timeout(within, peer.route.open(StreamKind::Snapshot, body))
             .await
             .unwrap_or_else(|_| Err(peer.timed_out(within)))
             .map_err(TransferError::Final)?;
-        let mut connection = Self { _place: place, peer: peer.clone(), within, link, outbound };
+        let mut connection = Self { _permit: permit, peer: peer.clone(), within, link, outbound };
         if connection.link.resumes {
             connection.ready().await?;
         }
@@ -316,10 +316,10 @@ impl Connection {
                 sent.length()
             )));
         }
-        let own = sent.resume(ready.bytes).await.map_err(|reason| self.unreadable(reason))?;
-        if own != ready.crc32 {
+        let own_crc32 = sent.resume(ready.bytes).await.map_err(|reason| self.unreadable(reason))?;
+        if own_crc32 != ready.crc32 {
             // With this the peer sees that the two differ, and deletes its part.
-            let end = SnapshotEnd { length: ready.bytes, crc32: own };
+            let end = SnapshotEnd { length: ready.bytes, crc32: own_crc32 };
             self.send_frame(wire::to_frame(self.peer.group, Kind::SnapshotEnd, ready.bytes, &end), sent)
                 .await?;
             let _ = self.last_frame(self.within, sent).await;
@@ -352,16 +352,16 @@ impl Connection {
                 tokio::select! {
                     biased;
                     frame = self.link.reader.next() => Err(frame),
-                    place = self.outbound.reserve() => match place {
-                        Ok(place) => Ok(place),
+                    permit = self.outbound.reserve() => match permit {
+                        Ok(permit) => Ok(permit),
                         // The connection has ended. Its reader returns the reason.
                         Err(_) => Err(self.link.reader.next().await),
                     },
                 }
             };
             let frame = match timeout(within, waiting).await {
-                Ok(Ok(place)) => {
-                    place.send(piece);
+                Ok(Ok(permit)) => {
+                    permit.send(piece);
                     return Ok(Step::Taken);
                 }
                 Ok(Err(frame)) => frame,

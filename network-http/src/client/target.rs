@@ -9,9 +9,9 @@ use openraft_adapters::{IdentityStore, RaftTypeConfig};
 use openraft_engine::StoreId;
 use parking_lot::Mutex;
 
-use crate::tls::Shown;
+use crate::tls::PeerCertificate;
 use crate::wire::frame::{Frame, Kind};
-use crate::wire::handshake::{self, HelloVerdict, Refusal};
+use crate::wire::handshake::{self, HelloOutcome, Refusal};
 use crate::wire::{self, Hello, PayloadError, WIRE_VERSION};
 
 /// What a route needs to know of the node to which it leads.
@@ -19,13 +19,13 @@ pub(crate) trait Target: Send + Sync {
     /// Where else to look for the node.
     fn other_addresses(&self) -> Vec<String>;
 
-    fn note_answer(&self, address: &str);
+    fn record_working_address(&self, address: &str);
 
-    /// The first frame for a connection whose other side has `shown` this certificate.
+    /// The first frame for a connection whose other side has `peer_certificate` this certificate.
     ///
     /// # Errors
     /// If it is the certificate of another node.
-    fn hello(&self, shown: Option<&Shown>) -> Result<Bytes, Refusal>;
+    fn hello(&self, peer_certificate: Option<&PeerCertificate>) -> Result<Bytes, Refusal>;
 
     /// Returns the store of the node if `frame` accepts the hello, or else the refusal.
     ///
@@ -57,16 +57,16 @@ impl<C: RaftTypeConfig> Target for TargetNode<C> {
         lists.filter_map(|list| list.get(&self.node_id).cloned()).collect()
     }
 
-    fn note_answer(&self, address: &str) {
+    fn record_working_address(&self, address: &str) {
         if let Some(known) = &mut *self.other_addresses.lock() {
             known.answered.insert(self.node_id, address.to_owned());
         }
     }
 
-    fn hello(&self, shown: Option<&Shown>) -> Result<Bytes, Refusal> {
+    fn hello(&self, peer_certificate: Option<&PeerCertificate>) -> Result<Bytes, Refusal> {
         let me = self.identity.identity();
-        if let Some(shown) = shown {
-            shown
+        if let Some(peer_certificate) = peer_certificate {
+            peer_certificate
                 .is_of_node("its", &self.node_id, &me.cluster_name)
                 .map_err(|reason| Refusal { reason, lasting: true })?;
         }
@@ -75,8 +75,8 @@ impl<C: RaftTypeConfig> Target for TargetNode<C> {
 
     fn judge_reply(&self, frame: &Frame) -> Result<Result<StoreId, Refusal>, PayloadError> {
         Ok(match handshake::judge_reply(self.node_id, frame)? {
-            HelloVerdict::Accepted(peer) => Ok(peer.store_id),
-            HelloVerdict::Refused(refusal) => Err(refusal),
+            HelloOutcome::Accepted(peer) => Ok(peer.store_id),
+            HelloOutcome::Refused(refusal) => Err(refusal),
         })
     }
 }

@@ -13,8 +13,8 @@ use super::application::Application;
 use super::connection;
 use super::guard::Guard;
 use super::intake::Intake;
+use super::limiter::ConnectionLimiter;
 use super::listeners::Listeners;
-use super::places::Places;
 use super::service::PeerService;
 use super::shared::{Phase, SharedServer};
 use crate::options::ServerLimits;
@@ -47,7 +47,7 @@ impl Server {
 async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
     let Server { listeners, peers, app, guard, received, intake, limits, tls } = parts;
     let (phase, phase_seen) = watch::channel(Phase::Serving);
-    let places = Places::new(limits.max_connections);
+    let limiter = ConnectionLimiter::new(limits.max_connections);
     let drain_timeout = limits.drain_timeout;
     let _keeps_loaded = tls.clone().map(|tls| task::spawn_owned(tls.keep_loaded()));
     let _keeps_tokens = guard.tokens.get().map(|tokens| task::spawn_owned(tokens.clone().keep_loaded()));
@@ -83,7 +83,7 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
         };
         let (server, app, busy) = (server.clone(), app.duplicate(), busy.clone());
         if let Some(connection) =
-            places.occupy(serves, move |place| connection::run(stream, serves, server, app, busy, place))
+            limiter.occupy(serves, move |ticket| connection::run(stream, serves, server, app, busy, ticket))
         {
             task::spawn_in(&mut connections, connection);
         }

@@ -21,8 +21,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use super::answer::{Answered, HandlerError};
 use super::application::Application;
 use super::joining::JoinedAnswers;
+use super::limiter::ConnectionTicket;
 use super::origin::Origin;
-use super::places::ConnectionPlace;
 use super::routing;
 use super::shared::{Phase, SharedServer, reached};
 use super::visitor::Visitor;
@@ -34,7 +34,7 @@ use crate::tls::{Connection, Tls, TlsMode};
 
 /// How many requests of an HTTP/2 connection may have been given up before the server has seen them, for example while it stalled, as
 /// a multiple of those that may be under way. One more ends the connection for all its requests, because these still take memory.
-const GIVEN_UP_FACTOR: usize = 8;
+const RESET_STREAMS_FACTOR: usize = 8;
 
 /// When the kernel begins to ask whether the machine of a silent client is still there, how often it asks,
 /// and how many times.
@@ -52,39 +52,41 @@ pub(super) async fn run(
     server: Arc<SharedServer>,
     app: Box<dyn Application>,
     busy: mpsc::Sender<()>,
-    place: Arc<ConnectionPlace>,
+    ticket: Arc<ConnectionTicket>,
 ) {
     let Ok(remote) = stream.peer_addr() else { return };
     // If this fails, the connection still works.
     let _ = prepare(&stream);
     let stream = match &server.tls {
         None => Connection::plain(stream),
-        Some(tls) => match accept(tls, stream, remote, &server, &place).await {
+        Some(tls) => match accept(tls, stream, remote, &server, &ticket).await {
             Some(stream) => stream,
             None => return,
         },
     };
-    let certified = stream.shown().map(|shown| shown.certified(&server.peers.cluster_name()));
+    let certified = stream
+        .peer_certificate()
+        .map(|peer_certificate| peer_certificate.certified(&server.peers.cluster_name()));
     let only_tls =
         server.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require || tls.has_roles());
     let origin = Arc::new(Origin {
         remote,
         busy: Mutex::new(Some(busy)),
-        place,
+        ticket,
         refused: Notify::new(),
-        shown: stream.shown().cloned(),
+        peer_certificate: stream.peer_certificate().cloned(),
         visitor: Visitor::new(remote, address_serves, certified, only_tls),
         in_plain_text: OnceLock::new(),
     });
     let (builder, first_request_within) =
         (builder(&server.limits, server.max_streams), server.limits.header_timeout);
-    let (phase, of_requests) = (server.phase.clone(), origin.clone());
+    let (phase, request_origin) = (server.phase.clone(), origin.clone());
     // The server keeps the node's store open, and a handler that blocks its thread can keep this task alive for
     // any time. So the task must not own the server.
     let weak_server = Arc::downgrade(&server);
     drop(server);
     let handler = move |request| match weak_server.upgrade() {
-        Some(server) => routing::handle(request, &server, &*app, &of_requests),
+        Some(server) => routing::handle(request, &server, &*app, &request_origin),
         None => future::ready(Err(HandlerError::of("the server has stopped"))).boxed(),
     };
     serve(stream, Box::new(handler), builder, first_request_within, phase, origin).await;
@@ -139,7 +141,7 @@ async fn serve(
                 }
                 return;
             }
-            () = origin.place.must_make_room() => {
+            () = origin.ticket.evicted() => {
                 tracing::debug!(%remote, "a connection without a request was closed to make room for another");
                 return;
             }
@@ -168,13 +170,13 @@ async fn accept(
     stream: Socket,
     remote: SocketAddr,
     server: &SharedServer,
-    place: &ConnectionPlace,
+    ticket: &ConnectionTicket,
 ) -> Option<Connection> {
     let accepted = tokio::select! {
         biased;
         accepted = tls.accept(stream) => accepted,
         () = reached(server.phase.clone(), Phase::Draining) => return None,
-        () = place.must_make_room() => return None,
+        () = ticket.evicted() => return None,
         () = tokio::time::sleep(server.limits.header_timeout) => return None,
     };
     match accepted {
@@ -185,7 +187,7 @@ async fn accept(
                 tokio::select! {
                     biased;
                     () = reached(server.phase.clone(), Phase::Draining) => {}
-                    () = place.must_make_room() => {}
+                    () = ticket.evicted() => {}
                     () = rejected.close() => {}
                 }
             }
@@ -222,7 +224,7 @@ fn builder(limits: &ServerLimits, max_streams: u32) -> auto::Builder<RequestTask
         .initial_stream_window_size(limits.stream_window)
         .initial_connection_window_size(limits.connection_window)
         .max_frame_size(HTTP2_FRAME_BYTES)
-        .max_pending_accept_reset_streams(GIVEN_UP_FACTOR.saturating_mul(max_streams as usize))
+        .max_pending_accept_reset_streams(RESET_STREAMS_FACTOR.saturating_mul(max_streams as usize))
         .max_concurrent_streams(max_streams);
     builder
 }

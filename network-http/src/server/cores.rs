@@ -171,7 +171,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         }
     }
 
-    pub(super) fn note_member_call(&self, call: MemberCall<C::NodeId>) {
+    pub(super) fn record_member_call(&self, call: MemberCall<C::NodeId>) {
         // Another call must not replace one that `called_as_member` has yet to see.
         self.0.caller.send_modify(|last| {
             if call.is_for_me || !last.as_ref().is_some_and(|last| last.is_for_me) {

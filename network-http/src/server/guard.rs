@@ -48,10 +48,10 @@ impl Guard {
         let known = wire::known_version(headers);
         // A new cluster requires the token from its beginning, unless a node of an earlier release takes
         // part.
-        let forms_with_it = path == FORM_PATH && self.sends_token() && known >= ClusterVersion::TOKEN;
+        let bootstraps_with_token = path == FORM_PATH && self.sends_token() && known >= ClusterVersion::TOKEN;
         let wants_guarded_data = [REPAIR_PATH, GROUP_PATH].contains(&path)
             && self.guards_data.get().is_some_and(|guards| guards());
-        if !forms_with_it && !wants_guarded_data && !self.demanded.load(Ordering::SeqCst) {
+        if !bootstraps_with_token && !wants_guarded_data && !self.demanded.load(Ordering::SeqCst) {
             return Ok(());
         }
         let tokens = self.tokens.get().ok_or(HAS_NONE)?;
@@ -75,7 +75,7 @@ impl Guard {
     pub(super) fn is_of_a_node(&self, headers: &HeaderMap) -> bool {
         self.tokens
             .get()
-            .is_none_or(|tokens| tokens.holder(headers).is_some_and(|it| it.role() == Role::Node))
+            .is_none_or(|tokens| tokens.holder(headers).is_some_and(|holder| holder.role() == Role::Node))
     }
 
     /// Decides whether this node sends the token that these headers have.
@@ -86,7 +86,7 @@ impl Guard {
         match self.tokens.get() {
             None => Err(HAS_NONE),
             Some(_) if !self.sends_token() => Err(SENDS_NONE),
-            Some(tokens) if !tokens.own_is_in(headers) => Err(
+            Some(tokens) if !tokens.matches_own_token(headers) => Err(
                 "it sends a different token: the first line of the token file must be the same on all nodes",
             ),
             Some(_) => Ok(()),
@@ -154,7 +154,7 @@ mod tests {
             match (guard.judge(path, &headers(known, token)), words) {
                 (Ok(()), None) => {}
                 (Err(reason), Some(words)) if reason.contains(words) => {}
-                (verdict, _) => panic!("{demanded} {path} {known} {token:?} gives {verdict:?}"),
+                (checked, _) => panic!("{demanded} {path} {known} {token:?} gives {checked:?}"),
             }
         }
     }

@@ -54,7 +54,7 @@ struct Current {
 struct KeptPart {
     /// The number of the transfer that has left this.
     number: u64,
-    arrived: ReceivedPart,
+    received: ReceivedPart,
     _bytes: KeptBytes,
 }
 
@@ -106,8 +106,8 @@ impl Intake {
     }
 
     /// A place for one more transfer; `None` if this node receives as many snapshots as it may.
-    pub(super) fn place(&self) -> Option<OwnedSemaphorePermit> {
-        self.transfers.place_to_receive()
+    pub(super) fn try_acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
+        self.transfers.try_acquire_receive_permit()
     }
 
     /// Begins a transfer to `group`. First ends the one that is under way: its connection may have broken
@@ -122,11 +122,11 @@ impl Intake {
             let mut before = {
                 let state = &mut *self.state.lock();
                 match state.current.entry(group) {
-                    Entry::Occupied(place) => place.into_mut().preempt(&**header).map_err(refused)?,
-                    Entry::Vacant(place) => {
+                    Entry::Occupied(entry) => entry.into_mut().preempt(&**header).map_err(refused)?,
+                    Entry::Vacant(entry) => {
                         let (stop, stopped) = oneshot::channel();
                         let (ends, ended) = watch::channel(());
-                        place.insert(Current {
+                        entry.insert(Current {
                             header: header.clone(),
                             installs: false,
                             keeps: true,
@@ -150,18 +150,18 @@ impl Intake {
     ///
     /// # Errors
     /// If the core opens no sink.
-    pub(super) async fn arrived(
+    pub(super) async fn received(
         &self,
         transfer: &Transfer,
         offer: &SnapshotOffer,
     ) -> Result<ReceivedPart, ServerError> {
         let (header, length) = (&offer.header, offer.length);
         let kept = self.state.lock().kept.remove(&transfer.group);
-        if let Some(KeptPart { arrived, .. }) = kept {
-            if arrived.header.is_same_snapshot(&**header) && arrived.content.length() == length {
-                return Ok(arrived);
+        if let Some(KeptPart { received, .. }) = kept {
+            if received.header.is_same_snapshot(&**header) && received.content.length() == length {
+                return Ok(received);
             }
-            arrived.delete(&"a different snapshot is being received").await;
+            received.delete(&"a different snapshot is being received").await;
         }
         let sink = offer.core.begin().await?;
         let id = header.snapshot_id();
@@ -173,17 +173,17 @@ impl Intake {
 
     /// Keeps what has arrived for as long as the limits say, so that its transfer can continue. Deletes it if
     /// the sender cannot resume, or if the group was removed.
-    pub(super) async fn keep(&self, transfer: &Transfer, arrived: ReceivedPart, resumes: bool) {
+    pub(super) async fn keep(&self, transfer: &Transfer, received: ReceivedPart, resumes: bool) {
         let limits = self.transfers.limits();
-        let written = arrived.content.written();
+        let written = received.content.written();
         let wanted = resumes && written > 0 && !limits.resume_within.is_zero();
         let bytes = wanted.then(|| self.transfers.keep(written)).flatten();
         let rest = match bytes {
-            Some(bytes) => self.state.lock().keep(transfer, arrived, bytes),
-            None => Some(arrived),
+            Some(bytes) => self.state.lock().keep(transfer, received, bytes),
+            None => Some(received),
         };
         match rest {
-            Some(arrived) => arrived.delete(&"its connection broke").await,
+            Some(received) => received.delete(&"its connection broke").await,
             None => {
                 let state = Arc::downgrade(&self.state);
                 task::spawn(delete_later(state, (transfer.group, transfer.number), limits.resume_within));
@@ -200,8 +200,8 @@ impl Intake {
             }
             state.kept.remove(&group)
         };
-        if let Some(KeptPart { arrived, .. }) = kept {
-            arrived.progress.given_up(&"this node no longer has the group");
+        if let Some(KeptPart { received, .. }) = kept {
+            received.progress.given_up(&"this node no longer has the group");
         }
     }
 
@@ -213,8 +213,8 @@ impl Intake {
             state.current.iter_mut().for_each(|(_, current)| current.keeps = false);
             std::mem::take(&mut state.kept)
         };
-        for (_, KeptPart { arrived, .. }) in kept {
-            arrived.delete(&"this node is stopping").await;
+        for (_, KeptPart { received, .. }) in kept {
+            received.delete(&"this node is stopping").await;
         }
     }
 }
@@ -239,12 +239,17 @@ impl Current {
 
 impl IntakeState {
     /// Keeps what has arrived in this transfer. Returns it if it may not be kept.
-    fn keep(&mut self, transfer: &Transfer, arrived: ReceivedPart, bytes: KeptBytes) -> Option<ReceivedPart> {
+    fn keep(
+        &mut self,
+        transfer: &Transfer,
+        received: ReceivedPart,
+        bytes: KeptBytes,
+    ) -> Option<ReceivedPart> {
         if !self.current.get(&transfer.group).is_some_and(|current| current.keeps) {
-            return Some(arrived);
+            return Some(received);
         }
-        arrived.progress.broke();
-        self.kept.insert(transfer.group, KeptPart { number: transfer.number, arrived, _bytes: bytes });
+        received.progress.broke();
+        self.kept.insert(transfer.group, KeptPart { number: transfer.number, received, _bytes: bytes });
         None
     }
 }
@@ -257,7 +262,7 @@ async fn delete_later(state: Weak<Mutex<IntakeState>>, (group, number): (u64, u6
         Entry::Occupied(kept) if kept.get().number == number => kept.remove(),
         _ => return,
     };
-    kept.arrived.delete(&"its connection broke, and the rest did not arrive in time").await;
+    kept.received.delete(&"its connection broke, and the rest did not arrive in time").await;
 }
 
 #[cfg(test)]

@@ -153,12 +153,12 @@ impl<S: AsyncWrite + Unpin> Held<S> {
 
     fn write(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let length: usize = parts.iter().map(|part| part.len()).sum();
-        let room = if self.joins { HELD_BYTES } else { 0 };
+        let capacity = if self.joins { HELD_BYTES } else { 0 };
         self.needs_flush = true;
-        if self.bytes.len() + length > room {
+        if self.bytes.len() + length > capacity {
             ready!(self.send(context))?;
         }
-        if length > room {
+        if length > capacity {
             return Pin::new(&mut self.socket).poll_write_vectored(context, parts);
         }
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));

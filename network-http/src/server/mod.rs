@@ -5,7 +5,7 @@
 //! - this file: the parts of a server. `cores`: the core of each group.
 //! - `accept`: how it accepts connections, and how it stops. `listeners`: its addresses. `shared`: what its
 //!   connections share.
-//! - `places`: how many connections there may be, and which of them are kept for peers.
+//! - `limiter`: how many connections there may be, and which of them are kept for peers.
 //! - `connection`: one connection. `origin`: what its requests know of it. `visitor`: who is at its other
 //!   end. `joining`: how its answers share a write.
 //! - `routing`: where each request goes. `answer`: the types of the answers. `application`: the application's
@@ -25,10 +25,10 @@ mod cores;
 mod guard;
 mod intake;
 mod joining;
+mod limiter;
 mod listeners;
 mod origin;
 mod peer_requests;
-mod places;
 mod refusal;
 mod refusal_log;
 mod routing;

@@ -9,9 +9,9 @@ use openraft_engine::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
-use super::places::ConnectionPlace;
+use super::limiter::ConnectionTicket;
 use super::visitor::Visitor;
-use crate::tls::{InPlainText, Shown};
+use crate::tls::{InPlainText, PeerCertificate};
 use crate::wire::handshake::Refusal;
 
 /// What the requests of a connection need to know about it.
@@ -21,11 +21,11 @@ pub(super) struct Origin {
     /// Held while the connection serves clients: when the server stops, it waits for them. A peer's
     /// connection drops it, so that the stop does not wait for peers.
     pub(super) busy: Mutex<Option<mpsc::Sender<()>>>,
-    pub(super) place: Arc<ConnectionPlace>,
+    pub(super) ticket: Arc<ConnectionTicket>,
     /// Tells a connection of HTTP/2 to end after its present requests.
     pub(super) refused: Notify,
     /// The certificate of the other end; `None` if it has shown none.
-    pub(super) shown: Option<Shown>,
+    pub(super) peer_certificate: Option<PeerCertificate>,
     pub(super) visitor: Visitor,
     /// Set by the first request without a certificate that is no probe.
     pub(super) in_plain_text: OnceLock<InPlainText>,
@@ -33,9 +33,9 @@ pub(super) struct Origin {
 
 impl Origin {
     /// Notes that this is the connection of a peer, which has passed the handshake.
-    pub(super) fn belongs_to_peer(&self) {
+    pub(super) fn mark_as_peer(&self) {
         self.busy.lock().take();
-        self.place.is_for_peer();
+        self.ticket.claim_for_peer();
     }
 
     /// Ends the connection after `response`, which answers a request in this version of HTTP.
@@ -53,7 +53,9 @@ impl Origin {
     /// # Errors
     /// The refusal to send, if it is not.
     pub(super) fn judge_certificate(&self, node_id: impl NodeId, cluster: &str) -> Result<(), Refusal> {
-        let Some(shown) = &self.shown else { return Ok(()) };
-        shown.is_of_node("your", &node_id, cluster).map_err(|reason| Refusal { reason, lasting: true })
+        let Some(peer_certificate) = &self.peer_certificate else { return Ok(()) };
+        peer_certificate
+            .is_of_node("your", &node_id, cluster)
+            .map_err(|reason| Refusal { reason, lasting: true })
     }
 }

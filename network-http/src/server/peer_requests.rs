@@ -36,8 +36,8 @@ pub(super) async fn serve_peer(
     let mut answered_by = None;
     let body = if request.method() != Method::POST {
         Err((StatusCode::METHOD_NOT_ALLOWED, "this path is for nodes only, and requires POST\n".to_owned()))
-    } else if let Some(words) = other_version(&request) {
-        Err((StatusCode::BAD_REQUEST, words))
+    } else if let Some(message) = other_version(&request) {
+        Err((StatusCode::BAD_REQUEST, message))
     } else if let Err(reason) = server.guard.judge(request.uri().path(), request.headers()) {
         refuse_token(request, &server, &origin, reason).await
     } else if let Some(kind) = StreamKind::from_path(request.uri().path()) {
@@ -47,7 +47,7 @@ pub(super) async fn serve_peer(
     };
     let (status, body) = match body {
         Ok(body) => (StatusCode::OK, body),
-        Err((status, words)) => (status, FrameBody::fixed(Bytes::from(words))),
+        Err((status, message)) => (status, FrameBody::fixed(Bytes::from(message))),
     };
     let mut response = Response::builder().status(status).header(VERSION_HEADER, WIRE_VERSION);
     if status == StatusCode::METHOD_NOT_ALLOWED {
@@ -74,9 +74,9 @@ async fn serve_plain(
     let known = wire::known_version(headers);
     let answer: Bytes = match head.uri.path() {
         TOKEN_PATH => {
-            let verdict =
+            let checked =
                 if peers.is_running() { server.guard.compare(headers) } else { Err("it is starting") };
-            verdict.map_err(|reason| (StatusCode::FORBIDDEN, reason.to_owned()))?;
+            checked.map_err(|reason| (StatusCode::FORBIDDEN, reason.to_owned()))?;
             peers.own_replica().into()
         }
         FORM_PATH => {

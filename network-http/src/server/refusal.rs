@@ -18,7 +18,7 @@ use crate::wire::handshake::Refusal;
 use crate::wire::{StreamKind, VERSION_HEADER, WIRE_VERSION};
 
 /// Answers a client that is not served, and ends its connection.
-async fn turn_away(
+async fn reject_and_close(
     request: Request<Incoming>,
     server: &SharedServer,
     origin: &Origin,
@@ -54,23 +54,23 @@ pub(super) async fn refuse(
     }
     let response =
         response.header(CONTENT_TYPE, "application/json").body(FrameBody::fixed(Bytes::from(body)));
-    Ok(turn_away(request, &server, &origin, response.map_err(HandlerError::of)?).await)
+    Ok(reject_and_close(request, &server, &origin, response.map_err(HandlerError::of)?).await)
 }
 
 /// Answers a client for which there is no connection left.
-pub(super) async fn no_place(
+pub(super) async fn too_many_connections(
     request: Request<Incoming>,
     server: Arc<SharedServer>,
     origin: Arc<Origin>,
 ) -> Answered {
-    let max = origin.place.max();
+    let max = origin.ticket.max();
     let message =
         format!("this node has reached its limit of {max} connections: try another node, or try again later");
     let body = not_ready(&message);
     let response = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).header(RETRY_AFTER, "1");
     let response =
         response.header(CONTENT_TYPE, "application/json").body(FrameBody::fixed(Bytes::from(body)));
-    Ok(turn_away(request, &server, &origin, response.map_err(HandlerError::of)?).await)
+    Ok(reject_and_close(request, &server, &origin, response.map_err(HandlerError::of)?).await)
 }
 
 /// The body for a client that is not served: nothing was done, and another node may take the request. The

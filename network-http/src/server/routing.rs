@@ -21,7 +21,7 @@ use crate::wire::KNOWN_VERSION_HEADER;
 const ONLY_TLS: &str = "it accepts only TLS connections: connect with a certificate signed by its CA";
 /// Why a request on a path for peers is refused.
 const NOT_FOR_PEERS: &str = "this is its client or metrics address: use the address that the other nodes use";
-const NO_NODE: &str =
+const NOT_A_NODE_CERTIFICATE: &str =
     "your certificate is not a node certificate: it lacks a DNS name of the form node-ID.CLUSTER";
 const FROM_A_PAGE: &str = "this path is for nodes only, and this request came from a web page";
 
@@ -33,7 +33,7 @@ pub(super) fn handle(
     origin: &Arc<Origin>,
 ) -> BoxFuture<'static, Answered> {
     let (path, visitor) = (request.uri().path(), &origin.visitor);
-    if let Some(tls) = server.tls.as_ref().filter(|_| origin.shown.is_none()) {
+    if let Some(tls) = server.tls.as_ref().filter(|_| origin.peer_certificate.is_none()) {
         let is_probe = matches!(*request.method(), Method::GET | Method::HEAD) && tls.is_open_to_probe(path);
         if !is_probe {
             origin.in_plain_text.get_or_init(|| tls.in_plain_text(origin.remote.ip()));
@@ -47,7 +47,7 @@ pub(super) fn handle(
         // Here the guard decides about the token, which a peer may lack. Its place is kept after the
         // handshake.
         let refusal = match visitor.role() == Some(Role::Node) {
-            false if visitor.address_serves() == Role::Node => Some(NO_NODE),
+            false if visitor.address_serves() == Role::Node => Some(NOT_A_NODE_CERTIFICATE),
             false => Some(NOT_FOR_PEERS),
             true => request.headers().contains_key(ORIGIN).then_some(FROM_A_PAGE),
         };
@@ -63,9 +63,9 @@ pub(super) fn handle(
     let role = visitor.role_with_token(server.guard.tokens.get(), request.headers());
     let stays = role.is_some();
     if role == Some(Role::Node) && request.headers().contains_key(KNOWN_VERSION_HEADER) {
-        origin.place.is_for_peer();
-    } else if stays && !origin.place.is_for_client() {
-        return refusal::no_place(request, server.clone(), origin.clone()).boxed();
+        origin.ticket.claim_for_peer();
+    } else if stays && !origin.ticket.claim_for_client() {
+        return refusal::too_many_connections(request, server.clone(), origin.clone()).boxed();
     }
     let version = request.version();
     request.extensions_mut().insert(visitor.clone());

@@ -44,7 +44,7 @@ pub(super) trait PeerService: Send + Sync {
     ) -> Result<(Bytes, Box<dyn StreamService>), Refusal>;
 
     /// Notes it if a hello that was refused calls this node as a member, although it is in no cluster.
-    fn note_refused(&self, hello: &Frame, origin: &Origin);
+    fn record_refused_hello(&self, hello: &Frame, origin: &Origin);
 
     async fn form(&self, body: &[u8], origin: &Origin) -> Result<Vec<u8>, String>;
 

@@ -66,12 +66,12 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         Ok((reply, Box::new(TypedStream { cores: self.raft.clone(), peer, refusals: refusals.clone() })))
     }
 
-    fn note_refused(&self, hello: &Frame, origin: &Origin) {
+    fn record_refused_hello(&self, hello: &Frame, origin: &Origin) {
         let me = self.identity.identity();
         if let Some(call) = handshake::member_call(&me, hello)
             && origin.judge_certificate(call.from, &call.cluster_name).is_ok()
         {
-            self.raft.note_member_call(call);
+            self.raft.record_member_call(call);
         }
     }
 
@@ -93,11 +93,11 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
     ) -> Result<Vec<u8>, String> {
         let request: JoinRequest<C::NodeId, C::Node> = codec::decode_value(body)?;
         let cluster = self.raft.get().map_or(ClusterVersion::FIRST, |raft| raft.cluster_version());
-        let verdict = token
+        let checked = token
             .map_err(|reason| Refusal { reason, lasting: true })
             .and_then(|()| handshake::judge_version(known, cluster))
             .and_then(|()| origin.judge_certificate(request.from.node_id, &request.cluster_name));
-        let reply = match verdict {
+        let reply = match checked {
             Ok(()) => self.join.join(request).await,
             Err(Refusal { reason, .. }) => JoinReply::Refused { reason },
         };
@@ -127,9 +127,9 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
             Ok(()) => {}
         }
         let cluster = self.raft.version().unwrap_or(ClusterVersion::FIRST);
-        let verdict = handshake::judge_version(known, cluster)
+        let checked = handshake::judge_version(known, cluster)
             .and_then(|()| origin.judge_certificate(request.from.node_id, &request.cluster_name));
-        let reply = match (verdict, self.raft.group_server()) {
+        let reply = match (checked, self.raft.group_server()) {
             (Ok(()), Some(groups)) => groups.answer(request).await,
             (Ok(()), None) => GroupReply::NotNow { reason: "this node has no groups yet".to_owned() },
             (Err(Refusal { reason, .. }), _) => GroupReply::Refused { reason },
@@ -142,14 +142,14 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
     async fn repair(&self, body: &[u8], known: ClusterVersion, origin: &Origin) -> Result<Bytes, String> {
         let RepairRequest::<C::NodeId> { hello, group, wanted } = codec::decode_value(body)?;
         let (me, cluster) = (self.identity.identity(), self.raft.version());
-        let verdict = handshake::judge_peer(&me, cluster.is_some(), &hello)
+        let checked = handshake::judge_peer(&me, cluster.is_some(), &hello)
             .and_then(|peer| handshake::judge_version(known, cluster.unwrap_or_default()).map(|()| peer))
             .and_then(|peer| origin.judge_certificate(peer.node_id, &me.cluster_name).map(|()| peer));
         let from = match &wanted {
             Wanted::Entries(request) => request.from,
             Wanted::Snapshot(request) => request.from,
         };
-        let core = match (verdict, self.raft.of_group(group)) {
+        let core = match (checked, self.raft.of_group(group)) {
             (Err(Refusal { reason, lasting: true }), _) => Err(ServerError::Refused(reason)),
             (Err(Refusal { reason, .. }), _) => Err(ServerError::Stopped(reason)),
             (Ok(peer), _) if !handshake::may_speak(peer, group, from) => Err(ServerError::Refused(format!(

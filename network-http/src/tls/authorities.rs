@@ -44,7 +44,7 @@ pub(super) struct Listed {
     /// The issuers and serial numbers in the lists without extensions, such as those of version 1, which webpki cannot read.
     /// Their signatures are not checked: such a list can only refuse more clients.
     plainly_revoked: BTreeSet<(Vec<u8>, Vec<u8>)>,
-    of_clients: Arc<dyn ClientCertVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl Listed {
@@ -71,7 +71,7 @@ impl Authorities {
                 TlsError(format!("{file} contains a certificate that is not a CA certificate: {error}"))
             })?;
         }
-        let (roots, (of_revocations, revocations)) =
+        let (roots, (revocations_file, revocations)) =
             (Arc::new(roots), revocations.unwrap_or((file, Vec::new())));
         let (mut plainly_revoked, mut with_extensions) = (BTreeSet::new(), Vec::new());
         for list in &revocations {
@@ -84,14 +84,17 @@ impl Authorities {
                 _ => with_extensions.push(list.clone()),
             }
         }
-        let of_clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+        let client_verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
             .with_crls(with_extensions)
             // A list speaks only for the CA that has signed it.
             .allow_unknown_revocation_status()
             .build()
             .map_err(|error| {
-                let file =
-                    if matches!(error, VerifierBuilderError::InvalidCrl(_)) { of_revocations } else { file };
+                let file = if matches!(error, VerifierBuilderError::InvalidCrl(_)) {
+                    revocations_file
+                } else {
+                    file
+                };
                 TlsError(format!("{} cannot be used: {error}", file.display()))
             })?;
         Ok(Self::Listed(Arc::new(Listed {
@@ -99,34 +102,47 @@ impl Authorities {
             roots,
             revocations,
             plainly_revoked,
-            of_clients,
+            client_verifier,
         })))
     }
 
-    /// Checks `chain` as a handshake at the time `at` does, except for its names.
-    pub(super) fn verify(&self, chain: &[CertificateDer<'_>], side: Side, at: UnixTime) -> Result<(), Error> {
-        let (own, between) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        self.verify_parts(own, between, side, at)
+    /// Checks `chain` as a handshake at the time `time` does, except for its names.
+    pub(super) fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        side: Side,
+        time: UnixTime,
+    ) -> Result<(), Error> {
+        let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        self.verify_parts(leaf, intermediates, side, time)
     }
 
     fn verify_parts(
         &self,
-        own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         side: Side,
-        at: UnixTime,
+        time: UnixTime,
     ) -> Result<(), Error> {
         use CertificateError as Bad;
         let Self::Listed(listed) = self else { return Ok(()) };
-        let parsed = ParsedCertificate::try_from(own)?;
+        let parsed = ParsedCertificate::try_from(leaf)?;
         let signed = match side {
-            Side::Client if [own].into_iter().chain(between).any(|link| listed.is_plainly_revoked(link)) => {
+            Side::Client
+                if [leaf].into_iter().chain(intermediates).any(|link| listed.is_plainly_revoked(link)) =>
+            {
                 Err(Bad::Revoked.into())
             }
-            Side::Client => listed.of_clients.verify_client_cert(own, between, at).map(drop),
+            Side::Client => listed.client_verifier.verify_client_cert(leaf, intermediates, time).map(drop),
             Side::Server => {
                 let algorithms = provider().signature_verification_algorithms.all;
-                verify_server_cert_signed_by_trust_anchor(&parsed, &listed.roots, between, at, algorithms)
+                verify_server_cert_signed_by_trust_anchor(
+                    &parsed,
+                    &listed.roots,
+                    intermediates,
+                    time,
+                    algorithms,
+                )
             }
         };
         match signed {
@@ -135,7 +151,7 @@ impl Authorities {
             )) => signed,
             // A certificate that is itself on the list needs no signature. `openssl req -x509` marks its
             // certificates as CAs, and webpki takes none of those from the other side.
-            Err(_) if listed.certificates.iter().any(|it| it[..] == own[..]) => validity::check(own, at),
+            Err(_) if listed.certificates.iter().any(|it| it[..] == leaf[..]) => validity::check(leaf, time),
             signed => signed,
         }
     }
@@ -155,15 +171,15 @@ impl Authorities {
     }
 
     /// What the handshakes of either side ask.
-    pub(super) fn verifier(&self, of_client: OfClient) -> Arc<Verifier> {
+    pub(super) fn verifier(&self, client_auth: ClientAuth) -> Arc<Verifier> {
         let algorithms = provider().signature_verification_algorithms;
-        Arc::new(Verifier { authorities: self.clone(), of_client, algorithms })
+        Arc::new(Verifier { authorities: self.clone(), client_auth, algorithms })
     }
 }
 
 /// Whether a server wants a certificate of its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OfClient {
+pub(super) enum ClientAuth {
     NotAsked,
     Optional,
     Required,
@@ -174,7 +190,7 @@ pub(super) enum OfClient {
 #[derive(Debug)]
 pub(super) struct Verifier {
     authorities: Authorities,
-    of_client: OfClient,
+    client_auth: ClientAuth,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -207,28 +223,28 @@ macro_rules! verify_signatures {
 
 impl ClientCertVerifier for Verifier {
     fn offer_client_auth(&self) -> bool {
-        self.of_client != OfClient::NotAsked
+        self.client_auth != ClientAuth::NotAsked
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.of_client == OfClient::Required
+        self.client_auth == ClientAuth::Required
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         match &self.authorities {
             Authorities::Anyone => &[],
-            Authorities::Listed(listed) => listed.of_clients.root_hint_subjects(),
+            Authorities::Listed(listed) => listed.client_verifier.root_hint_subjects(),
         }
     }
 
     fn verify_client_cert(
         &self,
-        own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.authorities
-            .verify_parts(own, between, Side::Client, now)
+            .verify_parts(leaf, intermediates, Side::Client, now)
             .map(|()| ClientCertVerified::assertion())
     }
 
@@ -238,15 +254,15 @@ impl ClientCertVerifier for Verifier {
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.authorities.verify_parts(own, between, Side::Server, now)?;
+        self.authorities.verify_parts(leaf, intermediates, Side::Server, now)?;
         if let Authorities::Listed(_) = self.authorities {
-            verify_server_name(&ParsedCertificate::try_from(own)?, host)?;
+            verify_server_name(&ParsedCertificate::try_from(leaf)?, host)?;
         }
         Ok(ServerCertVerified::assertion())
     }

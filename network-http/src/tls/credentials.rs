@@ -10,7 +10,7 @@ use tokio_rustls::rustls::server::{ParsedCertificate, StoresServerSessions};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig};
 
-use super::authorities::{Authorities, OfClient, Side, provider};
+use super::authorities::{Authorities, ClientAuth, Side, provider};
 use super::error::TlsError;
 use super::expiry::{CertificateEnd, ChainLink};
 use super::explain;
@@ -22,7 +22,7 @@ pub(super) const HTTP2: &[u8] = b"h2";
 
 /// What the other side of a connection demands of this program's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Demand {
+pub(super) enum Requirement {
     /// The CA has signed it for this side, and it is valid now.
     Signed(Side),
     /// It is valid now, whoever has signed it.
@@ -51,7 +51,7 @@ pub(super) struct Credentials {
 impl Credentials {
     /// # Errors
     /// If no handshake can be made with these contents. Whether it would succeed is a question for
-    /// [`meet`](Self::meet).
+    /// [`check_requirement`](Self::meet).
     pub(super) fn new(files: &Source, contents: Contents) -> Result<Self, TlsError> {
         let chain = certificates(&files.cert, &contents.cert)?;
         let key = private_key(&files.key, &contents.key)?;
@@ -76,34 +76,39 @@ impl Credentials {
             .map(|files| Self::new(&files, contents.dialling()).map(|it| Box::new((files, it))));
         let dialling = dialling.transpose()?;
         let client = dialling.as_ref().map_or(own_client, |dialling| dialling.1.client.clone());
-        let of_client = match (files.purpose, &files.ca) {
-            (Purpose::Server { .. }, None) => OfClient::NotAsked,
-            _ => OfClient::Required,
+        let client_auth = match (files.purpose, &files.ca) {
+            (Purpose::Server { .. }, None) => ClientAuth::NotAsked,
+            _ => ClientAuth::Required,
         };
-        let server = server_config(files, &chain, key.clone_key(), &authorities, of_client)?;
-        let server_for_probes = server_config(files, &chain, key, &authorities, OfClient::Optional)?;
+        let server = server_config(files, &chain, key.clone_key(), &authorities, client_auth)?;
+        let server_for_probes = server_config(files, &chain, key, &authorities, ClientAuth::Optional)?;
         // An end that nobody checks is no reason for a warning.
         let ends = if files.trusts_anyone() { Vec::new() } else { ends(files, &chain, &cas) };
         Ok(Self { contents, chain, authorities, ends, server, server_for_probes, client, dialling })
     }
 
     /// Checks the certificate as the other side will, if it trusts the same CAs.
-    pub(super) fn meet(&self, demand: &Demand, files: &Source, now: UnixTime) -> Result<(), TlsError> {
-        let verdict = match (demand, self.dialling.as_deref()) {
-            (Demand::Signed(Side::Client), Some((files, dialling))) => {
-                return dialling.meet(demand, files, now);
+    pub(super) fn check_requirement(
+        &self,
+        requirement: &Requirement,
+        files: &Source,
+        now: UnixTime,
+    ) -> Result<(), TlsError> {
+        let checked = match (requirement, self.dialling.as_deref()) {
+            (Requirement::Signed(Side::Client), Some((files, dialling))) => {
+                return dialling.check_requirement(requirement, files, now);
             }
-            (Demand::DiallingName(name), Some((files, dialling))) => {
-                return dialling.meet(&Demand::Name(name.clone()), files, now);
+            (Requirement::DiallingName(name), Some((files, dialling))) => {
+                return dialling.check_requirement(&Requirement::Name(name.clone()), files, now);
             }
-            (Demand::DiallingName(_), None) => Ok(()),
-            (Demand::Signed(side), _) => self.authorities.verify(&self.chain, *side, now),
-            (Demand::Valid, _) => validity::check(&self.chain[0], now),
-            (Demand::Name(name), _) => {
-                ParsedCertificate::try_from(&self.chain[0]).and_then(|own| verify_server_name(&own, name))
+            (Requirement::DiallingName(_), None) => Ok(()),
+            (Requirement::Signed(side), _) => self.authorities.verify(&self.chain, *side, now),
+            (Requirement::Valid, _) => validity::check(&self.chain[0], now),
+            (Requirement::Name(name), _) => {
+                ParsedCertificate::try_from(&self.chain[0]).and_then(|leaf| verify_server_name(&leaf, name))
             }
         };
-        verdict.map_err(|error| {
+        checked.map_err(|error| {
             let fault = explain::certificate(&error);
             let is_about_dates = matches!(
                 error,
@@ -111,11 +116,11 @@ impl Credentials {
                     CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. }
                 )
             );
-            match (demand, &files.ca) {
+            match (requirement, &files.ca) {
                 _ if is_about_dates && validity::check(&self.chain[0], now).is_ok() => {
                     refusal(files, &format!("comes with an intermediate certificate that {fault}"))
                 }
-                (Demand::Signed(_), Some(ca)) => {
+                (Requirement::Signed(_), Some(ca)) => {
                     refusal(files, &format!("{fault}; the CA is in {}", ca.display()))
                 }
                 _ => refusal(files, &fault),
@@ -171,7 +176,7 @@ fn client_config(
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| unusable(files, &error))?
         .dangerous()
-        .with_custom_certificate_verifier(authorities.verifier(OfClient::NotAsked))
+        .with_custom_certificate_verifier(authorities.verifier(ClientAuth::NotAsked))
         .with_client_auth_cert(chain.to_vec(), key);
     let mut client = client.map_err(|error| {
         let (key, cert) = (files.key.display(), files.cert.display());
@@ -186,7 +191,7 @@ fn server_config(
     chain: &[CertificateDer<'static>],
     key: PrivateKeyDer<'static>,
     authorities: &Authorities,
-    of_client: OfClient,
+    client_auth: ClientAuth,
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let versions: &[_] = match files.purpose {
         Purpose::Mutual | Purpose::Server { tls12: false, tls13: true } => &[&TLS13],
@@ -197,11 +202,11 @@ fn server_config(
     let mut server = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(versions)
         .map_err(|error| unusable(files, &error))?
-        .with_client_cert_verifier(authorities.verifier(of_client))
+        .with_client_cert_verifier(authorities.verifier(client_auth))
         .with_single_cert(chain.to_vec(), key)
         .map_err(|error| unusable(files, &error))?;
     server.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
-    server.session_storage = Arc::new(Forgetful);
+    server.session_storage = Arc::new(NoSessionStore);
     server.send_tls13_tickets = 1;
     Ok(Arc::new(server))
 }
@@ -209,9 +214,9 @@ fn server_config(
 /// The server sends a ticket when it has accepted the client's certificate. The client waits for it
 /// (`handshake`). But nothing is kept by which a session could be resumed.
 #[derive(Debug)]
-struct Forgetful;
+struct NoSessionStore;
 
-impl StoresServerSessions for Forgetful {
+impl StoresServerSessions for NoSessionStore {
     fn put(&self, _: Vec<u8>, _: Vec<u8>) -> bool {
         true
     }

@@ -64,9 +64,9 @@ impl Reminder {
     pub(super) fn due(&mut self, ends: &[CertificateEnd], files: &Source, now: UnixTime) -> Option<String> {
         let (first, now) = (ends.iter().min_by_key(|end| end.unix_seconds)?, now.as_secs());
         let passed = first.unix_seconds < now;
-        let said_today =
+        let warned_today =
             self.last.is_some_and(|(at, had_passed)| at.abs_diff(now) < DAY_S && had_passed == passed);
-        if said_today || first.unix_seconds > now + WARN_WITHIN_S {
+        if warned_today || first.unix_seconds > now + WARN_WITHIN_S {
             return None;
         }
         self.last = Some((now, passed));

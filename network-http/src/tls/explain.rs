@@ -29,8 +29,9 @@ pub(super) fn certificate(error: &Error) -> String {
         Bad::NotValidYet => "is not valid yet: check the clocks".to_owned(),
         Bad::NotValidForNameContext { expected, presented } => {
             // They come as `DnsName("node-1.shop")`.
-            let name = |shown: &String| {
-                let inner = shown.split_once('(').map_or(shown.as_str(), |(_, inner)| inner);
+            let name = |peer_certificate: &String| {
+                let inner =
+                    peer_certificate.split_once('(').map_or(peer_certificate.as_str(), |(_, inner)| inner);
                 inner.trim_matches([')', '"']).to_owned()
             };
             let presented: Vec<String> = presented.iter().map(name).collect();

@@ -107,12 +107,14 @@ impl Contents {
         };
         let (dialling_cert, dialling_key) = files.for_dialling.clone().unzip();
         Ok(Self {
-            dialling_cert: read(dialling_cert.as_ref(), MAX_FILE_BYTES, |it| &it.dialling_cert)?,
-            dialling_key: read(dialling_key.as_ref(), MAX_FILE_BYTES, |it| &it.dialling_key)?,
-            cert: read(Some(&files.cert), MAX_FILE_BYTES, |it| &it.cert)?,
-            key: read(Some(&files.key), MAX_FILE_BYTES, |it| &it.key)?,
-            ca: read(files.ca.as_ref(), MAX_FILE_BYTES, |it| &it.ca)?,
-            revocations: read(files.revocations.as_ref(), MAX_REVOCATIONS_BYTES, |it| &it.revocations)?,
+            dialling_cert: read(dialling_cert.as_ref(), MAX_FILE_BYTES, |contents| &contents.dialling_cert)?,
+            dialling_key: read(dialling_key.as_ref(), MAX_FILE_BYTES, |contents| &contents.dialling_key)?,
+            cert: read(Some(&files.cert), MAX_FILE_BYTES, |contents| &contents.cert)?,
+            key: read(Some(&files.key), MAX_FILE_BYTES, |contents| &contents.key)?,
+            ca: read(files.ca.as_ref(), MAX_FILE_BYTES, |contents| &contents.ca)?,
+            revocations: read(files.revocations.as_ref(), MAX_REVOCATIONS_BYTES, |contents| {
+                &contents.revocations
+            })?,
         })
     }
 }

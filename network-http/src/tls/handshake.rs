@@ -14,7 +14,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::authorities::Side;
 use super::credentials::{Credentials, HTTP2};
-use super::names::Shown;
+use super::names::PeerCertificate;
 use super::stream::Connection;
 use super::trust::Accepted;
 use super::{Tls, TlsMode, explain};
@@ -139,13 +139,13 @@ impl Tls {
         let side = if matches!(stream, TlsStream::Server(_)) { Side::Client } else { Side::Server };
         let trust =
             chain.map(|chain| self.loaded.open.add(Accepted::now(chain, side, &credentials.authorities)));
-        let own = chain.and_then(|chain| chain.first());
-        let shown = own.map(|own| Shown {
-            certificate: own.clone().into_owned(),
+        let leaf = chain.and_then(|chain| chain.first());
+        let peer_certificate = leaf.map(|leaf| PeerCertificate {
+            certificate: leaf.clone().into_owned(),
             names: self.names,
             is_verified: !self.trusts_anyone(),
         });
-        Connection::encrypted(stream, shown, trust)
+        Connection::encrypted(stream, peer_certificate, trust)
     }
 }
 

@@ -40,14 +40,14 @@ use std::sync::Arc;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use authorities::Side;
-use credentials::{Credentials, Demand};
+use credentials::{Credentials, Requirement};
 pub use error::TlsError;
 pub use expiry::{CertificateEnd, ChainLink};
 pub use files::TlsFiles;
 use files::{Purpose, Source};
 pub(crate) use handshake::DialError;
 use names::Names;
-pub(crate) use names::{Certified, Shown};
+pub(crate) use names::{Certified, PeerCertificate};
 pub(crate) use plain_text::InPlainText;
 use plain_text::PlainText;
 use renewal::Loaded;
@@ -140,8 +140,12 @@ impl Tls {
         key: impl Into<PathBuf>,
     ) -> Result<Self, TlsError> {
         let tls = Self::read(Source { for_dialling: Some((cert.into(), key.into())), ..files.into() })?;
-        tls.in_use().meet(&Demand::Signed(Side::Server), &tls.loaded.files, UnixTime::now())?;
-        tls.loaded.expect([Demand::Signed(Side::Server)]);
+        tls.in_use().check_requirement(
+            &Requirement::Signed(Side::Server),
+            &tls.loaded.files,
+            UnixTime::now(),
+        )?;
+        tls.loaded.require([Requirement::Signed(Side::Server)]);
         Ok(tls)
     }
 
@@ -153,9 +157,9 @@ impl Tls {
 
     fn read(files: Source) -> Result<Self, TlsError> {
         let loaded = Loaded::read(files)?;
-        let demand = Demand::Signed(Side::Client);
-        loaded.in_use().meet(&demand, &loaded.files, UnixTime::now())?;
-        loaded.expect([demand]);
+        let requirement = Requirement::Signed(Side::Client);
+        loaded.in_use().check_requirement(&requirement, &loaded.files, UnixTime::now())?;
+        loaded.require([requirement]);
         Ok(Self::of(loaded))
     }
 

@@ -23,7 +23,7 @@ pub(super) enum Names {
 
 /// The certificate that the other side of a connection has shown.
 #[derive(Clone, Debug)]
-pub(crate) struct Shown {
+pub(crate) struct PeerCertificate {
     pub(super) certificate: CertificateDer<'static>,
     pub(super) names: Names,
     /// Otherwise, its holder may have written anything into it.
@@ -64,7 +64,7 @@ pub(crate) fn node_name(node_id: &impl fmt::Display, cluster: &str) -> Result<Se
     })
 }
 
-impl Shown {
+impl PeerCertificate {
     /// Who holds the certificate. Of several roles, the highest counts.
     pub(crate) fn certified(&self, cluster: &str) -> Certified {
         let parsed = EndEntityCert::try_from(&self.certificate).ok();

@@ -16,7 +16,7 @@ struct PlainTextUse {
     /// Where the newest came from, if there was one since the last look.
     newest: Option<IpAddr>,
     /// What the log says; `None` before the first look.
-    told: Option<bool>,
+    last_logged: Option<bool>,
 }
 
 /// One connection in plain text, as long as it is open.
@@ -25,18 +25,18 @@ pub(crate) struct InPlainText(Arc<PlainText>);
 
 impl PlainText {
     pub(super) fn opened(self: &Arc<Self>, remote: IpAddr) -> InPlainText {
-        let mut seen = self.0.lock();
-        seen.open += 1;
-        seen.newest = Some(remote);
+        let mut usage = self.0.lock();
+        usage.open += 1;
+        usage.newest = Some(remote);
         InPlainText(self.clone())
     }
 
     /// Whether this has changed since the last look: whether plain text was used since then.
     fn changed(&self) -> Option<(bool, Option<IpAddr>)> {
-        let mut seen = self.0.lock();
-        let newest = seen.newest.take();
-        let used = seen.open > 0 || newest.is_some();
-        (seen.told.replace(used) != Some(used)).then_some((used, newest))
+        let mut usage = self.0.lock();
+        let newest = usage.newest.take();
+        let used = usage.open > 0 || newest.is_some();
+        (usage.last_logged.replace(used) != Some(used)).then_some((used, newest))
     }
 
     /// Logs whether plain text is used, if that has changed.

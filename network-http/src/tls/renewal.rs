@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::authorities::Side;
-use super::credentials::{Credentials, Demand};
+use super::credentials::{Credentials, Requirement};
 use super::error::TlsError;
 use super::expiry::Reminder;
 use super::files::{Contents, Purpose, Source};
@@ -15,7 +15,7 @@ use super::trust::OpenConnections;
 use super::{Tls, TlsMode, handshake, names};
 
 /// How often a server looks whether its files have changed.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(10);
+pub(super) const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The certificates that are in use, and the connections that were made with them or with earlier ones.
 pub(super) struct Loaded {
@@ -29,7 +29,7 @@ pub(super) struct Loaded {
 #[derive(Default)]
 struct Renewal {
     /// What others demand of this program's certificate.
-    demands: Vec<Demand>,
+    requirements: Vec<Requirement>,
     /// What was read last, if it was refused. The inner `None` means that a file could not be read.
     refused: Option<Option<Contents>>,
     /// For the own certificate, and for a separate one for dialling.
@@ -49,16 +49,16 @@ impl Loaded {
 
     /// Adds demands, and warns of those that the certificate in use does not meet. That is no error: the
     /// others may reach this node through a proxy with a certificate of its own.
-    pub(super) fn expect(&self, demands: impl IntoIterator<Item = Demand>) {
+    pub(super) fn require(&self, requirements: impl IntoIterator<Item = Requirement>) {
         let mut renewal = self.renewal.lock();
-        for demand in demands {
-            if self.files.trusts_anyone() || renewal.demands.contains(&demand) {
+        for requirement in requirements {
+            if self.files.trusts_anyone() || renewal.requirements.contains(&requirement) {
                 continue;
             }
-            if let Err(fault) = self.in_use().meet(&demand, &self.files, UnixTime::now()) {
+            if let Err(fault) = self.in_use().check_requirement(&requirement, &self.files, UnixTime::now()) {
                 warn_of(&fault);
             }
-            renewal.demands.push(demand);
+            renewal.requirements.push(requirement);
         }
     }
 
@@ -70,7 +70,7 @@ impl Loaded {
         if renewal.refused.is_none() && seen.as_ref() == Some(&in_use.contents) {
             return Ok(false);
         }
-        match read.and_then(|contents| self.renew(&in_use, contents, &renewal.demands, now)) {
+        match read.and_then(|contents| self.renew(&in_use, contents, &renewal.requirements, now)) {
             Ok(()) => {
                 renewal.refused = None;
                 Ok(true)
@@ -87,16 +87,16 @@ impl Loaded {
         &self,
         in_use: &Credentials,
         contents: Contents,
-        demands: &[Demand],
+        requirements: &[Requirement],
         now: UnixTime,
     ) -> Result<(), TlsError> {
         let files = &self.files;
         let new = Arc::new(Credentials::new(files, contents)?);
         let mut faults = Vec::new();
-        for demand in demands {
-            match new.meet(demand, files, now) {
+        for requirement in requirements {
+            match new.check_requirement(requirement, files, now) {
                 Ok(()) => {}
-                Err(fault) if in_use.meet(demand, files, now).is_ok() => return Err(fault),
+                Err(fault) if in_use.check_requirement(requirement, files, now).is_ok() => return Err(fault),
                 Err(fault) => faults.push(fault),
             }
         }
@@ -105,7 +105,9 @@ impl Loaded {
 
         // A list of CAs that refuses even this program may be a mistake, and the open connections may be all
         // that still works.
-        if files.purpose == Purpose::Mutual && new.meet(&Demand::Signed(Side::Client), files, now).is_err() {
+        if files.purpose == Purpose::Mutual
+            && new.check_requirement(&Requirement::Signed(Side::Client), files, now).is_err()
+        {
             self.open.keep_all();
         } else if let closed @ 1.. = self.open.keep_only(&new.authorities) {
             match files.revocations {
@@ -148,10 +150,10 @@ impl Loaded {
     }
 
     /// Regularly reads changed files, logs whether a certificate ends soon, and calls `also`. Never completes.
-    pub(super) async fn keep(self: Arc<Self>, also: impl Fn()) {
+    pub(super) async fn reload_periodically(self: Arc<Self>, also: impl Fn()) {
         self.remind();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
             let loaded = self.clone();
             let look = move || {
                 loaded.reload_and_log();
@@ -171,9 +173,13 @@ impl Tls {
     /// a warning. `openraft-node` calls it.
     pub fn used_by_node(&self, id: u64, cluster: &str, address: &str) {
         let bound = names::node_name(&id, cluster).ok().filter(|_| self.names >= names::Names::NodeIds);
-        let names = handshake::server_name(address).ok().into_iter().chain(bound.clone()).map(Demand::Name);
-        self.loaded.expect(
-            [Demand::Signed(Side::Server)].into_iter().chain(names).chain(bound.map(Demand::DiallingName)),
+        let names =
+            handshake::server_name(address).ok().into_iter().chain(bound.clone()).map(Requirement::Name);
+        self.loaded.require(
+            [Requirement::Signed(Side::Server)]
+                .into_iter()
+                .chain(names)
+                .chain(bound.map(Requirement::DiallingName)),
         );
     }
 
@@ -203,13 +209,13 @@ impl Tls {
     /// whether plain text is still in use. Never completes.
     pub(crate) async fn keep_loaded(self) {
         let Self { loaded, mode, plain_text, .. } = self;
-        loaded.expect([Demand::Signed(Side::Server)]);
+        loaded.require([Requirement::Signed(Side::Server)]);
         let log_plain_text = move || {
             if mode == TlsMode::Prefer {
                 plain_text.log();
             }
         };
-        loaded.keep(log_plain_text).await;
+        loaded.reload_periodically(log_plain_text).await;
     }
 }
 

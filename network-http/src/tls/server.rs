@@ -11,7 +11,7 @@ use tokio_rustls::rustls::Error;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::authorities::Side;
-use super::credentials::Demand;
+use super::credentials::Requirement;
 use super::files::{Purpose, Source};
 use super::handshake::{Rejected, server_name};
 use super::renewal::Loaded;
@@ -92,14 +92,16 @@ impl ServerTls {
     pub fn open(options: ServerTlsOptions) -> Result<Self, TlsError> {
         let loaded = Loaded::read(options.0)?;
         // The CA of the clients says nothing about the CAs that they trust.
-        loaded.expect([Demand::Valid]);
+        loaded.require([Requirement::Valid]);
         Ok(Self(loaded))
     }
 
     /// Says at which addresses (`host:port`) clients reach this server, and warns of each host that the
     /// certificate does not name.
     pub fn reached_at(&self, addresses: impl IntoIterator<Item = impl AsRef<str>>) {
-        self.0.expect(addresses.into_iter().filter_map(|it| server_name(it.as_ref()).ok()).map(Demand::Name));
+        self.0.require(
+            addresses.into_iter().filter_map(|it| server_name(it.as_ref()).ok()).map(Requirement::Name),
+        );
     }
 
     /// Reads the files again, if they have changed. Returns whether new ones were taken into use. Connections
@@ -121,7 +123,7 @@ impl ServerTls {
     /// Reloads every ten seconds, and warns daily from 21 days before a certificate ends. Never completes, and may
     /// be cancelled.
     pub async fn keep_loaded(self) {
-        self.0.keep(|| {}).await;
+        self.0.reload_periodically(|| {}).await;
     }
 
     /// When the certificates that are in use end: the server's own, and the others of its chain.

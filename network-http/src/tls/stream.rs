@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::{TlsStream, server};
 use tokio_util::either::Either;
 
-use super::names::Shown;
+use super::names::PeerCertificate;
 use super::trust::{Half, Trust};
 use crate::socket::Socket;
 
@@ -20,7 +20,7 @@ type Stream = Either<Socket, Box<TlsStream<Socket>>>;
 #[derive(Debug)]
 pub struct Connection {
     stream: Stream,
-    shown: Option<Shown>,
+    peer_certificate: Option<PeerCertificate>,
     /// `None` if the other side has shown no certificate.
     trust: Option<Trust>,
     /// How long the handshake of TCP took, if this side has dialled.
@@ -29,11 +29,15 @@ pub struct Connection {
 
 impl Connection {
     pub(crate) fn plain(stream: Socket) -> Self {
-        Self { stream: Either::Left(stream), shown: None, trust: None, round_trip: None }
+        Self { stream: Either::Left(stream), peer_certificate: None, trust: None, round_trip: None }
     }
 
-    pub(super) fn encrypted(stream: TlsStream<Socket>, shown: Option<Shown>, trust: Option<Trust>) -> Self {
-        Self { stream: Either::Right(Box::new(stream)), shown, trust, round_trip: None }
+    pub(super) fn encrypted(
+        stream: TlsStream<Socket>,
+        peer_certificate: Option<PeerCertificate>,
+        trust: Option<Trust>,
+    ) -> Self {
+        Self { stream: Either::Right(Box::new(stream)), peer_certificate, trust, round_trip: None }
     }
 
     pub(super) fn dialled_in(self, round_trip: Duration) -> Self {
@@ -49,8 +53,8 @@ impl Connection {
     }
 
     /// What the other side has shown of itself; `None` without a certificate.
-    pub(crate) fn shown(&self) -> Option<&Shown> {
-        self.shown.as_ref()
+    pub(crate) fn peer_certificate(&self) -> Option<&PeerCertificate> {
+        self.peer_certificate.as_ref()
     }
 }
 

@@ -23,7 +23,7 @@ pub use file::TokenHolder;
 use file::{Line, SCHEME};
 
 /// How often a server looks whether the file has changed.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The secrets that a node shares with its peers, clients and operators. A request has one in the header
 /// `Authorization: Bearer TOKEN`. Clones share them.
@@ -79,7 +79,7 @@ impl TokenSet {
     }
 
     /// Whether a request with these headers has the token that is sent.
-    pub(crate) fn own_is_in(&self, headers: &HeaderMap) -> bool {
+    pub(crate) fn matches_own_token(&self, headers: &HeaderMap) -> bool {
         secret_in(headers).is_some_and(|given| self.lines()[0].secret().ct_eq(given).into())
     }
 
@@ -129,7 +129,7 @@ impl TokenSet {
     /// Reads the file regularly. Never completes.
     pub(crate) async fn keep_loaded(self) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
             let token = self.clone();
             // It may fail when the runtime ends.
             let _ = openraft_adapters::system::thread::spawn_blocking(move || token.reload()).await;

@@ -25,8 +25,8 @@ fn bearer(token: &str) -> HeaderMap {
 #[test]
 fn every_token_of_the_file_is_accepted_and_the_first_is_sent() {
     let (token, _) = opened(&format!("{OLD}\r\n\n {NEW}\n"));
-    assert!(token.holder(&bearer(OLD)).is_some() && token.own_is_in(&bearer(OLD)));
-    assert!(token.holder(&bearer(NEW)).is_some() && !token.own_is_in(&bearer(NEW)));
+    assert!(token.holder(&bearer(OLD)).is_some() && token.matches_own_token(&bearer(OLD)));
+    assert!(token.holder(&bearer(NEW)).is_some() && !token.matches_own_token(&bearer(NEW)));
     assert!(token.holder(&sent(&format!("bearer {NEW}"))).is_some());
     assert!(token.holder(&sent(&format!("Digest {NEW}"))).is_none());
     assert_eq!(token.authorization(), format!("Bearer {OLD}"));
@@ -104,10 +104,10 @@ fn a_changed_file_is_used_by_all_clones_unless_it_is_unusable() {
     };
     for same_or_unusable in [OLD, "", "half", &format!("{NEW} client\n{OLD}")] {
         assert!(!reloads(same_or_unusable), "{same_or_unusable:?}");
-        assert!(clone.own_is_in(&bearer(OLD)) && clone.holder(&bearer(NEW)).is_none());
+        assert!(clone.matches_own_token(&bearer(OLD)) && clone.holder(&bearer(NEW)).is_none());
     }
     assert!(reloads(NEW));
-    assert!(clone.own_is_in(&bearer(NEW)) && clone.holder(&bearer(OLD)).is_none());
+    assert!(clone.matches_own_token(&bearer(NEW)) && clone.holder(&bearer(OLD)).is_none());
 }
 
 #[test]

@@ -100,7 +100,7 @@ mod tests {
             match (named(meant.0, meant.1).judge(&named(found.0, found.1)), words) {
                 (Ok(()), None) => {}
                 (Err(reason), Some(words)) if reason.contains(words) => {}
-                (verdict, _) => panic!("{meant:?} and {found:?} give {verdict:?}"),
+                (checked, _) => panic!("{meant:?} and {found:?} give {checked:?}"),
             }
         }
     }

@@ -145,7 +145,7 @@ pub(crate) fn other_name(mine: &str, theirs: &str) -> String {
 
 /// The answer to a hello, as the client understands it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum HelloVerdict<NID> {
+pub(crate) enum HelloOutcome<NID> {
     Accepted(Replica<NID>),
     Refused(Refusal),
 }
@@ -157,14 +157,14 @@ pub(crate) enum HelloVerdict<NID> {
 pub(crate) fn judge_reply<NID: NodeId>(
     target: NID,
     frame: &Frame,
-) -> Result<HelloVerdict<NID>, PayloadError> {
-    let lasting = |reason: String| Ok(HelloVerdict::Refused(Refusal { reason, lasting: true }));
+) -> Result<HelloOutcome<NID>, PayloadError> {
+    let lasting = |reason: String| Ok(HelloOutcome::Refused(Refusal { reason, lasting: true }));
     if frame.kind != Kind::HelloReply {
         return lasting(format!("it answered the hello with a frame of kind {:?}", frame.kind));
     }
     let (version, rest) = wire::split_version(frame)?;
     match wire::from_versioned(frame.kind, rest)? {
-        HelloReply::Refused { reason, lasting } => Ok(HelloVerdict::Refused(Refusal { reason, lasting })),
+        HelloReply::Refused { reason, lasting } => Ok(HelloOutcome::Refused(Refusal { reason, lasting })),
         HelloReply::Accepted { .. } if version != WIRE_VERSION => lasting(format!(
             "it answered in wire format version {version}, but this node speaks version {WIRE_VERSION}: run \
              the same version of this library on all nodes"
@@ -173,7 +173,7 @@ pub(crate) fn judge_reply<NID: NodeId>(
             "node {} answered instead of node {target}: check the addresses in the list of nodes",
             from.node_id
         )),
-        HelloReply::Accepted { from } => Ok(HelloVerdict::Accepted(from)),
+        HelloReply::Accepted { from } => Ok(HelloOutcome::Accepted(from)),
     }
 }
 
@@ -271,8 +271,8 @@ mod tests {
     #[test]
     fn the_client_takes_no_answer_from_another_node() {
         let accepted = |from| frame(Kind::HelloReply, WIRE_VERSION, &HelloReply::Accepted { from });
-        assert_eq!(judge_reply(2, &accepted(replica(2, 22))), Ok(HelloVerdict::Accepted(replica(2, 22))));
-        let Ok(HelloVerdict::Refused(refusal)) = judge_reply(2u64, &accepted(replica(3, 33))) else {
+        assert_eq!(judge_reply(2, &accepted(replica(2, 22))), Ok(HelloOutcome::Accepted(replica(2, 22))));
+        let Ok(HelloOutcome::Refused(refusal)) = judge_reply(2u64, &accepted(replica(3, 33))) else {
             panic!()
         };
         assert!(refusal.reason.contains("node 3 answered instead of node 2"), "{refusal:?}");
@@ -283,6 +283,6 @@ mod tests {
         let reply = HelloReply::<u64>::Refused { reason: "too old".to_owned(), lasting: true };
         let frame = frame(Kind::HelloReply, WIRE_VERSION + 1, &reply);
         let expected = Refusal { reason: "too old".to_owned(), lasting: true };
-        assert_eq!(judge_reply(2, &frame), Ok(HelloVerdict::Refused(expected)));
+        assert_eq!(judge_reply(2, &frame), Ok(HelloOutcome::Refused(expected)));
     }
 }

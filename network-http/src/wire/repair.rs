@@ -84,7 +84,7 @@ fn split(answer: &Bytes) -> Result<(u32, Bytes), String> {
     Ok((u32::from_le_bytes(*number), answer.slice(5..)))
 }
 
-fn nothing(answer: &Bytes) -> Result<EmptyAnswer, String> {
+fn decode_empty(answer: &Bytes) -> Result<EmptyAnswer, String> {
     match answer.split_first() {
         Some((&NOTHING, rest)) => codec::decode_value(rest),
         _ => Err("it starts with an invalid byte".to_owned()),
@@ -94,7 +94,7 @@ fn nothing(answer: &Bytes) -> Result<EmptyAnswer, String> {
 /// Decodes the answer to a request for entries. They are not copied.
 pub(crate) fn decode_entries<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<LogPart<C>> {
     if answer.first() != Some(&ENTRIES) {
-        return Ok(match nothing(answer)? {
+        return Ok(match decode_empty(answer)? {
             EmptyAnswer::Purged => Ok(LogPart::Purged),
             EmptyAnswer::Missing => Ok(LogPart::Missing),
             EmptyAnswer::Failed(error) => Err(error),
@@ -111,7 +111,7 @@ pub(crate) fn decode_entries<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<LogPa
 /// Decodes the answer to a request for a part of a snapshot. The content is not copied.
 pub(crate) fn decode_snapshot<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<Option<SnapshotPart<C>>> {
     if answer.first() != Some(&SNAPSHOT) {
-        return Ok(match nothing(answer)? {
+        return Ok(match decode_empty(answer)? {
             EmptyAnswer::Purged | EmptyAnswer::Missing => Ok(None),
             EmptyAnswer::Failed(error) => Err(error),
         });

@@ -70,20 +70,21 @@ impl<F: Future<Output = T> + Unpin, T> InOrder<F, T> {
             if let Some(ready) = self.ready.pop_front() {
                 return Some(ready);
             }
-            let (name, number, answer) = self.under_way.next().await?;
-            let group = self.groups.get_mut(&name).expect("a group stays until all its answers have come");
+            let (group_id, number, answer) = self.under_way.next().await?;
+            let group =
+                self.groups.get_mut(&group_id).expect("a group stays until all its answers have come");
             if number != group.oldest {
                 group.early.insert(number, answer);
                 continue;
             }
             group.oldest += 1;
-            self.ready.push_back((name, answer));
+            self.ready.push_back((group_id, answer));
             while let Some(answer) = group.early.remove(&group.oldest) {
                 group.oldest += 1;
-                self.ready.push_back((name, answer));
+                self.ready.push_back((group_id, answer));
             }
             if group.oldest == group.next {
-                self.groups.remove(&name);
+                self.groups.remove(&group_id);
             }
         }
     }

@@ -98,10 +98,11 @@ async fn serve(
     let sender = snapshot::Sender { resumes: has(RESUME_HEADER), wants_progress: has(wire::PROGRESS_HEADER) };
     let has_token = server.guard.is_of_a_node(request.headers());
     let mut reader = FrameReader::new(request.into_body(), MAX_SMALL_FRAME_BYTES);
-    let Some(service) = shake_hands(&mut reader, known, has_token, &outbound, server, origin).await else {
+    let Some(service) = accept_handshake(&mut reader, known, has_token, &outbound, server, origin).await
+    else {
         return;
     };
-    origin.belongs_to_peer();
+    origin.mark_as_peer();
     reader.set_limit(match kind {
         StreamKind::Control => MAX_SMALL_FRAME_BYTES,
         StreamKind::Append => server.limits.max_append_bytes,
@@ -126,7 +127,7 @@ async fn serve(
 
 /// Reads the peer's hello, decides whether to accept the peer, and answers. `known` is the newest version of
 /// a cluster that the peer's program understands. Returns what serves the peer; `None` if it was refused.
-async fn shake_hands(
+async fn accept_handshake(
     reader: &mut FrameReader,
     known: ClusterVersion,
     has_token: bool,
@@ -139,7 +140,7 @@ async fn shake_hands(
             Ok((accepted, service)) => return outbound.send(accepted.into()).await.ok().map(|()| service),
             Err(refusal) => {
                 if has_token {
-                    server.peers.note_refused(&hello, origin);
+                    server.peers.record_refused_hello(&hello, origin);
                 }
                 outbound.send(refusal.to_frame().into()).await.ok()?;
                 refusal.reason

@@ -57,11 +57,11 @@ async fn receive(
     Sender { resumes, wants_progress }: Sender,
     within: Duration,
 ) -> Result<(), StreamEnd> {
-    let Some(_place) = intake.place() else {
+    let Some(_permit) = intake.try_acquire_permit() else {
         return stream.answer_error(FIRST_GROUP, 0, ServerError::Overloaded).await;
     };
     if resumes {
-        say_ready(stream, FIRST_GROUP, SnapshotReady::default()).await?;
+        send_ready(stream, FIRST_GROUP, SnapshotReady::default()).await?;
     }
     let frame = next(stream, within).await?;
     if frame.kind != Kind::SnapshotBegin {
@@ -75,50 +75,50 @@ async fn receive(
             return Err(later_leader());
         }
         let transfer = intake.begin(group, &offer.header).await?;
-        let arrived = intake.arrived(&transfer, &offer).await?;
-        Ok((offer, outvoted, transfer, arrived))
+        let received = intake.received(&transfer, &offer).await?;
+        Ok((offer, outvoted, transfer, received))
     };
-    let (offer, outvoted, mut transfer, mut arrived) = match begun.await {
+    let (offer, outvoted, mut transfer, mut received) = match begun.await {
         Ok(begun) => begun,
         Err(error) => return stream.answer_error(group, 0, error).await,
     };
-    let activity = arrived.sink.activity().unwrap_or_default();
+    let activity = received.sink.activity().unwrap_or_default();
     let outbound = wants_progress.then(|| stream.outbound.clone());
     let mut reporter = Reporter { outbound, group, reported: activity.load(Relaxed), activity: &activity };
     let content = async {
         if resumes {
-            let ready = arrived.content.ready();
-            say_ready(stream, group, ready).await.map_err(ContentError::Broken)?;
+            let ready = received.content.ready();
+            send_ready(stream, group, ready).await.map_err(ContentError::Broken)?;
         }
         reporter
-            .during(receive_content(stream, &mut transfer, &mut arrived, &activity, outvoted, within))
+            .during(receive_content(stream, &mut transfer, &mut received, &activity, outvoted, within))
             .await
     };
     match content.await {
         Ok(()) => {}
         Err(ContentError::Broken(end)) => {
-            intake.keep(&transfer, arrived, resumes).await;
+            intake.keep(&transfer, received, resumes).await;
             return Err(end);
         }
         Err(ContentError::Outvoted) => {
             // The same leader may be elected again, and then continue.
-            intake.keep(&transfer, arrived, resumes).await;
+            intake.keep(&transfer, received, resumes).await;
             return stream.answer_error(group, 0, later_leader()).await;
         }
         Err(ContentError::Bad(reason)) => {
-            arrived.delete(&reason).await;
+            received.delete(&reason).await;
             return Err(StreamEnd::Bad(reason));
         }
         Err(ContentError::Sink(error)) => {
             tracing::warn!(peer = %stream.service.peer(), %error, group, "cannot store a snapshot");
-            arrived.delete(&error).await;
+            received.delete(&error).await;
             return stream.answer_error(group, 0, ServerError::Stopped(error.to_string())).await;
         }
     }
-    arrived.progress.done();
+    received.progress.done();
     transfer.installs();
-    let length = arrived.content.written();
-    let installed = reporter.during(offer.core.finish(arrived.sink)).await;
+    let length = received.content.written();
+    let installed = reporter.during(offer.core.finish(received.sink)).await;
     stream.answer(group, length, installed).await
 }
 
@@ -150,7 +150,7 @@ impl Reporter<'_> {
 }
 
 /// Tells the sender how much of the snapshot is here.
-async fn say_ready(stream: &PeerStream, group: u64, ready: SnapshotReady) -> Result<(), StreamEnd> {
+async fn send_ready(stream: &PeerStream, group: u64, ready: SnapshotReady) -> Result<(), StreamEnd> {
     stream.answer(group, 0, Ok((Kind::SnapshotReady, wire::to_payload(&ready)))).await
 }
 
@@ -173,26 +173,26 @@ enum ContentError {
 async fn receive_content(
     stream: &mut PeerStream,
     transfer: &mut Transfer,
-    arrived: &mut ReceivedPart,
+    received: &mut ReceivedPart,
     activity: &AtomicU64,
     mut outvoted: BoxFuture<'static, ()>,
     within: Duration,
 ) -> Result<(), ContentError> {
     // Before it continues, the sender may have to read its own copy of the part that is here.
-    let mut may_take = within + transfer_time(arrived.content.written());
+    let mut time_limit = within + transfer_time(received.content.written());
     loop {
         let frame = tokio::select! {
             biased;
             _ = &mut transfer.stopped => return Err(ContentError::Broken(StreamEnd::Closed)),
             () = &mut outvoted => return Err(ContentError::Outvoted),
-            frame = next(stream, may_take) => frame.map_err(ContentError::Broken)?,
+            frame = next(stream, time_limit) => frame.map_err(ContentError::Broken)?,
         };
-        may_take = within;
-        match arrived.content.take(&frame).map_err(ContentError::Bad)? {
+        time_limit = within;
+        match received.content.take(&frame).map_err(ContentError::Bad)? {
             Part::Chunk(offset) => {
                 let bytes = frame.payload.len() as u64;
-                arrived.sink.write_at(offset, frame.payload).await.map_err(ContentError::Sink)?;
-                arrived.progress.advance(offset + bytes, bytes);
+                received.sink.write_at(offset, frame.payload).await.map_err(ContentError::Sink)?;
+                received.progress.advance(offset + bytes, bytes);
                 activity.fetch_add(1, Relaxed);
             }
             Part::End => return Ok(()),

@@ -10,7 +10,7 @@ use tokio::io::{DuplexStream, duplex};
 use tokio_rustls::rustls::SupportedProtocolVersion;
 use tokio_rustls::rustls::version::TLS12;
 
-use super::authorities::{Authorities, OfClient};
+use super::authorities::{Authorities, ClientAuth};
 use super::*;
 
 type Outcome = Result<ServerConnection<DuplexStream>, Option<String>>;
@@ -26,8 +26,9 @@ async fn visit(
     own: Option<&Files>,
 ) -> Outcome {
     let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[version]).unwrap();
-    let config =
-        config.dangerous().with_custom_certificate_verifier(Authorities::Anyone.verifier(OfClient::NotAsked));
+    let config = config
+        .dangerous()
+        .with_custom_certificate_verifier(Authorities::Anyone.verifier(ClientAuth::NotAsked));
     let config = match own {
         None => config.with_no_client_auth(),
         Some(Files { cert, key, .. }) => {

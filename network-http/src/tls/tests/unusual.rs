@@ -38,7 +38,10 @@ fn a_signature_that_is_not_supported_gets_a_sentence() {
     let node = unchecked(of_openssl("sha512.pem", "p256.key"));
     // At a time when the files are valid, whatever this machine's clock says.
     let at = UnixTime::since_unix_epoch(Duration::from_secs(node.certificate_ends()[0].unix_seconds));
-    let error = node.in_use().meet(&Demand::Signed(Side::Client), &node.loaded.files, at).unwrap_err();
+    let error = node
+        .in_use()
+        .check_requirement(&Requirement::Signed(Side::Client), &node.loaded.files, at)
+        .unwrap_err();
     assert!(error.to_string().contains("sha512.pem has an unsupported signature algorithm"), "{error}");
 }
 

@@ -75,8 +75,8 @@ async fn a_certificate_that_is_not_verified_proves_no_role_and_no_node() {
 
     let tls = tls.roles();
     let (accepted, dialed) = renewals::connect(&tls, &tls).await;
-    for shown in [accepted.shown().unwrap(), dialed.shown().unwrap()] {
-        assert_eq!(shown.certified("shop").role, None);
-        assert!(shown.is_of_node("its", &1, "shop").is_err());
+    for peer_certificate in [accepted.peer_certificate().unwrap(), dialed.peer_certificate().unwrap()] {
+        assert_eq!(peer_certificate.certified("shop").role, None);
+        assert!(peer_certificate.is_of_node("its", &1, "shop").is_err());
     }
 }

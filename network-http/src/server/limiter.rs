@@ -24,7 +24,7 @@ const KEPT_FOR_PEERS_MAX: usize = 96;
 const CLOSING: Duration = Duration::from_secs(1);
 
 /// The connections that a server may have.
-pub(super) struct Places {
+pub(super) struct ConnectionLimiter {
     max: usize,
     /// How many of them are for peers only.
     kept: usize,
@@ -32,7 +32,7 @@ pub(super) struct Places {
     for_clients: Arc<Semaphore>,
     newcomers: Mutex<Newcomers>,
     /// Whether the log already says that there is no room.
-    told: AtomicBool,
+    has_warned: AtomicBool,
 }
 
 /// By number, the oldest first.
@@ -40,17 +40,17 @@ pub(super) struct Places {
 struct Newcomers {
     last: u64,
     /// At the address that peers use.
-    among_peers: BTreeMap<u64, Weak<ConnectionPlace>>,
-    elsewhere: BTreeMap<u64, Weak<ConnectionPlace>>,
+    among_peers: BTreeMap<u64, Weak<ConnectionTicket>>,
+    elsewhere: BTreeMap<u64, Weak<ConnectionTicket>>,
 }
 
 /// The place of one connection, which is free again when this is dropped.
-pub(super) struct ConnectionPlace {
-    places: Arc<Places>,
+pub(super) struct ConnectionTicket {
+    limiter: Arc<ConnectionLimiter>,
     number: u64,
     holder: Mutex<Holder>,
     /// Tells a newcomer that another connection needs its place.
-    makes_room: Notify,
+    eviction: Notify,
 }
 
 enum Holder {
@@ -59,7 +59,7 @@ enum Holder {
     Peer,
 }
 
-impl Places {
+impl ConnectionLimiter {
     /// Places for `max` connections. A quarter of them is for peers only, up to [`KEPT_FOR_PEERS_MAX`].
     pub(super) fn new(max: usize) -> Arc<Self> {
         let kept = (max / 4).min(KEPT_FOR_PEERS_MAX);
@@ -69,7 +69,7 @@ impl Places {
             all: Arc::new(Semaphore::new(max)),
             for_clients: Arc::new(Semaphore::new(max - kept)),
             newcomers: Mutex::default(),
-            told: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
         })
     }
 
@@ -81,37 +81,37 @@ impl Places {
         connection: C,
     ) -> Option<impl Future<Output = ()> + Send + use<C, F>>
     where
-        C: FnOnce(Arc<ConnectionPlace>) -> F + Send,
+        C: FnOnce(Arc<ConnectionTicket>) -> F + Send,
         F: Future<Output = ()> + Send,
     {
         let free = self.all.clone().try_acquire_owned().ok();
         if free.is_none() && !self.close_oldest_newcomer(address_serves) {
-            self.tell("all connections are in use; closing new ones (max_connections)");
+            self.warn_once("all connections are in use; closing new ones (max_connections)");
             return None;
         }
-        let (places, place) = (self.clone(), self.newcomer(address_serves));
+        let (limiter, ticket) = (self.clone(), self.newcomer(address_serves));
         Some(async move {
             let permit = match free {
                 Some(permit) => Some(permit),
-                None => timeout(CLOSING, places.all.clone().acquire_owned()).await.ok().and_then(Result::ok),
+                None => timeout(CLOSING, limiter.all.clone().acquire_owned()).await.ok().and_then(Result::ok),
             };
             if permit.is_some() {
-                connection(place).await;
+                connection(ticket).await;
             }
         })
     }
 
-    fn newcomer(self: &Arc<Self>, address_serves: Role) -> Arc<ConnectionPlace> {
+    fn newcomer(self: &Arc<Self>, address_serves: Role) -> Arc<ConnectionTicket> {
         let mut newcomers = self.newcomers.lock();
         newcomers.last += 1;
         let number = newcomers.last;
         let holder = Mutex::new(Holder::Newcomer);
-        let place =
-            Arc::new(ConnectionPlace { places: self.clone(), number, holder, makes_room: Notify::new() });
+        let ticket =
+            Arc::new(ConnectionTicket { limiter: self.clone(), number, holder, eviction: Notify::new() });
         let queue =
             if address_serves == Role::Node { &mut newcomers.among_peers } else { &mut newcomers.elsewhere };
-        queue.insert(number, Arc::downgrade(&place));
-        place
+        queue.insert(number, Arc::downgrade(&ticket));
+        ticket
     }
 
     /// Makes room for a connection at an address that serves this role. Returns whether a newcomer closes.
@@ -126,44 +126,44 @@ impl Places {
         };
         // A place that is dropped takes the lock.
         drop(newcomers);
-        let place = oldest.and_then(|(_, place)| place.upgrade());
-        place.inspect(|place| place.makes_room.notify_one()).is_some()
+        let ticket = oldest.and_then(|(_, ticket)| ticket.upgrade());
+        ticket.inspect(|ticket| ticket.eviction.notify_one()).is_some()
     }
 
-    fn tell(&self, words: &str) {
-        if !self.told.swap(true, Ordering::Relaxed) {
-            tracing::warn!(limit = self.max, "{words}");
+    fn warn_once(&self, message: &str) {
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(limit = self.max, "{message}");
         }
     }
 }
 
-impl ConnectionPlace {
+impl ConnectionTicket {
     /// The connection belongs to a client. Returns whether it may stay.
-    pub(super) fn is_for_client(&self) -> bool {
+    pub(super) fn claim_for_client(&self) -> bool {
         let mut holder = self.holder.lock();
         if let Holder::Newcomer = *holder {
-            let Ok(permit) = self.places.for_clients.clone().try_acquire_owned() else {
-                self.places.tell(
+            let Ok(permit) = self.limiter.for_clients.clone().try_acquire_owned() else {
+                self.limiter.warn_once(
                     "clients are using all connections that are not reserved for nodes (max_connections)",
                 );
                 return false;
             };
             *holder = Holder::Client(permit);
-            self.places.told.store(false, Ordering::Relaxed);
+            self.limiter.has_warned.store(false, Ordering::Relaxed);
             self.forget_newcomer();
         }
         true
     }
 
     /// The connection belongs to a peer. So it stays, and counts for no client.
-    pub(super) fn is_for_peer(&self) {
+    pub(super) fn claim_for_peer(&self) {
         *self.holder.lock() = Holder::Peer;
         self.forget_newcomer();
     }
 
     /// Completes when this newcomer must close.
-    pub(super) async fn must_make_room(&self) {
-        self.makes_room.notified().await;
+    pub(super) async fn evicted(&self) {
+        self.eviction.notified().await;
         // Its first request may have come in the same moment.
         if !matches!(*self.holder.lock(), Holder::Newcomer) {
             std::future::pending().await
@@ -172,17 +172,17 @@ impl ConnectionPlace {
 
     /// How many connections the server may have.
     pub(super) fn max(&self) -> usize {
-        self.places.max
+        self.limiter.max
     }
 
     fn forget_newcomer(&self) {
-        let mut newcomers = self.places.newcomers.lock();
+        let mut newcomers = self.limiter.newcomers.lock();
         newcomers.among_peers.remove(&self.number);
         newcomers.elsewhere.remove(&self.number);
     }
 }
 
-impl Drop for ConnectionPlace {
+impl Drop for ConnectionTicket {
     fn drop(&mut self) {
         self.forget_newcomer();
     }
@@ -206,16 +206,16 @@ mod tests {
             (&[Node, Node], Operator, None),
             (&[Node, Node, Node], Monitor, Some(0)),
         ] {
-            let places = Places::new(8);
-            let held: Vec<_> = waiting.iter().map(|serves| places.newcomer(*serves)).collect();
-            assert_eq!(places.close_oldest_newcomer(next), expected.is_some(), "{waiting:?} {next}");
-            let closes = held.iter().position(|place| place.must_make_room().now_or_never().is_some());
+            let limiter = ConnectionLimiter::new(8);
+            let held: Vec<_> = waiting.iter().map(|serves| limiter.newcomer(*serves)).collect();
+            assert_eq!(limiter.close_oldest_newcomer(next), expected.is_some(), "{waiting:?} {next}");
+            let closes = held.iter().position(|ticket| ticket.evicted().now_or_never().is_some());
             assert_eq!(closes, expected, "{waiting:?} {next}");
         }
     }
 
     #[test]
     fn clients_leave_six_connections_for_each_of_sixteen_peers() {
-        assert_eq!(Places::new(800).for_clients.available_permits(), 800 - 6 * 16);
+        assert_eq!(ConnectionLimiter::new(800).for_clients.available_permits(), 800 - 6 * 16);
     }
 }
