@@ -1,4 +1,4 @@
-//! Counts the bytes that the layers of all stores have in memory.
+//! Tracks how much memory the layers of all stores use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,34 +7,34 @@ use openraft_adapters::system::scaled;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// A larger fold keeps the disk from the log for too long.
+/// A larger flush would block the log's access to the disk for too long.
 const MAX_FLUSH_BYTES: u64 = 4 << 20;
 
 pub(crate) struct Budget {
     bytes: u64,
-    /// By [`Stage`].
+    /// Indexed by [`Stage`].
     used: Mutex<[u64; 3]>,
-    /// How many bytes of the disk the folds of all layers may take.
+    /// The disk space that flushing all layers may need.
     pub(crate) reserved_disk_bytes: AtomicU64,
-    /// How many bytes of unsorted rows all loads may hold, and how many they do.
+    /// How many bytes of unsorted rows all loads may hold together, and how many they currently hold.
     pub(crate) load_limit: AtomicU64,
     pub(crate) loading: AtomicU64,
-    /// Is notified of all that a store of the pool may wait for.
+    /// Notified of every change that a store in the pool may be waiting for.
     pub(crate) changed: Notify,
 }
 
-/// What keeps a layer in memory.
+/// Why a layer is in memory.
 #[derive(Clone, Copy)]
 pub(crate) enum Stage {
-    /// It takes writes.
+    /// It accepts writes.
     Active,
-    /// It is being folded.
+    /// It is being flushed.
     Frozen,
-    /// Views, or a store that has failed. No fold frees it.
+    /// Views or a failed store still hold it. Flushing does not free it.
     Kept,
 }
 
-/// The share of one layer. It ends with the last view of the layer.
+/// One layer's share of the budget. It is released when the last view of the layer is dropped.
 pub(crate) struct Charge {
     budget: Arc<Budget>,
     accounted: Mutex<(Stage, u64)>,
@@ -53,7 +53,7 @@ impl Budget {
         }
     }
 
-    /// A layer of this size is full.
+    /// The size at which a layer is full.
     pub(crate) fn flush_bytes(&self) -> u64 {
         scaled(MAX_FLUSH_BYTES.min(self.bytes / 8)).max(1)
     }
@@ -62,7 +62,8 @@ impl Budget {
         self.used.lock().iter().sum()
     }
 
-    /// Whether writers must wait. Views count only up to their share: so when this holds, a fold will end it.
+    /// Whether writers must wait. Memory held by views counts only up to their share, so a flush always ends
+    /// this condition.
     pub(crate) fn is_exhausted(&self) -> bool {
         let [active, frozen, kept] = *self.used.lock();
         active + frozen + kept.min(self.share_of_views()) > scaled(self.bytes)
@@ -81,7 +82,7 @@ impl Budget {
         scaled(self.bytes) / 2
     }
 
-    /// Completes with the first result of `poll`.
+    /// Calls `poll` after every change until it returns a value.
     pub(crate) async fn until<T>(&self, mut poll: impl FnMut() -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
@@ -99,8 +100,10 @@ impl Charge {
     }
 
     pub(crate) fn account(&self, stage: Stage, bytes: u64) {
-        let (mut accounted, mut used) = (self.accounted.lock(), self.budget.used.lock());
-        used[accounted.0 as usize] -= accounted.1;
+        let mut accounted = self.accounted.lock();
+        let mut used = self.budget.used.lock();
+        let (old_stage, old_bytes) = *accounted;
+        used[old_stage as usize] -= old_bytes;
         used[stage as usize] += bytes;
         *accounted = (stage, bytes);
         if matches!(stage, Stage::Kept) {

@@ -1,25 +1,26 @@
-//! `Error`: why a call has failed.
+//! The error type of this crate.
 
 use std::sync::Arc;
 use std::{fmt, io};
 
 use openraft_adapters::system::fs::is_shortage;
 
-/// Why a call has failed. After an error of its file, a store fails every call with that error until it is opened again.
+/// Why a call failed. After a file error, a store fails every call with that error until it is reopened.
 #[derive(Clone, Debug)]
 pub struct Error {
     kind: ErrorKind,
     message: Arc<str>,
 }
 
-/// What can mend an [`Error`].
+/// The category of an [`Error`], which determines how to recover from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The file does not hold what was written, or cannot be read. Only another copy helps.
+    /// The file is corrupt or unreadable. The data can only be recovered from another copy.
     #[doc(alias("corrupt", "corruption"))]
     Damaged,
-    /// The disk or a quota is full, or no file descriptor is left. The store can be opened again, and has all that was synced.
+    /// The disk or a quota is full, or no file descriptor is left. The store can be reopened, and still has
+    /// everything that was synced.
     #[doc(alias("ENOSPC", "disk full"))]
     NoRoom,
     /// Anything else.
@@ -27,7 +28,7 @@ pub enum ErrorKind {
 }
 
 impl Error {
-    /// What can mend it.
+    /// Returns the category of this error.
     pub fn kind(&self) -> ErrorKind {
         self.kind
     }

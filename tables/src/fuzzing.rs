@@ -14,8 +14,7 @@ pub const DECODERS: &[Decoder] = &[
         name: "table_snapshot",
         decode: snapshot,
         seeds: || {
-            let whole = |hash, items: Vec<u8>| [stream::header(hash), items, vec![END]].concat();
-            vec![whole(None, Vec::new()), whole(Some(7), items(&["p:data", "s:objects"]))]
+            vec![whole_snapshot(None, Vec::new()), whole_snapshot(Some(7), items(&["p:data", "s:objects"]))]
         },
         guarded: false,
         cut: Cut::Refused,
@@ -62,7 +61,11 @@ pub const DECODERS: &[Decoder] = &[
     },
 ];
 
-/// Three rows in each table.
+fn whole_snapshot(hash: Option<u64>, items: Vec<u8>) -> Vec<u8> {
+    [stream::header(hash), items, vec![END]].concat()
+}
+
+/// Encodes three rows for each table.
 fn items(tables: &[&str]) -> Vec<u8> {
     let mut out = Vec::new();
     for name in tables {
@@ -74,7 +77,8 @@ fn items(tables: &[&str]) -> Vec<u8> {
 
 fn snapshot(mut input: &[u8]) -> Result<Vec<u8>, String> {
     let hash = stream::read_header(&mut input).map_err(|error| error.to_string())?;
-    let (mut out, mut table) = (stream::header(hash), None);
+    let mut out = stream::header(hash);
+    let mut table = None;
     let read = stream::read_rows(&mut input, &mut |name, key, value| {
         if table.replace(name.owned()) != Some(name.owned()) {
             push_item(&mut out, TABLE, &[name.to_string().as_bytes()]);
@@ -88,7 +92,8 @@ fn snapshot(mut input: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 fn pieces(input: &[u8]) -> Result<Vec<u8>, String> {
-    let (mut out, mut table) = (Vec::new(), None);
+    let mut out = Vec::new();
+    let mut table = None;
     let read = read_piece(input, |name, item| {
         if table.replace(name) != Some(name) {
             push_item(&mut out, TABLE, &[name.as_bytes()]);

@@ -1,7 +1,8 @@
 //! `Journal`: what commands have written to some slots since their copy began.
 //!
-//! It is a plain table, so every replica and every snapshot has it. The row with the empty key describes it. Each other row has
-//! the writes of one command as the items of `moving`, and its key is the position of their end.
+//! It is a plain table, so it is part of every replica and every snapshot. The row with the empty key
+//! describes the journal. Every other row holds the writes of one command, encoded as the items of `moving`,
+//! and is keyed by the position at which they end.
 
 use std::ops::RangeInclusive;
 
@@ -13,12 +14,12 @@ use crate::writer::Writer;
 
 pub(crate) const JOURNAL: Table = Table::new("openraft: changes to moving slots");
 
-/// A position counts the bytes since the journal began.
+/// Describes a journal. Positions count the bytes written since it began.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Journal {
-    /// Tells it from earlier and later journals.
+    /// Distinguishes it from earlier and later journals.
     pub id: u64,
     /// The slots that it covers.
     pub slots: RangeInclusive<u16>,
@@ -26,14 +27,15 @@ pub struct Journal {
     pub start: u64,
     /// The position after its last write.
     pub end: u64,
-    /// It is deleted rather than holding more than this.
+    /// The journal is deleted if it would grow beyond this size.
     max_bytes: u64,
 }
 
 impl Journal {
     /// Six big-endian numbers of eight bytes. This is a stored format.
     fn encode(&self) -> Vec<u8> {
-        let (first, last) = (u64::from(*self.slots.start()), u64::from(*self.slots.end()));
+        let first = u64::from(*self.slots.start());
+        let last = u64::from(*self.slots.end());
         [self.id, first, last, self.start, self.end, self.max_bytes].map(u64::to_be_bytes).concat()
     }
 
@@ -118,9 +120,10 @@ impl Writer {
     /// # Errors
     /// If a read fails.
     pub fn trim_journal(&mut self, id: u64, position: u64) -> Result<(), Error> {
-        let has_it =
-            |journal: &Journal| journal.id == id && (journal.start..=journal.end).contains(&position);
-        if let Some(journal) = self.journal()?.filter(has_it) {
+        if let Some(journal) = self.journal()?
+            && journal.id == id
+            && (journal.start..=journal.end).contains(&position)
+        {
             self.delete_range(JOURNAL, [0; 8]..=position.to_be_bytes());
             self.put(JOURNAL, [], Journal { start: position, ..journal }.encode());
         }

@@ -16,16 +16,16 @@ use crate::run::Run;
 use crate::span::{Direction, End, Span};
 use crate::table::{Name, OwnedName};
 
-/// What a row takes besides its bytes: a node, an entry, and four allocations.
+/// The memory overhead of a row: a node, an entry, and four allocations.
 const ROW_BYTES: u64 = 160;
 
 #[derive(Clone)]
 pub(crate) struct Layer {
-    /// In the order of their names.
+    /// Sorted by name.
     tables: Arc<Vec<(OwnedName, Changes)>>,
-    /// Of all changes, also those that later ones have replaced: a view may keep them.
+    /// The size of all changes, including overwritten ones, because a view may still hold them.
     pub(crate) bytes: u64,
-    /// Of the keys and values that are in it now, without local tables.
+    /// The size of the current keys and values, excluding local tables.
     pub(crate) data_bytes: u64,
     common: Arc<Common>,
 }
@@ -44,7 +44,7 @@ pub(crate) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 pub(crate) struct Changes {
     /// `None` is a deletion.
     pub(crate) rows: RedBlackTreeMapSync<Box<[u8]>, Option<Box<[u8]>>>,
-    /// What a load has appended. It grows only while no other view has it.
+    /// The rows that a load has appended. It can grow only while no other view shares it.
     run: Option<Arc<Run>>,
     /// The start and the end of each deleted range. No two of them overlap or touch.
     deleted: RedBlackTreeMapSync<Vec<u8>, End>,
@@ -61,7 +61,7 @@ impl Layer {
     }
 
     pub(crate) fn table(&self, name: Name<'_>) -> Option<&Changes> {
-        self.find(name).ok().map(|at| &self.tables[at].1)
+        self.find(name).ok().map(|index| &self.tables[index].1)
     }
 
     fn find(&self, name: Name<'_>) -> Result<usize, usize> {
@@ -69,12 +69,13 @@ impl Layer {
     }
 
     fn table_mut(&mut self, name: Name<'_>) -> &mut Changes {
-        let (found, tables) = (self.find(name), Arc::make_mut(&mut self.tables));
-        let at = found.unwrap_or_else(|at| {
-            tables.insert(at, (name.owned(), Changes::default()));
-            at
+        let found = self.find(name);
+        let tables = Arc::make_mut(&mut self.tables);
+        let index = found.unwrap_or_else(|index| {
+            tables.insert(index, (name.owned(), Changes::default()));
+            index
         });
-        &mut tables[at].1
+        &mut tables[index].1
     }
 
     pub(crate) fn set(&mut self, name: Name<'_>, key: &[u8], value: Option<&[u8]>) {
@@ -102,7 +103,8 @@ impl Layer {
     /// `span` must not be empty.
     pub(crate) fn delete_range(&mut self, name: Name<'_>, span: Span) {
         self.bytes += ROW_BYTES + 2 * span.from.len() as u64;
-        let (changes, mut removed) = (self.table_mut(name), 0);
+        let changes = self.table_mut(name);
+        let mut removed = 0;
         let unpacked = changes.unpack_run();
         for (key, value) in changes.rows.clone().range::<[u8], _>(span.bounds()) {
             removed += data_bytes(name, key, value.as_deref());
@@ -117,8 +119,10 @@ impl Layer {
         self.common.charge.account(stage, self.bytes);
     }
 
-    /// A fold writes its rows, and a copy of each page that it changes, before it frees any. The file has `in_use` bytes.
-    /// Only half of its `free_bytes` count: the frozen layer needs some too, and not every gap fits a large row.
+    /// Reserves the disk space for flushing this layer into a file with `in_use` bytes.
+    ///
+    /// A flush writes its rows, and a copy of each page that it changes, before it frees any page. Only half
+    /// of `free_bytes` counts: the frozen layer needs some too, and a large row does not fit every gap.
     pub(crate) fn reserve_disk(&self, in_use: u64, free_bytes: u64) {
         let rows: usize =
             self.tables().map(|(_, changes)| changes.rows.size() + changes.deleted.size()).sum();
@@ -129,7 +133,7 @@ impl Layer {
         self.common.charge.reserve_disk(written.saturating_sub(free_bytes / 2));
     }
 
-    /// A read has passed over many of its deletions. They cost nothing once they are folded.
+    /// Records that a read had to skip many of this layer's deletions. Flushing the layer removes that cost.
     pub(crate) fn record_slow_read(&self) {
         self.common.slows_reads.store(true, Ordering::Relaxed);
     }
@@ -141,11 +145,14 @@ impl Layer {
 
 /// What a row adds to the size of the data.
 pub(crate) fn data_bytes(name: Name<'_>, key: &[u8], value: Option<&[u8]>) -> u64 {
-    value.filter(|_| name.is_data()).map_or(0, |value| (key.len() + value.len()) as u64)
+    match value {
+        Some(value) if name.is_data() => (key.len() + value.len()) as u64,
+        _ => 0,
+    }
 }
 
 impl Changes {
-    /// `None` if the layers below decide.
+    /// Returns `Some(None)` if the key was deleted, and `None` if the layers below must be consulted.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         self.written(key)
             .or_else(|| self.deleted_from(key).filter(|(_, end)| end.is_after(key)).map(|_| None))
@@ -175,7 +182,8 @@ impl Changes {
 
     /// Moves the run into the rows, from which ranges can be removed. Returns how many rows that adds.
     fn unpack_run(&mut self) -> u64 {
-        let (run, before) = (self.run.take(), self.rows.size());
+        let run = self.run.take();
+        let before = self.rows.size();
         for (key, value) in run.iter().flat_map(|run| run.range(&Span::ALL)) {
             if !self.rows.contains_key(key) {
                 self.rows.insert_mut(key.into(), Some(value.into()));
@@ -193,12 +201,13 @@ impl Changes {
     }
 
     fn add_deleted(&mut self, mut span: Span) {
-        let reaches = |end: &End, key: &[u8]| !matches!(end, End::Before(end) if &end[..] < key);
-        if let Some((from, _)) = self.deleted_from(&span.from).filter(|(_, end)| reaches(end, &span.from)) {
+        if let Some((from, end)) = self.deleted_from(&span.from)
+            && end.reaches(&span.from)
+        {
             span.from.clone_from(from);
         }
         for (from, end) in self.deleted.clone().range::<[u8], _>((Included(&span.from[..]), Unbounded)) {
-            if !reaches(&span.end, from) {
+            if !span.end.reaches(from) {
                 break;
             }
             span.end = span.end.max(end.clone());
@@ -230,14 +239,23 @@ impl Changes {
 
     /// Of the deleted ranges that overlap `span`, the first in `direction`.
     fn first_deleted(&self, span: &Span, direction: Direction) -> Option<(&Vec<u8>, &End)> {
-        let at_start = || self.deleted_from(&span.from).filter(|(_, end)| end.is_after(&span.from));
-        let within = || {
-            direction.next(&mut self.deleted.range::<[u8], _>((Excluded(&span.from[..]), span.bounds().1)))
-        };
-        match direction {
-            _ if self.deleted.is_empty() => None,
-            Direction::Up => at_start().or_else(within),
-            Direction::Down => within().or_else(at_start),
+        if self.deleted.is_empty() {
+            return None;
         }
+        match direction {
+            Direction::Up => self.deleted_at_start(span).or_else(|| self.deleted_within(span, direction)),
+            Direction::Down => self.deleted_within(span, direction).or_else(|| self.deleted_at_start(span)),
+        }
+    }
+
+    /// The deleted range that contains the first key of `span`.
+    fn deleted_at_start(&self, span: &Span) -> Option<(&Vec<u8>, &End)> {
+        self.deleted_from(&span.from).filter(|(_, end)| end.is_after(&span.from))
+    }
+
+    /// Of the deleted ranges that begin inside `span`, after its first key, the first in `direction`.
+    fn deleted_within(&self, span: &Span, direction: Direction) -> Option<(&Vec<u8>, &End)> {
+        let starts = (Excluded(&span.from[..]), span.bounds().1);
+        direction.next(&mut self.deleted.range::<[u8], _>(starts))
     }
 }

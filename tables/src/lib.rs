@@ -1,8 +1,9 @@
-//! Ordered tables of bytes on disk, for a state that has a log of its own.
+//! Ordered on-disk tables of bytes, for a state machine that has its own log.
 //!
-//! A [`Store`] writes each batch to memory. A *fold* (flush) later moves many batches into the file, in one
-//! durable transaction on a thread of the [`Pool`]. After a crash the store has the batches of its last fold,
-//! and its user applies the others again. Every page is checked for damage (corruption) when it is read.
+//! A [`Store`] writes each batch to memory. A *flush* (called a *fold* in some method names) later moves many
+//! batches into the file, in one durable transaction on a thread of the [`Pool`]. After a crash, the store has
+//! all batches up to its last flush, and the caller applies the rest again. Every page is checked for
+//! corruption when it is read.
 //! `docs/internals/tables.md` has the design and the formats.
 //!
 //! ```
@@ -27,8 +28,8 @@
 //! - `typed`: typed tables, deadlines and change feeds, on top of those.
 //! - `load`: the bulk loader, which appends sorted rows to a `run`.
 //! - `store`: the handle. `shared`: when a layer is frozen, and who waits for what.
-//! - `worker`: folds, and the other work on the file. `rewrite`: copies the rows into a smaller file (compaction).
-//!   `waste`: decides when.
+//! - `worker`: flushes and all other work on the file. `rewrite`: copies the rows into a smaller file
+//!   (compaction). `waste`: decides when to do that.
 //! - `pool`: the threads and the budget that stores share.
 //! - `stream`: all tables as one stream of bytes.
 //! - `slots`: limits a view to some slots, and reads the rows of slots. `moving`: carries those to another store.

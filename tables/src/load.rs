@@ -1,8 +1,9 @@
 //! `Loader`: decides where the writes of a bulk load go.
 //!
-//! A put whose key ascends is appended to a [`Run`](crate::run::Run) in the active layer, which the next fold passes to the
-//! file page by page. Any other write would make that fold copy a page for one row. So it waits in the *unsorted* layer, which
-//! lies above the active one and is not folded. When the load ends or memory runs out, the writer passes those rows on in order.
+//! A put with an ascending key is appended to a [`Run`](crate::run::Run) in the active layer, which the next
+//! flush writes to the file page by page. Any other write would make that flush copy a whole page for one row,
+//! so it waits in the *unsorted* layer, which sits above the active one and is never flushed. When the load ends
+//! or memory runs out, the writer moves those rows to the active layer in key order.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -35,14 +36,15 @@ impl Loader {
         }
     }
 
-    /// Whether the unsorted rows must be passed on. Each load may hold one fold, however much the others do.
+    /// Whether the unsorted rows must be drained. Each load may always hold one flush's worth of them,
+    /// regardless of what other loads hold.
     pub(crate) fn is_full(&self) -> bool {
         let Budget { loading, load_limit, .. } = &*self.budget;
         self.held_bytes >= self.budget.flush_bytes()
             && loading.load(Relaxed) > scaled(load_limit.load(Relaxed))
     }
 
-    /// The unsorted rows are gone.
+    /// Call this once the unsorted rows have been drained.
     pub(crate) fn release(&mut self) {
         self.hold(0);
     }

@@ -1,10 +1,10 @@
 //! Carries the rows of some slots to another store, as a stream of bytes that may be cut into pieces anywhere.
 //!
-//! The stream has the items of `stream`, without its beginning and its end. Equal rows give equal bytes. Items from a `journal`
-//! may also be deletions.
+//! The stream consists of the items of `stream`, without its header and end marker. The same rows always
+//! produce the same bytes. Items from a `journal` may also be deletions.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{self, Write};
 use std::ops::RangeInclusive;
 
 use openraft_adapters::slots::SlotSet;
@@ -18,9 +18,9 @@ use crate::table::{Kind, Name, OwnedName, Table};
 use crate::view::View;
 use crate::writer::Writer;
 
-/// Its key.
+/// Followed by the deleted key.
 pub(crate) const DELETION: u8 = 3;
-/// Its first key, and the first key after it.
+/// Followed by the inclusive start and the exclusive end of the range.
 pub(crate) const RANGE_DELETION: u8 = 4;
 
 /// The table and the key at which a pass over some slots continues. The default is the beginning.
@@ -32,8 +32,8 @@ pub(crate) enum Item<'a> {
     RangeDeletion(&'a [u8], &'a [u8]),
 }
 
-/// Between two pieces, its one row has the item of the present table, and what has arrived of the next item. It is a plain
-/// table, so that snapshots carry it.
+/// Between two pieces, its only row holds the item that names the current table, followed by the part of the
+/// next item that has arrived. It is a plain table, so that snapshots include it.
 pub(crate) const REMAINDER: Table = Table::new("openraft: the rest of a piece");
 
 #[doc(hidden)]
@@ -43,21 +43,20 @@ impl View {
     /// # Errors
     /// If the file or `out` fails.
     pub fn export_slots(&self, slots: &RangeInclusive<u16>, out: &mut dyn Write) -> Result<(), Error> {
-        let failed = |error| Error::from_io("exporting slots", &error);
         for name in self.slotted_names() {
             for (number, row) in self.0.scan(name, Span::of_slots(slots), Direction::Up).enumerate() {
                 let row = row?;
                 if number == 0 {
-                    write_item(out, &[TABLE], &[name.1.as_bytes()]).map_err(failed)?;
+                    write_item(out, &[TABLE], &[name.1.as_bytes()]).map_err(export_error)?;
                 }
-                write_item(out, &[ROW], &[row.key(), row.value()]).map_err(failed)?;
+                write_item(out, &[ROW], &[row.key(), row.value()]).map_err(export_error)?;
             }
         }
         self.check()
     }
 
-    /// Like [`export_slots`](Self::export_slots), but appends only the rows from `cursor` on that weigh about `max_weight` bytes.
-    /// Returns where to continue, or `None` at the end.
+    /// Like [`export_slots`](Self::export_slots), but appends only one page: about `max_weight` bytes of rows,
+    /// starting at `cursor`. Returns where to continue, or `None` at the end.
     ///
     /// # Errors
     /// If a read fails.
@@ -77,7 +76,8 @@ impl View {
         })
     }
 
-    /// Adds the bytes that such a page has of each slot to `sizes`.
+    /// Measures the page that [`export_page`](Self::export_page) would write, and adds each slot's bytes to
+    /// `sizes`.
     ///
     /// # Errors
     /// If a read fails.
@@ -90,7 +90,7 @@ impl View {
     ) -> Result<Option<Cursor>, Error> {
         self.visit_page(slots, cursor, max_weight, |_, key, value| {
             let slot = key.first_chunk().map_or(*slots.start(), |slot| u16::from_be_bytes(*slot));
-            // Its kind and two lengths.
+            // The overhead is one byte for the kind, and two lengths.
             *sizes.entry(slot).or_default() += (9 + key.len() + value.len()) as u64;
         })
     }
@@ -104,7 +104,8 @@ impl View {
     ) -> Result<Option<Cursor>, Error> {
         let mut weight = 0;
         for name in self.slotted_names().filter(|name| name.1 >= table.as_str()) {
-            let (mut span, mut last) = (Span::of_slots(slots), None::<Row<'_>>);
+            let mut span = Span::of_slots(slots);
+            let mut last: Option<Row<'_>> = None;
             if name.1 == table && *key > span.from {
                 span.from.clone_from(key);
             }
@@ -123,19 +124,25 @@ impl View {
     }
 }
 
-/// The shortest prefix of `next` that comes after `last`. A cursor is stored with every piece, and keys can be long.
+fn export_error(cause: io::Error) -> Error {
+    Error::from_io("exporting slots", &cause)
+}
+
+/// The shortest prefix of `next` that sorts after `last`. Keys can be long, and every piece stores a cursor.
 fn separator(last: &[u8], next: &[u8]) -> Vec<u8> {
-    next[..=last.iter().zip(next).take_while(|(one, other)| one == other).count()].to_vec()
+    let common = last.iter().zip(next).take_while(|(left, right)| left == right).count();
+    next[..=common].to_vec()
 }
 
 #[doc(hidden)]
 impl Writer {
-    /// Deletes all rows of `slots`, with their journal, and forgets a stream that has arrived in part.
+    /// Deletes all rows of `slots` and their journal, and discards any partially received stream.
     ///
     /// # Errors
     /// If a read fails.
     pub fn delete_slots(&mut self, slots: &SlotSet) -> Result<(), Error> {
-        // Copies with the same rows may know different empty tables, and each deletion goes into the hash.
+        // Skip empty spans: every deletion changes the hash, and replicas with the same rows may know of
+        // different empty tables.
         let mut spans: Vec<(OwnedName, Span)> = Vec::new();
         for name in self.slotted_names() {
             for span in slots.ranges().map(|range| Span::of_slots(&range)) {
@@ -144,7 +151,9 @@ impl Writer {
                 }
             }
         }
-        spans.into_iter().for_each(|(name, span)| self.delete_span(name.get(), span));
+        for (name, span) in spans {
+            self.delete_span(name.get(), span);
+        }
         if self.journal()?.is_some_and(|journal| !(slots & &journal.slots.into()).is_empty()) {
             self.end_journal()?;
         }
@@ -157,7 +166,8 @@ impl Writer {
         self.delete(REMAINDER, []);
     }
 
-    /// Takes the next piece of what [`View::export_slots`], [`View::export_page`] and [`View::export_journal`] have written.
+    /// Imports the next piece of the output of [`View::export_slots`], [`View::export_page`] or
+    /// [`View::export_journal`].
     ///
     /// # Errors
     /// If a read fails, or the stream is not valid.
@@ -182,13 +192,15 @@ impl Writer {
     }
 }
 
-/// Passes on each complete item with its table's name. Returns the item of the last table, and the incomplete item at the end.
+/// Calls `visit` with each complete item and the name of its table. Returns the item that names the last
+/// table, and the incomplete item at the end.
 pub(crate) fn read_piece<'a>(
     bytes: &'a [u8],
     mut visit: impl FnMut(&'a str, Item<'a>),
 ) -> Result<(&'a [u8], &'a [u8]), Error> {
-    // The item of the present table, and its name.
-    let (mut rest, mut table) = (bytes, None::<(&[u8], &str)>);
+    let mut rest = bytes;
+    // The encoded item that names the current table, and that name.
+    let mut table: Option<(&[u8], &str)> = None;
     while let Some((kind, parts)) = rest.split_first() {
         let Some((first, tail)) = length_prefixed(parts) else { break };
         rest = match (*kind, table) {
@@ -215,7 +227,7 @@ pub(crate) fn read_piece<'a>(
     Ok((table.unwrap_or_default().0, rest))
 }
 
-/// The bytes behind a length, and what follows them. `None` if not all have arrived.
+/// Splits off a length-prefixed part, and returns it with the remaining bytes. `None` if it is incomplete.
 fn length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)

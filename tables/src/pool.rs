@@ -15,12 +15,13 @@ use crate::shared::Shared;
 
 const DEFAULT_BYTES: u64 = 64 << 20;
 const THREADS: usize = 2;
-/// How long a thread waits for more work. Each fold renews much of a store's cache, and glibc keeps the freed pages in the arena of
-/// the thread that has allocated them. With a new thread for each fold, every arena would grow to the size of the cache.
+/// How long a thread waits for more work. Each flush replaces much of a store's cache, and glibc keeps freed
+/// pages in the arena of the thread that allocated them. With a new thread for each flush, every arena would
+/// grow to the size of the cache.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// One budget of memory and two threads, for any number of stores. It is cheap to clone, and its threads end when no
-/// store has had work for a while. The default has 64 MiB.
+/// A memory budget and two threads, shared by any number of stores. It is cheap to clone, and its threads exit
+/// when no store has had work for a while. The default budget is 64 MiB.
 #[derive(Clone)]
 pub struct Pool(Arc<Inner>);
 
@@ -34,15 +35,23 @@ struct Inner {
 
 #[derive(Default)]
 struct State {
-    /// The one whose scrub comes next is first.
+    /// The store that is next in line for a scrub comes first.
     stores: VecDeque<Weak<Shared>>,
-    /// Those that have work.
+    /// The stores that have work to do.
     queue: VecDeque<Weak<Shared>>,
     threads: usize,
-    /// How many of them wait for work.
+    /// How many threads are waiting for work.
     lingering: usize,
-    /// How many threads wait for room on a disk. Others work in their place: their folds may need no room.
+    /// How many threads are waiting for disk space. Extra threads replace them, because other stores may be
+    /// able to flush without more space.
     waiting: usize,
+}
+
+impl State {
+    /// Whether there is no work now, but there are stores that could bring some.
+    fn is_idle(&self) -> bool {
+        self.queue.is_empty() && !self.stores.is_empty()
+    }
 }
 
 impl Default for Pool {
@@ -58,8 +67,8 @@ impl fmt::Debug for Pool {
 }
 
 impl Pool {
-    /// A pool whose stores have about `budget_bytes` of changes in memory at most. Each store may exceed that by one batch.
-    /// A fold has an eighth of it, and at most 4 MiB.
+    /// Creates a pool whose stores keep at most about `budget_bytes` of changes in memory. Each store may
+    /// exceed that by one batch. A flush writes an eighth of the budget, and at most 4 MiB.
     pub fn new(budget_bytes: u64) -> Self {
         Self(Arc::new(Inner {
             budget: Arc::new(Budget::new(budget_bytes)),
@@ -82,27 +91,29 @@ impl Pool {
         self.0.budget.used() + self.0.budget.loading.load(Ordering::Relaxed)
     }
 
-    /// How long each fold has taken to write and sync its file. The pool goes on counting in it.
+    /// How long each flush took to write and sync its file. The pool keeps updating the returned value.
     #[doc(alias("flush", "fsync"))]
     pub fn fold_times(&self) -> Arc<Durations> {
         self.0.flush_times.clone()
     }
 
-    /// Whether old views keep at most half of the budget. Otherwise, open no view that lives long.
+    /// Whether old views hold at most half of the budget. If not, avoid opening long-lived views.
     pub fn has_room_for_views(&self) -> bool {
         self.0.budget.has_room_for_views()
     }
 
-    /// About how many bytes of their disk the stores may take at most, to fold what is in memory now. Write no more while
-    /// the disk lacks them: a fold that waits for room takes each byte that becomes free.
+    /// Estimates the most disk space that the stores need to flush what is currently in memory. Stop writing
+    /// while the disk has less: a flush that is waiting for space consumes every byte that becomes free.
     pub fn room_for_folds(&self) -> u64 {
         self.0.budget.reserved_disk_bytes.load(Ordering::Relaxed)
     }
 
-    /// Begins to fold all that is in memory.
+    /// Starts flushing everything that is in memory.
     #[doc(alias = "flush")]
     pub fn fold_all(&self) {
-        self.stores().iter().for_each(|store| _ = store.request_flush());
+        for store in &self.stores() {
+            store.request_flush();
+        }
     }
 
     /// Like [`fold_all`](Self::fold_all), but completes when each store has finished or failed.
@@ -114,21 +125,24 @@ impl Pool {
         }
     }
 
-    /// Whether the fold of any store waits for room.
+    /// Whether any store's flush is waiting for disk space.
     pub fn waits_for_room(&self) -> bool {
         self.0.state.lock().waiting > 0
     }
 
-    /// Call this once a second. It folds changes that are five seconds old, and reclaims unused space.
-    /// It also lets one store in service verify
-    /// the next MiB of its file, which each does from its first minute on, with an hour of rest after each pass.
+    /// Call this once a second. It flushes changes that are five seconds old, and reclaims unused space.
+    ///
+    /// It also lets one store in service verify the next MiB of its file. Each store starts doing so after its
+    /// first minute, and pauses for an hour after each pass.
     pub fn tick(&self) {
         let mut scrubbing = None;
-        for (place, store) in self.stores().iter().enumerate() {
-            scrubbing = store.tick(scrubbing.is_none()).then_some(place).or(scrubbing);
+        for (index, store) in self.stores().iter().enumerate() {
+            if store.tick(scrubbing.is_none()) {
+                scrubbing = Some(index);
+            }
         }
         let mut state = self.0.state.lock();
-        let passed = scrubbing.map_or(0, |place| place + 1).min(state.stores.len());
+        let passed = scrubbing.map_or(0, |index| index + 1).min(state.stores.len());
         state.stores.rotate_left(passed);
         self.wake_or_start_thread(state);
     }
@@ -150,7 +164,7 @@ impl Pool {
         self.0.state.lock().stores.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Orders the fold of the largest active layer, if all together have too much.
+    /// Requests a flush of the largest active layer if all active layers together use too much memory.
     pub(crate) fn relieve_memory_pressure(&self) {
         if self.0.budget.needs_flush() {
             let sized = self.stores().into_iter().map(|store| (store.unrequested_bytes(), store));
@@ -175,7 +189,7 @@ impl Pool {
         self.0.state.lock().waiting -= 1;
     }
 
-    /// Wakes a thread if there is work, or starts one if there is a place for it.
+    /// Wakes a thread if there is work, or starts one if the thread limit allows it.
     fn wake_or_start_thread(&self, mut state: MutexGuard<'_, State>) {
         if !state.queue.is_empty() {
             self.0.changed.notify_all();
@@ -198,16 +212,18 @@ impl Pool {
             let is_needed = state.threads <= THREADS + state.waiting;
             if is_needed {
                 state.lingering += 1;
-                let is_idle = |state: &mut State| state.queue.is_empty() && !state.stores.is_empty();
-                self.0.changed.wait_while_for(&mut state, is_idle, LINGER);
+                self.0.changed.wait_while_for(&mut state, |state| state.is_idle(), LINGER);
                 state.lingering -= 1;
             }
-            let Some(store) = state.queue.pop_front_if(|_| is_needed) else {
+            let next = if is_needed { state.queue.pop_front() } else { None };
+            let Some(store) = next else {
                 state.threads -= 1;
                 return;
             };
             drop(state);
-            store.upgrade().inspect(|store| store.work_for_pool());
+            if let Some(store) = store.upgrade() {
+                store.work_for_pool();
+            }
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Gives room back to the file system (compaction): copies the rows into a new file, which then takes the name
-//! of the old one.
+//! Returns unused space to the file system (compaction) by copying the rows into a new file, which then
+//! replaces the old one.
 //!
-//! The copy goes through the tables in slices, between the folds (flushes). Each fold goes into both files. So
-//! the new file has the same rows up to the place of the copy, and no other rows behind it.
+//! The copy proceeds through the tables in slices, between flushes. Each flush is applied to both files. So
+//! the new file matches the old one up to the copy's position, and has no stale rows beyond it.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::layer::Layer;
 use crate::span::{self, Direction, End, Span};
 use crate::table::OwnedName;
 
-/// If it is dropped, the new file is removed.
+/// A rewrite in progress. Dropping it removes the new file.
 pub(crate) struct Rewrite {
     file: NewFile,
     progress: Progress,
@@ -28,13 +28,14 @@ enum Progress {
 type HasSpace<'a> = &'a dyn Fn(u64) -> bool;
 
 fn check_space(has_space: HasSpace<'_>, bytes: u64) -> Result<(), Error> {
-    let lacking = || {
-        format!(
-            "not enough disk space to copy the tables: the copy needs another {} MiB",
-            bytes.div_ceil(1 << 20)
-        )
-    };
-    if has_space(bytes) { Ok(()) } else { Err(Error::new(ErrorKind::NoRoom, lacking())) }
+    if has_space(bytes) {
+        return Ok(());
+    }
+    let message = format!(
+        "not enough disk space to copy the tables: the copy needs another {} MiB",
+        bytes.div_ceil(1 << 20)
+    );
+    Err(Error::new(ErrorKind::NoRoom, message))
 }
 
 impl Rewrite {
@@ -43,7 +44,7 @@ impl Rewrite {
         Ok(Self { file: base.database().begin_successor()?, progress: Progress::Beginning })
     }
 
-    /// Copies about `slice_bytes`. `base` must have `flushed`, and no other fold that the new file lacks.
+    /// Copies about `slice_bytes`. `base` must include `flushed`, and no other flush that the new file lacks.
     pub(crate) fn step(
         mut self,
         base: &Base,
@@ -53,7 +54,9 @@ impl Rewrite {
     ) -> Result<Self, Error> {
         check_space(has_space, slice_bytes.min(base.sizes.in_use))?;
         self.progress = self.file.database().commit(base.hash, |tables| {
-            flushed.map_or(Ok(()), |layer| tables.apply(layer))?;
+            if let Some(layer) = flushed {
+                tables.apply(layer)?;
+            }
             let mut copied = 0;
             for name in base.names() {
                 let from = match &self.progress {
@@ -75,7 +78,8 @@ impl Rewrite {
             Ok(Progress::Complete)
         })?;
         if self.is_complete() {
-            // One bit without a checksum selects the commit before the last. So that one must have all rows too.
+            // One flipped bit, which no checksum covers, would select the previous commit. So that commit
+            // must contain all rows too.
             self.file.database().commit(base.hash, |_| Ok(()))?;
         }
         Ok(self)
@@ -85,7 +89,7 @@ impl Rewrite {
         matches!(self.progress, Progress::Complete)
     }
 
-    /// After an error, either file may have the name, and the store must end.
+    /// After an error, either file may be the installed one, so the store must fail.
     pub(crate) fn finish(self) -> Result<Arc<Database>, Error> {
         self.file.install()
     }

@@ -11,20 +11,20 @@ use crate::span::{Direction, Span};
 use crate::table::{Name, Table};
 use crate::view::Layers;
 
-/// A read that passes over this many deletions of a layer asks for its fold.
+/// A read that skips this many consecutive deletions in a layer requests a flush of that layer.
 const MANY_DELETIONS: u32 = 512;
 
 /// The rows of a [range](crate::View::range), each a key and a value. It ends after its first error.
 pub struct Rows<'a> {
     layers: &'a Layers,
     name: Name<'a>,
-    /// Stored keys have so many bytes before the caller's key.
+    /// The length of the prefix that stored keys have before the caller's key.
     prefix_bytes: usize,
     /// `None` after the end.
     span: Option<Span>,
     /// Why the caller may not read the table.
     refusal: Option<Error>,
-    /// By [`Direction`], once it is used: its scan, and the last row of that.
+    /// For each [`Direction`] that has been used: its scan, and the last row that the scan returned.
     ends: [Option<(Scan<'a>, Option<Row<'a>>)>; 2],
 }
 
@@ -57,7 +57,7 @@ impl Layers {
         self.scan_below(0, name, span, direction)
     }
 
-    /// Leaves out the newest `depth` layers.
+    /// Scans everything below the newest `depth` layers.
     fn scan_below<'a>(&'a self, depth: usize, name: Name<'a>, span: Span, direction: Direction) -> Scan<'a> {
         if span.is_empty() {
             return Box::new(iter::empty());
@@ -67,7 +67,7 @@ impl Layers {
         };
         let below = move |span| self.scan_below(depth + 1, name, span, direction);
         let Some(changes) = layer.table(name) else { return below(span) };
-        // So the rows of a deleted range are never read.
+        // Scan only the gaps, so that the rows of a deleted range are never read.
         let older = changes.gaps(span.clone(), direction).flat_map(below).peekable();
         let newer = changes.range(span, direction).peekable();
         Box::new(Merge { layer, direction, newer, older, deletions: 0 })
@@ -80,7 +80,7 @@ struct Merge<'a, N: Iterator, O: Iterator> {
     direction: Direction,
     newer: Peekable<N>,
     older: Peekable<O>,
-    /// How many it has passed over since its last row.
+    /// How many deletions it has skipped since the last row.
     deletions: u32,
 }
 
@@ -94,13 +94,14 @@ where
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let order = match (self.newer.peek(), self.older.peek()) {
-                // Nobody knows which keys the error hides.
+                // Report an error first, because it could hide any key.
                 (None, _) | (_, Some(Err(_))) => Ordering::Greater,
                 (Some(_), None) => Ordering::Less,
                 (Some((key, _)), Some(Ok(row))) => self.direction.compare(key, row.key()),
             };
             let older = if order.is_ge() { self.older.next() } else { None };
-            let row = match if order.is_le() { self.newer.next() } else { None } {
+            let newer = if order.is_le() { self.newer.next() } else { None };
+            let row = match newer {
                 None => older,
                 Some((key, Some(value))) => Some(Ok(Row::InMemory(key, value))),
                 Some((_, None)) => {
@@ -140,13 +141,17 @@ impl<'a> Rows<'a> {
     #[allow(clippy::type_complexity)]
     fn find(&mut self, direction: Direction) -> Result<Option<(Vec<u8>, Vec<u8>)>, Error> {
         let Some(span) = &self.span else { return Ok(None) };
-        self.refusal.take().map_or_else(|| self.layers.base.check(), Err)?;
+        if let Some(refusal) = self.refusal.take() {
+            return Err(refusal);
+        }
+        self.layers.base.check()?;
         let [up, down] = &mut self.ends;
-        let (own, other) = if direction == Direction::Up { (up, down) } else { (down, up) };
+        let (this_end, other_end) = if direction == Direction::Up { (up, down) } else { (down, up) };
         let (scan, last) =
-            own.get_or_insert_with(|| (self.layers.scan(self.name, span.clone(), direction), None));
-        let met = other.as_ref().and_then(|(_, last)| last.as_ref()).map(Row::key);
-        *last = scan.next().transpose()?.filter(|row| Some(row.key()) != met);
+            this_end.get_or_insert_with(|| (self.layers.scan(self.name, span.clone(), direction), None));
+        // The iteration is over when the two ends meet.
+        let other_key = other_end.as_ref().and_then(|(_, last)| last.as_ref()).map(Row::key);
+        *last = scan.next().transpose()?.filter(|row| Some(row.key()) != other_key);
         Ok(last.as_ref().map(|row| (row.key()[self.prefix_bytes..].to_vec(), row.value().to_vec())))
     }
 }

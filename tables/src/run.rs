@@ -12,7 +12,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// What a row takes besides its key and value.
+    /// The memory overhead of a row.
     pub(crate) const ROW_BYTES: u64 = size_of::<(usize, usize)>() as u64;
 
     /// Whether `key` comes after all keys so far.
@@ -45,10 +45,10 @@ impl Run {
     }
 
     fn numbers_in(&self, span: &Span) -> Range<usize> {
-        let count_while = |holds: &dyn Fn(&[u8]) -> bool| {
-            self.starts.partition_point(|&(start, end)| holds(&self.bytes[start..end]))
-        };
-        count_while(&|key| *key < *span.from)..count_while(&|key| span.end.is_after(key))
+        let first = self.starts.partition_point(|&(start, end)| self.bytes[start..end] < *span.from);
+        let after_last =
+            self.starts.partition_point(|&(start, end)| span.end.is_after(&self.bytes[start..end]));
+        first..after_last
     }
 
     fn row(&self, number: usize) -> (&[u8], &[u8]) {

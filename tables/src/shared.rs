@@ -1,6 +1,6 @@
-//! `Shared`: what writer, readers and folds of one store have in common. It decides when a layer is frozen.
+//! `Shared`: the state that a store's writer, readers and flushes share. It decides when to freeze a layer.
 //!
-//! No call to the disk or to the observer is made under its lock.
+//! Neither the disk nor the observer is ever called while its lock is held.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,9 +21,10 @@ use crate::store::Observer;
 use crate::view::{Layers, Origin, View};
 use crate::worker::{Frozen, Job, Needs, Reply, Worker};
 
-/// A layer that has had changes for so many ticks is folded, so that the sizes are true and a start has little to do.
+/// A layer is flushed once its oldest change is this many ticks old. That keeps the reported sizes accurate,
+/// and leaves little to replay after a restart.
 const MAX_LAYER_AGE_TICKS: u32 = 5;
-/// How often a fold tries again on a full disk.
+/// How often a flush retries on a full disk.
 const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct Shared {
@@ -37,24 +38,26 @@ pub(crate) struct Shared {
     state: Mutex<State>,
 }
 
-/// Batches are numbered from 1 at each opening. `durable <= frozen.batch <= last` and `wanted <= last`.
+/// Batches are numbered from 1 each time the store is opened.
+///
+/// Invariants: `durable <= frozen.batch <= last` and `wanted <= last`.
 struct State {
     view: View,
     last: u64,
     frozen: Option<Frozen>,
     durable: u64,
-    /// Somebody waits for the fold of this batch.
+    /// The newest batch whose flush has been requested.
     wanted: u64,
-    /// A writer has a clone of the active layer. So that must not be frozen.
+    /// Whether a writer holds a clone of the active layer, which must then not be frozen.
     is_writing: bool,
     /// Whether the active layer has the end of a batch, rather than only parts of a load.
     has_whole_batch: bool,
     /// The age of the first change in the active layer.
     ticks: u32,
-    /// Whoever works on the file takes it from here.
+    /// `None` while a thread has taken the worker to work on the file.
     worker: Option<Box<Worker>>,
     is_queued: bool,
-    /// Each waits for a rewrite that begins after the fold of its batch.
+    /// Each entry waits for a rewrite that starts after its batch has been flushed.
     rewrites: Vec<(u64, Reply)>,
     wants_scrub: bool,
     wants_upkeep: bool,
@@ -83,11 +86,13 @@ impl State {
             return;
         }
         let layers = self.layers();
-        let (layer, hash) = (std::mem::replace(&mut layers.active, Layer::new(budget.clone())), layers.hash);
+        let layer = std::mem::replace(&mut layers.active, Layer::new(budget.clone()));
+        let hash = layers.hash;
         layer.account(Stage::Frozen);
         layers.frozen = Some(layer.clone());
         let may_lag = !std::mem::take(&mut self.has_whole_batch);
-        (self.frozen, self.ticks) = (Some(Frozen { layer, hash, batch: self.last, may_lag }), 0);
+        self.frozen = Some(Frozen { layer, hash, batch: self.last, may_lag });
+        self.ticks = 0;
     }
 
     /// Whether the worker is free, and has something to do.
@@ -101,13 +106,18 @@ impl State {
     }
 
     fn outcome(&self, batch: u64) -> Option<Result<(), Error>> {
-        self.fault.clone().map(Err).or((self.durable >= batch).then_some(Ok(())))
+        match &self.fault {
+            Some(fault) => Some(Err(fault.clone())),
+            None if self.durable >= batch => Some(Ok(())),
+            None => None,
+        }
     }
 }
 
 impl Shared {
     pub(crate) fn new(pool: &Pool, worker: Worker, base: Base) -> Arc<Self> {
-        let (database, hash) = (worker.database().clone(), base.hash);
+        let database = worker.database().clone();
+        let hash = base.hash;
         let active = Layer::new(pool.budget().clone());
         let layers = Layers { unsorted: None, active, frozen: None, base: base.into(), hash };
         let state = Mutex::new(State {
@@ -153,8 +163,13 @@ impl Shared {
 
     pub(crate) fn serve(&self, observer: Box<dyn Observer>) {
         let is_first = self.observer.set(observer).is_ok();
-        let fault = self.state.lock().fault.clone().filter(|_| is_first);
-        fault.zip(self.observer.get()).inspect(|(fault, observer)| observer.failed(fault));
+        let fault = self.state.lock().fault.clone();
+        if is_first
+            && let Some(fault) = fault
+            && let Some(observer) = self.observer.get()
+        {
+            observer.failed(&fault);
+        }
     }
 
     fn is_healthy(&self) -> bool {
@@ -165,7 +180,7 @@ impl Shared {
         self.state.lock().view.clone()
     }
 
-    /// Every change of the state ends here: it starts what has become due.
+    /// Starts any work that has become due, and wakes the waiters. Call this after every state change.
     fn advance(&self, mut state: MutexGuard<'_, State>) {
         if state.fault.is_none() {
             state.freeze_if_due(self.budget());
@@ -180,16 +195,17 @@ impl Shared {
     }
 
     pub(crate) async fn ready(self: Arc<Self>) {
-        let budget = self.budget();
-        let is_ready = || {
-            let state = self.state.lock();
-            (state.fault.is_some() || !(state.is_full(budget) || budget.is_exhausted())).then_some(())
-        };
-        budget.until(is_ready).await;
+        self.budget().until(|| self.is_ready().then_some(())).await;
     }
 
-    /// Blocks until `poll` has a result. Meanwhile the caller works on the file itself, since the threads of the pool may
-    /// all be busy.
+    fn is_ready(&self) -> bool {
+        let budget = self.budget();
+        let state = self.state.lock();
+        state.fault.is_some() || !(state.is_full(budget) || budget.is_exhausted())
+    }
+
+    /// Blocks until `poll` returns a value. Meanwhile the calling thread works on the file itself, since all
+    /// of the pool's threads may be busy.
     fn work_until<T>(&self, mut poll: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             let found = block_on(self.budget().until(|| {
@@ -203,7 +219,7 @@ impl Shared {
         }
     }
 
-    /// Takes the turn to write.
+    /// Waits for the exclusive turn to write, and returns the writer's view.
     pub(crate) fn begin(&self) -> Result<View, Error> {
         self.work_until(|state| match state.check() {
             Err(error) => Some(Err(error)),
@@ -215,22 +231,26 @@ impl Shared {
         })
     }
 
-    /// Gives the turn back, with the result of the batch if it has one.
+    /// Ends the turn to write, and publishes `written` as a batch if it is given.
     pub(crate) fn end(&self, written: Option<&Arc<Layers>>) -> Result<(), Error> {
         self.end_turn(written, true)
     }
 
-    /// The same for a load that continues. It ends with a whole batch, whose fold also makes the parts durable.
+    /// Like [`end`](Self::end), for a load that continues. The load ends with a whole batch, whose flush also
+    /// makes the earlier parts durable.
     pub(crate) fn end_part(&self, written: Option<&Arc<Layers>>) -> Result<(), Error> {
         self.end_turn(written, false)
     }
 
     fn end_turn(&self, written: Option<&Arc<Layers>>, is_whole: bool) -> Result<(), Error> {
         let mut state = self.state.lock();
-        let (checked, before) = (state.check(), state.view.clone());
+        let checked = state.check();
+        let before = state.view.clone();
         state.is_writing = false;
-        if let Some(written) = written.filter(|_| checked.is_ok()) {
-            // A fold may have changed the layers below meanwhile.
+        if checked.is_ok()
+            && let Some(written) = written
+        {
+            // Keep the lower layers, which a flush may have changed in the meantime.
             let layers = state.layers();
             (layers.active, layers.hash) = (written.active.clone(), written.hash);
             layers.active.account(Stage::Active);
@@ -244,7 +264,7 @@ impl Shared {
         checked
     }
 
-    /// Orders the fold of all batches so far, and returns the number of the last.
+    /// Requests a flush of all batches so far, and returns the number of the last one.
     pub(crate) fn request_flush(&self) -> u64 {
         let mut state = self.state.lock();
         let last = state.last;
@@ -263,7 +283,8 @@ impl Shared {
     }
 
     pub(crate) fn want_rewrite(&self) -> oneshot::Receiver<Result<(), Error>> {
-        let (batch, (reply, replied)) = (self.request_flush(), oneshot::channel());
+        let batch = self.request_flush();
+        let (reply, replied) = oneshot::channel();
         let mut state = self.state.lock();
         match state.check() {
             Ok(()) => state.rewrites.push((batch, reply)),
@@ -273,7 +294,7 @@ impl Shared {
         replied
     }
 
-    /// The bytes of the active layer, unless its fold is ordered already.
+    /// The size of the active layer, or 0 if its flush was already requested or the store has failed.
     pub(crate) fn unrequested_bytes(&self) -> u64 {
         let state = self.state.lock();
         let last_frozen = state.frozen.as_ref().map_or(state.durable, |frozen| frozen.batch);
@@ -286,20 +307,25 @@ impl Shared {
         Some(state.worker.as_ref()?.needs(state.view.0.base.sizes))
     }
 
-    /// See [`Pool::tick`]. Returns whether it has taken the offer to scrub.
+    /// See [`Pool::tick`]. Returns whether this store has taken the turn to scrub.
     pub(crate) fn tick(&self, may_scrub: bool) -> bool {
         let can_reclaim = self.needs().is_some_and(|needs| needs.are_due(self));
         let mut state = self.state.lock();
-        state.ticks += u32::from(state.view.0.active.bytes > 0);
+        if state.view.0.active.bytes > 0 {
+            state.ticks += 1;
+        }
         if state.ticks >= MAX_LAYER_AGE_TICKS {
             state.wanted = state.last;
         }
-        let is_healthy = state.fault.is_none() && self.observer.get().is_some();
-        let worker = state.worker.as_mut().filter(|_| is_healthy);
-        let (scrubs, releases) =
-            worker.map(|worker| (worker.tick() && may_scrub, worker.can_release())).unwrap_or_default();
+        let is_in_service = state.fault.is_none() && self.observer.get().is_some();
+        let mut scrubs = false;
+        let mut can_release = false;
+        if is_in_service && let Some(worker) = &mut state.worker {
+            scrubs = worker.tick() && may_scrub;
+            can_release = worker.can_release();
+        }
         state.wants_scrub |= scrubs;
-        state.wants_upkeep |= releases || can_reclaim;
+        state.wants_upkeep |= can_release || can_reclaim;
         if state.has_work() || state.wanted > state.durable || state.view.0.active.slows_reads() {
             self.advance(state);
         }
@@ -312,23 +338,26 @@ impl Shared {
         self.work();
     }
 
-    /// Does one step of the work on the file, unless another thread does.
+    /// Does one step of work on the file, unless another thread is already working on it.
     fn work(&self) {
         let mut state = self.state.lock();
-        let has_work = state.has_work();
-        let Some(worker) = state.worker.take_if(|_| has_work) else { return };
-        let (durable, is_rewriting) = (state.durable, worker.is_rewriting());
+        if !state.has_work() {
+            return;
+        }
+        let Some(worker) = state.worker.take() else { return };
+        let durable = state.durable;
+        let is_rewriting = worker.is_rewriting();
         let due = state.rewrites.extract_if(.., |(batch, _)| *batch <= durable && !is_rewriting);
         let rewrites = due.map(|(_, reply)| reply).collect();
         let job =
             Job { frozen: state.frozen.clone(), rewrites, scrub: std::mem::take(&mut state.wants_scrub) };
         state.wants_upkeep = false;
         drop(state);
-        // The store has the error.
+        // Any error is recorded as the store's fault.
         let _ = self.run_on_worker(worker, |worker| worker.step(self, job));
     }
 
-    /// Waits until nobody else works on the file.
+    /// Runs `work` as soon as no other thread is working on the file.
     pub(crate) fn with_worker<T>(
         &self,
         work: impl FnOnce(&mut Worker) -> Result<T, Error>,
@@ -340,20 +369,23 @@ impl Shared {
         self.run_on_worker(worker?, work)
     }
 
-    /// Any error of `work` ends the store.
+    /// Runs `work` and puts the worker back. Any error or panic fails the store.
     fn run_on_worker<T>(
         &self,
         mut worker: Box<Worker>,
         work: impl FnOnce(&mut Worker) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let panicked =
-            |panic: Box<_>| Err(Error::other(format_args!("the database panicked: {}", panic_text(&*panic))));
-        let result = catch_unwind(AssertUnwindSafe(|| work(&mut worker))).unwrap_or_else(panicked);
+        let result = match catch_unwind(AssertUnwindSafe(|| work(&mut worker))) {
+            Ok(result) => result,
+            Err(panic) => Err(Error::other(format_args!("the database panicked: {}", panic_text(&*panic)))),
+        };
         if let Err(error) = &result {
             self.failed(&worker.database().fail(error.clone()));
         }
         let fault = self.state.lock().fault.clone();
-        fault.inspect(|fault| worker.give_up(fault));
+        if let Some(fault) = fault {
+            worker.give_up(&fault);
+        }
         let mut state = self.state.lock();
         state.worker = Some(worker);
         self.advance(state);
@@ -361,32 +393,39 @@ impl Shared {
         result
     }
 
-    /// Readers use `base` from now on. With `flushed`, it has the frozen layer. Returns the base before it.
+    /// Switches readers to `base`, and returns the previous base. If `base` includes the frozen layer,
+    /// `flushed` is that layer's last batch.
     pub(crate) fn publish(&self, base: Arc<Base>, flushed: Option<u64>) -> Arc<Base> {
         let mut state = self.state.lock();
         let before = state.view.clone();
         state.layers().base = base;
         if let Some(batch) = flushed {
-            state.layers().frozen.take().inspect(|layer| layer.account(Stage::Kept));
+            if let Some(layer) = state.layers().frozen.take() {
+                layer.account(Stage::Kept);
+            }
             (state.frozen, state.durable) = (None, batch);
         }
         self.advance(state);
-        self.observer.get().inspect(|observer| self.report_sizes(&***observer));
+        if let Some(observer) = self.observer.get() {
+            self.report_sizes(observer.as_ref());
+        }
         before.0.base.clone()
     }
 
-    /// Tells them again if a batch has ended meanwhile. Under steady writes, the next fold does that.
+    /// Reports the sizes, and again if a batch was committed meanwhile. Under steady writes, it gives up and
+    /// leaves the update to the next flush.
     fn report_sizes(&self, observer: &dyn Observer) {
         let mut view = self.view();
         for _ in 0..3 {
             observer.resized(&view);
-            if Arc::ptr_eq(&std::mem::replace(&mut view, self.view()).0, &view.0) {
+            let reported = std::mem::replace(&mut view, self.view());
+            if Arc::ptr_eq(&reported.0, &view.0) {
                 return;
             }
         }
     }
 
-    /// Notes the first fault. Returns whether this is the one.
+    /// Records `error` as the store's fault. Returns `false` if it already had one.
     fn stop(&self, error: &Error) -> bool {
         let mut state = self.state.lock();
         if state.fault.is_some() {
@@ -394,8 +433,10 @@ impl Shared {
         }
         state.fault = Some(error.clone());
         state.view.0.in_memory().for_each(|layer| layer.account(Stage::Kept));
-        // Those who have asked may have given up.
-        state.rewrites.drain(..).for_each(|(_, reply)| drop(reply.send(Err(error.clone()))));
+        for (_, reply) in state.rewrites.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = reply.send(Err(error.clone()));
+        }
         true
     }
 
@@ -410,8 +451,10 @@ impl Shared {
 
 impl Owner for Shared {
     fn failed(&self, error: &Error) {
-        if self.is_healthy() {
-            self.observer.get().inspect(|observer| observer.failed(error));
+        if self.is_healthy()
+            && let Some(observer) = self.observer.get()
+        {
+            observer.failed(error);
         }
         if self.stop(error) {
             self.view().0.base.database().fail(error.clone());
@@ -420,7 +463,9 @@ impl Owner for Shared {
     }
 
     fn record_activity(&self) {
-        self.activity.get().inspect(|counter| _ = counter.fetch_add(1, Ordering::Relaxed));
+        if let Some(counter) = self.activity.get() {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     fn share_of_next_layer(&self, whole: u64) -> u64 {

@@ -1,4 +1,4 @@
-//! Limits a view to some slots, and reads the rows of slots. The library calls this, and authors do not.
+//! Limits a view to some slots, and reads the rows of slots. This is for the library, not for applications.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -15,7 +15,7 @@ use crate::stream::invalid;
 use crate::table::{Kind, Name, Table, split_key};
 use crate::view::View;
 
-/// What a row weighs besides its bytes: many small ones take long to move too.
+/// The weight of a row in addition to its size, because many small rows are also slow to move.
 pub(crate) const ROW_WEIGHT: u64 = 64;
 
 /// The slots whose rows a view may use.
@@ -51,12 +51,12 @@ impl View {
         Self(self.0.clone(), self.1, slots.map(Limit::new))
     }
 
-    /// What [`limited_to`](Self::limited_to) was given.
+    /// The slots that were passed to [`limited_to`](Self::limited_to).
     pub fn slots(&self) -> Option<&SlotSet> {
         self.2.as_ref().map(|limit| &limit.slots)
     }
 
-    /// Returns the slot of `table` if that is outside the limit, and notes this.
+    /// If the slot of `table` is outside the limit, records the violation and returns the slot.
     pub(crate) fn track_slot_access(&self, table: Table<'_>) -> Option<u16> {
         let limit = self.2.as_ref()?;
         let slot = table.slot().filter(|slot| !limit.slots.contains(*slot))?;
@@ -86,9 +86,10 @@ impl View {
     /// # Errors
     /// If a read fails.
     pub fn plain_table(&self) -> Result<Option<String>, Error> {
-        let is_plain =
-            |name: &Name<'_>| name.0 == Kind::Plain && ![REMAINDER.name, JOURNAL.name].contains(name);
-        for name in self.0.names().into_iter().filter(is_plain) {
+        for name in self.0.names() {
+            if name.0 != Kind::Plain || [REMAINDER.name, JOURNAL.name].contains(&name) {
+                continue;
+            }
             if self.has_row(name, Span::ALL)? {
                 return Ok(Some(name.1.to_owned()));
             }
@@ -105,8 +106,8 @@ impl View {
             .try_fold(false, |found, name| Ok(found || self.has_row(name, Span::of_slots(slots))?))
     }
 
-    /// How many of `slots`, from the first on, have rows that weigh `max_weight` bytes at most, and their weight. It reads about
-    /// that much of each table.
+    /// Returns how many of the leading `slots` together weigh at most `max_weight` bytes, and their weight.
+    /// It reads about that much of each table.
     ///
     /// # Errors
     /// If a read fails.
@@ -135,7 +136,8 @@ impl View {
         Ok((slots.len() as u16, sum))
     }
 
-    /// Gives `visit` the table, the routing key, the key and the value of each row in `slots`, until it returns `false`.
+    /// Calls `visit` with the table, routing key, key and value of each row in `slots`, until it returns
+    /// `false`.
     ///
     /// # Errors
     /// If a read fails.
@@ -146,9 +148,11 @@ impl View {
     ) -> Result<(), Error> {
         for Name(_, table) in self.slotted_names() {
             for range in slots.ranges() {
-                let take =
-                    |routing_key: &[u8], key: &[u8], value: &[u8]| visit(table, routing_key, key, value);
-                if self.list_slots(table, &range.start().to_be_bytes(), *range.end(), take)?.is_some() {
+                let from = range.start().to_be_bytes();
+                let stopped_at = self.list_slots(table, &from, *range.end(), |routing_key, key, value| {
+                    visit(table, routing_key, key, value)
+                })?;
+                if stopped_at.is_some() {
                     return Ok(());
                 }
             }
@@ -156,8 +160,9 @@ impl View {
         self.check()
     }
 
-    /// Gives `take` the routing key, the key and the value of each row of a slotted table, from the stored key `from` to the
-    /// end of the slot `last`, until it returns `false`. Then this returns the stored key at which to go on.
+    /// Calls `take` with the routing key, key and value of each row of a slotted table, from the stored key
+    /// `from` to the end of slot `last`. If `take` returns `false`, this stops and returns the stored key at
+    /// which to continue.
     ///
     /// # Errors
     /// If a read fails.

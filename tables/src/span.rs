@@ -8,7 +8,7 @@ use crate::table::Table;
 /// A range of keys: `..`, `from..`, `from..to` and the like, a pair of [`Bound`]s, or a [`Prefix`]. One that ends before
 /// it begins is empty.
 pub trait KeyRange {
-    /// The first key of the range, and the first one behind it.
+    /// The inclusive start and the exclusive end of the range.
     #[doc(hidden)]
     fn ends(&self) -> (Vec<u8>, Option<Vec<u8>>);
 }
@@ -60,13 +60,17 @@ pub(crate) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// The first key behind all that begin with `prefix`, if there is one.
+/// The first key after all keys that begin with `prefix`, if there is one.
 fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
-/// Where a span ends. The order of the variants is that of the places.
+fn with_prefix(prefix: &[u8], key: Vec<u8>) -> Vec<u8> {
+    if prefix.is_empty() { key } else { [prefix, &key].concat() }
+}
+
+/// Where a span ends. The derived `Ord` relies on the order of the variants.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum End {
     Before(Vec<u8>),
@@ -77,6 +81,14 @@ impl End {
     pub(crate) fn is_after(&self, key: &[u8]) -> bool {
         match self {
             Self::Before(end) => key < &end[..],
+            Self::Never => true,
+        }
+    }
+
+    /// Whether a span with this end overlaps or touches a later span that starts at `key`.
+    pub(crate) fn reaches(&self, key: &[u8]) -> bool {
+        match self {
+            Self::Before(end) => key <= &end[..],
             Self::Never => true,
         }
     }
@@ -101,9 +113,8 @@ impl Span {
     /// The stored keys of a range of `table`.
     pub(crate) fn of(table: Table<'_>, (from, to): (Vec<u8>, Option<Vec<u8>>)) -> Self {
         let prefix = table.prefix();
-        let stored = |key: Vec<u8>| if prefix.is_empty() { key } else { [&prefix[..], &key].concat() };
-        let end = to.map(stored).or_else(|| prefix_end(&prefix));
-        Self { from: stored(from), end: end.map_or(End::Never, End::Before) }
+        let end = to.map(|key| with_prefix(&prefix, key)).or_else(|| prefix_end(&prefix));
+        Self { from: with_prefix(&prefix, from), end: end.map_or(End::Never, End::Before) }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

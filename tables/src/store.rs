@@ -17,23 +17,25 @@ use crate::writer::Writer;
 
 /// The tables in one directory.
 ///
-/// Dropping it is like a crash: what was not synced may be lost, and its views fail. The drop blocks until a call to the
-/// disk that is under way has returned.
+/// Dropping it is like a crash: unsynced batches may be lost, and its views start to fail. The drop blocks
+/// until any disk call in progress has returned.
 #[doc(alias("database", "key-value store"))]
 pub struct Store(Arc<Shared>);
 
-/// The user of a store [in service](Store::serve). It is called on any thread, and must not block or call the store.
+/// Receives the events of a store that is [in service](Store::serve). It may be called on any thread, and must
+/// not block or call the store.
 pub trait Observer: Send + Sync {
-    /// The store has failed, and takes no more calls. This comes before any caller gets the error, and may come twice.
+    /// The store has failed and accepts no more calls. This is called before any caller sees the error, and may
+    /// be called twice.
     fn failed(&self, error: &Error);
 
-    /// A fold has begun to wait for room on the disk, or has ended that.
+    /// A flush has started or stopped waiting for disk space.
     fn waits_for_room(&self, waits: bool);
 
-    /// A fold has ended, or the file has shrunk. `view` has the new [sizes](View::sizes).
+    /// A flush has finished, or the file has shrunk. `view` has the new [sizes](View::sizes).
     fn resized(&self, view: &View);
 
-    /// Whether the store may take so many more bytes of the disk for a while, in order to shrink.
+    /// Whether the store may temporarily use `bytes` more disk space in order to shrink.
     fn has_room(&self, bytes: u64) -> bool;
 
     /// Whether the disk is nearly full. A file then shrinks once a third of it is unused, even a small one.
@@ -50,11 +52,11 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    /// Opens the tables in the existing directory `dir`, or creates them. All that they hold is durable then. The store
-    /// keeps up to `cache_bytes` of pages in memory, besides the budget of `pool`.
+    /// Opens or creates the tables in the existing directory `dir`. Everything they hold is durable on return.
+    /// The store caches up to `cache_bytes` of pages, in addition to the budget of `pool`.
     ///
     /// # Errors
-    /// If the file is damaged, is open already, or is of a newer release, and if the disk fails or is full.
+    /// If the file is corrupt, already open or from a newer release, or if the disk fails or is full.
     pub fn open(dir: &Path, pool: &Pool, cache_bytes: usize) -> Result<Self, Error> {
         Self::start(Database::open_or_create(dir, cache_bytes)?, pool)
     }
@@ -62,7 +64,7 @@ impl Store {
     /// Opens the tables in `dir` without changing a byte there. Writes stay in memory. No other store may have them open.
     ///
     /// # Errors
-    /// Like [`open`](Self::open), and if there are none.
+    /// Like [`open`](Self::open), and if `dir` has no tables.
     pub fn inspect(dir: &Path, pool: &Pool, cache_bytes: usize) -> Result<Self, Error> {
         Self::start(Database::inspect(dir, cache_bytes)?, pool)
     }
@@ -75,7 +77,7 @@ impl Store {
     /// Whether `dir` has tables.
     ///
     /// # Errors
-    /// If the disk cannot tell.
+    /// If the directory cannot be read.
     pub fn is_in(dir: &Path) -> Result<bool, Error> {
         file::path_exists(&dir.join(file::NAME), fs::entry)
     }
@@ -89,8 +91,9 @@ impl Store {
         moved.map_err(|error| Error::from_io(format_args!("moving the tables to {}", to.display()), &error))
     }
 
-    /// From now on, a fold waits for room on a full disk instead of failing, the store shrinks when it has much unused
-    /// room, and [`Pool::tick`] scrubs it. A second call does nothing.
+    /// Puts the store in service. From then on, a flush waits for free space on a full disk instead of failing,
+    /// the store shrinks when much of its file is unused, and [`Pool::tick`] scrubs it. A second call does
+    /// nothing.
     pub fn serve(&self, observer: Box<dyn Observer>) {
         self.0.serve(observer);
     }
@@ -106,11 +109,12 @@ impl Store {
         self.0.clone().ready()
     }
 
-    /// Runs one batch. Views show all of it when this returns, and nothing of it after an error. It is durable with the
-    /// next fold. Unless the store is [ready](Self::ready), this may block until a fold has ended.
+    /// Runs one batch atomically: new views see all of it once this returns, and none of it after an error. It
+    /// becomes durable with the next flush. Unless the store is [ready](Self::ready), this may block until a
+    /// flush has finished.
     ///
     /// # Errors
-    /// That of `work`. Also if a read has failed, even one whose error `work` has ignored.
+    /// If `work` fails, or if a read has failed, even one whose error `work` ignored.
     #[doc(alias = "transaction")]
     pub fn write<T, E: From<Error>>(&self, work: impl FnOnce(&mut Writer) -> Result<T, E>) -> Result<T, E> {
         finish(Writer::for_batch(&self.0)?, work)
@@ -136,14 +140,15 @@ impl Store {
         loaded
     }
 
-    /// Begins to make all batches so far durable, and completes when they are. Later batches go on meanwhile. The fold
-    /// goes on if the future is dropped.
+    /// Starts making all batches so far durable, and completes when they are. Later batches can be written in
+    /// the meantime. The flush continues even if the future is dropped.
     ///
     /// # Errors
     /// If the store fails or is dropped first.
     #[doc(alias("fsync", "flush"))]
     pub fn begin_sync(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let (shared, batch) = (self.0.clone(), self.0.request_flush());
+        let shared = self.0.clone();
+        let batch = self.0.request_flush();
         async move { shared.flushed(batch).await }
     }
 
@@ -156,7 +161,8 @@ impl Store {
         let is_loaded = self.0.is_loaded.swap(false, Ordering::Relaxed);
         self.0.sync()?;
         if is_loaded {
-            // One bit without a checksum selects the commit before the last. So that one must have the whole load too.
+            // One flipped bit, which no checksum covers, would select the previous commit. So that commit
+            // must contain the whole load too.
             self.0.with_worker(|worker| worker.commit_empty(&self.0))?;
         }
         Ok(())
@@ -168,11 +174,12 @@ impl Store {
         self.0.activity.get_or_init(|| counter);
     }
 
-    /// Begins to give the unused room of the file back to the file system. It copies the rows into a new file, while reads
-    /// and writes go on. The old one is freed when its last view has ended.
+    /// Starts returning the file's unused space to the file system. It copies the rows into a new file while
+    /// reads and writes continue. The old file is freed when its last view is dropped.
     ///
     /// # Errors
-    /// If the disk has no room for the copy, or fails. The store goes on with its old file then, unless it has failed.
+    /// If the disk fails or has no space for the copy. The store then keeps using its old file, unless the
+    /// store itself has failed.
     #[doc(alias("compaction", "defragment", "vacuum"))]
     pub fn shrink(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let shrunk = self.0.want_rewrite();
@@ -182,7 +189,7 @@ impl Store {
     /// Reads every page in use from the device, and verifies it. This evicts the file from the page cache.
     ///
     /// # Errors
-    /// If one is damaged.
+    /// If a page is corrupt.
     #[doc(alias("scrub", "corrupt", "corruption"))]
     pub fn verify(&self) -> Result<(), Error> {
         let mut scrub = Scrub::default();
@@ -196,7 +203,7 @@ fn finish<T, E: From<Error>>(
     work: impl FnOnce(&mut Writer) -> Result<T, E>,
 ) -> Result<T, E> {
     let result = work(&mut writer);
-    // The caller may have turned damage into another error.
+    // Check this first, because `work` may have turned corruption into a different error.
     writer.check_all()?;
     let result = result?;
     writer.drain_unsorted();

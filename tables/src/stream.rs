@@ -1,8 +1,9 @@
 //! All tables as one stream of bytes.
 //!
-//! It begins with the byte [`FORMAT`], a byte that is 1 if there is a hash, and the hash in 8 bytes. Each item after that
-//! begins with a byte for its kind. A name, a key and a value each follow their length in 4 bytes. Numbers are
-//! little-endian. Tables and rows are in order, and no table is empty: so equal tables give equal bytes.
+//! The header is the byte [`FORMAT`], a byte that is 1 if there is a hash, and the 8-byte hash. Each item
+//! after that starts with a byte for its kind. Names, keys and values are prefixed with a 4-byte length.
+//! Numbers are little-endian. Tables and rows are sorted and empty tables are omitted, so the same tables
+//! always produce the same bytes.
 
 use std::io::{self, Read, Write};
 
@@ -14,9 +15,9 @@ use crate::writer::Writer;
 
 const FORMAT: u8 = 1;
 pub(crate) const END: u8 = 0;
-/// Its name. The rows after it are its own.
+/// Followed by the name of the table to which the next rows belong.
 pub(crate) const TABLE: u8 = 1;
-/// Its key, and its value.
+/// Followed by a key and a value.
 pub(crate) const ROW: u8 = 2;
 
 impl View {
@@ -25,22 +26,23 @@ impl View {
     /// # Errors
     /// If the file or `out` fails.
     pub fn export(&self, out: &mut dyn Write) -> Result<(), Error> {
-        let mut write = |kind: &[u8], parts: &[&[u8]]| {
-            write_item(out, kind, parts).map_err(|error| Error::from_io("writing a table snapshot", &error))
-        };
-        write(&header(self.0.hash), &[])?;
+        export_item(out, &header(self.0.hash), &[])?;
         for name in self.0.names().into_iter().filter(|name| name.is_data()) {
             for (number, row) in self.0.scan(name, Span::ALL, Direction::Up).enumerate() {
                 let row = row?;
                 if number == 0 {
-                    write(&[TABLE], &[name.to_string().as_bytes()])?;
+                    export_item(out, &[TABLE], &[name.to_string().as_bytes()])?;
                 }
-                write(&[ROW], &[row.key(), row.value()])?;
+                export_item(out, &[ROW], &[row.key(), row.value()])?;
             }
         }
         self.check()?;
-        write(&[END], &[])
+        export_item(out, &[END], &[])
     }
+}
+
+fn export_item(out: &mut dyn Write, kind: &[u8], parts: &[&[u8]]) -> Result<(), Error> {
+    write_item(out, kind, parts).map_err(|error| Error::from_io("writing a table snapshot", &error))
 }
 
 pub(crate) fn header(hash: Option<u64>) -> Vec<u8> {
@@ -57,13 +59,13 @@ pub(crate) fn write_item(out: &mut dyn Write, kind: &[u8], parts: &[&[u8]]) -> i
 }
 
 /// # Panics
-/// If a part has 4 GiB, which no table holds.
+/// If a part is 4 GiB or larger, which no table allows.
 pub(crate) fn push_item(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     write_item(out, &[kind], parts).expect("keys and values have at most 1 GiB");
 }
 
 impl Writer {
-    /// Reads what [`View::export`] has written, and nothing behind it. The tables must be empty.
+    /// Reads the output of [`View::export`], and nothing after it. The tables must be empty.
     ///
     /// # Errors
     /// If the file or `input` fails, or the stream is not valid.
@@ -97,14 +99,19 @@ type VisitRow<'a> = &'a mut dyn FnMut(Name<'_>, &[u8], &[u8]) -> Result<(), Erro
 
 /// Reads the items after the header, up to the end.
 pub(crate) fn read_rows(input: &mut dyn Read, visit: VisitRow<'_>) -> Result<(), Error> {
-    let (mut table, mut last_key) = (None::<OwnedName>, None);
+    let mut table: Option<OwnedName> = None;
+    let mut last_key = None;
     loop {
         let may_end = table.is_none() || last_key.is_some();
         match (read_array(input)?, &table) {
             ([END], _) if may_end => return Ok(()),
-            ([TABLE], _) if may_end => (table, last_key) = (Some(next_table(input, table.as_ref())?), None),
+            ([TABLE], _) if may_end => {
+                table = Some(next_table(input, table.as_ref())?);
+                last_key = None;
+            }
             ([ROW], Some(table)) => {
-                let (key, value) = (length_prefixed(input)?, length_prefixed(input)?);
+                let key = length_prefixed(input)?;
+                let value = length_prefixed(input)?;
                 if last_key.as_ref() >= Some(&key) {
                     return Err(invalid("its keys are out of order"));
                 }
@@ -129,7 +136,7 @@ fn read_array<const BYTES: usize>(input: &mut dyn Read) -> Result<[u8; BYTES], E
     Ok(bytes)
 }
 
-/// Takes memory only for bytes that arrive.
+/// Reads a length-prefixed part. Memory grows with the bytes that actually arrive, not with the stated length.
 fn length_prefixed(input: &mut dyn Read) -> Result<Vec<u8>, Error> {
     let length = u32::from_le_bytes(read_array(input)?) as usize;
     let mut bytes = Vec::with_capacity(length.min(1 << 16));

@@ -17,12 +17,12 @@ pub struct Table<'a> {
     whole_slot: Option<u16>,
 }
 
-/// A table whose rows are kept by the slot of a routing key, such as a directory or a tenant. So they can move to
-/// another group with that slot. Rows are in order only within one routing key.
+/// A table whose rows are grouped by the slot of a routing key, such as a directory or a tenant, so that they
+/// can move to another group with that slot. Rows are sorted only within one routing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlottedTable(&'static str);
 
-/// Tables of different kinds may have the same text.
+/// The kind and name of a table. Tables of different kinds may have the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name<'a>(pub(crate) Kind, pub(crate) &'a str);
 
@@ -52,7 +52,7 @@ impl Table<'static> {
         SlottedTable(checked(name))
     }
 
-    /// A table that describes this copy of the data. Hash, size and export leave it out.
+    /// A table that describes this replica. It is excluded from the hash, the data size and exports.
     #[doc(hidden)]
     pub const fn local(name: &'static str) -> Self {
         Self { name: Name(Kind::Local, checked(name)), routing_key: &[], whole_slot: None }
@@ -82,7 +82,7 @@ impl<'a> Table<'a> {
         Self { name: Name(kind, name), routing_key: routing_key.unwrap_or_default(), whole_slot: None }
     }
 
-    /// The same for rows that all routing keys of a slot share.
+    /// Like [`named`](Self::named), for rows that all routing keys of a slot share.
     pub(crate) fn of_slot(name: &'a str, slot: Option<u16>) -> Self {
         Self { whole_slot: slot, ..Self::named(name, slot.map(|_| &[][..])) }
     }
@@ -96,11 +96,13 @@ impl<'a> Table<'a> {
         self.whole_slot.or_else(|| self.routing_key().map(slot_of))
     }
 
-    /// What all stored keys of this table begin with. With a routing key, that is its slot in two bytes, big-endian, its
-    /// length in LEB128, and its bytes. So a range of slots is one range of keys. This never changes.
+    /// The prefix of all stored keys of this table. With a routing key, it is the slot (two bytes, big-endian),
+    /// the routing key's length (LEB128), and its bytes. A range of slots is therefore one range of keys. This
+    /// is a stored format.
     pub(crate) fn prefix(&self) -> Vec<u8> {
         let Some(slot) = self.slot() else { return Vec::new() };
-        let (mut prefix, mut length) = (slot.to_be_bytes().to_vec(), self.routing_key.len());
+        let mut prefix = slot.to_be_bytes().to_vec();
+        let mut length = self.routing_key.len();
         while length >= 0x80 {
             prefix.push(length as u8 | 0x80);
             length >>= 7;
@@ -118,20 +120,21 @@ impl<'a> Table<'a> {
     }
 }
 
-/// The routing key and the author's key in the stored key of a slotted row.
+/// Splits the stored key of a slotted row into the routing key and the application's key.
 pub(crate) fn split_key(stored: &[u8]) -> Option<(&[u8], &[u8])> {
-    let behind_slot = stored.get(2..)?;
-    let (digits, rest) = behind_slot.split_at(behind_slot.iter().take(5).position(|byte| *byte < 0x80)? + 1);
-    rest.split_at_checked(
-        digits.iter().rev().fold(0, |length, digit| length << 7 | usize::from(digit & 0x7f)),
-    )
+    let after_slot = stored.get(2..)?;
+    let digit_count = after_slot.iter().take(5).position(|byte| *byte < 0x80)? + 1;
+    let (digits, rest) = after_slot.split_at(digit_count);
+    let length = digits.iter().rev().fold(0, |length, digit| length << 7 | usize::from(digit & 0x7f));
+    rest.split_at_checked(length)
 }
 
 impl<'a> Name<'a> {
     /// Reads what `Display` writes.
     pub(crate) fn parse(stored: &'a str) -> Option<Self> {
-        let is_kind = |kind: &Kind| stored.as_bytes().starts_with(&[*kind as u8, b':']);
-        let kind = [Kind::Local, Kind::Plain, Kind::Slotted].into_iter().find(is_kind)?;
+        let kind = [Kind::Local, Kind::Plain, Kind::Slotted]
+            .into_iter()
+            .find(|kind| stored.as_bytes().starts_with(&[*kind as u8, b':']))?;
         Some(Self(kind, &stored[2..])).filter(|name| is_valid(name.1))
     }
 

@@ -14,7 +14,7 @@ use crate::table::{Name, Table};
 
 /// The tables after one batch. A view never changes, and opening or cloning one costs nothing. Its reads may block.
 ///
-/// While it lives, the file cannot use the pages of its rows again, and up to two layers stay in memory.
+/// While it exists, the file cannot reuse the pages of its rows, and up to two layers stay in memory.
 #[derive(Clone)]
 #[doc(alias("snapshot", "read transaction", "MVCC"))]
 pub struct View(pub(crate) Arc<Layers>, pub(crate) Origin, pub(crate) Option<Arc<Limit>>);
@@ -22,11 +22,11 @@ pub struct View(pub(crate) Arc<Layers>, pub(crate) Origin, pub(crate) Option<Arc
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     Store,
-    /// It must show nothing that depends on folds, or on how this copy was made.
+    /// Such a view must not expose anything that depends on flushes, or on how this replica was built.
     Writer,
 }
 
-/// From the newest to the oldest.
+/// Everything that a view reads from, newest first.
 #[derive(Clone)]
 pub(crate) struct Layers {
     /// Only in the view of a load: the rows that it could not append. See [`crate::load`].
@@ -41,13 +41,13 @@ pub(crate) struct Layers {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sizes {
-    /// What its file takes of the disk, as of the last fold.
+    /// The disk space that its file occupies, as of the last flush.
     pub allocated: u64,
-    /// The part of that which holds rows. The rest is used again, or given back when the store shrinks.
+    /// The part of the file that holds rows. The rest is reused, or released when the store shrinks.
     pub in_use: u64,
     /// The part that the next flush can overwrite. Pages become free a flush or two after their last view has ended.
     pub free: u64,
-    /// Its keys and values. A row that was replaced or deleted counts until the next fold.
+    /// The size of its keys and values. A replaced or deleted row counts until the next flush.
     pub data: u64,
 }
 
@@ -61,8 +61,8 @@ impl View {
     /// The value of `key`, if it has one.
     ///
     /// # Errors
-    /// If the file is damaged or has failed. In a group that checks keys, also for a routing key of another slot than that of
-    /// the command or query.
+    /// If the file is corrupt or has failed. In a group that checks keys, also if the routing key belongs to a
+    /// different slot than the command or query.
     pub fn get(&self, table: Table<'_>, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.check_slot(table)?;
         self.find(table.name, &table.stored_key(key.as_ref()))
@@ -76,17 +76,18 @@ impl View {
         }
     }
 
-    /// The keys of a range with their values, in the order of their bytes. [`rev`](Iterator::rev) goes from the end.
+    /// Returns the rows of a range, sorted by the bytes of their keys. Use [`rev`](Iterator::rev) to start from
+    /// the end.
     #[doc(alias = "scan")]
     pub fn range<'a>(&'a self, table: Table<'a>, keys: impl KeyRange) -> Rows<'a> {
         Rows::new(&self.0, table, Span::of(table, keys.ends()), self.check_slot(table).err())
     }
 
-    /// A hash of all writes so far, in their order. It does not depend on the borders of batches, and an export carries it.
+    /// A hash of all writes so far, in order. It does not depend on batch boundaries, and exports include it.
     /// `None` if the tables were [loaded](crate::Store::load) without one, until their cluster has hashed the rows.
     ///
     /// # Panics
-    /// In a batch: copies with the same rows could decide differently.
+    /// If called inside a batch, because replicas with the same rows could then diverge.
     pub fn hash_of_writes(&self) -> Option<u64> {
         self.refuse_in_batch("hash_of_writes");
         self.0.hash
@@ -96,7 +97,8 @@ impl View {
     #[doc(hidden)]
     #[must_use]
     pub fn empty_with_hash(&self, hash: u64) -> Self {
-        let (active, base) = (Layer::new(Arc::new(Budget::new(0))), Arc::new(self.0.base.without_rows()));
+        let active = Layer::new(Arc::new(Budget::new(0)));
+        let base = Arc::new(self.0.base.without_rows());
         let layers = Layers { unsorted: None, active, frozen: None, base, hash: Some(hash) };
         Self(Arc::new(layers), Origin::Store, None)
     }
@@ -104,7 +106,7 @@ impl View {
     /// How large the store is.
     ///
     /// # Panics
-    /// In a batch: copies with the same rows could decide differently.
+    /// If called inside a batch, because replicas with the same rows could then diverge.
     pub fn sizes(&self) -> Sizes {
         self.refuse_in_batch("sizes");
         let mut sizes = self.0.base.sizes;

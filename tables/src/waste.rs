@@ -4,7 +4,8 @@ use crate::view::Sizes;
 
 /// After a rewrite, the next one waits for this many flushes and ticks, or until many rows are gone.
 const STEPS_BETWEEN_REWRITES: u32 = 256;
-/// The same after one that ran out of space, which other stores may have taken only for their own rewrites.
+/// The wait after a rewrite that ran out of space. It is shorter, because other stores may have needed that
+/// space only temporarily, for their own rewrites.
 const STEPS_AFTER_SHORTAGE: u32 = 16;
 /// The pages that a flush has replaced are free after this many more commits.
 const COMMITS_TO_FREE_PAGES: u32 = 2;
@@ -17,11 +18,11 @@ pub(crate) enum Space {
 
 pub(crate) struct Waste {
     flush_bytes: u64,
-    /// What was in use when the last rewrite began.
+    /// The bytes in use when the last rewrite began.
     rewritten_bytes: u64,
-    /// Until the next one is allowed.
+    /// The flushes and ticks until the next rewrite is allowed.
     steps_left: u32,
-    /// Since the last flush.
+    /// The number of empty commits since the last flush.
     empty_commits: u32,
 }
 
@@ -44,7 +45,8 @@ impl Waste {
     }
 
     pub(crate) fn record_rewrite(&mut self, sizes: Sizes) {
-        (self.rewritten_bytes, self.steps_left) = (sizes.in_use, STEPS_BETWEEN_REWRITES);
+        self.rewritten_bytes = sizes.in_use;
+        self.steps_left = STEPS_BETWEEN_REWRITES;
     }
 
     pub(crate) fn record_shortage(&mut self) {

@@ -1,7 +1,7 @@
-//! `Worker`: all work on the file of one store. One thread has it at a time.
+//! `Worker`: does all work on one store's file. Only one thread holds it at a time.
 //!
-//! Only the worker begins and ends transactions of the database. That holds ordinary locks during its calls to the disk, and
-//! so no reader ever waits for one of them.
+//! Only the worker begins and ends database transactions. The database holds ordinary locks during its disk
+//! calls, and this rule ensures that no reader ever waits for one of them.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ const SCRUB_INTERVAL_TICKS: u64 = 3_600;
 
 pub(crate) type Reply = oneshot::Sender<Result<(), Error>>;
 
-/// A layer that takes no more changes, with its last batch and the hash after that.
+/// A layer that accepts no more changes, with its last batch and the hash after that batch.
 #[derive(Clone)]
 pub(crate) struct Frozen {
     pub(crate) layer: Layer,
@@ -32,15 +32,16 @@ pub(crate) struct Frozen {
     pub(crate) may_lag: bool,
 }
 
-/// What one step is to do.
+/// The work for one step.
 pub(crate) struct Job {
     pub(crate) frozen: Option<Frozen>,
-    /// Those who wait for a rewrite that begins now.
+    /// The callers waiting for a rewrite that starts in this step.
     pub(crate) rewrites: Vec<Reply>,
     pub(crate) scrub: bool,
 }
 
-/// What would reclaim space in a file. Whether that is due depends on the disk, which must be asked without a lock.
+/// The actions that would reclaim space in a file. Whether they are due depends on the free disk space, which
+/// must be queried without holding a lock.
 pub(crate) struct Needs {
     in_use: u64,
     rewrite: bool,
@@ -54,7 +55,7 @@ impl Needs {
     }
 
     fn is_rewrite_due(&self, shared: &Shared) -> bool {
-        // Without the space it does not begin, or the next attempt would have to wait.
+        // Don't start without enough space: a failed attempt would delay the next one.
         shared.observer.get().is_some_and(|disk| {
             (self.rewrite || (self.rewrite_if_short && disk.is_short_of_room())) && disk.has_room(self.in_use)
         })
@@ -68,10 +69,10 @@ impl Needs {
 
 pub(crate) struct Worker {
     database: Arc<Database>,
-    /// Earlier bases. Each is dropped here, when no view has it any more.
+    /// Earlier bases. The worker drops each one once no view uses it.
     retired: Vec<Arc<Base>>,
     rewrite: Option<Rewrite>,
-    /// Those who wait for `rewrite`.
+    /// The callers waiting for `rewrite`.
     replies: Vec<Reply>,
     waste: Waste,
     scrub: Scrub,
@@ -132,9 +133,12 @@ impl Worker {
         self.release();
         if let Some(Frozen { layer, hash, batch, may_lag }) = &frozen {
             let apply = |tables: &mut Tables<'_>| tables.apply(layer);
-            let (committed, took) = timed(|| match may_lag {
-                true => self.database.commit_lagging(*hash, apply),
-                false => self.database.commit(*hash, apply),
+            let (committed, took) = timed(|| {
+                if *may_lag {
+                    self.database.commit_lagging(*hash, apply)
+                } else {
+                    self.database.commit(*hash, apply)
+                }
             });
             committed?;
             shared.pool.fold_times().add(1, took);
@@ -145,7 +149,8 @@ impl Worker {
         }
         self.continue_rewrite(shared, frozen.as_ref().map(|frozen| &frozen.layer))?;
         if scrub && self.database.scrub(&mut self.scrub, shared.flush_bytes() / 4)? {
-            (self.scrub, self.ticks_until_scrub) = (Scrub::default(), scaled(SCRUB_INTERVAL_TICKS));
+            self.scrub = Scrub::default();
+            self.ticks_until_scrub = scaled(SCRUB_INTERVAL_TICKS);
         }
         Ok(())
     }
@@ -169,18 +174,19 @@ impl Worker {
         self.retired.retain(|base| Arc::strong_count(base) > 1);
     }
 
-    /// Begins a rewrite if one is due, and copies its next slice. `flushed` is what this step has folded.
+    /// Starts a rewrite if one is due, and copies its next slice. `flushed` is the layer that this step flushed.
     fn continue_rewrite(&mut self, shared: &Shared, flushed: Option<&Layer>) -> Result<(), Error> {
-        let (base, observer) = (shared.view().0.base.clone(), shared.observer.get());
-        let has_room = |bytes| observer.is_none_or(|observer| observer.has_room(bytes));
+        let base = shared.view().0.base.clone();
+        let observer = shared.observer.get();
+        let has_space = |bytes| observer.is_none_or(|observer| observer.has_room(bytes));
         let slice_bytes = 2 * shared.flush_bytes();
         let is_wasteful = self.needs(base.sizes).is_rewrite_due(shared);
         let copied = match self.rewrite.take() {
-            Some(rewrite) => rewrite.step(&base, flushed, slice_bytes, &has_room),
+            Some(rewrite) => rewrite.step(&base, flushed, slice_bytes, &has_space),
             None if is_wasteful || !self.replies.is_empty() => {
                 self.waste.record_rewrite(base.sizes);
-                Rewrite::begin(&base, &has_room)
-                    .and_then(|rewrite| rewrite.step(&base, None, slice_bytes, &has_room))
+                Rewrite::begin(&base, &has_space)
+                    .and_then(|rewrite| rewrite.step(&base, None, slice_bytes, &has_space))
             }
             None => return Ok(()),
         };
@@ -207,8 +213,10 @@ impl Worker {
     }
 
     fn reply_to_all(&mut self, result: &Result<(), Error>) {
-        // Those who have asked may have given up.
-        self.replies.drain(..).for_each(|reply| drop(reply.send(result.clone())));
+        for reply in self.replies.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = reply.send(result.clone());
+        }
     }
 
     /// The store has failed with `error`.

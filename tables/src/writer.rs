@@ -21,7 +21,7 @@ use crate::view::{Layers, View};
 
 /// The tables during a batch. It is also a [`View`], which shows the writes so far.
 ///
-/// To change rows while you go through them, read from a clone of that view: `let before = View::clone(tables)`.
+/// To change rows while iterating over them, read from a clone of that view: `let before = View::clone(tables)`.
 #[doc(alias("write batch", "transaction"))]
 pub struct Writer {
     view: View,
@@ -38,7 +38,7 @@ enum Mode {
     Batch,
     /// It commits whenever its layer is full.
     Load,
-    /// It no longer has the store's turn to write: it is committed, or has this error.
+    /// Its turn to write has ended: it has either committed, or failed with this error.
     Over(Option<Error>),
 }
 
@@ -77,7 +77,8 @@ impl Writer {
     /// Sets the value of `key`. Key and value may have up to 1 GiB each.
     pub fn put(&mut self, table: Table<'_>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         self.view.track_slot_access(table);
-        let (key, value) = (table.stored_key(key.as_ref()), value.as_ref());
+        let key = table.stored_key(key.as_ref());
+        let value = value.as_ref();
         self.record(table, ROW, &[&key, value]);
         self.set(table.name, &key, Some(value));
     }
@@ -115,8 +116,8 @@ impl Writer {
         self.version
     }
 
-    /// Runs a command that has this `version`. If it uses slotted rows outside `slots`, its writes are taken back, and the
-    /// result is `None`.
+    /// Runs a command with this `version`. If it uses slotted rows outside `slots`, its writes are rolled back,
+    /// and the result is `None`.
     #[doc(hidden)]
     pub fn command<T>(
         &mut self,
@@ -126,7 +127,8 @@ impl Writer {
     ) -> Option<T> {
         let before = slots.is_some().then(|| self.view.0.clone());
         self.recording = slots.as_ref().and_then(|_| Recording::begin(&self.view));
-        (self.version, self.view.2) = (version, slots.map(Limit::new));
+        self.version = version;
+        self.view.2 = slots.map(Limit::new);
         let result = work(self);
         self.version = 0;
         self.marked_command = None;
@@ -211,7 +213,7 @@ impl Writer {
         }
     }
 
-    /// Takes a write into the hash, and returns where it goes. After a load has failed, it goes nowhere.
+    /// Adds a write to the hash, and returns the layers to apply it to. Returns `None` after a load has failed.
     fn change(&mut self, action: Action, name: Name<'_>, key: &[u8], rest: &[u8]) -> Option<&mut Layers> {
         self.commit_if_full();
         let layers = self.layers()?;
@@ -226,7 +228,8 @@ impl Writer {
             match self.end(Shared::end_part).and_then(|()| self.shared.begin()) {
                 Ok(mut view) => {
                     Arc::make_mut(&mut view.0).unsorted = self.view.0.unsorted.clone();
-                    (self.view, self.mode) = (view, Mode::Load);
+                    self.view = view;
+                    self.mode = Mode::Load;
                 }
                 Err(error) => self.mode = Mode::Over(Some(error)),
             }
@@ -259,7 +262,8 @@ impl Writer {
 
     pub(crate) fn for_load(shared: &Arc<Shared>) -> Result<Self, Error> {
         let mut writer = Self::for_batch(shared)?;
-        (writer.mode, writer.loader) = (Mode::Load, Some(Loader::new(shared.budget())));
+        writer.mode = Mode::Load;
+        writer.loader = Some(Loader::new(shared.budget()));
         writer.set_hash(None);
         Ok(writer)
     }
@@ -272,7 +276,7 @@ impl Writer {
         }
     }
 
-    /// Shows the batch to later views, unless one of its reads has failed.
+    /// Makes the batch visible to later views, unless one of its reads has failed.
     pub(crate) fn commit(&mut self) -> Result<(), Error> {
         self.end(Shared::end)
     }
@@ -292,7 +296,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if !matches!(self.mode, Mode::Over(_)) {
-            // The caller has an error of its own, or panics.
+            // Ignore the result: the caller is already returning an error, or panicking.
             let _ = self.shared.end(None);
         }
     }

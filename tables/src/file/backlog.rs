@@ -1,6 +1,8 @@
-//! `Backlog`: the writes and syncs that a load has left to a second thread, so that it can build the next pages meanwhile.
+//! `Backlog`: the writes and syncs that a load hands to a second thread, so that it can build the next pages
+//! in the meantime.
 //!
-//! They reach the device in their original order. So a crash leaves the file as an earlier crash could have left it.
+//! They reach the device in their original order, so a crash leaves the file in a state that an earlier crash
+//! could also have produced.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use parking_lot::Mutex;
 const MAX_BYTES: u64 = 8 << 20;
 
 pub(super) enum Call {
-    /// A position, and whole pages or the header.
+    /// A file offset, and either whole pages or the header.
     Write(u64, Vec<u8>),
     Sync,
 }
@@ -26,7 +28,7 @@ pub(super) struct Backlog {
 
 #[derive(Default)]
 struct State {
-    /// The first one may be under way.
+    /// The first call may be in progress.
     calls: VecDeque<Arc<Call>>,
     bytes: u64,
     is_served: bool,
@@ -42,7 +44,8 @@ impl Call {
 }
 
 impl Backlog {
-    /// Waits while the backlog is full. Returns `true` if the caller must have it [served](Self::serve).
+    /// Waits while the backlog is full. Returns `true` if the caller must arrange for [`serve`](Self::serve)
+    /// to run.
     #[must_use]
     pub(super) fn push(&self, call: Call) -> bool {
         let mut state = self.state.lock();
@@ -54,12 +57,12 @@ impl Backlog {
         !std::mem::replace(&mut state.is_served, true)
     }
 
-    /// Makes the calls until none is left.
-    pub(super) fn serve(&self, make: impl Fn(&Call)) {
+    /// Executes the queued calls until none is left.
+    pub(super) fn serve(&self, execute: impl Fn(&Call)) {
         let mut state = self.state.lock();
         while let Some(call) = state.calls.front().cloned() {
             drop(state);
-            make(&call);
+            execute(&call);
             state = self.state.lock();
             state.calls.pop_front();
             state.bytes -= call.bytes().len() as u64;
@@ -82,7 +85,9 @@ impl Backlog {
             Call::Write(start, bytes) => bytes.get(offset.checked_sub(*start)? as usize..)?.get(..page.len()),
             Call::Sync => None,
         });
-        found.map(|bytes| page.copy_from_slice(bytes)).is_some()
+        let Some(bytes) = found else { return false };
+        page.copy_from_slice(bytes);
+        true
     }
 }
 

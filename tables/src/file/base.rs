@@ -1,10 +1,11 @@
-//! `Base`: the file after one commit, for views.
+//! `Base`: a read-only snapshot of the file as of one commit. Views read from it.
 
 use std::iter;
 use std::sync::Arc;
 
 use redb::{AccessGuard, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 
+use super::pages::Pages;
 use super::{Database, usage};
 use crate::error::Error;
 use crate::span::{Direction, Span};
@@ -13,22 +14,22 @@ use crate::view::Sizes;
 
 pub(super) type Bytes = &'static [u8];
 
-/// Numbers that describe the other tables, by the names below.
+/// Metadata about the other tables. Its keys are the constants below.
 pub(super) const TOTALS: TableDefinition<'_, &str, u64> = TableDefinition::new("totals");
 /// Its value is [`FORMAT`].
 pub(super) const FORMAT_ROW: &str = "format";
 pub(super) const FORMAT: u64 = 1;
 pub(super) const DATA_BYTES_ROW: &str = "data_bytes";
-/// It is missing if there is no hash.
+/// Absent if the tables have no hash.
 pub(super) const HASH_ROW: &str = "hash";
 
 pub(super) fn newer_release_error() -> Error {
     Error::other("the tables were written by a newer release of the library: run that release")
 }
 
-/// All its tables are open, so a read begins no transaction.
+/// All of its tables are already open, so a read does not need to begin a transaction.
 pub(crate) struct Base {
-    /// In the order of their names.
+    /// Sorted by name.
     tables: Vec<(OwnedName, ReadOnlyTable<Bytes, Bytes>)>,
     pub(crate) hash: Option<u64>,
     pub(crate) sizes: Sizes,
@@ -48,14 +49,12 @@ impl StoredRow<'_> {
 }
 
 impl Database {
-    /// The last commit. No other may be under way.
+    /// Opens the last commit for reading. No other commit may be in progress.
     pub(crate) fn base(self: &Arc<Self>) -> Result<Base, Error> {
         let pages = &self.pages;
         let transaction = self.redb.begin_read().map_err(|error| pages.explain(error))?;
         let totals = transaction.open_table(TOTALS).map_err(|error| pages.explain(error))?;
-        let total =
-            |row| Ok(totals.get(row).map_err(|error| pages.explain(error))?.map(|total| total.value()));
-        if total(FORMAT_ROW)? != Some(FORMAT) {
+        if read_total(&totals, FORMAT_ROW, pages)? != Some(FORMAT) {
             return Err(newer_release_error());
         }
         let mut tables = Vec::new();
@@ -66,15 +65,29 @@ impl Database {
                 tables.push((name, table.map_err(|error| pages.explain(error))?));
             }
         }
-        tables.sort_by(|(one, _), (other, _)| one.cmp(other));
+        tables.sort_by(|(left, _), (right, _)| left.cmp(right));
         let allocated =
             pages.device.allocated_bytes().map_err(|error| pages.failed_in("measuring", &error))?;
-        // A file system may compress the file.
-        let (in_use, held) = usage::bytes_in_use(pages)?;
-        let (in_use, free) = (in_use.min(allocated), allocated.saturating_sub(in_use + held));
-        let sizes = Sizes { allocated, in_use, free, data: total(DATA_BYTES_ROW)?.unwrap_or(0) };
-        Ok(Base { tables, hash: total(HASH_ROW)?, sizes, database: self.clone() })
+        let (in_use, retained) = usage::bytes_in_use(pages)?;
+        let sizes = Sizes {
+            allocated,
+            // The pages can exceed the allocated size if the file system compresses the file.
+            in_use: in_use.min(allocated),
+            free: allocated.saturating_sub(in_use + retained),
+            data: read_total(&totals, DATA_BYTES_ROW, pages)?.unwrap_or(0),
+        };
+        let hash = read_total(&totals, HASH_ROW, pages)?;
+        Ok(Base { tables, hash, sizes, database: self.clone() })
     }
+}
+
+fn read_total(
+    totals: &ReadOnlyTable<&'static str, u64>,
+    row: &str,
+    pages: &Pages,
+) -> Result<Option<u64>, Error> {
+    let total = totals.get(row).map_err(|error| pages.explain(error))?;
+    Ok(total.map(|total| total.value()))
 }
 
 impl Base {
@@ -95,7 +108,8 @@ impl Base {
     }
 
     fn table(&self, name: Name<'_>) -> Option<&ReadOnlyTable<Bytes, Bytes>> {
-        self.tables.binary_search_by(|(other, _)| other.get().cmp(&name)).ok().map(|at| &self.tables[at].1)
+        let index = self.tables.binary_search_by(|(other, _)| other.get().cmp(&name)).ok()?;
+        Some(&self.tables[index].1)
     }
 
     pub(crate) fn get(&self, name: Name<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
@@ -104,7 +118,7 @@ impl Base {
         Ok(value.map(|value| value.value().to_vec()))
     }
 
-    /// `span` must not be empty. It ends after its first error.
+    /// `span` must not be empty. The iterator ends after its first error.
     pub(crate) fn scan<'a>(
         &'a self,
         name: Name<'_>,
@@ -117,7 +131,9 @@ impl Base {
                 Ok(rows) => direction.next(rows)?,
                 Err(_) => Err(range.take()?.err()?),
             };
-            range.take_if(|_| row.is_err());
+            if row.is_err() {
+                range = None;
+            }
             Some(
                 row.map(|(key, value)| StoredRow(key, value))
                     .map_err(|error| self.database.pages.explain(error)),

@@ -1,4 +1,4 @@
-//! `Device`: the file itself, and what the operating system knows of it.
+//! `Device`: the underlying file, with its lock and its page cache.
 
 use std::fs::TryLockError;
 use std::io;
@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use super::direct::Direct;
 use crate::error::Error;
 
-/// A locked file. One that is opened only for reading keeps its changes in memory, because redb writes when it opens a
-/// database.
+/// A locked file. If it is opened read-only, changes are kept in memory, because redb writes whenever it
+/// opens a database.
 pub(super) struct Device {
     file: File,
     unwritten: Option<Mutex<Unwritten>>,
@@ -19,7 +19,7 @@ pub(super) struct Device {
 
 /// Where a read takes its bytes from.
 pub(super) enum Source {
-    /// The system's page cache, which reads what it lacks from the device.
+    /// The system's page cache, which reads from the device on a miss.
     Cache,
     Direct(Direct),
 }
@@ -27,20 +27,24 @@ pub(super) enum Source {
 #[derive(Default)]
 struct Unwritten {
     len: Option<u64>,
-    /// In their order, each with its position.
+    /// In the order they were made, each with its file offset.
     writes: Vec<(u64, Vec<u8>)>,
+}
+
+fn open_error(path: &Path, cause: &io::Error) -> Error {
+    Error::from_io(format_args!("opening {}", path.display()), cause)
 }
 
 impl Device {
     pub(super) fn open(path: &Path, how: Open) -> Result<Self, Error> {
-        let failed = |error| Error::from_io(format_args!("opening {}", path.display()), &error);
-        let (file, is_read_only) = (File::private(path, how).map_err(failed)?, how == Open::Read);
+        let file = File::private(path, how).map_err(|error| open_error(path, &error))?;
+        let is_read_only = how == Open::Read;
         match file.try_lock(if is_read_only { LockKind::Shared } else { LockKind::Exclusive }) {
             Ok(()) => Ok(Self { file, unwritten: is_read_only.then(Mutex::default) }),
             Err(TryLockError::WouldBlock) => {
                 Err(Error::other(format_args!("{} is already open", path.display())))
             }
-            Err(TryLockError::Error(error)) => Err(failed(error)),
+            Err(TryLockError::Error(error)) => Err(open_error(path, &error)),
         }
     }
 
@@ -52,32 +56,37 @@ impl Device {
         self.unwritten.as_ref().and_then(|unwritten| unwritten.lock().len).map_or_else(|| self.file.len(), Ok)
     }
 
-    /// What the file takes of the disk. redb doubles its length, and the new half has no blocks yet.
+    /// The disk space that the file occupies. This can be less than its length: redb doubles the length, and
+    /// the new half has no blocks yet.
     pub(super) fn allocated_bytes(&self) -> io::Result<u64> {
         self.file.allocated_bytes()
     }
 
     pub(super) fn read(&self, source: &Source, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        let read_stored = |bytes: &mut [u8]| match source {
-            Source::Cache => self.file.read_at(bytes, offset),
-            Source::Direct(direct) => direct.read_at(bytes, offset),
-        };
-        let Some(unwritten) = &self.unwritten else { return read_stored(bytes) };
+        let Some(unwritten) = &self.unwritten else { return self.read_stored(source, bytes, offset) };
         let end = offset + bytes.len() as u64;
         if end > self.len()? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let (stored, added) = bytes.split_at_mut((self.file.len()?.clamp(offset, end) - offset) as usize);
-        read_stored(stored)?;
+        self.read_stored(source, stored, offset)?;
         added.fill(0);
         for (start, written) in &unwritten.lock().writes {
-            let (from, to) = (offset.max(*start), end.min(start + written.len() as u64));
+            let from = offset.max(*start);
+            let to = end.min(start + written.len() as u64);
             if from < to {
                 let part = &written[(from - start) as usize..(to - start) as usize];
                 bytes[(from - offset) as usize..(to - offset) as usize].copy_from_slice(part);
             }
         }
         Ok(())
+    }
+
+    fn read_stored(&self, source: &Source, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        match source {
+            Source::Cache => self.file.read_at(bytes, offset),
+            Source::Direct(direct) => direct.read_at(bytes, offset),
+        }
     }
 
     pub(super) fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -96,14 +105,14 @@ impl Device {
         if self.is_read_only() { Ok(()) } else { self.file.sync_data() }
     }
 
-    /// The next read of each page goes to the device, unless the page is changed.
+    /// Evicts the file from the page cache, so that the next read of each clean page goes to the device.
     pub(super) fn drop_cached(&self) {
-        // It fails only for a pipe or the like.
+        // This fails only for pipes and similar files.
         let _ = self.file.drop_cached();
     }
 
-    /// A source that shows what the device holds now. Where direct reads are not possible, this costs the file its
-    /// cached pages. Where they may be served from the cache, it does so once in each pass over the file.
+    /// Returns a source that reads what is really on the device. If direct reads are unavailable, this evicts
+    /// the file from the page cache. If they might be served from the cache, it evicts the file once per pass.
     pub(super) fn bypass_cache(&self, begins_pass: bool) -> Source {
         let direct = self.file.real().and_then(Direct::of);
         if direct.as_ref().is_none_or(|direct| begins_pass && !direct.is_confirmed()) {
@@ -113,7 +122,8 @@ impl Device {
     }
 
     pub(super) fn unlock(&self) {
-        // Closing the file releases it too, but only when a child that is being started has closed its copy.
+        // Closing the file also releases the lock, but only once any child process that is being spawned has
+        // closed its copy of the descriptor.
         let _ = self.file.unlock();
     }
 }

@@ -1,4 +1,4 @@
-//! `Direct`: reads a file past the page cache, and leaves the cache as it is.
+//! `Direct`: reads a file without using or changing the page cache.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -31,7 +31,7 @@ impl Direct {
     }
 
     /// Whether the reads are known to reach the device. Some file systems accept `O_DIRECT` and still read through the
-    /// cache: ext4 with `data=journal` or encryption, and btrfs where it compresses. Linux tells since 6.1.
+    /// cache: ext4 with `data=journal` or encryption, and btrfs with compression. Linux reports this since 6.1.
     #[cfg(target_os = "linux")]
     pub(super) fn is_confirmed(&self) -> bool {
         use rustix::fs::{AtFlags, StatxFlags, fstatfs, statx};
@@ -48,7 +48,7 @@ impl Direct {
         false
     }
 
-    /// Fills `bytes` from position `offset`. Fails unless the file has all of each block that this touches.
+    /// Fills `bytes` from `offset`. Fails unless every block that the range touches lies fully within the file.
     pub(super) fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let skipped = (offset % ALIGNMENT as u64) as usize;
         let len = (skipped + bytes.len()).next_multiple_of(ALIGNMENT);

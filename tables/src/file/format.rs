@@ -1,7 +1,8 @@
-//! Reads version 3 of redb's file format, as its `docs/design.md` describes it. No input makes this panic.
+//! Parses version 3 of redb's file format, as described in its `docs/design.md`. No input causes a panic.
 //!
-//! A header names the roots of two *catalogues*: one of the user's tables, and one of redb's own. Each is a B+ tree whose
-//! rows name the roots of further trees. Whatever names a page also has the XXH3-128 of its used part.
+//! The header points to the roots of two *catalogues*: one for the user's tables, and one for redb's own.
+//! Each is a B+ tree whose rows point to the roots of further trees. Every pointer to a page also carries the
+//! XXH3-128 checksum of the page's used bytes.
 
 use twox_hash::XxHash3_128;
 
@@ -14,7 +15,7 @@ pub(super) const PAGES_IN_A_REGION: u64 = 1 << 20;
 pub(super) const LEAF: u8 = 1;
 pub(super) const BRANCH: u8 = 2;
 
-/// A little-endian number.
+/// Reads a little-endian number of `width` bytes.
 pub(super) fn number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
     Some(bytes.get(at..)?.get(..width)?.iter().rev().fold(0, |high, byte| high << 8 | u64::from(*byte)))
 }
@@ -23,12 +24,12 @@ pub(super) fn offset(bytes: &[u8], at: usize) -> Option<usize> {
     number(bytes, at, 4)?.try_into().ok()
 }
 
-/// How many pages of [`PAGE_BYTES`] the page with this number has.
+/// The size of the page with this number, in units of [`PAGE_BYTES`].
 pub(super) fn extent(page_number: u64) -> u64 {
     1 << (page_number >> 59)
 }
 
-/// How the pages of a tree are read.
+/// The layout of a tree's pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     /// The width of all keys and that of all values, or [`Self::ANY`].
@@ -42,12 +43,12 @@ impl Shape {
     const CATALOGUE: Self = Self { key: Self::ANY, value: Self::ANY, is_catalogue: true };
 }
 
-/// What a page knows of another.
+/// A pointer to a page, with the checksum that the page must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Link {
     pub(super) at: u64,
     pub(super) bytes: u64,
-    /// The low 32 bits.
+    /// The low 32 bits of the checksum.
     pub(super) sum: u32,
     pub(super) shape: Shape,
 }
@@ -55,14 +56,15 @@ pub(super) struct Link {
 impl Link {
     fn read(bytes: &[u8], number_at: usize, sum_at: usize, shape: Shape) -> Option<Self> {
         let page_number = number(bytes, number_at, 8)?;
-        let (pages, region) = (extent(page_number), (page_number >> 20) % (1 << 20));
+        let pages = extent(page_number);
+        let region = (page_number >> 20) % (1 << 20);
         let index = page_number.checked_rem(PAGES_IN_A_REGION / pages)?;
         let at = PAGE_BYTES * (1 + region * PAGES_IN_A_REGION + index * pages);
         Some(Self { at, bytes: PAGE_BYTES * pages, sum: number(bytes, sum_at, 4)? as u32, shape })
     }
 }
 
-/// The catalogues of the commit that counts.
+/// The catalogues of the current commit.
 pub(super) struct Header {
     pub(super) data: Option<Link>,
     pub(super) system: Option<Link>,
@@ -70,33 +72,40 @@ pub(super) struct Header {
 
 impl Header {
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let corrupt = || Error::corrupt("the header of the tables file does not match its checksum");
-        let header = bytes.first_chunk::<HEADER_BYTES>().ok_or_else(corrupt)?;
-        // No checksum covers the bit that selects the commit. If it changes, the file is an older one, or damaged.
+        let header = bytes.first_chunk::<HEADER_BYTES>().ok_or_else(corrupt_header)?;
+        // No checksum covers the bit that selects the commit. If it flips, the file appears older, or corrupt.
         let (commit, sum) = header[64 + 128 * usize::from(header[9] & 1)..][..128].split_at(112);
         let geometry = [12, 16, 20].map(|at| number(header, at, 4));
         if XxHash3_128::oneshot(commit).to_le_bytes() != sum
             || geometry != [PAGE_BYTES, 0, PAGES_IN_A_REGION].map(Some)
         {
-            return Err(corrupt());
+            return Err(corrupt_header());
         }
         if commit[0] != VERSION {
             return Err(super::base::newer_release_error());
         }
-        let root = |is_there: usize, at| {
-            (commit[is_there] != 0)
-                .then(|| Link::read(commit, at, at + 8, Shape::CATALOGUE).ok_or_else(corrupt))
-        };
-        Ok(Self { data: root(1, 8).transpose()?, system: root(2, 40).transpose()? })
+        Ok(Self { data: catalogue_root(commit, 1, 8)?, system: catalogue_root(commit, 2, 40)? })
     }
 }
 
-/// Keys or values that follow each other in a page.
+/// Reads the root of a catalogue from `commit`. The byte at `flag_at` says whether there is one.
+fn catalogue_root(commit: &[u8], flag_at: usize, link_at: usize) -> Result<Option<Link>, Error> {
+    if commit[flag_at] == 0 {
+        return Ok(None);
+    }
+    Link::read(commit, link_at, link_at + 8, Shape::CATALOGUE).map(Some).ok_or_else(corrupt_header)
+}
+
+fn corrupt_header() -> Error {
+    Error::corrupt("the header of the tables file does not match its checksum")
+}
+
+/// The keys or the values of a page, which are stored back to back.
 #[derive(Clone, Copy)]
 struct Column {
     start: usize,
     width: u8,
-    /// Where the page lists their ends, unless they have one width.
+    /// The offset of the list of their ends. Unused if they have a fixed width.
     ends_at: usize,
 }
 
@@ -122,7 +131,7 @@ impl Column {
 pub(super) struct Node<'a> {
     page: &'a [u8],
     shape: Shape,
-    /// Of its keys. A branch has one child more.
+    /// The number of keys. A branch has one more child than keys.
     pub(super) count: usize,
     keys: Column,
     /// `None` in a branch.
@@ -130,7 +139,7 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// `None` unless `page` has this sum.
+    /// Returns `None` unless `page` matches the checksum `sum`.
     pub(super) fn verified(page: &'a [u8], shape: Shape, sum: u32) -> Option<Self> {
         Self::parse(page, shape).filter(|node| XxHash3_128::oneshot(node.used_bytes()) as u32 == sum)
     }
@@ -138,17 +147,18 @@ impl<'a> Node<'a> {
     /// Finds the parts of a page without verifying it.
     pub(super) fn parse(page: &'a [u8], shape: Shape) -> Option<Self> {
         let count = number(page, 2, 2)? as usize;
-        let (key_list, value_list) =
-            (Column::list_bytes(shape.key, count), Column::list_bytes(shape.value, count));
-        let keys = |ends_at, lists| Column { start: ends_at + lists, width: shape.key, ends_at };
+        let key_list = Column::list_bytes(shape.key, count);
+        let value_list = Column::list_bytes(shape.value, count);
         let (keys, values) = match page[0] {
-            BRANCH => (keys(8 + 24 * (count + 1), key_list), None),
+            BRANCH => {
+                let ends_at = 8 + 24 * (count + 1);
+                (Column { start: ends_at + key_list, width: shape.key, ends_at }, None)
+            }
             LEAF => {
-                let keys = keys(4, key_list + value_list);
-                (
-                    keys,
-                    Some(Column { start: keys.end(page, count)?, width: shape.value, ends_at: 4 + key_list }),
-                )
+                let keys = Column { start: 4 + key_list + value_list, width: shape.key, ends_at: 4 };
+                let values =
+                    Column { start: keys.end(page, count)?, width: shape.value, ends_at: 4 + key_list };
+                (keys, Some(values))
             }
             _ => return None,
         };
@@ -164,7 +174,7 @@ impl<'a> Node<'a> {
         self.values.is_some()
     }
 
-    /// In a branch, no key of the child `index` is greater, and every key of the next child is.
+    /// In a branch, the keys of child `index` are at most this key, and those of the next child are greater.
     pub(super) fn key(&self, index: usize) -> Option<&'a [u8]> {
         self.keys.item(self.page, index)
     }
@@ -173,12 +183,16 @@ impl<'a> Node<'a> {
         self.values?.item(self.page, index)
     }
 
-    /// The children of a branch, or the roots that a leaf of a catalogue names.
+    fn child(&self, index: usize) -> Option<Link> {
+        let number_at = 8 + 16 * (self.count + 1) + 8 * index;
+        let sum_at = 8 + 16 * index;
+        Link::read(self.page, number_at, sum_at, self.shape)
+    }
+
+    /// The children of a branch, or the roots that a catalogue's leaf points to.
     pub(super) fn links(&self) -> Option<Vec<Link>> {
-        let child =
-            |index| Link::read(self.page, 8 + 16 * (self.count + 1) + 8 * index, 8 + 16 * index, self.shape);
         match (self.is_leaf(), self.shape.is_catalogue) {
-            (false, _) => (0..=self.count).map(child).collect(),
+            (false, _) => (0..=self.count).map(|index| self.child(index)).collect(),
             (true, true) => {
                 let roots: Option<Vec<_>> =
                     (0..self.count).map(|index| root_of(self.value(index)?)).collect();
@@ -191,12 +205,17 @@ impl<'a> Node<'a> {
 
 /// The root of the table that a row of a catalogue defines. An empty table has none.
 pub(super) fn root_of(definition: &[u8]) -> Option<Option<Link>> {
-    let width = |at| match definition.get(at)? {
+    let shape =
+        Shape { key: width_at(definition, 42)?, value: width_at(definition, 47)?, is_catalogue: false };
+    if definition[9] == 0 { Some(None) } else { Link::read(definition, 10, 18, shape).map(Some) }
+}
+
+/// Reads the optional fixed width of a table's keys or values from its definition.
+fn width_at(definition: &[u8], at: usize) -> Option<u8> {
+    match definition.get(at)? {
         0 => Some(Shape::ANY),
         _ => u8::try_from(number(definition, at + 1, 4)?).ok().filter(|width| *width != Shape::ANY),
-    };
-    let shape = Shape { key: width(42)?, value: width(47)?, is_catalogue: false };
-    if definition[9] == 0 { Some(None) } else { Link::read(definition, 10, 18, shape).map(Some) }
+    }
 }
 
 #[cfg(test)]

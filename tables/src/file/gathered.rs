@@ -1,4 +1,4 @@
-//! `Gathered`: pages that redb has written and the file does not have yet.
+//! `Gathered`: pages that redb has written, but that have not reached the file yet.
 //!
 //! redb writes a commit's pages in scattered order. Gathering them lets neighbours go to the disk in one request.
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct Gathered {
-    /// By position. No two overlap.
+    /// Keyed by file offset. Pages never overlap.
     pages: BTreeMap<u64, Vec<u8>>,
     bytes: u64,
 }
@@ -32,14 +32,17 @@ impl Gathered {
         }
     }
 
-    /// Fills `bytes` if the page at `offset` is here.
+    /// Fills `bytes` and returns `true` if the page at `offset` is buffered here.
     pub(super) fn read(&self, offset: u64, bytes: &mut [u8]) -> bool {
-        let page = self.pages.get(&offset).and_then(|page| page.get(..bytes.len()));
-        page.map(|page| bytes.copy_from_slice(page)).is_some()
+        let Some(page) = self.pages.get(&offset).and_then(|page| page.get(..bytes.len())) else {
+            return false;
+        };
+        bytes.copy_from_slice(page);
+        true
     }
 
-    /// Copies the first pages into `joined`, while they adjoin and have at most `max_bytes`. Returns their position.
-    /// They stay readable until they are discarded.
+    /// Copies the first run of adjacent pages into `joined`, up to `max_bytes` but at least one page, and
+    /// returns its file offset. The pages stay readable until they are discarded.
     pub(super) fn join_first(&self, max_bytes: u64, joined: &mut Vec<u8>) -> Option<u64> {
         let first = *self.pages.first_key_value()?.0;
         joined.clear();

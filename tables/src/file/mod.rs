@@ -1,11 +1,12 @@
-//! The database on disk: one file of redb, whose every commit is durable and has two phases.
+//! The database on disk: a single redb file, in which every commit is durable and two-phase.
 //!
-//! - This file opens, creates and replaces it. `transaction` changes it, and `base` reads it.
-//! - `pages` is what redb has in the place of a file. It verifies each page with `sums`, and sorts writes in `gathered`.
-//!   A load's writes wait in the `backlog`. `device` is the real file, and `direct` reads it past the page cache.
-//! - `format` reads redb's pages. `scrub` walks through all of them, and `usage` counts those in use.
+//! - This module opens, creates and replaces the file. `transaction` changes it, and `base` reads it.
+//! - `pages` is redb's storage backend. It verifies each page with `sums`, and sorts writes in `gathered`.
+//!   A load's writes wait in the `backlog`. `device` is the real file, and `direct` bypasses the page cache.
+//! - `format` parses redb's pages. `scrub` verifies all of them, and `usage` counts those in use.
 //!
-//! The file is never closed cleanly. So each opening is one after a crash, and a stop needs neither time nor room.
+//! The file is never closed cleanly. Every open is therefore a crash recovery, and shutting down needs neither
+//! time nor free space.
 
 mod backlog;
 mod base;
@@ -37,9 +38,9 @@ pub(crate) use transaction::Tables;
 
 use crate::error::Error;
 
-/// No database of an application has this name.
+/// Chosen so that it cannot clash with an application's own database.
 pub(crate) const NAME: &str = "openraft-tables";
-/// A file that is not complete yet. An opening removes it.
+/// A file that is still being built. It is removed when the store is opened.
 const NEW_NAME: &str = "openraft-tables.new";
 
 pub(crate) struct Database {
@@ -49,7 +50,7 @@ pub(crate) struct Database {
     cache_bytes: usize,
 }
 
-/// Whether `call` finds `path`.
+/// Runs `call` on `path`, and returns `false` if it fails because the path does not exist.
 pub(crate) fn path_exists<T>(path: &Path, call: fn(&Path) -> io::Result<T>) -> Result<bool, Error> {
     match call(path) {
         Ok(_) => Ok(true),
@@ -71,7 +72,8 @@ impl Database {
         }
         let device = Device::open(&dir.join(NAME), Open::Existing)?;
         path_exists(&dir.join(NEW_NAME), fs::remove_file)?;
-        // A killed process may have renamed the file. Later folds must not go to one whose name a power failure takes.
+        // A killed process may have renamed the file without syncing the directory. Later flushes must not
+        // go to a file that could lose its name in a power failure.
         sync_dir(dir)?;
         Self::on_existing(device, dir, cache_bytes)
     }
@@ -81,10 +83,10 @@ impl Database {
     }
 
     fn on_existing(device: Device, dir: &Path, cache_bytes: usize) -> Result<Arc<Self>, Error> {
-        // After a failed sync, the page cache shows what the device lacks.
+        // After a failed sync, the page cache can hold data that never reached the device.
         device.drop_cached();
         match device.len().map_err(|error| Error::from_io("measuring the tables file", &error))? {
-            // redb would make an empty database in it.
+            // redb would silently create an empty database in it.
             0 => Err(Error::corrupt("the tables file is empty")),
             _ => Self::on(device, dir, cache_bytes),
         }
@@ -98,36 +100,37 @@ impl Database {
         Ok(Arc::new(Self { redb, pages, dir: dir.to_owned(), cache_bytes }))
     }
 
-    /// Begins the file that is to replace this one.
+    /// Creates the file that will replace this one.
     pub(crate) fn begin_successor(&self) -> Result<NewFile, Error> {
-        match self.pages.device.is_read_only() {
-            true => Err(Error::other("the tables were opened read-only")),
-            false => NewFile::create(&self.dir, self.cache_bytes),
+        if self.pages.device.is_read_only() {
+            return Err(Error::other("the tables were opened read-only"));
         }
+        NewFile::create(&self.dir, self.cache_bytes)
     }
 
     pub(crate) fn report_to(&self, owner: Weak<dyn Owner>) {
         self.pages.report_to(owner);
     }
 
-    /// Runs one durable transaction. `hash` is that of the writes up to its end.
+    /// Runs one durable transaction. `hash` covers all writes up to and including this transaction.
     pub(crate) fn commit<T>(
         &self,
         hash: Option<u64>,
         work: impl FnOnce(&mut Tables<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        // If no reader needs the pages that a commit gives up, redb frees them in a second commit that is not durable. The
-        // next readers would write that one out, under a lock of the fold, and wait there on a full disk.
+        // If no reader needs the pages that a commit releases, redb frees them in a second, non-durable
+        // commit. The next readers would write that commit out while holding a lock that the flush needs,
+        // and would block there on a full disk.
         let _reader = self.redb.begin_read().map_err(|error| self.pages.explain(error))?;
         let mut transaction = self.redb.begin_write().map_err(|error| self.pages.explain(error))?;
-        // An opening then reads only a few pages. This also gives the commit two phases: with one, redb would read torn
-        // pages after a crash, on purpose.
+        // With this, opening the file reads only a few pages. It also makes the commit two-phase: with a
+        // single phase, redb deliberately reads torn pages after a crash.
         transaction.set_quick_repair(true);
         let mut tables = Tables::new(&transaction, &self.pages)?;
         let result = work(&mut tables)?;
         tables.finish(hash)?;
         transaction.commit().map_err(|error| self.pages.explain(error))?;
-        // redb goes on after some failed writes.
+        // redb ignores some failed writes.
         self.pages.check().map(|()| result)
     }
 
@@ -143,12 +146,12 @@ impl Database {
         committed
     }
 
-    /// From now on, every call fails. Returns the first error that the file has had.
+    /// Makes every later call fail. Returns the file's first error.
     pub(crate) fn fail(&self, error: Error) -> Error {
         self.pages.fail(error)
     }
 
-    /// Lets another store open the file, although views may still have it.
+    /// Lets another store open the file, even if views still refer to it.
     pub(crate) fn close(&self) {
         self.pages.close();
     }
@@ -156,12 +159,12 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        // Before redb's drop, which would commit.
+        // This must happen before redb's own drop, which would commit.
         self.close();
     }
 }
 
-/// A database under [`NEW_NAME`]. Its errors are not those of the store. If it is dropped, it is removed.
+/// A database under [`NEW_NAME`]. Its errors do not fail the store. Dropping it removes the file.
 pub(crate) struct NewFile(Option<Arc<Database>>);
 
 impl NewFile {
@@ -170,15 +173,18 @@ impl NewFile {
         let device = Device::open(&path, Open::Any)?;
         let emptied = device.set_len(0).map_err(|error| Error::from_io(path.display(), &error));
         let created = emptied.and_then(|()| Database::on(device, dir, cache_bytes));
-        // Otherwise the next opening removes it.
-        Ok(Self(Some(created.inspect_err(|_| drop(fs::remove_file(&path)))?)))
+        if created.is_err() {
+            // If this fails, the file is removed when the store is next opened.
+            let _ = fs::remove_file(&path);
+        }
+        Ok(Self(Some(created?)))
     }
 
     pub(crate) fn database(&self) -> &Database {
         self.0.as_ref().expect("only the end of this value takes it")
     }
 
-    /// Makes it the file of the store, durably.
+    /// Durably renames the file to [`NAME`], which makes it the store's file.
     pub(crate) fn install(mut self) -> Result<Arc<Database>, Error> {
         let dir = &self.database().dir;
         fs::rename(&dir.join(NEW_NAME), &dir.join(NAME)).map_err(|error| {
@@ -191,7 +197,9 @@ impl NewFile {
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        // Otherwise the next opening removes it.
-        self.0.take().inspect(|database| drop(fs::remove_file(&database.dir.join(NEW_NAME))));
+        if let Some(database) = self.0.take() {
+            // If this fails, the file is removed when the store is next opened.
+            let _ = fs::remove_file(&database.dir.join(NEW_NAME));
+        }
     }
 }

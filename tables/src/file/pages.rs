@@ -1,5 +1,5 @@
-//! `Pages`: what redb has in the place of a file. It hands out no page that is not verified, keeps the first error for
-//! ever, writes pages in file order, and waits for room inside a write.
+//! `Pages`: redb's storage backend. It verifies every page that it returns, remembers the first error forever,
+//! writes pages in file order, and waits for free space inside a write.
 
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,30 +21,31 @@ use super::gathered::Gathered;
 use super::sums::Sums;
 use crate::error::Error;
 
-/// The file is synced after each slice of a fold. Otherwise a sync of the log would wait behind all of it. Short
-/// slices keep that wait short, and long ones end the fold sooner.
+/// The file is synced after each slice of a flush. Otherwise a sync of the log would have to wait for the
+/// whole flush. Short slices keep that wait short, while long ones finish the flush sooner.
 const SLICE_BYTES: RangeInclusive<u64> = 128 << 10..=1 << 20;
-/// Pages are written once this many bytes have gathered, or before the next sync. That covers a typical fold.
+/// Pages are written once this many bytes have gathered, or before the next sync. A typical flush fits.
 const GATHERED_BYTES: u64 = 8 << 20;
 
-/// The store whose file this is.
+/// The store that owns the file.
 pub(crate) trait Owner: Send + Sync {
     fn failed(&self, error: &Error);
 
     /// A write or a sync has succeeded.
     fn record_activity(&self);
 
-    /// The part of `whole` that stands for how full the next layer is. When that is full, writers wait.
+    /// Scales `whole` by how full the next layer is. Writers must wait once that layer is full.
     fn share_of_next_layer(&self, whole: u64) -> u64;
 
-    /// Calls `retry` now and then until it says yes, if the store waits for room at all.
+    /// Calls `retry` periodically until it returns `true`. Returns immediately if the store does not wait for
+    /// free space.
     fn wait_for_space(&self, retry: &mut dyn FnMut() -> bool);
 }
 
 pub(super) struct Pages {
     pub(super) device: Device,
     sums: Sums,
-    /// As it was last written.
+    /// The header as it was last written.
     header: Mutex<Vec<u8>>,
     gathered: Mutex<Gathered>,
     backlog: Backlog,
@@ -82,11 +83,13 @@ impl Pages {
         self.fault.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Returns the first error.
+    /// Records `error` unless the file has already failed. Returns the first error.
     pub(super) fn fail(&self, error: Error) -> Error {
         if self.fault.get().is_none() {
-            // First, so that the owner knows of it before any caller does.
-            self.owner().inspect(|owner| owner.failed(&error));
+            // Notify the owner first, so that it learns of the failure before any caller does.
+            if let Some(owner) = self.owner() {
+                owner.failed(&error);
+            }
         }
         self.fault.get_or_init(|| error).clone()
     }
@@ -102,23 +105,24 @@ impl Pages {
         self.may_lag.store(may_lag, Ordering::Relaxed);
     }
 
-    /// An error of redb. After one of the file, redb says only that there was one.
+    /// Converts a redb error and fails the file. After an I/O error, redb only reports that one has happened,
+    /// so the original error is returned instead.
     pub(super) fn explain(&self, error: impl Into<redb::Error>) -> Error {
         self.fail(match error.into() {
             error @ redb::Error::ValueTooLarge(_) => {
                 Error::other(format_args!("a row is too large: {error}"))
             }
-            // The file has answered every call, so its content is not what redb expects.
+            // No I/O has failed, so the file's content is not what redb expects.
             error => Error::corrupt(format_args!("the tables file is inconsistent: {error}")),
         })
     }
 
-    /// Reads without verifying. What cannot be read twice is damaged.
+    /// Reads without verifying. If the read fails twice, the file counts as corrupt.
     pub(super) fn load(&self, source: &Source, bytes: &mut [u8], at: u64) -> Result<(), Error> {
         if self.gathered.lock().read(at, bytes) || self.backlog.read(at, bytes) {
             return self.check();
         }
-        // A call leaves the backlog even if it has failed.
+        // Failed calls also leave the backlog, so the device may not have the page.
         self.check()?;
         self.device.read(source, bytes, at).or_else(|_| self.device.read(source, bytes, at)).map_err(
             |error| {
@@ -141,7 +145,7 @@ impl Pages {
         Header::parse(&header).map_err(|error| self.fail(error))
     }
 
-    /// Fails unless the device has that header.
+    /// Fails unless the header on the device matches the one that was last written.
     pub(super) fn verify_header(&self, source: &Source) -> Result<(), Error> {
         let mut found = [0; HEADER_BYTES];
         self.load(source, &mut found, 0)?;
@@ -176,15 +180,16 @@ impl Pages {
             self.gathered.lock().discard(at, bytes.len());
             return self.write_now(at, bytes);
         }
-        let (page, mut gathered) = (bytes.to_vec(), self.gathered.lock());
+        let page = bytes.to_vec();
+        let mut gathered = self.gathered.lock();
         gathered.insert(at, page);
         let is_full = gathered.bytes() >= scaled(GATHERED_BYTES);
         drop(gathered);
         if is_full { self.write_gathered() } else { Ok(()) }
     }
 
-    /// Only the thread that has the write transaction calls this, so no page changes meanwhile. redb's readers write
-    /// pages only after a commit that is not durable, and there are none.
+    /// Only the thread that holds the write transaction calls this, so no page changes concurrently. redb's
+    /// readers write pages only after a non-durable commit, which never happens here.
     fn write_gathered(self: &Arc<Self>) -> Result<(), Error> {
         let mut joined = Vec::new();
         loop {
@@ -228,12 +233,12 @@ impl Pages {
     /// The first error is kept, and every call after it fails without touching the device.
     fn serve_backlog(&self) {
         self.backlog.serve(|call| {
-            let make = || match call {
+            let outcome = catch_unwind(AssertUnwindSafe(|| match call {
                 Call::Write(at, bytes) => self.write_device(*at, bytes),
                 Call::Sync => self.sync_device(),
-            };
-            // The owner may be what has panicked, so it is told by the next commit.
-            if let Err(panic) = catch_unwind(AssertUnwindSafe(make)) {
+            }));
+            // The panic may have come from the owner, so leave it to the next commit to notify it.
+            if let Err(panic) = outcome {
                 self.fault
                     .get_or_init(|| Error::other(format_args!("a write panicked: {}", panic_text(&*panic))));
             }
@@ -247,21 +252,24 @@ impl Pages {
         self.change("resizing", || self.device.set_len(len))
     }
 
-    /// Whether so many unsynced bytes are a slice. It grows as the writers catch up with the fold.
+    /// Whether `bytes` of unsynced data make a full slice. Slices grow as writers catch up with the flush.
     fn is_slice(&self, bytes: u64) -> bool {
-        let (shortest, longest) = (scaled(*SLICE_BYTES.start()), scaled(*SLICE_BYTES.end()));
+        let shortest = scaled(*SLICE_BYTES.start());
+        let longest = scaled(*SLICE_BYTES.end());
         bytes >= shortest && bytes >= self.owner().map_or(longest, |owner| owner.share_of_next_layer(longest))
     }
 
-    /// Unlike a sync, `call` may be repeated: it changes all that the one before may have changed.
+    /// Runs `call`, and retries it while the disk is full. Unlike a sync, it is safe to retry: each attempt
+    /// overwrites everything that the previous one may have changed.
     fn change(&self, action: &str, call: impl Fn() -> io::Result<()>) -> Result<(), Error> {
         self.check()?;
-        let (mut result, lacks_room) =
-            (call(), |result: &io::Result<()>| result.as_ref().is_err_and(is_full));
-        if let Some(owner) = self.owner().filter(|_| lacks_room(&result)) {
+        let mut result = call();
+        if let Some(owner) = self.owner()
+            && is_disk_full(&result)
+        {
             owner.wait_for_space(&mut || {
                 result = call();
-                !lacks_room(&result)
+                !is_disk_full(&result)
             });
         }
         self.outcome_of(action, result)
@@ -278,7 +286,9 @@ impl Pages {
 
     fn outcome_of(&self, action: &str, result: io::Result<()>) -> Result<(), Error> {
         result.map_err(|error| self.failed_in(action, &error))?;
-        self.owner().inspect(|owner| owner.record_activity());
+        if let Some(owner) = self.owner() {
+            owner.record_activity();
+        }
         Ok(())
     }
 
@@ -292,7 +302,11 @@ impl Pages {
     }
 }
 
-/// A huge row gains nothing from being copied, so it is written at once.
+fn is_disk_full(result: &io::Result<()>) -> bool {
+    result.as_ref().is_err_and(is_full)
+}
+
+/// Buffering a huge row gains nothing, so it is written immediately.
 fn is_huge(page: &[u8]) -> bool {
     page.len() as u64 > scaled(*SLICE_BYTES.end())
 }

@@ -1,4 +1,5 @@
-//! Pages and headers for [`fuzzing`](crate::fuzzing). Their checksums are left out, or they would stop nearly every input.
+//! Pages and headers for [`fuzzing`](crate::fuzzing). Checksums are skipped, because they would reject nearly
+//! every input.
 
 use twox_hash::XxHash3_128;
 
@@ -22,9 +23,6 @@ pub(crate) fn page(input: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 pub(crate) fn pages() -> Vec<Vec<u8>> {
-    let shaped = |is_catalogue: bool, page: Vec<u8>| {
-        [&[Shape::ANY, Shape::ANY, is_catalogue.into()], &page[..]].concat()
-    };
     // A table with a root, and keys and values of any width.
     let mut definition = vec![0; 52];
     definition[9] = 1;
@@ -39,9 +37,15 @@ pub(crate) fn pages() -> Vec<Vec<u8>> {
     ]
 }
 
+/// Prefixes `page` with the three bytes of its shape.
+fn shaped(is_catalogue: bool, page: Vec<u8>) -> Vec<u8> {
+    [&[Shape::ANY, Shape::ANY, is_catalogue.into()], &page[..]].concat()
+}
+
 fn leaf(rows: &[(&[u8], &[u8])]) -> Vec<u8> {
     let parts: Vec<&[u8]> = rows.iter().map(|row| row.0).chain(rows.iter().map(|row| row.1)).collect();
-    let (mut page, mut end) = (vec![LEAF, 0, rows.len() as u8, 0], 4 + 4 * parts.len());
+    let mut page = vec![LEAF, 0, rows.len() as u8, 0];
+    let mut end = 4 + 4 * parts.len();
     for part in &parts {
         end += part.len();
         page.extend((end as u32).to_le_bytes());

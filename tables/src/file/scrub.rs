@@ -1,4 +1,4 @@
-//! Walks through the pages of the last commit, and verifies each against its parent. No commit may run meanwhile.
+//! Verifies each page of the last commit against the checksum in its parent. No commit may run concurrently.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -8,8 +8,8 @@ use super::format::{Link, Node, root_of};
 use super::pages::Pages;
 use crate::error::Error;
 
-/// How far a pass has come: the name of a table in the file, and the key up to which that is verified. Commits move the
-/// pages between two slices, but not the keys.
+/// The progress of a pass: the stored name of a table, and the key up to which it has been verified. This is a
+/// key because commits between two slices move pages.
 #[derive(Default)]
 pub(crate) struct Scrub(Option<(Vec<u8>, Option<Vec<u8>>)>);
 
@@ -28,44 +28,53 @@ impl Walk<'_> {
         work(&Node::verified(&page, link.shape, link.sum).ok_or_else(|| self.pages.mismatch(link.at))?)
     }
 
-    /// Visits all rows of a tree. `visit` returns `None` for one that it cannot read.
+    /// Visits all rows of a tree. `visit` returns `None` if a row is malformed.
     pub(super) fn rows(&self, link: Link, visit: Visit<'_>) -> Result<(), Error> {
-        let malformed = || self.pages.mismatch(link.at);
-        self.with_node(link, |node| match node.is_leaf() {
-            true => (0..node.count)
-                .try_for_each(|index| visit(node.key(index)?, node.value(index)?))
-                .ok_or_else(malformed),
-            false => {
-                node.links().ok_or_else(malformed)?.into_iter().try_for_each(|child| self.rows(child, visit))
+        self.with_node(link, |node| {
+            if node.is_leaf() {
+                return (0..node.count)
+                    .try_for_each(|index| visit(node.key(index)?, node.value(index)?))
+                    .ok_or_else(|| self.pages.mismatch(link.at));
             }
+            for child in node.links().ok_or_else(|| self.pages.mismatch(link.at))? {
+                self.rows(child, visit)?;
+            }
+            Ok(())
         })
     }
 
-    /// The names and roots of the tables of a catalogue that have rows, in the order of the names.
+    /// The names and roots of a catalogue's non-empty tables, sorted by name.
     pub(super) fn tables(&self, catalogue: Option<Link>) -> Result<Vec<(Vec<u8>, Link)>, Error> {
         let mut tables = Vec::new();
         if let Some(link) = catalogue {
             self.rows(link, &mut |name, row| {
-                root_of(row).map(|root| tables.extend(root.map(|root| (name.to_vec(), root))))
+                if let Some(root) = root_of(row)? {
+                    tables.push((name.to_vec(), root));
+                }
+                Some(())
             })?;
         }
         Ok(tables)
     }
 
-    /// Verifies the pages that have keys after `verified`. When it has read `bytes_left` bytes, it breaks off with the key up to
-    /// which it has come.
+    /// Verifies the pages with keys after `verified`. Once `bytes_left` is used up, it breaks with the key
+    /// that it has reached.
     fn verify_after(
         &self,
         link: Link,
         verified: Option<&[u8]>,
         bytes_left: &mut u64,
     ) -> Result<ControlFlow<Vec<u8>>, Error> {
-        let malformed = || self.pages.mismatch(link.at);
         *bytes_left = bytes_left.saturating_sub(link.bytes);
         self.with_node(link, |node| {
-            for (index, child) in node.links().ok_or_else(malformed)?.into_iter().enumerate() {
-                let bound =
-                    (index < node.count).then(|| node.key(index).ok_or_else(malformed)).transpose()?;
+            let children = node.links().ok_or_else(|| self.pages.mismatch(link.at))?;
+            for (index, child) in children.into_iter().enumerate() {
+                // The last child has no upper bound.
+                let bound = if index < node.count {
+                    Some(node.key(index).ok_or_else(|| self.pages.mismatch(link.at))?)
+                } else {
+                    None
+                };
                 if bound.is_some() && bound <= verified {
                     continue;
                 }
@@ -81,7 +90,8 @@ impl Walk<'_> {
 }
 
 impl Database {
-    /// Verifies about `bytes` more, from the device. Clients keep their cached pages. Returns whether the pass is complete.
+    /// Verifies about `bytes` more, reading from the device without evicting the pages that clients use.
+    /// Returns whether the pass is complete.
     pub(crate) fn scrub(&self, progress: &mut Scrub, bytes: u64) -> Result<bool, Error> {
         let source = self.pages.device.bypass_cache(progress.0.is_none());
         self.verify_slice(source, progress, bytes)
@@ -100,17 +110,18 @@ impl Database {
         Scrub(progress): &mut Scrub,
         mut bytes: u64,
     ) -> Result<bool, Error> {
-        let (walk, header) = (Walk { pages: &self.pages, source }, self.pages.header()?);
+        let walk = Walk { pages: &self.pages, source };
+        let header = self.pages.header()?;
         if progress.is_none() {
             self.pages.verify_header(&walk.source)?;
             for (_, root) in walk.tables(header.system)? {
                 walk.rows(root, &mut |_, _| Some(()))?;
             }
         }
-        let (first, mut verified) = progress.take().unwrap_or_default();
-        for (name, root) in walk.tables(header.data)?.into_iter().filter(|(name, _)| *name >= first) {
-            let verified = verified.take().filter(|_| name == first);
-            if let Break(key) = walk.verify_after(root, verified.as_deref(), &mut bytes)? {
+        let (first_table, last_key) = progress.take().unwrap_or_default();
+        for (name, root) in walk.tables(header.data)?.into_iter().filter(|(name, _)| *name >= first_table) {
+            let verified = if name == first_table { last_key.as_deref() } else { None };
+            if let Break(key) = walk.verify_after(root, verified, &mut bytes)? {
                 *progress = Some((name, Some(key)));
                 return Ok(false);
             }

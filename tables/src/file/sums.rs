@@ -1,8 +1,9 @@
 //! `Sums`: the checksum that each page must have.
 //!
-//! redb stores the sums of the roots in its header, and those of a page's children in that page. It reads a page only after
-//! the one that names it, so each sum is known in time. A page that was written since the opening is compared with what was
-//! written. Any other page is refused. So a write that the disk has lost is noticed too, and nothing more is stored.
+//! redb stores the checksums of the roots in its header, and those of a page's children in that page. It
+//! always reads a parent before its children, so each checksum is known in time. A page written since the file
+//! was opened is compared with what was written. Any other page is rejected. This also detects writes that the
+//! disk has lost, without storing anything extra.
 
 use parking_lot::Mutex;
 
@@ -38,7 +39,7 @@ impl Sums {
         self.learn(header.data.into_iter().chain(header.system));
     }
 
-    /// A link to a page behind the end of the file is of no use: that page is refused.
+    /// Links beyond the end of the file are ignored, so reading such a page fails.
     fn learn(&self, links: impl IntoIterator<Item = Link>) {
         let mut pages = self.0.lock();
         for link in links {
@@ -50,17 +51,18 @@ impl Sums {
     }
 
     pub(super) fn record_write(&self, offset: u64, page: &[u8]) {
-        let (sum, mut pages) = (crc32fast::hash(page), self.0.lock());
+        let sum = crc32fast::hash(page);
+        let mut pages = self.0.lock();
         grow_to(&mut pages, page_index(offset) + 1);
         pages[page_index(offset)] = Expected::Written(sum);
     }
 
-    /// `None` if `page` is not what the file must have at `offset`.
+    /// Returns `None` if `page` is not what the file should contain at `offset`.
     pub(super) fn verify(&self, offset: u64, page: &[u8]) -> Option<()> {
         let expected = *self.0.lock().get(page_index(offset))?;
         match expected {
             Expected::Nothing => None,
-            // Its children were written too, or were named by the page that it replaces.
+            // Its children were either written too, or linked from the page that it replaces.
             Expected::Written(sum) => (crc32fast::hash(page) == sum).then_some(()),
             Expected::Stated(sum, shape) => {
                 let links = Node::verified(page, shape, sum)?.links()?;

@@ -69,33 +69,39 @@ impl OpenTable<'_, '_> {
         self.replace(key, value).map(drop)
     }
 
-    /// Makes changes whose keys ascend. Rows that share a gap go through a cursor, which builds each page only once.
+    /// Applies changes in ascending key order. Rows that fall between the same two stored keys are inserted
+    /// through a cursor, which builds each page only once.
     fn set_all<'r>(&mut self, changes: impl Iterator<Item = Change<'r>>) -> Result<(), Error> {
-        let (mut changes, mut streak, mut needed) = (changes.peekable(), 0, STREAK_MIN);
+        let mut changes = changes.peekable();
+        let mut streak = 0;
+        let mut needed = STREAK_MIN;
         while let Some((key, value)) = changes.next() {
             let was_there = self.replace(key, value)?;
             streak = if was_there || value.is_none() { 0 } else { streak + 1 };
             if streak == needed {
                 // A cursor costs more than an insertion, so it is tried less often where keys are scattered.
                 let filled = self.fill_gap_after(key, &mut changes)?;
-                (streak, needed) = (0, if filled < STREAK_MIN { 2 * needed } else { STREAK_MIN });
+                streak = 0;
+                needed = if filled < STREAK_MIN { 2 * needed } else { STREAK_MIN };
             }
         }
         Ok(())
     }
 
-    /// Inserts the next puts that come before the stored key after `last`. Returns how many they were.
+    /// Inserts the upcoming puts that sort before the first stored key after `last`. Returns their number.
     fn fill_gap_after<'r>(
         &mut self,
         last: &[u8],
         changes: &mut Peekable<impl Iterator<Item = Change<'r>>>,
     ) -> Result<usize, Error> {
-        let (pages, mut count) = (self.tables.pages, 0);
+        let pages = self.tables.pages;
+        let mut count = 0;
         let mut cursor = self.table.upper_bound_mut(Included(last)).map_err(|error| pages.explain(error))?;
         let end =
             cursor.peek_next().map_err(|error| pages.explain(error))?.map(|(key, _)| key.value().to_vec());
-        let fits = |(key, value): &Change<'_>| value.is_some() && end.as_deref().is_none_or(|end| *key < end);
-        while let Some((key, Some(value))) = changes.next_if(fits) {
+        while let Some((key, Some(value))) =
+            changes.next_if(|(key, value)| value.is_some() && end.as_deref().is_none_or(|end| *key < end))
+        {
             cursor.insert_before(key, value).map_err(|error| pages.explain(error))?;
             self.tables.data_bytes += data_bytes(self.name, key, Some(value));
             count += 1;

@@ -1,4 +1,5 @@
-//! Counts the pages in use, from what redb stores for its own recovery. Its `stats` would read the whole file.
+//! Counts the pages in use from the allocator state that redb stores for its own recovery. redb's `stats`
+//! would read the whole file.
 
 use super::device::Source;
 use super::format::{PAGE_BYTES, extent, number, offset};
@@ -6,16 +7,20 @@ use super::pages::Pages;
 use super::scrub::Walk;
 use crate::error::Error;
 
-/// The first byte of a key of the table `allocator_state` whose row describes a region.
+/// In the `allocator_state` table, keys that start with this byte describe a region.
 const REGION: u8 = 3;
 
-/// The bytes of the pages that the last commit needs, and of those that only older views may need.
+/// Returns the size of the pages that the last commit needs, and of those retained only for older views.
 pub(super) fn bytes_in_use(pages: &Pages) -> Result<(u64, u64), Error> {
-    let (walk, mut allocated, mut retained) = (Walk { pages, source: Source::Cache }, 0, 0);
+    let walk = Walk { pages, source: Source::Cache };
+    let mut allocated = 0;
+    let mut retained = 0;
     for (name, root) in walk.tables(pages.header()?.system)? {
         match &name[..] {
             b"allocator_state" => walk.rows(root, &mut |key, row| {
-                allocated += if key.first() == Some(&REGION) { allocated_in(row)? } else { 0 };
+                if key.first() == Some(&REGION) {
+                    allocated += allocated_in(row)?;
+                }
                 Some(())
             })?,
             // Only older views need these.
@@ -28,9 +33,11 @@ pub(super) fn bytes_in_use(pages: &Pages) -> Result<(u64, u64), Error> {
     Ok((PAGE_BYTES * (1 + allocated.saturating_sub(retained)), PAGE_BYTES * retained))
 }
 
-/// A region has its highest order, its number of pages, and for each order the end of a bitmap. Then the bitmaps follow.
+/// Counts the allocated pages of a region. It is stored as its highest buddy order, its number of pages, the
+/// end offset of each order's bitmap, and then the bitmaps.
 pub(super) fn allocated_in(region: &[u8]) -> Option<u64> {
-    let (orders, mut allocated) = (usize::from(*region.first()?) + 1, number(region, 4, 4)?);
+    let orders = usize::from(*region.first()?) + 1;
+    let mut allocated = number(region, 4, 4)?;
     let mut start = 8 + 4 * orders;
     for order in 0..orders {
         let end = offset(region, 8 + 4 * order)?;
@@ -40,7 +47,8 @@ pub(super) fn allocated_in(region: &[u8]) -> Option<u64> {
     Some(allocated)
 }
 
-/// A bitmap has its number of levels, and the end of each. The last level has its length, and a zero for each free extent.
+/// Counts the free extents in a bitmap. It starts with its number of levels and the end offset of each. The
+/// last level holds its length, and then a zero bit for each free extent.
 fn free_in(bitmap: &[u8]) -> Option<u64> {
     let levels = offset(bitmap, 0)?;
     let start = if levels > 1 { offset(bitmap, 4 * (levels - 1))? } else { 8 };
@@ -48,7 +56,7 @@ fn free_in(bitmap: &[u8]) -> Option<u64> {
     Some(bits.iter().map(|byte| u64::from(byte.count_zeros())).sum())
 }
 
-/// A list has its length in two bytes, and then the numbers of pages.
+/// Counts the pages in a list, which is stored as a two-byte length followed by page numbers.
 pub(super) fn listed_in(list: &[u8]) -> Option<u64> {
     (0..number(list, 0, 2)? as usize).map(|index| number(list, 2 + 8 * index, 8).map(extent)).sum()
 }

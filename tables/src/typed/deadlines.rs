@@ -32,7 +32,8 @@ const BY_KEY: u8 = 0;
 const WAITING: u8 = 1;
 const ARMED: u8 = 2;
 
-/// Deadlines for keys of type `K`. `apply` [sets](Self::set) them, and is told when they [expire](Self::expire).
+/// Deadlines for keys of type `K`. `apply` [sets](Self::set) them, and is notified when they
+/// [expire](Self::expire).
 ///
 /// Time is counted by the leader, which writes it to the log in [`Tick`]s once you have called `NodeBuilder::expiry`. No node's
 /// wall clock matters, and a key never expires early. It expires late if leaders change, and no time passes without a leader.
@@ -76,7 +77,7 @@ pub struct Clock {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Reading {
     pub(super) now_us: u64,
-    /// That of the last tick, or 0.
+    /// The mark of the last tick, or 0.
     pub(super) mark: u64,
     /// The version of the newest waiting deadline.
     pub(super) waiting: Option<u64>,
@@ -168,8 +169,10 @@ fn apply<K: TableKey, E: From<Error>>(
     tick: &Tick,
     mut expired: impl FnMut(&mut Writer, &[u8], K) -> Result<(), E>,
 ) -> Result<(), E> {
-    let is_own = |step: &&Step| step.table == table.name.1 && step.slot.is_some() == table.slot().is_some();
-    for step in tick.steps.iter().filter(is_own) {
+    for step in &tick.steps {
+        if step.table != table.name.1 || step.slot.is_some() != table.slot().is_some() {
+            continue;
+        }
         let queue = Queue { name: table.name.1, slot: step.slot };
         let Some(now_us) = queue.advance(tables, tick, step)? else { continue };
         for _ in 0..tick.most_rows {
@@ -230,8 +233,8 @@ impl<'a> Queue<'a> {
     }
 
     fn set(self, tables: &mut Writer, id: Id<'_>, ttl_us: u64) -> Result<(), Error> {
-        let (version, reading) =
-            (tables.version(), self.clocks().get(tables, self.name)?.unwrap_or_default());
+        let version = tables.version();
+        let reading = self.clocks().get(tables, self.name)?.unwrap_or_default();
         self.cancel(tables, id)?;
         self.insert(tables, id, (WAITING, version), ttl_us)?;
         self.clocks().put(
@@ -252,10 +255,13 @@ impl<'a> Queue<'a> {
         if !is_served(tables, self.slot) {
             return Ok(None);
         }
-        let Some(reading) = self.clocks().get(tables, self.name)?.filter(|it| it.mark == step.after) else {
+        let Some(reading) =
+            self.clocks().get(tables, self.name)?.filter(|reading| reading.mark == step.after)
+        else {
             return Ok(None);
         };
-        let (now_us, before) = (reading.now_us.saturating_add(step.passed_us), View::clone(tables));
+        let now_us = reading.now_us.saturating_add(step.passed_us);
+        let before = View::clone(tables);
         for row in self.in_order().range(&before, Prefix((WAITING,))).take(tick.most_rows as usize) {
             let ((_, version, (routing_key, key)), ttl_us) = row?;
             if Some(version) > step.arms {
@@ -292,7 +298,7 @@ impl<'a> Queue<'a> {
     }
 }
 
-/// A group also has the rows of slots that are frozen, or have not arrived yet.
+/// A group also holds rows that it does not serve: those of frozen slots, and of slots that are still arriving.
 fn is_served(tables: &View, slot: Option<u16>) -> bool {
     slot.zip(tables.slots()).is_none_or(|(slot, served)| served.contains(slot))
 }
@@ -304,7 +310,8 @@ impl View {
     /// # Errors
     /// If a read fails.
     pub fn clocks(&self) -> Result<Vec<Clock>, Error> {
-        let (plain, mut clocks) = (Table::of_slot(CLOCKS, None), Vec::new());
+        let plain = Table::of_slot(CLOCKS, None);
+        let mut clocks = Vec::new();
         for row in TypedTable::over(plain).range(self, ..) {
             let (table, reading) = row?;
             clocks.push(Clock { table, slot: None, reading });
@@ -312,7 +319,9 @@ impl View {
         for row in self.0.scan(Name(Kind::Slotted, CLOCKS), Span::ALL, Direction::Up) {
             let row = row?;
             let slot = row.key().first_chunk().copied().map(u16::from_be_bytes);
-            if let Some((_, name)) = split_key(row.key()).filter(|_| is_served(self, slot)) {
+            if let Some((_, name)) = split_key(row.key())
+                && is_served(self, slot)
+            {
                 clocks.push(Clock {
                     table: decode_key(plain, name)?,
                     slot,

@@ -35,7 +35,7 @@ pub struct Feed<'a, E> {
 #[derive(Serialize, Deserialize)]
 struct Head {
     limit_bytes: u64,
-    /// Of the events that are kept, with their keys.
+    /// The size of the retained events, including their keys.
     bytes: u64,
     /// The newest position whose events are gone.
     trimmed: u64,
@@ -44,7 +44,7 @@ struct Head {
     last_count: u32,
 }
 
-/// What a feed has after some position. Nodes exchange this.
+/// The events of a feed after some position. Nodes exchange this.
 #[doc(hidden)]
 #[derive(Debug, PartialEq, Eq)]
 pub enum FeedPage {
@@ -100,7 +100,7 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
         Head { limit_bytes: bytes, ..Head::read(tables, self.table)? }.trim_and_store(tables, self.table)
     }
 
-    /// Its name and its routing key.
+    /// Returns the feed's name and routing key.
     #[doc(hidden)]
     pub fn address(self) -> (&'a str, Option<&'a [u8]>) {
         (self.table.name.1, self.table.routing_key())
@@ -114,7 +114,8 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
 }
 
 fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Error> {
-    let (position, mut head) = (tables.version(), Head::read(tables, table)?);
+    let position = tables.version();
+    let mut head = Head::read(tables, table)?;
     if position == 0 {
         return Ok(());
     }
@@ -123,7 +124,8 @@ fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Err
         renumbering::mark_feed(tables, table, position)?;
     }
     tables.put(table, key::encode::<(u64, u32)>(&(position, number)), event);
-    (head.last, head.last_count) = (position, number + 1);
+    head.last = position;
+    head.last_count = number + 1;
     head.bytes += KEY_BYTES + event.len() as u64;
     head.trim_and_store(tables, table)
 }
@@ -162,7 +164,7 @@ pub(super) fn move_events(
     Head::row(table).put(tables, (0, 0), &head)
 }
 
-/// The events after `position`, each with its own.
+/// The events after `position`, each with its own position.
 fn events_after<'v>(
     tables: &'v View,
     table: Table<'v>,
@@ -184,7 +186,7 @@ impl Head {
         Ok(Self::row(table).get(tables, (0, 0))?.unwrap_or(empty))
     }
 
-    /// Trims an eighth of the limit at once, because each range deletion slows reads until the next flush.
+    /// Trims an eighth of the limit at a time, because each range deletion slows reads until the next flush.
     fn trim_and_store(mut self, tables: &mut Writer, table: Table<'_>) -> Result<(), Error> {
         let before = self.trimmed;
         if self.bytes > self.limit_bytes {
@@ -194,7 +196,8 @@ impl Head {
                 if is_enough || position == self.last {
                     break;
                 }
-                (self.bytes, self.trimmed) = (self.bytes - KEY_BYTES - event.len() as u64, position);
+                self.bytes = self.bytes - KEY_BYTES - event.len() as u64;
+                self.trimmed = position;
             }
         }
         if self.trimmed > before {
@@ -206,7 +209,7 @@ impl Head {
 
 #[doc(hidden)]
 impl View {
-    /// Whether the feed has or had events at this position, as far as it can tell.
+    /// Whether the feed is known to have, or to have had, events at this position.
     ///
     /// # Errors
     /// If a read fails.
@@ -231,8 +234,12 @@ impl View {
         if after < trimmed {
             return Ok(FeedPage::Trimmed(trimmed));
         }
-        let (mut page, mut bytes) = (Vec::<(u64, Vec<Vec<u8>>)>::new(), 0);
-        for event in (after < last).then(|| events_after(self, table, after)).into_iter().flatten() {
+        if after >= last {
+            return Ok(FeedPage::Events(Vec::new()));
+        }
+        let mut page: Vec<(u64, Vec<Vec<u8>>)> = Vec::new();
+        let mut bytes = 0;
+        for event in events_after(self, table, after) {
             let (position, event) = event?;
             let size = KEY_BYTES + event.len() as u64;
             match page.last_mut() {

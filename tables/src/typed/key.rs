@@ -35,7 +35,8 @@ pub(super) fn encode<K>(key: &impl AsKey<K>) -> Vec<u8> {
 }
 
 pub(super) fn decode<K: TableKey>(mut bytes: &[u8]) -> Option<K> {
-    K::decode(&mut bytes, true).filter(|_| bytes.is_empty())
+    let key = K::decode(&mut bytes, true)?;
+    bytes.is_empty().then_some(key)
 }
 
 impl<K, Q: AsKey<K> + ?Sized> AsKey<K> for &Q {
@@ -90,7 +91,9 @@ fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>, is_last: bool) {
     }
     for byte in bytes {
         out.push(*byte);
-        out.extend((*byte == 0).then_some(u8::MAX));
+        if *byte == 0 {
+            out.push(u8::MAX);
+        }
     }
     out.extend([0, 0]);
 }
@@ -198,7 +201,8 @@ macro_rules! leading_parts {
     ($($key:ident $given:ident $at:tt),*; $($rest:ident),*) => {
         impl<$($key, $given: AsKey<$key>,)* $($rest),*> TypedRange<($($key,)* $($rest),*)> for Prefix<($($given,)*)> {
             fn encoded(&self) -> (Vec<u8>, Option<Vec<u8>>) {
-                let (Prefix(parts), mut bytes) = (self, Vec::new());
+                let Prefix(parts) = self;
+                let mut bytes = Vec::new();
                 $(parts.$at.encode(&mut bytes, false);)*
                 Prefix(bytes).ends()
             }

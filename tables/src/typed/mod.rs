@@ -1,4 +1,4 @@
-//! Typed layers over the byte tables. They use only the reads and writes that applications have too.
+//! Typed layers over the byte tables. They use only reads and writes that are also available to applications.
 //!
 //! - `key`: the encoding of keys, and ranges of them. `table`: rows with a key type and a value type.
 //! - `deadlines`: keys that expire. `ticker` is the leader's side of that.
@@ -44,7 +44,7 @@ impl<T> Slotted<T> {
     }
 }
 
-/// Implements `Clone`, `Copy` and `Debug` without asking the same of the type's parameters.
+/// Implements `Clone`, `Copy` and `Debug` without requiring them of the type parameters.
 macro_rules! handle {
     ([$($parameter:ident),*] $type:ty, |$this:ident| $name:expr) => {
         impl<$($parameter),*> Clone for $type {

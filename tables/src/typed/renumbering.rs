@@ -20,7 +20,7 @@ use crate::writer::Writer;
 /// The key is a command's log index, and the number of the mark within that command. This is a stored format.
 const MARKS: TypedTable<(u64, u32), Mark> = TypedTable::over(Table::local("events to renumber"));
 
-/// Says that a feed has events at a position.
+/// Records that a feed has events at a position.
 #[derive(Serialize, Deserialize)]
 struct Mark {
     feed: FeedAddress,

@@ -117,7 +117,8 @@ impl KeyRange for Ends {
 }
 
 pub(super) fn decode_key<K: TableKey>(table: Table<'_>, bytes: &[u8]) -> Result<K, Error> {
-    let (table, expected) = (table.name.1, type_name::<K>());
+    let table = table.name.1;
+    let expected = type_name::<K>();
     key::decode(bytes).ok_or_else(|| {
         Error::other(format_args!(
             "a key in table {table} cannot be decoded as {expected}: has its type changed?"
@@ -125,14 +126,15 @@ pub(super) fn decode_key<K: TableKey>(table: Table<'_>, bytes: &[u8]) -> Result<
     })
 }
 
-/// A value that does not decode is refused in debug builds, and outside commands: an import's data has passed no other check.
+/// Also checks that the value decodes again, in debug builds and outside commands. Imported data has passed no
+/// other check.
 pub(super) fn encode<V: Serialize + DeserializeOwned>(
     tables: &Writer,
     table: Table<'_>,
     value: &V,
 ) -> Result<Vec<u8>, Error> {
-    let failed = |cause: postcard::Error| unsuitable(table, "encoded", type_name::<V>(), &cause.to_string());
-    let bytes = postcard::to_stdvec(value).map_err(failed)?;
+    let bytes = postcard::to_stdvec(value)
+        .map_err(|cause| unsuitable(table, "encoded", type_name::<V>(), &cause.to_string()))?;
     if cfg!(debug_assertions) || tables.version() == 0 {
         decode::<V>(table, &bytes)?;
     }

@@ -16,11 +16,12 @@ const IGNORED_FOR: Duration = Duration::from_secs(10);
 const MAX_STEPS: usize = 128;
 const MAX_ROWS: usize = 512;
 
-/// One leader's count of time, for one term.
+/// Measures the time that passes during one leader's term.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Ticker {
-    /// By the mark of a tick: when this leader measured it, or first saw it. Neither is earlier than the time that the tick reported.
+    /// For each tick's mark: when this leader measured the tick, or first saw it. Neither is earlier than the
+    /// time that the tick reported.
     since: BTreeMap<u64, Duration>,
     paused_until: Duration,
     /// The steps of the tick that was applied since the last check.
@@ -46,17 +47,18 @@ impl Ticker {
         self.applied = tick.steps;
     }
 
-    /// Sets aside the clocks that the last tick should have advanced, so that they neither fill the log nor starve the others.
+    /// Suspends the clocks that the last tick should have advanced but did not, so that they neither fill the
+    /// log nor starve the others.
     fn back_off_ignored_clocks(&mut self, clocks: &[Clock], now: Duration) {
         self.ignored.retain(|_, until| now < *until);
         for Step { table, slot, after, arms, .. } in std::mem::take(&mut self.applied) {
             // A clock that was deleted and created again has no mark either, but it has newer deadlines.
-            let is_unchanged = |clock: &Clock| {
+            let is_unchanged = clocks.iter().any(|clock| {
                 (clock.slot, clock.reading.mark) == (slot, after)
                     && clock.table == table
                     && (after != 0 || clock.reading.waiting == arms)
-            };
-            if clocks.iter().any(is_unchanged) {
+            });
+            if is_unchanged {
                 if !self.ignored.keys().any(|(other, _)| *other == table) {
                     tracing::warn!(
                         table,
@@ -71,32 +73,19 @@ impl Ticker {
     /// `now` must be measured after the `clocks` were read, and `random` must be new.
     pub fn next(&mut self, mut clocks: Vec<Clock>, now: Duration, random: u64) -> Next {
         self.back_off_ignored_clocks(&clocks, now);
-        let known =
-            |clock: &Clock| (clock.reading.mark, self.since.get(&clock.reading.mark).copied().unwrap_or(now));
-        self.since = clocks.iter().map(known).collect();
+        self.since = clocks
+            .iter()
+            .map(|clock| clock.reading.mark)
+            .map(|mark| (mark, self.since.get(&mark).copied().unwrap_or(now)))
+            .collect();
         let pause = PAUSE + PAUSE_PER_CLOCK * clocks.len() as u32;
-        let passed = |clock: &Clock| now.saturating_sub(self.since[&clock.reading.mark]);
-        let left = |clock: &Clock| match self.ignored.get(&(clock.table.clone(), clock.slot)) {
-            Some(until) => until.saturating_sub(now),
-            None if clock.reading.is_behind => Duration::ZERO,
-            None => interval(clock.reading)
-                .saturating_sub(passed(clock))
-                .max(self.paused_until.saturating_sub(now)),
-        };
-        let soonest = clocks.iter().map(left).min();
-        clocks.retain(|clock| left(clock).is_zero());
+        let soonest = clocks.iter().map(|clock| self.time_until_tick(clock, now)).min();
+        clocks.retain(|clock| self.time_until_tick(clock, now).is_zero());
         if clocks.is_empty() {
             return Next::Wait { at_least: soonest.map_or(pause, |left| left.min(pause)), at_most: soonest };
         }
         clocks.sort_by_key(|clock| self.since[&clock.reading.mark]);
-        let step = |clock: &Clock| Step {
-            table: clock.table.clone(),
-            slot: clock.slot,
-            after: clock.reading.mark,
-            passed_us: passed(clock).as_micros() as u64,
-            arms: clock.reading.waiting,
-        };
-        let steps: Vec<_> = clocks.iter().take(MAX_STEPS).map(step).collect();
+        let steps: Vec<_> = clocks.iter().take(MAX_STEPS).map(|clock| self.step_for(clock, now)).collect();
         let tick = Tick { mark: random | 1, most_rows: (MAX_ROWS / steps.len()) as u32, steps };
         self.since.insert(tick.mark, now);
         if clocks.len() <= MAX_STEPS && now >= self.paused_until {
@@ -104,15 +93,39 @@ impl Ticker {
         }
         Next::Write(tick)
     }
+
+    fn time_since_tick(&self, clock: &Clock, now: Duration) -> Duration {
+        now.saturating_sub(self.since[&clock.reading.mark])
+    }
+
+    fn time_until_tick(&self, clock: &Clock, now: Duration) -> Duration {
+        match self.ignored.get(&(clock.table.clone(), clock.slot)) {
+            Some(until) => until.saturating_sub(now),
+            None if clock.reading.is_behind => Duration::ZERO,
+            None => interval(clock.reading)
+                .saturating_sub(self.time_since_tick(clock, now))
+                .max(self.paused_until.saturating_sub(now)),
+        }
+    }
+
+    fn step_for(&self, clock: &Clock, now: Duration) -> Step {
+        Step {
+            table: clock.table.clone(),
+            slot: clock.slot,
+            after: clock.reading.mark,
+            passed_us: self.time_since_tick(clock, now).as_micros() as u64,
+            arms: clock.reading.waiting,
+        }
+    }
 }
 
 /// How long after its last tick a clock needs the next one.
 fn interval(Reading { now_us, waiting, due_us, .. }: Reading) -> Duration {
-    match due_us.filter(|_| waiting.is_none()) {
-        None => Duration::ZERO,
-        Some(due_us) => {
+    match due_us {
+        Some(due_us) if waiting.is_none() => {
             let left = Duration::from_micros(due_us.saturating_sub(now_us));
             left.min((left / 4).clamp(SAVED_EVERY[0], SAVED_EVERY[1]))
         }
+        _ => Duration::ZERO,
     }
 }
