@@ -10,10 +10,9 @@
 //! - `server`: [`serve`], for peers and clients at one address.
 //! - `tls`: [`Tls`], the certificates of both sides, and a [`Connection`] with or without them.
 //!   [`ServerTls`] is for a further port of an application.
-//! - `tokens`: [`TokenSet`], the secrets that a program accepts and sends. `role`: [`Role`], what their
-//!   holders are. `small_file` reads tokens and keys, up to a limit.
-//! - `transfers`: the limits for snapshots, and how far each of them is. `traffic`: counts what is sent to
-//!   peers.
+//! - `tokens`: [`TokenSet`], the secrets that a process accepts and sends. `role`: [`Role`], what their
+//!   holders may do. `small_file` reads tokens and keys, up to a size limit.
+//! - `transfers`: the limits and progress of snapshot transfers. `traffic`: counts what is sent to peers.
 //! - `options`: [`HttpOptions`] and [`ServerLimits`], every time and size that can be set.
 //! - `task`: starts tasks.
 //! - `testing`: code that only tests use.
@@ -28,45 +27,45 @@
 //! | `POST /raft/append` | at most 2 | entries; a group always uses the same one, so its messages stay in order |
 //! | `POST /raft/snapshot` | 1 for each transfer | a snapshot |
 //!
-//! So no urgent message waits behind much data. Each connection carries one long HTTP/2 request and one long
-//! response, whose bodies are [frames](frame). A frame names its group. The first frame in each direction
-//! states the version, the cluster and the node. On a connection for entries, groups that have waiting
-//! messages are served round-robin.
+//! Urgent messages thus never wait behind bulk data. Each connection carries one long HTTP/2 request and one
+//! long response, whose bodies are [frames](frame). A frame names its group. The first frame in each
+//! direction states the version, the cluster and the node. On a connection for entries, groups that have
+//! waiting messages are served round-robin.
 //!
-//! A [`Resolver`] finds the socket addresses of a peer. Its answers are used for some seconds, and not after
-//! a failed connection. A slow lookup runs to its end, and the last answer is used meanwhile.
+//! A [`Resolver`] finds the socket addresses of a peer. Its results are cached for a few seconds, or until a
+//! connection fails. A slow lookup runs to completion, and the previous result is used in the meantime.
 //!
-//! If the connection of a snapshot breaks, the transfer continues on another one. Both nodes must have said
-//! in the header `x-raft-snapshot-resume` of request and answer that they can do this. The receiver then says
-//! twice that it is ready: after the handshake, when it has a place for a snapshot, and after the description
-//! of the snapshot, with the number of bytes that it has already and their checksum. Release 0.1.0 does not
-//! send the header, and gets no such frames. If the request also has `x-raft-snapshot-progress`, the receiver repeats that
-//! frame while its installation advances.
+//! If a snapshot's connection breaks, the transfer resumes on a new one. Both nodes must announce support for
+//! this with the header `x-raft-snapshot-resume`, in the request and the response. The receiver then reports
+//! twice that it is ready: after the handshake, if it has capacity for a snapshot, and after the snapshot's
+//! description, with the number of bytes it already has and their checksum. Release 0.1.0 does not send the
+//! header, and gets no such frames. If the request also has `x-raft-snapshot-progress`, the receiver repeats
+//! that frame while the installation makes progress.
 //!
 //! `POST /raft/form` and `POST /raft/join` are plain requests, for nodes that are not in a cluster yet. With
-//! `POST /raft/group`, a node asks another one about a group: to join it, to leave it, or to end it. With
-//! `POST /raft/repair`, it asks for entries of the log or for the snapshot, because its own are damaged. The
-//! header `x-raft-wire-version` of request and answer states the version. All paths that do not begin with
-//! `/raft/` belong to the application.
+//! `POST /raft/group`, a node asks another to let it join, leave or end a group. With `POST /raft/repair`, it
+//! asks for log entries or the snapshot, because its own copy is corrupt. The header `x-raft-wire-version`
+//! carries the wire version in both request and response. All paths outside `/raft/` belong to the
+//! application.
 //!
-//! A request to `/raft/group` names the cluster in the header `x-raft-cluster-id`, and the node that is meant
-//! in `x-raft-node-id`, if the sender knows more than its address. Any other node does nothing, and answers
-//! with the status 421. The answer names the node that gives it in the same headers. Release 0.2.0 sends
-//! neither, and gets only answers that it can decode.
+//! A request to `/raft/group` names the cluster in the header `x-raft-cluster-id`, and the intended recipient
+//! in `x-raft-node-id`, if the sender knows more than its address. Any other node does nothing, and responds
+//! with status 421. The response names the responding node in the same headers. Release 0.2.0 sends neither,
+//! and only gets responses that it can decode.
 //!
-//! Every request between nodes, and its answer, has the header `x-raft-cluster-version-known`: the newest
-//! version of a cluster that the program understands. Release 0.1.0 does not send it, and is refused if its
-//! cluster has a later version.
+//! Every request and response between nodes has the header `x-raft-cluster-version-known`: the newest cluster
+//! version that the sender supports. Release 0.1.0 does not send it, and is refused if its cluster has a later
+//! version.
 //!
-//! A node with a token sends it with every request, in the header `Authorization`. The server checks it only
-//! [on demand](RaftSlot::demand_token), and when a cluster forms. With `POST /raft/token`, a node asks
-//! whether another one sends the same token.
+//! A node with a token sends it with every request, in the `Authorization` header. The server checks it only
+//! [on demand](RaftSlot::demand_token), and during bootstrap. With `POST /raft/token`, a node asks whether
+//! another one sends the same token.
 //!
-//! Without [`Tls`], nothing is encrypted. Without it and without a token that is demanded, the handshake
-//! protects against mistakes, not against an attacker who can reach the port.
+//! Without [`Tls`], nothing is encrypted. If no token is required either, the handshake protects against
+//! mistakes, but not against an attacker who can reach the port.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
-// The time limits of connections count on tokio's clock, which a simulation pauses: no promise of a node
-// depends on them. Tasks start in `task`, and connections come from `socket`.
+// Connection timeouts use tokio's clock, which a simulation pauses. None of a node's promises depends on them.
+// Tasks are spawned in `task`, and connections come from `socket`.
 
 mod body;
 mod client;

@@ -11,15 +11,15 @@ pub struct HttpOptions {
     pub connect_timeout: Duration,
     /// How long a connected peer may take to answer the handshake. Default 2 s.
     pub handshake_timeout: Duration,
-    /// How long a request to form or to join a cluster may take, connecting included. Default 3 s.
+    /// How long a request to bootstrap or join a cluster may take, including connecting. Default 3 s.
     pub form_timeout: Duration,
     /// The first pause after a failed attempt; it doubles with each further failure. Default 50 ms.
     pub backoff_min: Duration,
-    /// The longest pause between attempts to reach a peer that is down. When the peer is back, it takes about
-    /// this long at most until this node notices. Default 500 ms.
+    /// The longest pause between attempts to reach a peer that is down. This roughly bounds how long this node
+    /// takes to notice that the peer is back. Default 500 ms.
     pub backoff_max: Duration,
-    /// The shortest pause after a peer has refused this node for a reason that does not go away by itself.
-    /// The longest is twice as long. Default 1 s.
+    /// The shortest pause after a peer has refused this node for a reason that is not temporary. The longest
+    /// pause is twice this. Default 1 s.
     pub refused_backoff: Duration,
     /// How often the client checks that the peer still answers on an open connection. Default 1 s.
     pub keep_alive_interval: Duration,
@@ -64,13 +64,12 @@ pub struct ServerLimits {
     /// How many connections of peers and clients may be open at the same time. Default 800, which fits the
     /// usual limit of 1,024 open files.
     ///
-    /// A quarter of them, but at most 96, is kept for peers. A client that finds no place is answered
-    /// with 503.
+    /// A quarter of them, but at most 96, are reserved for peers. A client over the limit gets status 503.
     pub max_connections: usize,
     /// How long a client may take to send a request's head, and how long a connection may stay idle in
     /// HTTP/1.1. Default 30 s.
     pub header_timeout: Duration,
-    /// How long the requests of clients may still run after the server was told to stop. Default 5 s.
+    /// How long client requests may keep running after shutdown has begun. Default 5 s.
     pub drain_timeout: Duration,
     /// How long a peer may take to send the handshake. Default 5 s.
     pub handshake_timeout: Duration,

@@ -1,18 +1,19 @@
-//! `Role`: what the holder of a token or of a certificate is to a cluster.
+//! `Role`: what the holder of a token or certificate may do in a cluster.
 
 use std::fmt;
 
-/// What the holder of a token or of a certificate is to a cluster. Each role may do what those after it may.
+/// What the holder of a token or certificate may do in a cluster. Each role includes the rights of those
+/// after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Role {
-    /// A member. It has every right, and only this role counts between nodes.
+    /// A member of the cluster. It has every right, and is the only role accepted between nodes.
     Node,
-    /// Who runs the cluster.
+    /// Someone who operates the cluster.
     Operator,
-    /// Who uses the application.
+    /// A user of the application.
     Client,
-    /// Who watches status and metrics.
+    /// Someone who reads status and metrics.
     Monitor,
 }
 

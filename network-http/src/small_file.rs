@@ -1,16 +1,17 @@
-//! Reads a file that belongs into memory as a whole, such as a key or a token.
+//! Reads a small file, such as a key or a token, entirely into memory.
 
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
 /// Reads `file`, which may also be a pipe. It stops after `max_bytes`, so a wrong path to a disk image or a
-/// device is refused at once.
+/// device fails quickly.
 ///
 /// # Errors
-/// A sentence that names the file, if it cannot be read or is larger.
+/// A message that names the file, if it cannot be read or is too large.
 pub fn read_small_file(file: &Path, max_bytes: u64) -> Result<Vec<u8>, String> {
-    let (name, mut bytes) = (file.display(), Vec::new());
+    let name = file.display();
+    let mut bytes = Vec::new();
     match File::open(file).and_then(|open| open.take(max_bytes + 1).read_to_end(&mut bytes)) {
         Ok(read) if read as u64 <= max_bytes => Ok(bytes),
         Ok(_) => {

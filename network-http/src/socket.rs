@@ -1,4 +1,4 @@
-//! Connections and listeners of TCP, or those of a simulated program.
+//! Sockets and listeners, either real TCP or simulated.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -32,7 +32,7 @@ impl Socket {
             return program.connect(address).await.map(Self::Simulated);
         }
         let stream = TcpStream::connect(address).await?;
-        // If no program listens on a local port, the kernel may connect a socket to itself.
+        // If nothing listens on a local port, the kernel may connect a socket to itself.
         if stream.local_addr()? == stream.peer_addr()? {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
@@ -122,10 +122,10 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
-    /// Listens at the first of `addresses` at which this is possible.
+    /// Listens on the first of `addresses` that can be bound.
     ///
     /// # Errors
-    /// That of the last address.
+    /// The error for the last address, if none can be bound.
     pub async fn bind(addresses: &[SocketAddr]) -> io::Result<Self> {
         let Some(program) = simulated() else { return TcpListener::bind(addresses).await.map(Self::from) };
         let none = Err(io::ErrorKind::InvalidInput.into());
@@ -136,7 +136,7 @@ impl Listener {
     /// The address, with the port that the system has chosen.
     ///
     /// # Errors
-    /// If the system does not tell.
+    /// If the system call fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match &self.0 {
             Bound::Tcp(listener) => listener.local_addr(),
@@ -144,7 +144,7 @@ impl Listener {
         }
     }
 
-    /// Two values for the same socket.
+    /// Returns two handles to the same socket.
     pub(crate) fn twice(self) -> io::Result<(Self, Self)> {
         match self.0 {
             Bound::Tcp(listener) => {

@@ -1,4 +1,4 @@
-//! Starts tasks in a box. Tokio's code is then compiled once, and not for every kind of task.
+//! Spawns boxed tasks, so that tokio's code is compiled once rather than for every type of task.
 
 use futures::FutureExt;
 use openraft_adapters::system::adopt;

@@ -31,15 +31,15 @@ impl<NID> UnwindSafe for Traffic<NID> {}
 impl<NID> RefUnwindSafe for Traffic<NID> {}
 
 impl<NID: NodeId> Traffic<NID> {
-    /// The counters for each node to which a connection was ever wanted.
+    /// The counters for each node that this node has ever tried to reach.
     pub fn list(&self) -> BTreeMap<NID, PeerTraffic> {
         let mut all = BTreeMap::new();
         all.extend(self.0.lock().iter().map(|(id, counters)| (*id, counters.read())));
         all
     }
 
-    /// The bytes of the messages that peers have sent to the [server](crate::RaftSlot::with_received), without their answers to
-    /// those of this node.
+    /// The bytes of the messages that peers have sent to the [server](crate::RaftSlot::with_received),
+    /// excluding their replies to this node's messages.
     pub fn received_bytes(&self) -> u64 {
         self.1.load(Ordering::Relaxed)
     }
@@ -69,7 +69,7 @@ pub struct PeerTraffic {
     pub control: LaneTraffic,
     /// Entries of the log.
     pub append: LaneTraffic,
-    /// Snapshots. [`SnapshotTransfers`](crate::SnapshotTransfers) says how far each one is.
+    /// Snapshots. [`SnapshotTransfers`](crate::SnapshotTransfers) reports the progress of each one.
     pub snapshot: LaneTraffic,
     /// How often the peer refused this node or one of its messages, by reason. After 16 reasons, all others
     /// are counted under `other reasons`.
@@ -96,7 +96,7 @@ pub struct LaneTraffic {
     pub answers: Distribution,
 }
 
-/// How often a value was how large. Each bucket counts the values up to a power of two.
+/// A histogram. Each bucket counts the values up to a power of two.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Distribution {
     counts: [u64; BUCKETS],
@@ -117,12 +117,11 @@ impl Distribution {
     /// The largest value of each bucket, and how many values are in it. The last bucket has no largest value,
     /// which is given as `u64::MAX`.
     pub fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
-        let largest = |bucket| if bucket == BUCKETS - 1 { u64::MAX } else { 1u64 << bucket };
-        self.counts.iter().enumerate().map(move |(bucket, count)| (largest(bucket), *count))
+        self.counts.iter().enumerate().map(|(bucket, count)| (upper_bound(bucket), *count))
     }
 
-    /// The largest value of the bucket that contains this part of all values, counted from the smallest: 0.5
-    /// gives the median, at most doubled. `None` if there were no values.
+    /// The upper bound of the bucket that contains the quantile `part`. For example, 0.5 gives the median,
+    /// overestimated by at most a factor of two. `None` if there were no values.
     pub fn quantile(&self, part: f64) -> Option<u64> {
         let wanted = (self.count() as f64 * part.clamp(0.0, 1.0)).ceil().max(1.0) as u64;
         let mut seen = 0;
@@ -131,6 +130,10 @@ impl Distribution {
             (seen >= wanted).then_some(largest)
         })
     }
+}
+
+fn upper_bound(bucket: usize) -> u64 {
+    if bucket == BUCKETS - 1 { u64::MAX } else { 1 << bucket }
 }
 
 /// A [`Distribution`] to which several tasks add values.
@@ -221,7 +224,7 @@ impl StreamCounters {
         self.answers.add_time(after);
     }
 
-    /// The connection has taken `bytes`, in which so many messages begin. The oldest one has waited since
+    /// Records a write of `bytes`, in which `messages` messages start. The oldest of them was queued at
     /// `oldest`.
     pub(crate) fn wrote(&self, bytes: usize, messages: u64, oldest: Option<Instant>) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The snapshots that a node sends and receives: their limits, and how far they are.
+//! The limits and progress of the snapshots that a node sends and receives.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-/// How often the log says how far a transfer is.
+/// How often the progress of a transfer is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// With a limited rate, a chunk is at most what may be sent in this time, so that other messages do not wait
 /// long for it.
@@ -31,8 +31,8 @@ const MIN_CHUNK_BYTES: u64 = 16 * 1024;
 pub struct SnapshotLimits {
     /// How many snapshots this node sends at the same time. Default 4, at least 1. Others wait.
     pub max_sending: usize,
-    /// How many snapshots this node receives at the same time. Default 4, at least 1. Other senders are told
-    /// to ask again later, before they open their snapshot.
+    /// How many snapshots this node receives at the same time. Default 4, at least 1. Other senders are asked
+    /// to retry later, before they open their snapshot.
     pub max_receiving: usize,
     /// How many bytes per second this node sends, for all its snapshots together. At least 64 KiB.
     /// The default, `None`, sends as fast as the link and the receiver allow.
@@ -40,8 +40,8 @@ pub struct SnapshotLimits {
     /// How long after a break the transfer of a snapshot can continue where it was. Default 5 minutes. The
     /// receiver keeps what it has for this long, and the sender tries for this long to reach it again.
     pub resume_within: Duration,
-    /// How many bytes of broken transfers a receiver keeps. Default 64 GiB. What does not fit is deleted at
-    /// once, and its transfer begins again.
+    /// How many bytes of interrupted transfers a receiver keeps. Default 64 GiB. What does not fit is deleted
+    /// immediately, and its transfer starts over.
     pub max_kept_bytes: u64,
 }
 
@@ -95,7 +95,7 @@ pub struct SnapshotTransfer {
     pub snapshot_id: String,
     /// How many bytes were sent or have arrived.
     pub bytes: u64,
-    /// The length of the snapshot in bytes. 0 if it is made while it is sent.
+    /// The length of the snapshot in bytes, or 0 if it is generated while it is sent.
     pub length: u64,
     /// How often the connection broke.
     pub breaks: u64,
@@ -109,7 +109,7 @@ pub struct SnapshotTransfer {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SnapshotTotals {
-    /// How many snapshots were sent whole, and taken by their receivers.
+    /// How many snapshots were sent completely and accepted by their receivers.
     pub sent: u64,
     /// How many snapshots were received whole.
     pub received: u64,
@@ -131,12 +131,11 @@ impl Default for SnapshotTransfers {
 }
 
 impl SnapshotTransfers {
-    /// No transfers yet, with these limits for all that will come.
+    /// Creates a tracker that applies `limits` to all transfers.
     pub fn new(limits: SnapshotLimits) -> Self {
-        let places = |max: usize| Arc::new(Semaphore::new(max.clamp(1, Semaphore::MAX_PERMITS)));
         Self(Arc::new(SharedTransfers {
-            sending: places(limits.max_sending),
-            receiving: places(limits.max_receiving),
+            sending: semaphore(limits.max_sending),
+            receiving: semaphore(limits.max_receiving),
             kept_bytes: AtomicU64::new(0),
             state: Mutex::default(),
             limits,
@@ -148,14 +147,13 @@ impl SnapshotTransfers {
         &self.0.limits
     }
 
-    /// The snapshots that are on their way now, oldest first.
+    /// The transfers in progress, oldest first.
     pub fn list(&self) -> Vec<SnapshotTransfer> {
         let state = self.0.state.lock();
-        let aged = |(transfer, begun): &(SnapshotTransfer, Instant)| SnapshotTransfer {
-            age: begun.elapsed(),
-            ..transfer.clone()
-        };
-        state.under_way.values().map(aged).collect()
+        let transfers = state.under_way.values();
+        transfers
+            .map(|(transfer, begun)| SnapshotTransfer { age: begun.elapsed(), ..transfer.clone() })
+            .collect()
     }
 
     /// The sums since the node was started.
@@ -168,7 +166,7 @@ impl SnapshotTransfers {
         self.0.sending.clone().acquire_owned().await.expect("these places are never closed")
     }
 
-    /// `None` if this node receives as many snapshots as it may.
+    /// Returns `None` if this node is at its limit of incoming snapshots.
     pub(crate) fn try_acquire_receive_permit(&self) -> Option<OwnedSemaphorePermit> {
         self.0.receiving.clone().try_acquire_owned().ok()
     }
@@ -176,8 +174,12 @@ impl SnapshotTransfers {
     /// Counts `bytes` of a broken transfer as kept, as long as the returned value exists. `None` if they do
     /// not fit.
     pub(crate) fn keep(&self, bytes: u64) -> Option<KeptBytes> {
-        let fits = |kept: u64| kept.checked_add(bytes).filter(|sum| *sum <= self.0.limits.max_kept_bytes);
-        self.0.kept_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).ok()?;
+        self.0
+            .kept_bytes
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |kept| {
+                kept.checked_add(bytes).filter(|sum| *sum <= self.0.limits.max_kept_bytes)
+            })
+            .ok()?;
         Some(KeptBytes { transfers: self.clone(), bytes })
     }
 
@@ -185,10 +187,11 @@ impl SnapshotTransfers {
         self.0.limits.max_bytes_per_second.map(|rate| rate.max(openraft_adapters::LOWEST_RATE))
     }
 
-    /// The size of chunks that suits the limit of the rate: at most `max_bytes`.
+    /// The chunk size that suits the rate limit, up to `max_bytes`.
     pub(crate) fn chunk_bytes(&self, max_bytes: u64) -> u64 {
-        let by_rate = |rate: u64| (rate / 1000 * CHUNK_TIME.as_millis() as u64).max(MIN_CHUNK_BYTES);
-        self.rate().map_or(max_bytes, |rate| by_rate(rate).min(max_bytes))
+        let Some(rate) = self.rate() else { return max_bytes };
+        let by_rate = rate / 1000 * CHUNK_TIME.as_millis() as u64;
+        by_rate.max(MIN_CHUNK_BYTES).min(max_bytes)
     }
 
     /// Waits until a chunk of `bytes` may be sent.
@@ -204,7 +207,7 @@ impl SnapshotTransfers {
         sleep_until(may_leave).await;
     }
 
-    /// A transfer begins.
+    /// Starts tracking a transfer.
     pub(crate) fn begin(
         &self,
         peer: impl ToString,
@@ -233,6 +236,10 @@ impl SnapshotTransfers {
     }
 }
 
+fn semaphore(permits: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(permits.clamp(1, Semaphore::MAX_PERMITS)))
+}
+
 /// What this node does with a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
@@ -253,7 +260,7 @@ impl Drop for KeptBytes {
     }
 }
 
-/// Notes how far one transfer is. If it is dropped before its end is noted, its task was ended.
+/// Tracks the progress of one transfer. If it is dropped without an outcome, its task was cancelled.
 #[derive(Debug)]
 pub(crate) struct Progress {
     transfers: SnapshotTransfers,
@@ -295,7 +302,7 @@ impl Progress {
         }
     }
 
-    /// The transfer does not continue.
+    /// Records that the transfer was abandoned.
     pub(crate) fn given_up(self, reason: &dyn fmt::Display) {
         self.end(reason);
     }
@@ -316,7 +323,11 @@ impl Progress {
         let Some((transfer, begun)) = state.under_way.remove(&self.number) else { return };
         let SnapshotTransfer { peer, group, snapshot_id, bytes, length, breaks, sends, .. } = transfer;
         let length = length.max(bytes);
-        *(if sends { &mut state.totals.sent } else { &mut state.totals.received }) += 1;
+        if sends {
+            state.totals.sent += 1;
+        } else {
+            state.totals.received += 1;
+        }
         drop(state);
         let message = if sends { "a snapshot was sent" } else { "a snapshot was received" };
         tracing::info!(

@@ -1,5 +1,5 @@
-//! `FairQueue`: the messages that wait for one connection. Its streams are served round-robin, so that one
-//! with much to send does not hold up the others.
+//! `FairQueue`: the send queue of one connection. Its streams are served round-robin, so that a busy stream
+//! does not hold up the others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, Waker};
@@ -8,13 +8,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How many bytes may wait before a stream must not add to those of others.
+/// Above this many queued bytes, messages are rejected if other streams also have messages queued.
 const FULL_BYTES: usize = 64 << 20;
 
 /// The pieces of one message, which are sent one after another.
 pub(crate) type Message = Vec<Bytes>;
 
-/// Refuses a message, because too much waits already. No part of the message is sent.
+/// The queue is too full for the message. No part of it is sent.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Full;
 
@@ -24,13 +24,13 @@ pub(crate) struct FairQueue(Mutex<QueueState>);
 
 #[derive(Debug, Default)]
 struct QueueState {
-    /// The messages of each stream, oldest first, and since when each one waits. A stream stays until it is
+    /// Each stream's messages, oldest first, with the time they were queued. A stream stays until it is
     /// forgotten.
     streams: BTreeMap<u64, VecDeque<(Instant, Message)>>,
     /// The streams that have messages; the first one is next.
     order: VecDeque<u64>,
     bytes: usize,
-    /// The connection, if it waits for a message.
+    /// Wakes the connection if it is waiting for a message.
     connection: Option<Waker>,
 }
 
@@ -43,7 +43,8 @@ impl FairQueue {
     /// then takes everything that has gathered.
     ///
     /// # Errors
-    /// If too much waits. A stream that waits alone is never refused, because its own window limits it.
+    /// If the queue is full. A stream that has the queue to itself is never rejected: its own window limits
+    /// it.
     pub(crate) fn push(&self, stream: u64, message: Message) -> Result<(), Full> {
         let mut waiting = self.0.lock();
         let bytes = size(&message);
@@ -73,7 +74,7 @@ impl FairQueue {
         }
     }
 
-    /// The next message, from the stream that is next, and since when it waits.
+    /// Takes the next stream's oldest message, with the time it was queued.
     pub(crate) fn pop(&self) -> Option<(Instant, Message)> {
         self.0.lock().pop()
     }

@@ -29,7 +29,7 @@ const JOINED_BYTES: usize = 32 * 1024;
 #[derive(Debug)]
 pub(crate) struct Piece {
     bytes: Bytes,
-    /// Since when a message waits, if it begins with this piece and is counted.
+    /// When the message was queued. Only set on the first piece of a message that counts as traffic.
     since: Option<Instant>,
 }
 
@@ -54,7 +54,7 @@ enum Queue {
         queue: Arc<FairQueue>,
         /// The rest of the message that is being sent.
         message: <Message as IntoIterator>::IntoIter,
-        /// Since when this message waits, if nothing of it was sent.
+        /// When this message was queued. Cleared once its first piece is taken.
         since: Option<Instant>,
     },
 }
@@ -67,13 +67,14 @@ impl Queue {
                 if let Some(bytes) = message.next() {
                     return Poll::Ready(Some(Piece { bytes, since: since.take() }));
                 }
-                let (begun, next) = ready!(queue.poll_pop(cx));
-                (*since, *message) = (Some(begun), next.into_iter());
+                let (queued_at, next) = ready!(queue.poll_pop(cx));
+                *since = Some(queued_at);
+                *message = next.into_iter();
             },
         }
     }
 
-    /// The next piece, if one waits now.
+    /// Returns the next piece if one is available without waiting.
     fn next_now(&mut self) -> Option<Piece> {
         match self {
             Self::Bounded(queue) => queue.try_recv().ok(),
@@ -81,8 +82,9 @@ impl Queue {
                 if let Some(bytes) = message.next() {
                     return Some(Piece { bytes, since: since.take() });
                 }
-                let (begun, next) = queue.pop()?;
-                (*since, *message) = (Some(begun), next.into_iter());
+                let (queued_at, next) = queue.pop()?;
+                *since = Some(queued_at);
+                *message = next.into_iter();
             },
         }
     }
@@ -127,13 +129,13 @@ impl FrameBody {
         if bytes.is_empty() { empty } else { empty.preceded_by(bytes) }
     }
 
-    /// The same body with `first` before everything else.
+    /// Makes the body send `first` before everything else.
     pub(crate) fn preceded_by(mut self, first: Bytes) -> Self {
         self.next = Some(first.into());
         self
     }
 
-    /// The same body, which counts what is sent.
+    /// Makes the body count what it sends in `counters`.
     pub(crate) fn counted(mut self, counters: Arc<Counters>, kind: StreamKind) -> Self {
         self.counters = Some((counters, kind));
         self
@@ -152,7 +154,8 @@ impl Body for FrameBody {
             return Poll::Ready(None);
         }
         if std::mem::take(&mut self.was_empty) && Tuning::JoinMessages.is_on() {
-            // The first message has woken this task. Those that other tasks are about to send go with it.
+            // The first message woke this task. Yield once, so that messages that other tasks are about to
+            // send share its write.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -168,7 +171,7 @@ impl Body for FrameBody {
             self.ended = true;
             return Poll::Ready(None);
         };
-        let mut messages = u64::from(oldest.is_some());
+        let mut messages = if oldest.is_some() { 1 } else { 0 };
         let mut joined: Option<BytesMut> = None;
         while joined.as_ref().map_or(first.len() < SMALL_PIECE_BYTES, |joined| joined.len() < JOINED_BYTES)
             && Tuning::JoinMessages.is_on()
@@ -179,7 +182,9 @@ impl Body for FrameBody {
                 break;
             }
             joined.get_or_insert_with(|| BytesMut::from(&first[..])).extend_from_slice(&piece.bytes);
-            messages += u64::from(piece.since.is_some());
+            if piece.since.is_some() {
+                messages += 1;
+            }
             oldest = oldest.or(piece.since);
         }
         let data = joined.map_or(first, BytesMut::freeze);
@@ -208,7 +213,7 @@ pub(crate) enum ReadFrameError {
 pub(crate) struct FrameReader {
     body: Incoming,
     decoder: FrameDecoder,
-    /// What has arrived and is not decoded yet.
+    /// Bytes that have arrived but are not decoded yet.
     input: Bytes,
 }
 
@@ -223,8 +228,7 @@ impl FrameReader {
         self.decoder.set_limit(limit);
     }
 
-    /// The next frame; `None` at the end of the stream. If the future is dropped before it completes, nothing
-    /// is lost.
+    /// Returns the next frame, or `None` at the end of the stream. This is cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, ReadFrameError> {
         loop {
             while !self.input.is_empty() {

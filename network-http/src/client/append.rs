@@ -1,5 +1,4 @@
-//! The stream of appends of one group to one peer: messages are sent without waiting for the answers, which
-//! come in the same order.
+//! One group's append stream to one peer. Messages are pipelined, and their replies arrive in the same order.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -20,10 +19,10 @@ use crate::wire::{self, StreamKind, WireError};
 ///
 /// Messages wait in memory until the connection takes them. The sender's window limits how many there are.
 ///
-/// The peer must answer each message in time: within the stream's deadline, plus the time that the message,
-/// and those of other groups on the same connection, take on the slowest line. The time to connect is
-/// included. It counts from the sending of the message, or from the last answer if that came later. If an
-/// answer is late, the stream breaks. If no other group got an answer either, the connection ends.
+/// The peer must answer each message within the stream's timeout, plus the time that the slowest supported
+/// link needs for it and for other groups' messages on the same connection. That includes the time to
+/// connect. The clock starts when the message is sent, or at the previous reply if that came later. A late
+/// reply breaks the stream, and also closes the connection if no other group got a reply either.
 pub(crate) struct AppendSender {
     pub(crate) peer: GroupRoute,
     within: Duration,
@@ -71,8 +70,8 @@ impl AppendSender {
         self.fail(error)
     }
 
-    /// Ready when the answer to the oldest message is late. To save work, an answer does not change the
-    /// timer. The timer is set again only when it has ended and the oldest message still has time.
+    /// Ready when the reply to the oldest message is overdue. To save work, replies do not reset the timer.
+    /// It is only set again if it fires while the oldest message still has time.
     fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(oldest) = self.waiting.front() else { return Poll::Pending };
         let deadline =
@@ -87,10 +86,11 @@ impl AppendSender {
         }
     }
 
-    /// The answer to the oldest message did not come in time.
+    /// Breaks the stream, because the reply to the oldest message is overdue.
     fn too_late(&mut self) -> NetworkError {
         let error = self.peer.timed_out(self.within);
-        if let (StreamState::Running(share), Some(oldest)) = (&self.state, self.waiting.front())
+        if let StreamState::Running(share) = &self.state
+            && let Some(oldest) = self.waiting.front()
             && !share.has_answered_since(oldest.sent)
         {
             self.peer.route.broke(StreamKind::Append, &error);
@@ -195,7 +195,7 @@ impl AppendSender {
         }
     }
 
-    /// The oldest message has its answer.
+    /// Records that the oldest message was answered.
     pub(crate) fn answered(&mut self) {
         let now = Instant::now();
         if let Some(Waiting { bytes, sent, .. }) = self.waiting.pop_front() {
@@ -206,7 +206,7 @@ impl AppendSender {
         self.last_reply = Some(now);
     }
 
-    /// The peer has sent something that it must not send.
+    /// Breaks the stream, because the peer violated the protocol.
     pub(crate) fn malformed(&mut self, reason: String) -> NetworkError {
         tracing::warn!(
             target = self.peer.route.name,

@@ -19,8 +19,8 @@ use crate::task;
 use crate::wire::StreamKind;
 use crate::wire::frame::Frame;
 
-/// What a stream gets: each answer, with the store that the peer stated in the handshake, or at the end why
-/// there are no more.
+/// What a stream receives: a reply with the store id from the peer's handshake, or the error that ended the
+/// connection.
 type Arrival = Result<(StoreId, Frame), NetworkError>;
 
 /// One connection for appends to a peer, which the streams of several groups share. It is closed when it is
@@ -29,14 +29,14 @@ pub(crate) struct AppendConnection {
     shared: Arc<ConnectionState>,
     next_id: AtomicU64,
     next_stream: AtomicU64,
-    /// Serves the connection, which ends with it.
+    /// Drives the connection. Dropping it closes the connection.
     task: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
 struct ConnectionState {
     /// The messages that are not sent yet.
     outbound: Arc<FairQueue>,
-    /// What the streams wait for, or why the connection has ended.
+    /// The replies that the streams are waiting for, or the error that ended the connection.
     expected: Mutex<Result<Expected, NetworkError>>,
 }
 
@@ -116,11 +116,11 @@ impl ConnectionShare {
     }
 
     /// Puts a message into the queue. `bytes` is its approximate size. Returns how many bytes of other
-    /// streams are on their way, and may have to be transferred first.
+    /// streams are in flight, and may have to be transferred first.
     ///
     /// # Errors
-    /// If too much waits already. If the connection has ended, [`answers`](ConnectionShare::answers) says
-    /// why.
+    /// If the queue is full. A closed connection is reported through [`answers`](ConnectionShare::answers)
+    /// instead.
     pub(super) fn send(&self, id: u64, bytes: u64, message: Message) -> Result<u64, Full> {
         let shared = &self.connection.shared;
         let others = match &mut *shared.expected.lock() {
@@ -157,7 +157,7 @@ impl Drop for ConnectionShare {
 }
 
 impl Expected {
-    /// Notes that a message is sent. Returns the bytes of other streams that have no answer yet.
+    /// Records that a message is being sent. Returns the unanswered bytes of other streams.
     fn expect(&mut self, id: u64, expecting: Expecting) -> u64 {
         let mut own_bytes = 0;
         if let Some(stream) = self.streams.get_mut(&expecting.stream) {
@@ -195,7 +195,7 @@ impl Expected {
 }
 
 impl ConnectionState {
-    /// Tells all streams that there will be no more answers, and why.
+    /// Notifies all streams that the connection has ended with `error`.
     fn end(&self, error: &NetworkError) {
         let ended = std::mem::replace(&mut *self.expected.lock(), Err(error.clone()));
         for stream in ended.into_iter().flat_map(|expected| expected.streams.into_values()) {
@@ -213,7 +213,9 @@ async fn run(route: Arc<Route>, shared: Arc<ConnectionState>) {
     let error = loop {
         match link.reader.next().await {
             Ok(Some(frame)) => {
-                if let Some(buffer) = link.small_buffer.take_if(|_| route.link_is_fast()) {
+                if route.link_is_fast()
+                    && let Some(buffer) = link.small_buffer.take()
+                {
                     buffer.enlarge();
                 }
                 match &mut *shared.expected.lock() {

@@ -1,12 +1,11 @@
-//! Settings for connections that carry much data, over lines that may be slow.
+//! Socket settings for connections that carry bulk data, over links that may be slow.
 //!
-//! On such a connection, an HTTP/2 ping waits behind the data, so a peer on a slow line would seem to be
-//! dead. So there are no pings here. Instead, the connection breaks if the peer's kernel acknowledges no data
-//! for some time.
+//! On such a connection, an HTTP/2 ping queues behind the data, so a peer on a slow link would appear dead.
+//! These connections therefore use no pings. Instead, they break if the peer's kernel acknowledges no data for
+//! some time.
 //!
-//! Data that this node's kernel has accepted fills the queues of a slow line, and delays heartbeats that are
-//! sent after it. So the kernel's send buffer is small at first, and becomes larger when an answer has shown
-//! that the line is fast.
+//! Data that the local kernel has accepted fills the queues of a slow link, and delays later heartbeats. So
+//! the kernel's send buffer starts small, and grows once a reply has shown that the link is fast.
 
 use std::io;
 use std::time::Duration;
@@ -18,37 +17,38 @@ use crate::tls::Connection;
 
 /// The size of the kernel's send buffer at first. Linux uses twice this value.
 const FIRST_BUFFER_BYTES: usize = 16 * 1024;
-/// Its size on a fast line.
+/// The size of the send buffer on a fast link.
 const FAST_BUFFER_BYTES: usize = 4 << 20;
-/// The buffer is limited only if a round trip takes no longer than this. A longer line is fast only if much
-/// data is on its way at the same time, and the kernel finds out how much.
+/// The buffer is limited only if a round trip takes no longer than this. A link with higher latency is fast
+/// only with a lot of data in flight, and the kernel works out how much.
 const MAX_SHORT_ROUND_TRIP: Duration = Duration::from_millis(5);
-/// From this speed on, a line counts as fast, in bytes per second.
+/// The throughput at which a link counts as fast.
 const FAST_BYTES_PER_SECOND: u64 = 1 << 20;
-/// Smaller messages do not show whether a line is fast.
+/// Smaller messages do not show whether a link is fast.
 const MIN_SAMPLE_BYTES: u64 = 16 * 1024;
 
-/// Whether a message of this size, answered after this time, shows that the line is fast.
+/// Whether a message of `bytes` that was answered after `time` shows that the link is fast.
 pub(super) fn is_fast(bytes: u64, time: Duration) -> bool {
     bytes >= MIN_SAMPLE_BYTES
         && u128::from(bytes) * 1_000_000 >= u128::from(FAST_BYTES_PER_SECOND) * time.as_micros()
 }
 
-/// The small send buffer of a connection. It stays small until the line is known to be fast.
+/// The small send buffer of a connection. It stays small until the link is known to be fast.
 pub(crate) struct SmallBuffer(Socket);
 
 impl SmallBuffer {
-    /// Makes the buffer larger, because the line is fast.
+    /// Enlarges the buffer. Call this once the link is known to be fast.
     pub(super) fn enlarge(self) {
         // If this fails, the connection still works with the small buffer.
         let _ = self.0.set_send_buffer_size(FAST_BUFFER_BYTES);
     }
 }
 
-/// Prepares a connection for entries or a snapshot. From now on, the connection breaks if the peer's kernel
-/// acknowledges nothing for `silence`. When it is closed, data that was not sent yet is dropped, so that it
-/// does not occupy the line. Returns the small send buffer, unless the line is too long for one. `round_trip`
-/// is what earlier connections have shown; to a node that joins there were none.
+/// Configures a connection for entries or a snapshot. It then breaks if the peer's kernel acknowledges nothing
+/// for `silence`, and closing it discards unsent data so that this does not occupy the link.
+///
+/// Returns the small send buffer, unless the link's latency is too high for one. `round_trip` was measured on
+/// earlier connections; a joining node has had none.
 pub(super) fn prepare(
     connection: &Connection,
     silence: Duration,

@@ -46,7 +46,7 @@ pub(crate) struct Link {
     pub(crate) reader: FrameReader,
     /// The store of the peer, as it stated in the handshake.
     pub(crate) peer_store: StoreId,
-    /// The newest version of a cluster that the peer understands.
+    /// The newest cluster version that the peer supports.
     pub(crate) known_version: ClusterVersion,
     /// Whether the peer can resume the transfer of a snapshot.
     pub(crate) resumes: bool,
@@ -63,7 +63,7 @@ pub fn innermost(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-/// The error if a connection was made, but the other side does not answer as a node does.
+/// The error for a connection that succeeded, but whose other side does not respond like a node.
 pub(crate) fn not_a_node(target: &str, error: &dyn std::error::Error) -> NetworkError {
     let cause = innermost(error);
     let reason =
@@ -71,8 +71,8 @@ pub(crate) fn not_a_node(target: &str, error: &dyn std::error::Error) -> Network
     NetworkError::unreachable_because(target, reason)
 }
 
-/// A request to `path` at `address`. Its header states the newest version of a cluster that this node
-/// understands, and `authorization` sends its token.
+/// Builds a request to `path` at `address`. Its headers carry the newest cluster version that this node
+/// supports, and the token in `authorization`.
 pub(crate) fn post<B>(
     target: &str,
     address: &str,
@@ -112,8 +112,7 @@ where
     }
 }
 
-/// Keeps a connection open. When this is dropped, the connection closes at once, even if a request has not
-/// ended.
+/// Keeps a connection open. Dropping it closes the connection immediately, even with requests in progress.
 pub(crate) struct OpenConnection(Tasks);
 
 impl Drop for OpenConnection {
@@ -125,7 +124,7 @@ impl Drop for OpenConnection {
 /// How a connection notices that its peer has gone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeepAlive {
-    /// The peer must answer regular pings of HTTP/2.
+    /// The peer must answer regular HTTP/2 pings.
     Pings,
     /// The peer's kernel must acknowledge data: see [`bulk`].
     Tcp,
@@ -180,7 +179,7 @@ pub(crate) struct Destination<'a> {
     pub(crate) target: &'a dyn Target,
     pub(crate) address: &'a str,
     pub(crate) kind: StreamKind,
-    /// About how long a message and its answer take, if the peer has answered before.
+    /// The approximate round-trip time, if the peer has answered before.
     pub(crate) round_trip: Option<Duration>,
     /// The header with this node's token, if it has one.
     pub(crate) authorization: Option<HeaderValue>,
@@ -238,7 +237,7 @@ pub(crate) async fn open_stream(
 }
 
 impl WireError {
-    /// The same for the caller that waits for the answer of `target`. It is counted as a refusal.
+    /// Converts an error that `target` sent into the caller's error, and counts it as a refusal.
     pub(crate) fn into_network_error(self, target: &str, counters: &Counters) -> NetworkError {
         match self {
             Self::Overloaded => {

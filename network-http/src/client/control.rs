@@ -22,7 +22,7 @@ use crate::wire::FIRST_GROUP;
 use crate::wire::frame::{self, Frame, Kind};
 use crate::wire::{self, StreamKind, WireError};
 
-/// The requests that wait for an answer, by their ids; or why there will be no more answers.
+/// The pending requests by id, or the error that ended the connection.
 type Waiting = Result<BTreeMap<u64, oneshot::Sender<Result<Frame, NetworkError>>>, NetworkError>;
 
 /// An open control connection.
@@ -43,8 +43,8 @@ struct ControlShared {
 }
 
 impl Control {
-    /// Begins to read answers from `link`, whose body sends what is put into `outbound`. `name` is that of
-    /// the peer.
+    /// Starts reading replies from `link`, whose request body sends what is put into `outbound`. `name` is the
+    /// peer's name.
     pub(crate) fn new(
         link: Link,
         outbound: mpsc::Sender<Piece>,
@@ -109,13 +109,13 @@ impl Control {
         Ok(answer)
     }
 
-    /// Ends the connection, because the peer sent something that it must not send.
+    /// Closes the connection, because the peer violated the protocol.
     pub(crate) fn close(&self, reason: &str) -> NetworkError {
         self.shared.close(reason)
     }
 }
 
-/// Removes a request from those that wait when its caller stops waiting.
+/// Removes a pending request when its caller stops waiting.
 struct RemoveOnDrop<'a> {
     shared: &'a ControlShared,
     id: u64,
@@ -130,7 +130,7 @@ impl Drop for RemoveOnDrop<'_> {
 }
 
 impl ControlShared {
-    /// Ends the connection, because the peer sent something that it must not send.
+    /// Closes the connection, because the peer violated the protocol.
     fn close(&self, reason: &str) -> NetworkError {
         tracing::warn!(target = self.name, reason, "closing the control connection");
         let error = NetworkError::unreachable_because(&self.name, reason);

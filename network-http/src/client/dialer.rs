@@ -1,4 +1,5 @@
-//! Opens connections to nodes: for this node's messages and orders, and for the clients of an application.
+//! Opens connections to nodes: for this node's messages and forwarded requests, and for an application's
+//! clients.
 
 use std::error::Error;
 use std::fmt;
@@ -24,8 +25,8 @@ use crate::tls::{Connection, DialError, Tls};
 /// How long [`Dialer::look_up`] waits. The system asks its second name server after five seconds.
 const SLOW_LOOKUP: Duration = Duration::from_secs(7);
 
-/// How many bytes may wait in the kernel without having been sent, on a connection for requests. So a write
-/// blocks while a slow line is busy, and each write that goes on shows that the other side still takes data.
+/// How many unsent bytes the kernel may buffer on a request connection. With this limit, writes block while a
+/// slow link is busy, and each completed write shows that the other side is still receiving.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES: u32 = 32 * 1024;
 
@@ -33,7 +34,7 @@ const UNSENT_BYTES: u32 = 32 * 1024;
 /// the scheme of a URI does not matter.
 ///
 /// An error means that nothing was sent: with TLS, a connection is returned only when the node has accepted
-/// the certificate of this program.
+/// the client's certificate.
 #[derive(Clone)]
 pub struct Dialer {
     lookups: Arc<Lookups>,
@@ -42,7 +43,8 @@ pub struct Dialer {
     handshake_within: Duration,
     /// Whether the connections will speak HTTP/2.
     http2: bool,
-    /// The program that has made this value, if it is simulated. Its client may be used outside of it.
+    /// The simulated process that created this dialer, if any. Its client may be used from outside that
+    /// process.
     program: Option<Arc<dyn Simulated>>,
 }
 
@@ -53,9 +55,9 @@ impl fmt::Debug for Dialer {
 }
 
 impl Dialer {
-    /// Connects as `tls` says, or in plain text. The lookup of a name, each attempt to connect and the TLS
-    /// handshake may each take as long as `within`. A lookup that takes longer goes on, and its answer serves
-    /// a later connection.
+    /// Creates a dialer that uses `tls`, or plain text without it. The name lookup, each connection attempt
+    /// and the TLS handshake may each take up to `within`. A slower lookup continues in the background, and a
+    /// later connection uses its result.
     pub fn new(tls: Option<Tls>, within: Duration) -> Self {
         Self {
             lookups: Arc::new(Lookups::new(Arc::new(Dns))),
@@ -67,14 +69,14 @@ impl Dialer {
         }
     }
 
-    /// Sets who finds the socket addresses of a node. By default, this is the name service of the system.
+    /// Sets the resolver for node addresses. The default is the system's name service.
     #[must_use]
     pub fn with_resolver(self, resolver: Arc<dyn Resolver>) -> Self {
         Self { lookups: Arc::new(Lookups::new(resolver)), ..self }
     }
 
-    /// Says that the connections will speak HTTP/2. The TLS handshake then offers it (ALPN), as proxies
-    /// require.
+    /// Declares that the connections will use HTTP/2. The TLS handshake then offers it through ALPN, which
+    /// proxies require.
     #[must_use]
     pub fn for_http2(self) -> Self {
         Self { http2: true, ..self }
@@ -84,14 +86,14 @@ impl Dialer {
         Self { tls: Some(tls), ..self }
     }
 
-    /// Sets another limit for the TLS handshake.
+    /// Sets a separate timeout for the TLS handshake.
     pub(crate) fn with_handshake_within(self, handshake_within: Duration) -> Self {
         Self { handshake_within, ..self }
     }
 
-    /// Waits until the name in `address` has been looked up once, for seven seconds at most. Call it before a
-    /// connection that is not tried again, so that a slow name service does not make it fail. If the lookup
-    /// fails, the connection says why.
+    /// Waits up to seven seconds until the name in `address` has been resolved once. Call it before a
+    /// connection that will not be retried, so that a slow name service does not make it fail. If the lookup
+    /// fails, the connection attempt reports the error.
     pub async fn look_up(&self, address: &str) {
         if !self.lookups.knows(address) {
             let _ = self.lookups.resolve(address, SLOW_LOOKUP).await;
@@ -101,7 +103,7 @@ impl Dialer {
     /// Connects to `address`, as `host:port`.
     ///
     /// # Errors
-    /// If there is no connection. The text says why.
+    /// If no connection could be established.
     pub async fn connect(&self, address: &str) -> Result<Connection, Box<dyn Error + Send + Sync>> {
         let connection = self.dial(address).await.map_err(NoConnection)?;
         // If this fails, the connection still works.
@@ -112,9 +114,10 @@ impl Dialer {
         Ok(connection)
     }
 
-    /// The same. The error is the reason, as a sentence for an operator.
+    /// Like [`connect`](Self::connect), but leaves the socket's settings alone. The error is a message for an
+    /// operator.
     pub(crate) fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Connection, String>> {
-        // In a box, so that lookup and TLS are compiled here, and not in each package that connects.
+        // Boxed, so that the lookup and TLS are compiled here rather than in every crate that connects.
         self.resolve_and_connect(address).boxed()
     }
 
@@ -133,8 +136,8 @@ impl Dialer {
     }
 }
 
-/// Connects to the first of `addresses` that accepts a connection, and says how long that took. Each attempt
-/// may take as long as `within`.
+/// Connects to the first of `addresses` that accepts, and also returns how long that took. Each attempt may
+/// take up to `within`.
 async fn tcp(
     program: Option<&dyn Simulated>,
     addresses: &[SocketAddr],
@@ -176,7 +179,7 @@ impl Service<Uri> for Dialer {
     }
 }
 
-/// There is no connection, and why.
+/// The reason why no connection could be established.
 #[derive(Debug)]
 struct NoConnection(String);
 

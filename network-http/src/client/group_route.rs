@@ -13,7 +13,7 @@ use super::outage::Acceptance;
 use super::route::Route;
 use crate::wire::frame::{Frame, Kind};
 
-/// The route that all groups share, with what belongs to one of them. Clones are the same handle.
+/// The route that all groups share, plus one group's own state. Clones share both.
 #[derive(Clone)]
 pub(crate) struct GroupRoute {
     pub(crate) route: Arc<Route>,

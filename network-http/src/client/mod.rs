@@ -8,7 +8,7 @@
 //! - `route`: the address and the connections of one node. `target`: who that node is. `group_route`: one
 //!   group's use of it.
 //! - `shared`: what all routes share.
-//! - `dialer`: opens connections, here and for other clients of nodes. `resolver`: finds the socket addresses
+//! - `dialer`: opens connections, also for other clients of nodes. `resolver`: finds the socket addresses
 //!   for it.
 //! - `connect`: does the handshake on a new connection.
 //! - `bulk`: settings for connections that carry much data.
@@ -16,7 +16,7 @@
 //! - `control`: the connection for votes and heartbeats.
 //! - `append_connection`: a connection for the appends of several groups. `append`: the stream of one group
 //!   on it.
-//! - `plain`: requests on a connection of their own, to form or to join a cluster or for entries of a log.
+//! - `plain`: one-off requests on their own connection, such as to bootstrap or join a cluster, or for repair.
 //! - `snapshot`: a connection for one snapshot. `sent`: how much of a snapshot was sent.
 
 mod append;
@@ -110,7 +110,8 @@ impl<C: RaftTypeConfig> NetworkState<C> {
             return route;
         }
         routes.retain(|_, route| route.strong_count() > 0);
-        let (identity, other_addresses) = (self.identity.clone(), self.other_addresses.clone());
+        let identity = self.identity.clone();
+        let other_addresses = self.other_addresses.clone();
         let route = Route::new(
             self.client.clone(),
             Box::new(TargetNode { node_id: target, identity, other_addresses }),
@@ -131,12 +132,12 @@ type Routes<NID> = LiteMap<(NID, String), Weak<Route>>;
 
 /// The network over HTTP/2, for the core. Clones are handles to the same network.
 ///
-/// Each value belongs to one group, at first to the group 0, which is the only one of most nodes.
+/// Each value belongs to one group, initially group 0, which is the only group on most nodes.
 /// [`for_group`](RaftNetworkFactory::for_group) returns the same network for another group. All groups share
 /// the connections to each node.
 ///
 /// At every handshake, this node's identity is read from the identity store. So the network can be created
-/// before the cluster is formed. It must be used within a tokio runtime with I/O and time.
+/// before the cluster is bootstrapped. It must be used within a tokio runtime with I/O and time enabled.
 pub struct HttpNetwork<C: RaftTypeConfig> {
     shared: Arc<NetworkState<C>>,
     group: u64,
@@ -184,28 +185,27 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         Self { shared: Arc::new(shared), group: FIRST_GROUP }
     }
 
-    /// Connects to other nodes as `tls` says, from the next connection on.
+    /// Uses `tls` for all new connections to other nodes.
     #[must_use]
     pub fn with_tls(self, tls: Tls) -> Self {
         self.change_dialer(|dialer| dialer.with_tls(tls))
     }
 
-    /// Sends the first of `tokens` with every request and stream, from the next one on.
+    /// Sends the first of `tokens` with all new requests and streams.
     #[must_use]
     pub fn with_tokens(self, tokens: TokenSet) -> Self {
         *self.shared.client.tokens.lock() = Some(tokens);
         self
     }
 
-    /// Sets who finds the socket addresses of other nodes, from the next connection on. By default, this is
-    /// the name service of the system.
+    /// Sets the resolver for the addresses of other nodes, for all new connections. The default is the
+    /// system's name service.
     #[must_use]
     pub fn with_resolver(self, resolver: Arc<dyn Resolver>) -> Self {
         self.change_dialer(|dialer| dialer.with_resolver(resolver))
     }
 
-    /// Connects by `dialer`, from the next connection on. Networks with clones of one dialer share the
-    /// answers of its resolver.
+    /// Uses `dialer` for all new connections. Networks that use clones of one dialer share its cached lookups.
     #[must_use]
     pub fn with_dialer(self, dialer: Dialer) -> Self {
         self.change_dialer(|_| dialer)
@@ -217,22 +217,23 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         self
     }
 
-    /// Opens connections to other nodes in the same way as this network, for other requests of the program.
+    /// Returns a dialer that connects to other nodes like this network does, for the application's own
+    /// requests.
     pub fn dialer(&self) -> Dialer {
         self.shared.client.dialer()
     }
 
-    /// Sends snapshots within the limits of `transfers`, from the next one on.
+    /// Applies the limits of `transfers` to all new outgoing snapshots.
     #[must_use]
     pub fn with_transfers(self, transfers: SnapshotTransfers) -> Self {
         *self.shared.client.transfers.lock() = transfers;
         self
     }
 
-    /// Sets other addresses for these nodes, which an operator has given. They are tried if a node does not
-    /// answer at the address that the core knows, for example because all nodes have moved at the same time.
-    /// After this call, so is the last address at which a node has answered. The handshake checks, as always, that the right
-    /// node answers.
+    /// Sets fallback addresses for these nodes, as given by an operator. They are tried if a node does not
+    /// answer at the address that the core knows, for example because all nodes moved at the same time. After
+    /// this call, the last address at which a node answered is also a fallback. As always, the handshake
+    /// checks that the right node answers.
     pub fn look_also_at<'a>(&self, nodes: impl IntoIterator<Item = (&'a C::NodeId, &'a C::Node)>) {
         let mut addresses = LiteMap::new();
         for (id, node) in nodes {
@@ -273,7 +274,8 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         }
     }
 
-    /// Asks a node of this cluster about a group: `target`, or without it any node that has this address.
+    /// Sends a request about a group to `target`, or if that is `None`, to whichever node of this cluster has
+    /// the address.
     async fn ask_in_cluster(
         &self,
         target: Option<C::NodeId>,
@@ -286,8 +288,8 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         self.ask((GROUP_PATH, "group"), &name, &address, request, Some(meant)).await
     }
 
-    /// Sends a plain request to form or to join a cluster, or to change a group of it (`what`). The latter
-    /// names the node that is `meant`, and its connection is kept for the next one.
+    /// Sends a plain request to `path`. `what` describes it in errors. Group requests name their recipient in
+    /// `meant`, and their connection is kept for reuse.
     async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         (path, what): (&'static str, &str),

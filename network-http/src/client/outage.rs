@@ -1,4 +1,4 @@
-//! Decides when to try again to reach a peer, and what to log: one line when the peer cannot be reached, and
+//! Decides when to retry an unreachable peer, and what to log: one line when the peer becomes unreachable, and
 //! one when it is back.
 
 use std::collections::BTreeMap;
@@ -30,18 +30,18 @@ pub(crate) struct Outage {
 struct OutageState {
     /// The longest pause after the next failure.
     backoff: Backoff,
-    /// Until when there is no new attempt, and the error that callers get until then.
+    /// When the next attempt is allowed, and the error that callers get until then.
     pause: Option<(Instant, NetworkError)>,
     /// How early [`Outage::retry_soon`] may end the pause; `None` unless it follows a failure to connect.
     earliest_retry: Option<Instant>,
-    /// The refusal that was logged last in the present outage; empty if only a failure to connect was logged.
-    /// `None`: there is no outage.
+    /// The refusal last logged during the current outage, or empty if only a connection failure was logged.
+    /// `None` if there is no outage.
     reported: Option<String>,
     /// Why the last attempt to connect failed; `None` if it succeeded.
     trouble: Option<NetworkError>,
     /// The groups whose messages the peer rejects, although it is connected, with the reasons.
     rejected: BTreeMap<u64, NetworkError>,
-    /// Makes the pauses random, so that many nodes do not try to reach a returning peer at the same moment.
+    /// Adds jitter to the pauses, so that many nodes do not reconnect to a returning peer at the same moment.
     rng: SmallRng,
 }
 
@@ -75,11 +75,13 @@ impl Outage {
         }
     }
 
-    /// A caller waits for the peer: the pause after a failure to connect becomes the shortest one. That counts
-    /// from the failure, so many calls cause no more attempts than one for each shortest pause.
+    /// Shortens the pause after a connection failure to the minimum, because a caller is waiting for the peer.
+    /// The pause counts from the failure, so any number of calls causes at most one attempt per minimum pause.
     pub(crate) fn retry_soon(&self) {
         let mut state = self.state.lock();
-        if let (Some(earliest), Some((until, _))) = (state.earliest_retry, &mut state.pause) {
+        if let Some(earliest) = state.earliest_retry
+            && let Some((until, _)) = &mut state.pause
+        {
             *until = earliest.min(*until);
         }
     }
@@ -102,7 +104,7 @@ impl Outage {
         self.round_trip.fetch_min(time.as_micros().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// The approximate time for a message and its answer; `None` if the peer has not answered yet.
+    /// The approximate round-trip time, or `None` if the peer has not answered yet.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         let micros = self.round_trip.load(Ordering::Relaxed);
         (micros < u64::MAX).then(|| Duration::from_micros(micros))
@@ -146,7 +148,7 @@ impl Outage {
         state.trouble.clone().or_else(|| state.rejected.values().next().cloned())
     }
 
-    /// Like [`trouble`](Self::trouble), without what the peer rejects in other groups than this one.
+    /// Like [`trouble`](Self::trouble), but ignores rejections in other groups.
     pub(crate) fn trouble_of(&self, group: u64) -> Option<NetworkError> {
         let state = self.state.lock();
         state.trouble.clone().or_else(|| state.rejected.get(&group).cloned())
@@ -168,8 +170,8 @@ impl Outage {
         }
     }
 
-    /// An open connection has broken. There is a short pause before the next attempt: otherwise a peer that
-    /// accepts every connection and then breaks it would be tried again without end.
+    /// Records that an open connection broke. The next attempt waits briefly: otherwise a peer that accepts
+    /// every connection and then breaks it would be retried in a tight loop.
     pub(crate) fn broke(&self, now: Instant, error: &NetworkError) {
         let mut state = self.state.lock();
         let pause = self.min.mul_f64(state.rng.random_range(0.5..=1.0));
@@ -190,8 +192,8 @@ pub(crate) struct Acceptance {
 }
 
 impl Drop for Acceptance {
-    /// This node sends the replica nothing more, for example because it has left the group. Nothing else
-    /// would end the rejection.
+    /// Clears the rejection, which nothing else would do once this node stops sending to the replica, for
+    /// example because that has left the group.
     fn drop(&mut self) {
         if *self.rejecting.get_mut() {
             self.outage.state.lock().rejected.remove(&self.group);

@@ -38,7 +38,7 @@ pub(super) struct Peer<C: RaftTypeConfig> {
 /// Decodes an answer for `group`, which has come on a connection to `peer`.
 ///
 /// # Errors
-/// If it does not decode, or if the sender that it names (`from`) is another one.
+/// If it does not decode, or if the sender that it names (`from`) is not `peer`.
 fn decode_answer<NID: NodeId, A: DeserializeOwned>(
     frame: &Frame,
     peer: Replica<NID>,
@@ -67,14 +67,15 @@ impl<C: RaftTypeConfig> Peer<C> {
         decode_answer(&frame, peer, self.to.group, from).map_err(|reason| control.close(&reason))
     }
 
-    /// Asks the peer for what is damaged here.
+    /// Asks the peer for a copy of data that is corrupt on this node.
     async fn ask_for<T>(
         &self,
         wanted: Wanted<C::NodeId>,
         within: Duration,
         decode: fn(&Bytes) -> Decoded<T>,
     ) -> Result<T, NetworkError> {
-        let (route, hello) = (&self.to.route, Hello::new(self.identity.identity(), self.node_id));
+        let route = &self.to.route;
+        let hello = Hello::new(self.identity.identity(), self.node_id);
         let request = wire::to_payload(&RepairRequest { hello, group: self.to.group, wanted });
         let answer = route.ask_for_repair(request, within).await?;
         let answer = decode(&answer).map_err(|error| {
@@ -89,7 +90,8 @@ impl<C: RaftTypeConfig> Peer<C> {
 
     /// Sends a snapshot on a connection on which the peer has agreed to take one.
     fn send_snapshot(&self, connection: snapshot::Connection) -> SendSnapshot<C> {
-        let (node_id, group) = (self.node_id, self.to.group);
+        let node_id = self.node_id;
+        let group = self.to.group;
         Box::new(move |header: SnapshotHeaderOf<C>, source: Box<dyn SnapshotSource>| {
             let description = wire::to_payload(&(&header, source.len()));
             let outgoing = Outgoing { snapshot_id: header.meta.name().to_owned(), description, source };
@@ -225,7 +227,8 @@ struct HttpAppendStream<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> AppendStream<C> for HttpAppendStream<C> {
     fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), NetworkError> {
         let id = self.sender.next_id()?;
-        let (group, limit) = (self.sender.peer.group, self.sender.peer.route.options().max_append_bytes);
+        let group = self.sender.peer.group;
+        let limit = self.sender.peer.route.options().max_append_bytes;
         match wire::append_to_frame(group, id, &request, limit) {
             Ok(message) => self.sender.send(id, request.entries.weight(), message),
             Err(size) => Err(self.sender.too_large(size, limit)),
@@ -234,7 +237,8 @@ impl<C: RaftTypeConfig> AppendStream<C> for HttpAppendStream<C> {
 
     fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<AppendReply<C::NodeId>, NetworkError>> {
         let (store_id, frame) = ready!(self.sender.poll_answer(context))?;
-        let (peer, group) = (Replica { node_id: self.node_id, store_id }, self.sender.peer.group);
+        let peer = Replica { node_id: self.node_id, store_id };
+        let group = self.sender.peer.group;
         let reply = decode_answer(&frame, peer, group, |reply: &AppendReply<C::NodeId>| reply.from)
             .map_err(|reason| self.sender.malformed(reason))?;
         match &reply.result {

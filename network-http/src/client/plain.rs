@@ -24,7 +24,7 @@ pub(super) struct PlainRequest<'a> {
     pub(super) target: &'a str,
     pub(super) address: &'a str,
     pub(super) body: Vec<u8>,
-    /// The most bytes of the answer.
+    /// The size limit for the response, in bytes.
     pub(super) max_answer: usize,
     /// The node that must answer, if the body does not name it.
     pub(super) meant: Option<NodeName>,
@@ -32,15 +32,15 @@ pub(super) struct PlainRequest<'a> {
     pub(super) authorization: Option<HeaderValue>,
 }
 
-/// A connection on which no request waits.
+/// A connection with no request in progress.
 struct IdleConnection {
     sender: http2::SendRequest<Full<Bytes>>,
     /// Keeps it open.
     _connection: OpenConnection,
 }
 
-/// At most one connection to each address, for the next request. A request has its connection for itself, and
-/// gives it back only after an answer: after a failure, the next request opens another one.
+/// A pool of at most one idle connection per address. A request uses its connection exclusively, and returns
+/// it only after a successful response. After a failure, the next request opens a new one.
 #[derive(Default)]
 pub(super) struct Connections(Mutex<BTreeMap<String, IdleConnection>>);
 
@@ -72,7 +72,8 @@ impl PlainRequest<'_> {
         within: Duration,
         connections: Option<&Connections>,
     ) -> Result<Bytes, NetworkError> {
-        let (target, address) = (self.target, self.address);
+        let target = self.target;
+        let address = self.address;
         let mut open = match connections.and_then(|connections| connections.take(address)) {
             Some(idle) => idle,
             None => {
@@ -90,7 +91,9 @@ impl PlainRequest<'_> {
                 );
                 Err(NetworkError::unreachable_because(target, reason))
             });
-        if let (Ok(_), Some(connections)) = (&answer, connections) {
+        if answer.is_ok()
+            && let Some(connections) = connections
+        {
             connections.give_back(address, open);
         }
         answer

@@ -23,15 +23,16 @@ pub trait Resolver: Send + Sync + 'static {
     /// Returns the socket addresses for `address`, which has the form `host:port` and comes from the
     /// membership. A connection is tried to each of them, in this order.
     ///
-    /// The call may take up to a minute. It goes on when the connection that needed it has given up, and its
-    /// answer serves the next one.
+    /// The call may take up to a minute. It continues after the connection attempt that needed it has given
+    /// up, and the next attempt uses its result.
     ///
     /// # Errors
-    /// If there is no answer. The addresses of the last answer are used then, if there was one.
+    /// If the lookup fails. The last successful result is then used, if there is one.
     async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>>;
 }
 
-/// Asks the name service of the system. A question that hangs does not keep the program from ending.
+/// Resolves names through the system's name service. A hanging lookup does not prevent the process from
+/// exiting.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Dns;
 
@@ -49,8 +50,8 @@ impl Resolver for Dns {
     }
 }
 
-/// Runs a call that cannot be cancelled on a thread of its own. A runtime that ends would wait for one of its
-/// blocking threads.
+/// Runs an uncancellable call on its own thread. A runtime that shuts down would wait for it if it ran on one
+/// of the runtime's blocking threads.
 async fn detached<T: Send + 'static>(call: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let (answer, answered) = oneshot::channel();
     std::thread::Builder::new().name("lookup".to_owned()).spawn(move || drop(answer.send(call())))?;
@@ -67,19 +68,18 @@ impl Resolver for BTreeMap<String, SocketAddr> {
     }
 }
 
-/// How long an answer is used without asking again. It saves questions when several connections to a node are
-/// opened one after the other.
+/// How long a result is reused. This saves lookups when several connections to a node are opened in a row.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// Answers that are older than this are forgotten when there are more than [`EVICTION_THRESHOLD`].
+/// Results older than this are evicted once the cache has [`EVICTION_THRESHOLD`] entries.
 const EVICTION_AGE: Duration = Duration::from_secs(3600);
 const EVICTION_THRESHOLD: usize = 1024;
 
-/// When a lookup is given up, so that another one can begin. With three dead name servers, the system needs
-/// half of this.
+/// When a lookup is abandoned so that another can start. With three dead name servers, the system needs half
+/// of this.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs one lookup at a time for each address, to its end, and remembers the answers.
+/// Runs at most one lookup per address at a time, always to completion, and caches the results.
 pub(crate) struct Lookups {
     resolver: Arc<dyn Resolver>,
     cache: Arc<Mutex<LookupCache>>,
@@ -101,7 +101,7 @@ struct Resolved {
 #[derive(Clone)]
 struct Lookup {
     begun: Instant,
-    /// The addresses, or why there are none; `None` until it has ended.
+    /// The addresses or the error. `None` while the lookup is running.
     result: watch::Receiver<Option<Result<Vec<SocketAddr>, String>>>,
 }
 
@@ -145,7 +145,7 @@ impl Lookups {
         ))
     }
 
-    /// The lookup that runs for `address`, or a new one.
+    /// Returns the running lookup for `address`, or starts one.
     fn lookup(&self, cache: &mut LookupCache, address: &str) -> Lookup {
         // A task that has panicked, or whose runtime has ended, has left its entry behind.
         if let Some(lookup) = cache.running.get(address).filter(|lookup| lookup.result.has_changed().is_ok())
@@ -155,7 +155,9 @@ impl Lookups {
         let (report, result) = watch::channel(None);
         let lookup = Lookup { begun: Instant::now(), result };
         cache.running.insert(address.to_owned(), lookup.clone());
-        let (resolver, cache, address) = (self.resolver.clone(), self.cache.clone(), address.to_owned());
+        let resolver = self.resolver.clone();
+        let cache = self.cache.clone();
+        let address = address.to_owned();
         task::spawn(async move {
             let result = match timeout(LOOKUP_TIMEOUT, resolver.resolve(&address)).await {
                 Ok(Ok(found)) if found.is_empty() => Err("it has no address".to_owned()),
@@ -168,12 +170,12 @@ impl Lookups {
         lookup
     }
 
-    /// Whether `address` needs no lookup, or one has answered.
+    /// Whether `address` needs no lookup, or has been resolved before.
     pub(crate) fn knows(&self, address: &str) -> bool {
         address.parse::<SocketAddr>().is_ok() || self.cache.lock().answers.contains_key(address)
     }
 
-    /// No connection to `address` came about: the next attempt asks the resolver again.
+    /// Records that connecting to `address` failed, so that the next attempt asks the resolver again.
     pub(crate) fn failed(&self, address: &str) {
         if let Some(answer) = self.cache.lock().answers.get_mut(address) {
             answer.failed = true;

@@ -57,13 +57,13 @@ pub(crate) struct Route {
     /// The connections for appends. They close when no stream uses them.
     appends: [Mutex<Weak<AppendConnection>>; APPEND_CONNECTIONS],
     link_is_fast: AtomicBool,
-    /// The newest version of a cluster that the peer has shown to understand; 0 before it has answered.
+    /// The newest cluster version that the peer supports, or 0 before it has answered.
     known_version: AtomicU16,
 }
 
 impl Route {
-    /// The route to `target`, whose id is shown as `node_id`. The pauses between attempts are drawn from
-    /// `own_store`.
+    /// Creates the route to `target`, whose id is displayed as `node_id`. `own_store` seeds the jitter of the
+    /// pauses between attempts.
     pub(crate) fn new(
         shared: Arc<SharedClient>,
         target: Box<dyn Target>,
@@ -100,7 +100,7 @@ impl Route {
         self.shared.transfers.lock().clone()
     }
 
-    /// Opens a stream on a new connection, and notes whether this succeeded.
+    /// Opens a stream on a new connection, and records whether that succeeded.
     pub(crate) async fn open(&self, kind: StreamKind, body: FrameBody) -> Result<Link, NetworkError> {
         self.outage.gate(Instant::now())?;
         let counters = self.counters.of_kind(kind);
@@ -140,7 +140,7 @@ impl Route {
         if result.is_ok() {
             self.target.record_working_address(address);
         }
-        *self.next_address.lock() = used + usize::from(result.is_err());
+        *self.next_address.lock() = if result.is_ok() { used } else { used + 1 };
         result
     }
 
@@ -170,7 +170,7 @@ impl Route {
         Ok(link)
     }
 
-    /// Sends an encoded request for what is damaged here, and returns the answer.
+    /// Sends an encoded repair request, and returns the response.
     pub(crate) fn ask_for_repair(
         &self,
         body: Vec<u8>,
@@ -255,7 +255,7 @@ impl Route {
         Ok(connection)
     }
 
-    /// The version of the cluster.
+    /// The cluster version.
     #[cfg(feature = "next-release")]
     pub(crate) fn version(&self) -> ClusterVersion {
         self.shared.version()
@@ -266,18 +266,18 @@ impl Route {
         (known > 0).then_some(ClusterVersion(known))
     }
 
-    /// Whether the peer's program, when it last shook hands, knew the version that the cluster has now. If
-    /// not, only a new handshake can show that there is a newer program.
+    /// Whether the peer supported the current cluster version at its last handshake. If not, only a new
+    /// handshake can show that it has been upgraded.
     fn supports_cluster_version(&self) -> bool {
         self.known_version().is_none_or(|known| known >= self.shared.version())
     }
 
-    /// Whether an answer has shown that the line to the peer is fast.
+    /// Whether a reply has shown that the link to the peer is fast.
     pub(crate) fn link_is_fast(&self) -> bool {
         self.link_is_fast.load(Ordering::Relaxed)
     }
 
-    /// An answer came `after` this time to a message of this size.
+    /// Records that a message of `bytes` was answered `after` this long.
     pub(crate) fn answered(&self, bytes: u64, after: Duration) {
         if bulk::is_fast(bytes, after) {
             self.link_is_fast.store(true, Ordering::Relaxed);

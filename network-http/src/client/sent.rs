@@ -9,10 +9,10 @@ use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
 
 /// About how many bytes may be sent but not yet received: those in buffers and in the peer's default window.
 pub(super) const WINDOW_BYTES: u64 = 8 << 20;
-/// For how many chunks the checksum before them is remembered. The chunks that were sent and have not arrived
-/// are usually fewer.
+/// For how many recent chunks the running checksum is remembered. Usually fewer chunks than this are in
+/// flight.
 const MARKS_MAX: usize = 256;
-/// How much is read at once if a checksum is not remembered.
+/// The size of each read when a checksum must be recomputed.
 const READ_BYTES: usize = 1 << 20;
 
 /// A snapshot, and how much of it was sent.
@@ -22,7 +22,7 @@ pub(super) struct SentPart<'a> {
     hasher: crc32fast::Hasher,
     /// Offsets where chunks began, with the checksum of everything before them.
     marks: VecDeque<(u64, crc32fast::Hasher)>,
-    /// How much the receiver has said to have. `None` before it has said anything.
+    /// How many bytes the receiver has reported. `None` before its first report.
     arrived: Option<u64>,
     stalls: u32,
 }
@@ -48,7 +48,7 @@ impl<'a> SentPart<'a> {
         self.offset
     }
 
-    /// How often in a row the transfer continued without any more bytes at the receiver.
+    /// How many times in a row the transfer resumed without any progress at the receiver.
     pub(super) fn stalls(&self) -> u32 {
         self.stalls
     }
@@ -58,12 +58,13 @@ impl<'a> SentPart<'a> {
         self.hasher.clone().finalize()
     }
 
-    /// The receiver has had all that was sent. If it has nothing when the transfer continues, nothing is sent again.
+    /// Records that the receiver got everything that was sent. If it reports zero bytes when the transfer
+    /// resumes, nothing is sent again.
     pub(super) fn record_fully_received(&mut self) {
         self.arrived = Some(self.offset);
     }
 
-    /// The receiver has stored more.
+    /// Notifies the source that the receiver has stored more.
     pub(super) fn note_progress(&self) {
         self.source.note_progress();
     }
@@ -73,7 +74,8 @@ impl<'a> SentPart<'a> {
     /// # Errors
     /// Why the snapshot cannot be read.
     pub(super) async fn read(&mut self, max_bytes: usize) -> Result<Option<Bytes>, String> {
-        let (offset, length) = (self.offset, self.source.len());
+        let offset = self.offset;
+        let length = self.source.len();
         if offset >= length {
             return Ok(None);
         }
@@ -100,7 +102,7 @@ impl<'a> SentPart<'a> {
     /// # Errors
     /// Why the transfer cannot continue.
     pub(super) async fn resume(&mut self, bytes: u64) -> Result<u32, String> {
-        // More was sent than can be on its way.
+        // If more was sent than can be in flight, the receiver must have got some of it.
         let had_some =
             self.arrived > Some(0) || self.offset > WINDOW_BYTES + u64::from(MAX_SNAPSHOT_CHUNK_BYTES);
         if bytes == 0 && had_some {
@@ -114,10 +116,9 @@ impl<'a> SentPart<'a> {
             _ => 0,
         };
         if bytes != self.offset {
-            match self.marks.iter().find(|(offset, _)| *offset == bytes) {
-                Some((_, hasher)) => (self.offset, self.hasher) = (bytes, hasher.clone()),
-                None => (self.offset, self.hasher) = (0, crc32fast::Hasher::new()),
-            }
+            let mark = self.marks.iter().find(|(offset, _)| *offset == bytes);
+            // Without a mark, the checksum is recomputed from the start.
+            (self.offset, self.hasher) = mark.cloned().unwrap_or_else(|| (0, crc32fast::Hasher::new()));
             self.marks.clear();
         }
         while self.offset < bytes {

@@ -23,11 +23,11 @@ pub(crate) struct SharedClient {
     pub(super) options: HttpOptions,
     pub(super) dialer: Mutex<Dialer>,
     pub(super) tokens: Mutex<Option<TokenSet>>,
-    /// The newest version of a cluster that a core has reported.
+    /// The newest cluster version that a core has reported.
     pub(super) version: AtomicU16,
     /// The limits for the snapshots that are sent.
     pub(super) transfers: Mutex<SnapshotTransfers>,
-    /// For questions about groups, because a node with many groups asks each second.
+    /// Reused for requests about groups, which a node with many groups sends every second.
     connections: Connections,
 }
 
@@ -57,8 +57,8 @@ impl SharedClient {
         self.tokens.lock().as_ref().map(TokenSet::authorization)
     }
 
-    /// Sends a plain request to `path`, and returns the answer. If the request names the node that is
-    /// `meant`, its connection is kept for the next one.
+    /// Sends a plain request to `path`, and returns the response. If `meant` names the recipient, the
+    /// connection is kept for reuse.
     pub(super) fn ask<'a>(
         &'a self,
         path: &'static str,
@@ -68,7 +68,8 @@ impl SharedClient {
         meant: Option<NodeName>,
     ) -> BoxFuture<'a, Result<Bytes, NetworkError>> {
         let connections = meant.is_some().then_some(&self.connections);
-        let (max_answer, authorization) = (MAX_SMALL_FRAME_BYTES as usize, self.authorization());
+        let max_answer = MAX_SMALL_FRAME_BYTES as usize;
+        let authorization = self.authorization();
         let request = PlainRequest { path, target, address, body, max_answer, meant, authorization };
         request.send(self.dialer(), &self.options, self.options.form_timeout, connections).boxed()
     }

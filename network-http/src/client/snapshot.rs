@@ -6,8 +6,8 @@
 //! release 0.1.0 cannot resume. Then the call ends with an error, and its caller begins again with the newest
 //! snapshot.
 //!
-//! An installation may take longer than the sender waits for an answer. The call goes on as long as the peer says that it
-//! installs, so that the leader keeps the entries after this snapshot.
+//! Installing may take longer than the sender's reply timeout. The call continues for as long as the peer
+//! reports that it is installing, so that the leader retains the entries after this snapshot.
 
 use std::fmt;
 use std::time::Duration;
@@ -32,18 +32,18 @@ use crate::wire::{self, SnapshotEnd, SnapshotReady, StreamKind, WireError};
 
 /// How many pieces may wait for the connection: a chunk and its head.
 const QUEUED_PIECES: usize = 2;
-/// The pauses before attempts to continue. They grow while nothing more arrives.
+/// The pauses before attempts to resume. They grow while the transfer makes no progress.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-/// How often in a row a transfer may break without any more bytes at the peer.
+/// How many times in a row a transfer may break without any progress at the peer.
 const MAX_STALLS: u32 = 5;
 
 /// Why the peer has not answered the snapshot.
 enum TransferError {
     /// The connection broke. The transfer can continue on another one.
     Broken(NetworkError),
-    /// The peer receives as many snapshots as it may.
+    /// The peer has reached its limit of incoming snapshots.
     Busy(NetworkError),
-    /// The peer has a whole snapshot, and installs it.
+    /// The peer has received a complete snapshot, and is installing it.
     Installing(NetworkError),
     /// The peer refuses the snapshot, or this node cannot read it.
     Final(NetworkError),
@@ -92,8 +92,8 @@ pub(super) struct Outgoing {
     pub(super) source: Box<dyn SnapshotSource>,
 }
 
-/// A transfer that the peer has answered. The caller decodes the answer, and says what has become of the
-/// snapshot.
+/// A transfer that the peer has answered. The caller decodes the reply, and then reports the outcome through
+/// one of the methods.
 pub(super) struct Answered {
     pub(super) frame: Frame,
     progress: Progress,
@@ -114,7 +114,7 @@ impl Answered {
         self.progress.given_up(&format_args!("the peer answered {result:?}"));
     }
 
-    /// The answer is one that the peer must not send.
+    /// Ends the transfer, because the reply violates the protocol.
     pub(super) fn malformed(self, reason: String) -> NetworkError {
         let error = self.connection.bad(reason).error();
         self.connection.peer.route.broke(StreamKind::Snapshot, &error);
@@ -133,7 +133,8 @@ pub(super) fn send(
 
 async fn send_and_resume(mut connection: Connection, snapshot: Outgoing) -> Result<Answered, NetworkError> {
     let Outgoing { snapshot_id, description, source } = snapshot;
-    let (peer, within) = (connection.peer.clone(), connection.within);
+    let peer = connection.peer.clone();
+    let within = connection.within;
     let mut sent = SentPart::new(&*source);
     let mut progress = peer.route.transfers().begin(
         &peer.route.node_id,
@@ -154,7 +155,8 @@ async fn send_and_resume(mut connection: Connection, snapshot: Outgoing) -> Resu
         if is_installing {
             sent.record_fully_received();
         } else {
-            // The route repeats its last error to all groups for a moment. A refusal would end their transfers too.
+            // The route briefly returns its last error to all groups, so a refusal would end their transfers
+            // too.
             if !matches!(error, NetworkError::Refused { .. }) {
                 peer.route.broke(StreamKind::Snapshot, &error);
             }
@@ -201,8 +203,8 @@ async fn reconnect(
     timeout(peer.route.transfers().limits().resume_within, attempts).await.unwrap_or(Err(error))
 }
 
-/// A connection to a peer that can take a snapshot, and this node's place for sending it. While a peer is out
-/// of reach or has no place, others get theirs.
+/// A connection to a peer that can accept a snapshot, with this node's permit to send one. The permit is
+/// released while a peer is unreachable or busy, so that other transfers can proceed.
 pub(super) struct Connection {
     _permit: OwnedSemaphorePermit,
     peer: GroupRoute,
@@ -219,7 +221,7 @@ enum Step {
 }
 
 impl Connection {
-    /// Waits for a place, connects, and waits until the peer says whether it can take a snapshot.
+    /// Acquires a permit, connects, and waits for the peer to report whether it can accept a snapshot.
     async fn open(peer: &GroupRoute, within: Duration) -> Result<Self, TransferError> {
         let permit = peer.route.transfers().acquire_send_permit().await;
         let (outbound, body) = FrameBody::bounded(QUEUED_PIECES);
@@ -249,8 +251,8 @@ impl Connection {
         self.resume(sent, ready).await?;
         let chunk_bytes = self.peer.route.options().snapshot_chunk_bytes.clamp(1, MAX_SNAPSHOT_CHUNK_BYTES);
         let chunk_bytes = self.peer.route.transfers().chunk_bytes(chunk_bytes.into());
-        // The receiver keeps only whole chunks. If the line breaks before one has arrived, they are too large
-        // for it.
+        // The receiver keeps only whole chunks. If the connection breaks before even one has arrived, they are
+        // too large for this link.
         let chunk_bytes = (chunk_bytes >> sent.stalls()).max(1) as usize;
         while let Some(chunk) = sent.read(chunk_bytes).await.map_err(|reason| self.unreadable(reason))? {
             let size = chunk.len() as u64;
@@ -265,7 +267,10 @@ impl Connection {
                     return self.answer(&frame);
                 }
             }
-            if let Some(buffer) = self.link.small_buffer.take_if(|_| bulk::is_fast(size, begun.elapsed())) {
+            if self.link.small_buffer.is_some()
+                && bulk::is_fast(size, begun.elapsed())
+                && let Some(buffer) = self.link.small_buffer.take()
+            {
                 buffer.enlarge();
             }
             progress.advance(sent.offset(), size);
@@ -277,13 +282,13 @@ impl Connection {
         {
             return self.answer(&frame);
         }
-        // The connection has taken everything, but the last part may still be on its way.
-        let on_its_way = WINDOW_BYTES.min(length);
-        let frame = self.last_frame(self.within + transfer_time(on_its_way), sent).await?;
+        // The connection has accepted everything, but the last part may still be in flight.
+        let in_flight = WINDOW_BYTES.min(length);
+        let frame = self.last_frame(self.within + transfer_time(in_flight), sent).await?;
         self.answer(&frame)
     }
 
-    /// Waits for the peer's answer. That or a report of progress must arrive `within` this time.
+    /// Waits for the peer's reply. Either that or a progress report must arrive `within` this time.
     async fn last_frame(&mut self, within: Duration, sent: &SentPart<'_>) -> Result<Frame, TransferError> {
         loop {
             let frame = timeout(within, self.link.reader.next()).await.map_err(|_| self.timed_out())?;
@@ -294,7 +299,7 @@ impl Connection {
         }
     }
 
-    /// Waits for the peer to say how much of the snapshot it has.
+    /// Waits for the peer to report how much of the snapshot it has.
     async fn ready(&mut self) -> Result<SnapshotReady, TransferError> {
         let frame = timeout(self.within, self.link.reader.next()).await.map_err(|_| self.timed_out())?;
         let frame = self.arrived(frame)?;
@@ -318,7 +323,7 @@ impl Connection {
         }
         let own_crc32 = sent.resume(ready.bytes).await.map_err(|reason| self.unreadable(reason))?;
         if own_crc32 != ready.crc32 {
-            // With this the peer sees that the two differ, and deletes its part.
+            // This shows the peer that the checksums differ, so that it deletes its part.
             let end = SnapshotEnd { length: ready.bytes, crc32: own_crc32 };
             self.send_frame(wire::to_frame(self.peer.group, Kind::SnapshotEnd, ready.bytes, &end), sent)
                 .await?;
@@ -401,7 +406,7 @@ impl Connection {
         }
     }
 
-    /// The peer has sent something that it must not send.
+    /// Logs a protocol violation by the peer, and returns the error for it.
     fn bad(&self, reason: String) -> TransferError {
         tracing::warn!(
             target = self.peer.route.name,

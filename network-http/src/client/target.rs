@@ -16,12 +16,12 @@ use crate::wire::{self, Hello, PayloadError, WIRE_VERSION};
 
 /// What a route needs to know of the node to which it leads.
 pub(crate) trait Target: Send + Sync {
-    /// Where else to look for the node.
+    /// The fallback addresses of the node.
     fn other_addresses(&self) -> Vec<String>;
 
     fn record_working_address(&self, address: &str);
 
-    /// The first frame for a connection whose other side has `peer_certificate` this certificate.
+    /// Returns the first frame for a connection whose other side presented `peer_certificate`.
     ///
     /// # Errors
     /// If it is the certificate of another node.
@@ -34,11 +34,11 @@ pub(crate) trait Target: Send + Sync {
     fn judge_reply(&self, frame: &Frame) -> Result<Result<StoreId, Refusal>, PayloadError>;
 }
 
-/// Where to look for nodes that do not answer at the address in the membership.
+/// Fallback addresses for nodes that do not answer at their address in the membership.
 pub(super) struct OtherAddresses<NID> {
     /// From an operator.
     pub(super) given: LiteMap<NID, String>,
-    /// The last address at which each node has answered. The membership may have got a wrong one since.
+    /// The last address at which each node answered. The membership may since have been given a wrong one.
     pub(super) answered: LiteMap<NID, String>,
 }
 

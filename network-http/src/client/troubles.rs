@@ -31,13 +31,12 @@ impl<NID: NodeId> Troubles<NID> {
         self.by_peer(&Outage::trouble)
     }
 
-    /// Like [`list`](Self::list), without the peers that refuse only the messages of other groups than this
-    /// one.
+    /// Like [`list`](Self::list), but omits peers that only refuse the messages of other groups.
     pub fn of_group(&self, group: u64) -> BTreeMap<NID, NetworkError> {
         self.by_peer(&|outage| outage.trouble_of(group))
     }
 
-    /// The approximate time for a message to each peer and its answer.
+    /// The approximate round-trip time to each peer.
     pub fn round_trips(&self) -> BTreeMap<NID, Duration> {
         self.by_peer(&Outage::round_trip)
     }
@@ -45,7 +44,9 @@ impl<NID: NodeId> Troubles<NID> {
     fn by_peer<T>(&self, read: &dyn Fn(&Outage) -> Option<T>) -> BTreeMap<NID, T> {
         let mut found = BTreeMap::new();
         for ((id, _), outage) in self.0.lock().iter() {
-            found.extend(outage.upgrade().and_then(|outage| read(&outage)).map(|value| (*id, value)));
+            if let Some(value) = outage.upgrade().and_then(|outage| read(&outage)) {
+                found.insert(*id, value);
+            }
         }
         found
     }

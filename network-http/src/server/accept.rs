@@ -21,7 +21,8 @@ use crate::options::ServerLimits;
 use crate::task;
 use crate::tls::Tls;
 
-/// How long a server waits for the connections that it has cut. Only one whose thread is blocked takes that long.
+/// How long a server waits for connections that it has cut off. Only one whose thread is blocked takes that
+/// long.
 const CUT_WITHIN: Duration = Duration::from_secs(1);
 
 /// A server that has not started yet.
@@ -37,8 +38,8 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Serves until `shutdown` completes. The future is in a box, because an `async fn` is compiled where it
-    /// is polled.
+    /// Serves until `shutdown` completes. The future is boxed, because an `async fn` is compiled in the crate
+    /// that polls it.
     pub(super) fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
         accept_until(self, shutdown).boxed()
     }
@@ -81,7 +82,9 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
                 }
             },
         };
-        let (server, app, busy) = (server.clone(), app.duplicate(), busy.clone());
+        let server = server.clone();
+        let app = app.duplicate();
+        let busy = busy.clone();
         if let Some(connection) =
             limiter.occupy(serves, move |ticket| connection::run(stream, serves, server, app, busy, ticket))
         {

@@ -1,4 +1,5 @@
-//! The types of answers: to a request, from this crate or the application, and to a message on a stream.
+//! Response types: for HTTP requests, whether this crate or the application serves them, and for stream
+//! messages.
 
 use std::error::Error;
 

@@ -1,4 +1,4 @@
-//! One connection, from its first bytes, which decide about TLS and the version of HTTP, to its end.
+//! Serves one connection, from the first bytes that select TLS and the HTTP version until it closes.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,12 +32,12 @@ use crate::socket::Socket;
 use crate::task;
 use crate::tls::{Connection, Tls, TlsMode};
 
-/// How many requests of an HTTP/2 connection may have been given up before the server has seen them, for example while it stalled, as
-/// a multiple of those that may be under way. One more ends the connection for all its requests, because these still take memory.
+/// How many requests on an HTTP/2 connection may be reset before the server has seen them, for example during
+/// a stall, as a multiple of the concurrency limit. Such requests still use memory, so one more closes the
+/// connection with all its requests.
 const RESET_STREAMS_FACTOR: usize = 8;
 
-/// When the kernel begins to ask whether the machine of a silent client is still there, how often it asks,
-/// and how many times.
+/// TCP keepalive for silent clients: the idle time before the first probe, the interval, and the probe count.
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBES: u32 = 3;
@@ -78,11 +78,12 @@ pub(super) async fn run(
         visitor: Visitor::new(remote, address_serves, certified, only_tls),
         in_plain_text: OnceLock::new(),
     });
-    let (builder, first_request_within) =
-        (builder(&server.limits, server.max_streams), server.limits.header_timeout);
-    let (phase, request_origin) = (server.phase.clone(), origin.clone());
-    // The server keeps the node's store open, and a handler that blocks its thread can keep this task alive for
-    // any time. So the task must not own the server.
+    let builder = builder(&server.limits, server.max_streams);
+    let first_request_within = server.limits.header_timeout;
+    let phase = server.phase.clone();
+    let request_origin = origin.clone();
+    // The server keeps the node's store open, and a handler that blocks its thread can keep this task alive
+    // for any time. So the task must not own the server.
     let weak_server = Arc::downgrade(&server);
     drop(server);
     let handler = move |request| match weak_server.upgrade() {
@@ -118,7 +119,8 @@ async fn serve(
     phase: watch::Receiver<Phase>,
     origin: Arc<Origin>,
 ) {
-    let (remote, used) = (origin.remote, &AtomicBool::new(false));
+    let remote = origin.remote;
+    let used = &AtomicBool::new(false);
     let mut answers = JoinedAnswers::new(stream);
     let requests = answers.requests();
     let service = service_fn(move |request: Request<Incoming>| {
@@ -128,9 +130,11 @@ async fn serve(
     let connection = builder.serve_connection(TokioIo::new(answers.socket()), service);
     tokio::pin!(connection);
     let first_request_due = tokio::time::sleep(first_request_within);
-    let (draining, cut) = (reached(phase.clone(), Phase::Draining), reached(phase, Phase::Cut));
+    let draining = reached(phase.clone(), Phase::Draining);
+    let cut = reached(phase, Phase::Cut);
     tokio::pin!(first_request_due, draining, cut);
-    let (mut is_closing, mut checked) = (false, false);
+    let mut is_closing = false;
+    let mut checked = false;
     loop {
         tokio::select! {
             biased;
@@ -164,7 +168,7 @@ async fn serve(
     }
 }
 
-/// Does the handshake of TLS, if the client begins one. Returns `None` if the connection must close.
+/// Performs the TLS handshake, if the client starts one. Returns `None` if the connection must close.
 async fn accept(
     tls: &Tls,
     stream: Socket,
@@ -208,7 +212,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RequestTasks {
 
 fn builder(limits: &ServerLimits, max_streams: u32) -> auto::Builder<RequestTasks> {
     let mut builder = auto::Builder::new(RequestTasks);
-    // The date is that of the real machine, and would make two runs of a simulation differ.
+    // The date comes from the real clock, and would make two runs of a simulation differ.
     let with_date = !is_simulated();
     builder
         .http1()

@@ -19,17 +19,16 @@ use crate::transfers::SnapshotTransfers;
 use crate::wire::FIRST_GROUP;
 use crate::wire::handshake::MemberCall;
 
-/// The places for the cores of a node, to which the server passes the messages of peers. Clones are the same
-/// places.
+/// The registry of a node's cores, to which the server passes the messages of peers. Clones share it.
 ///
-/// They are empty at first: the server must answer clients, and requests to form a cluster, before a core can
-/// start. Until there is a core, peers are told to ask again.
+/// It starts empty, because the server must answer clients and bootstrap requests before a core can start.
+/// Until there is a core, peers are asked to retry.
 ///
-/// Most nodes have one core, for the group 0. Others are added with [`add`](RaftSlot::add).
+/// Most nodes have one core, for group 0. Register others with [`add`](RaftSlot::add).
 pub struct RaftSlot<C: RaftTypeConfig>(Arc<Cores<C>>);
 
 struct Cores<C: RaftTypeConfig> {
-    /// The core of the group 0. It is apart, because most nodes have no other.
+    /// The core of group 0. It is stored separately, because most nodes have no other.
     first: OnceLock<Arc<dyn RaftServer<C>>>,
     others: RwLock<LiteMap<u64, Arc<dyn RaftServer<C>>>>,
     /// The snapshots that peers send to the cores.
@@ -45,12 +44,12 @@ struct Cores<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> RaftSlot<C> {
-    /// Places without a core.
+    /// Creates an empty registry.
     pub fn new() -> Self {
         Self::with_transfers(SnapshotTransfers::default())
     }
 
-    /// Places without a core. The cores receive their snapshots within the limits of `transfers`.
+    /// Creates an empty registry whose cores receive snapshots within the limits of `transfers`.
     pub fn with_transfers(transfers: SnapshotTransfers) -> Self {
         let snapshots = Arc::new(Intake::new(transfers));
         Self(Arc::new(Cores {
@@ -64,18 +63,18 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         }))
     }
 
-    /// The same `traffic`, which also shows what peers send to these places.
+    /// Makes `traffic` also report the bytes that peers send to these cores.
     pub fn with_received(&self, mut traffic: crate::Traffic<C::NodeId>) -> crate::Traffic<C::NodeId> {
         traffic.1 = self.0.received.clone();
         traffic
     }
 
-    /// Sets the core of the group 0. If there is one already, changes nothing and returns `false`.
+    /// Sets the core of group 0. If there already is one, changes nothing and returns `false`.
     pub fn set(&self, raft: Arc<dyn RaftServer<C>>) -> bool {
         self.0.first.set(raft).is_ok()
     }
 
-    /// The core of the group 0, if it has started.
+    /// The core of group 0, if it has started.
     pub fn get(&self) -> Option<&Arc<dyn RaftServer<C>>> {
         self.0.first.get()
     }
@@ -93,8 +92,8 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         true
     }
 
-    /// Removes the core of a group: messages for it are refused from now on. The core of the group 0 stays
-    /// until the server ends. Returns whether there was one to remove.
+    /// Removes the core of a group, so that messages for it are refused. The core of group 0 stays until the
+    /// server stops. Returns whether a core was removed.
     pub fn remove(&self, group: u64) -> bool {
         let removed = self.0.others.write().remove(&group).is_some();
         if removed {
@@ -111,9 +110,9 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         self.0.others.read().get(&group).cloned()
     }
 
-    /// Sets the tokens that peers may send, before the server starts. It reads their file again every ten
-    /// seconds, and forms no cluster with a node of this release that lacks the token. If there are some
-    /// already, changes nothing and returns `false`.
+    /// Sets the tokens that peers may send. Call it before the server starts. The server reloads their file
+    /// every ten seconds, and does not bootstrap a cluster with a node of this release that lacks the token.
+    /// If tokens are already set, changes nothing and returns `false`.
     ///
     /// A request to the application without one of them is still passed on, but its connection ends after the
     /// answer.
@@ -121,37 +120,37 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         self.0.guard.tokens.set(tokens).is_ok()
     }
 
-    /// States, before the server starts, that this node's network does not send its
-    /// [token](Self::set_tokens). Then the server demands none when a cluster forms, and tells a node that
-    /// compares their tokens so.
+    /// Declares that this node's transport does not send its [token](Self::set_tokens). Call it before the
+    /// server starts. The server then requires no token during bootstrap, and reports this to nodes that
+    /// compare tokens.
     pub fn sends_no_token(&self) {
         self.0.guard.sends_none.store(true, Ordering::SeqCst);
     }
 
-    /// Sets whether every request under `/raft/` must have a token with the role [node](crate::Role::Node).
-    /// While it must, open streams without one are closed. At first it need not.
+    /// Sets whether every request under `/raft/` needs a token with the role [node](crate::Role::Node). While
+    /// it does, open streams without one are closed. The default is `false`.
     pub fn demand_token(&self, demanded: bool) {
         self.0.guard.demand(demanded);
     }
 
-    /// Demands the token for the requests that read this node's log, snapshots or groups also whenever
-    /// `condition` holds. A leader needs none of them to bring this node up to date. `condition` must not
-    /// block. If there is one already, changes nothing and returns `false`.
+    /// Also requires the token whenever `condition` holds, but only for requests that read this node's log,
+    /// snapshots or groups. A leader needs none of those to bring this node up to date. `condition` must not
+    /// block. If a condition is already set, changes nothing and returns `false`.
     pub fn demand_token_for_data(&self, condition: impl Fn() -> bool + Send + Sync + 'static) -> bool {
         self.0.guard.guards_data.set(Box::new(condition)).is_ok()
     }
 
-    /// Completes when a member of a cluster with this node's name has called this node by its id, although this
-    /// node is in no cluster. Returns that member and its cluster. Unless this node has asked to form or to join
-    /// a cluster, the member knows it under another store.
+    /// Completes when a member of a cluster with this node's cluster name contacts this node by its id,
+    /// although this node is not in a cluster. Returns that member and its cluster. Unless this node has
+    /// asked to bootstrap or join a cluster, the member knows it under a different store id.
     ///
-    /// Only a caller counts that has the certificate and the token of a node, if this node has such.
+    /// If this node uses certificates or tokens, only a caller with a node's certificate and token counts.
     pub fn called_as_member(&self) -> impl Future<Output = (C::NodeId, ClusterId)> + Send + use<C> {
         self.member_call(|call| call.is_for_me).map(|call| (call.from, call.cluster_id))
     }
 
-    /// Like [`called_as_member`](Self::called_as_member), but the call may have any node id and cluster name. Returns the
-    /// caller's id, the id of the member that it expects at this address, and their cluster.
+    /// Like [`called_as_member`](Self::called_as_member), but the call may have any node id and cluster name.
+    /// Returns the caller's id, the id of the member that it expects at this address, and their cluster.
     pub fn called_as_any_member(
         &self,
     ) -> impl Future<Output = (C::NodeId, C::NodeId, ClusterId)> + Send + use<C> {
@@ -197,8 +196,8 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         &self.0.snapshots
     }
 
-    /// The version of the cluster; `None` if there is no core. The group 0 has it first, and the others
-    /// follow. They are asked only if there is no core for the group 0: there may be thousands.
+    /// The cluster version, or `None` if there is no core. Group 0 gets a new version first. The other groups
+    /// are only consulted if group 0 has no core, because there may be thousands.
     pub(super) fn version(&self) -> Option<ClusterVersion> {
         if let Some(first) = self.get() {
             return Some(first.cluster_version());

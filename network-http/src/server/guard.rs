@@ -1,4 +1,4 @@
-//! The token between nodes: which requests must have it, and what those that lack it are told.
+//! The token between nodes: which requests need it, and the errors for those that lack it.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,13 +16,13 @@ use crate::wire::{self, FORM_PATH, GROUP_PATH, REPAIR_PATH, StreamKind};
 const HAS_NONE: &str = "it has no token: start it with the token of the cluster (--token-file)";
 const SENDS_NONE: &str = "it uses a custom transport, which does not send the token";
 
-/// The tokens of a node, and whether it demands one from its peers.
+/// A node's tokens, and whether it requires one from its peers.
 #[derive(Default)]
 pub(super) struct Guard {
     pub(super) tokens: OnceLock<TokenSet>,
     /// Whether this node's own requests to its peers lack the token.
     pub(super) sends_none: AtomicBool,
-    /// Says whether the paths that hand out data need the token, although it is not `demanded`.
+    /// Returns whether the paths that serve data need the token, even if it is not `demanded`.
     pub(super) guards_data: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     demanded: AtomicBool,
     now_demanded: Notify,
@@ -43,11 +43,10 @@ impl Guard {
     /// Decides whether a request to `path` is served.
     ///
     /// # Errors
-    /// The reason for the node that asks, if it is not.
+    /// The reason to send to the caller, if it is refused.
     pub(super) fn judge(&self, path: &str, headers: &HeaderMap) -> Result<(), String> {
         let known = wire::known_version(headers);
-        // A new cluster requires the token from its beginning, unless a node of an earlier release takes
-        // part.
+        // A new cluster requires the token from the start, unless one of its nodes runs an earlier release.
         let bootstraps_with_token = path == FORM_PATH && self.sends_token() && known >= ClusterVersion::TOKEN;
         let wants_guarded_data = [REPAIR_PATH, GROUP_PATH].contains(&path)
             && self.guards_data.get().is_some_and(|guards| guards());
@@ -81,7 +80,7 @@ impl Guard {
     /// Decides whether this node sends the token that these headers have.
     ///
     /// # Errors
-    /// The reason for the node that asks, if it does not.
+    /// The reason to send to the caller, if it does not.
     pub(super) fn compare(&self, headers: &HeaderMap) -> Result<(), &'static str> {
         match self.tokens.get() {
             None => Err(HAS_NONE),

@@ -1,8 +1,8 @@
-//! The snapshots that a node receives: at most one at a time for each group, and what is kept of those whose
-//! connection broke.
+//! The snapshots that a node is receiving, at most one per group, and the partial snapshots that it keeps
+//! after a connection broke.
 //!
-//! What is kept is a sink with the first part of a content, in memory or in the state machine's store. It is
-//! gone when the process ends: a store deletes parts of snapshots when it is opened.
+//! A partial snapshot is a sink holding the start of the content, in memory or in the state machine's store.
+//! It does not survive a restart: a store deletes partial snapshots when it is opened.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -20,7 +20,7 @@ use crate::transfers::{Direction, KeptBytes, Progress, SnapshotTransfers};
 use crate::wire::INSTALLING;
 use crate::wire::snapshot_content::SnapshotContent;
 
-/// How long a transfer may take to end if another one takes its place. It may be writing to a slow disk.
+/// How long a preempted transfer may take to end. It may be writing to a slow disk.
 const END_WITHIN: Duration = Duration::from_secs(5);
 
 /// The snapshots that this node is receiving.
@@ -32,27 +32,27 @@ pub(super) struct Intake {
 struct IntakeState {
     /// How many transfers have begun.
     begun: u64,
-    /// The transfer under way, by group.
+    /// The transfer in progress, by group.
     current: LiteMap<u64, Current>,
-    /// What is kept, by group.
+    /// The partial snapshot that is kept, by group.
     kept: LiteMap<u64, KeptPart>,
 }
 
-/// A transfer under way.
+/// A transfer in progress.
 struct Current {
     header: Arc<dyn Header>,
     /// Whether everything has arrived, and the snapshot is being installed.
     installs: bool,
-    /// Whether what has arrived may be kept. Not if the group was removed.
+    /// Whether the received part may be kept. `false` once the group is removed or the server stops.
     keeps: bool,
     /// Dropped to end the transfer.
     stop: Option<oneshot::Sender<()>>,
-    /// Closed when the transfer has ended, and has left behind what it had.
+    /// Closed once the transfer has ended and has handed over the part that it received.
     ended: watch::Receiver<()>,
 }
 
 struct KeptPart {
-    /// The number of the transfer that has left this.
+    /// The number of the transfer that received this part.
     number: u64,
     received: ReceivedPart,
     _bytes: KeptBytes,
@@ -67,7 +67,7 @@ pub(super) struct ReceivedPart {
 }
 
 impl ReceivedPart {
-    /// Gives the transfer up for this reason.
+    /// Abandons the transfer for this reason, and deletes the part.
     pub(super) async fn delete(self, reason: &(dyn fmt::Display + Sync)) {
         self.progress.given_up(reason);
         self.sink.abort().await;
@@ -85,7 +85,7 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    /// Everything has arrived. From now on, no other transfer takes the place of this one.
+    /// Records that everything has arrived, after which this transfer cannot be preempted.
     pub(super) fn installs(&self) {
         if let Some(current) = self.state.lock().current.get_mut(&self.group) {
             current.installs = true;
@@ -105,18 +105,17 @@ impl Intake {
         Self { transfers, state: Arc::new(Mutex::new(state)) }
     }
 
-    /// A place for one more transfer; `None` if this node receives as many snapshots as it may.
+    /// Returns a permit for one more transfer, or `None` if this node is at its limit.
     pub(super) fn try_acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         self.transfers.try_acquire_receive_permit()
     }
 
-    /// Begins a transfer to `group`. First ends the one that is under way: its connection may have broken
-    /// without this node noticing it.
+    /// Begins a transfer to `group`. It first ends any transfer in progress, whose connection may have broken
+    /// unnoticed.
     ///
     /// # Errors
-    /// If the transfer under way comes from a later leader, is being installed, or does not end soon.
+    /// If the transfer in progress comes from a newer leader, is being installed, or does not end in time.
     pub(super) async fn begin(&self, group: u64, header: &Arc<dyn Header>) -> Result<Transfer, ServerError> {
-        let refused = |reason: &str| ServerError::Refused(reason.to_owned());
         let deadline = Instant::now() + END_WITHIN;
         loop {
             let mut before = {
@@ -134,8 +133,13 @@ impl Intake {
                             ended,
                         });
                         state.begun += 1;
-                        let (number, state) = (state.begun, self.state.clone());
-                        return Ok(Transfer { group, number, state, stopped, _ends: ends });
+                        return Ok(Transfer {
+                            group,
+                            number: state.begun,
+                            state: self.state.clone(),
+                            stopped,
+                            _ends: ends,
+                        });
                     }
                 }
             };
@@ -145,17 +149,19 @@ impl Intake {
         }
     }
 
-    /// Returns what has arrived of the snapshot that is offered: what was kept for the group, if it
-    /// is of the same snapshot from the same sender, or else nothing, with a new sink.
+    /// Returns the part of the offered snapshot that has already arrived. That is the part kept for the
+    /// group, if it is of the same snapshot from the same sender, and otherwise an empty part with a new
+    /// sink.
     ///
     /// # Errors
-    /// If the core opens no sink.
+    /// If the core cannot open a sink.
     pub(super) async fn received(
         &self,
         transfer: &Transfer,
         offer: &SnapshotOffer,
     ) -> Result<ReceivedPart, ServerError> {
-        let (header, length) = (&offer.header, offer.length);
+        let header = &offer.header;
+        let length = offer.length;
         let kept = self.state.lock().kept.remove(&transfer.group);
         if let Some(KeptPart { received, .. }) = kept {
             if received.header.is_same_snapshot(&**header) && received.content.length() == length {
@@ -171,13 +177,13 @@ impl Intake {
         Ok(ReceivedPart { header: header.clone(), content, progress, sink })
     }
 
-    /// Keeps what has arrived for as long as the limits say, so that its transfer can continue. Deletes it if
+    /// Keeps the received part for as long as the limits allow, so that the transfer can resume. Deletes it if
     /// the sender cannot resume, or if the group was removed.
     pub(super) async fn keep(&self, transfer: &Transfer, received: ReceivedPart, resumes: bool) {
         let limits = self.transfers.limits();
         let written = received.content.written();
         let wanted = resumes && written > 0 && !limits.resume_within.is_zero();
-        let bytes = wanted.then(|| self.transfers.keep(written)).flatten();
+        let bytes = if wanted { self.transfers.keep(written) } else { None };
         let rest = match bytes {
             Some(bytes) => self.state.lock().keep(transfer, received, bytes),
             None => Some(received),
@@ -196,7 +202,8 @@ impl Intake {
         let kept = {
             let mut state = self.state.lock();
             if let Some(current) = state.current.get_mut(&group) {
-                (current.keeps, current.stop) = (false, None);
+                current.keeps = false;
+                current.stop = None;
             }
             state.kept.remove(&group)
         };
@@ -205,12 +212,14 @@ impl Intake {
         }
     }
 
-    /// Deletes all that was kept. The server does this at its end, so that the state machines' stores can
-    /// close.
+    /// Deletes all partial snapshots. The server calls this when it stops, so that the state machines' stores
+    /// can close.
     pub(super) async fn clear(&self) {
         let kept = {
             let mut state = self.state.lock();
-            state.current.iter_mut().for_each(|(_, current)| current.keeps = false);
+            for (_, current) in state.current.iter_mut() {
+                current.keeps = false;
+            }
             std::mem::take(&mut state.kept)
         };
         for (_, KeptPart { received, .. }) in kept {
@@ -238,7 +247,7 @@ impl Current {
 }
 
 impl IntakeState {
-    /// Keeps what has arrived in this transfer. Returns it if it may not be kept.
+    /// Keeps the part that this transfer received, or returns it if it may not be kept.
     fn keep(
         &mut self,
         transfer: &Transfer,
@@ -254,7 +263,11 @@ impl IntakeState {
     }
 }
 
-/// Deletes what the transfer `number` to `group` has left, if the rest does not come `within` this time.
+fn refused(reason: &str) -> ServerError {
+    ServerError::Refused(reason.to_owned())
+}
+
+/// Deletes the part that transfer `number` left for `group`, unless the transfer resumes `within` this time.
 async fn delete_later(state: Weak<Mutex<IntakeState>>, (group, number): (u64, u64), within: Duration) {
     sleep(within).await;
     let Some(state) = state.upgrade() else { return };

@@ -1,9 +1,11 @@
-//! `JoinedAnswers`: the answers that are ready together leave a connection in one write.
+//! `JoinedAnswers`: sends responses that become ready together in a single write.
 //!
-//! h2 flushes after each answer of some length, and tokio runs a connection as soon as the first answer wakes it. So the connection
-//! first lets the other ready requests finish, and its bytes are held until it has nothing more to do. No timer is involved.
+//! h2 flushes after every response above a certain size, and tokio runs a connection as soon as the first
+//! response wakes it. So the connection first yields to let other ready requests finish, and its output is
+//! buffered until it has nothing more to do. No timer is involved.
 //!
-//! HTTP/1.1 has one answer at a time, and counts a connection as idle from its flush on. So nothing is held there.
+//! HTTP/1.1 has one response at a time, and treats a connection as idle once it has flushed, so nothing is
+//! buffered there.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -19,15 +21,15 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::unconstrained;
 
-/// How many bytes are held at most. A longer write is not copied.
+/// The most bytes that are buffered. A larger write is not copied.
 const HELD_BYTES: usize = 64 << 10;
-/// A connection keeps no larger buffer while it is idle.
+/// The largest buffer that an idle connection keeps.
 const KEPT_BYTES: usize = 4 << 10;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Joins the answers on one connection of hyper. Give hyper the [`socket`](Self::socket), let each request pass through
-/// [`requests`](Self::requests), and await the connection only through [`drive`](Self::drive).
+/// Joins the answers on one connection of hyper. Give hyper the [`socket`](Self::socket), let each request
+/// pass through [`requests`](Self::requests), and await the connection only through [`drive`](Self::drive).
 pub struct JoinedAnswers<S> {
     held: Arc<Mutex<Held<S>>>,
     requests: OpenRequests,
@@ -37,7 +39,7 @@ pub struct JoinedAnswers<S> {
 /// The socket of [`JoinedAnswers`]. In HTTP/2, a flush only promises that `drive` sends the bytes.
 pub struct HeldSocket<S>(Arc<Mutex<Held<S>>>);
 
-/// The requests of a connection whose answers have not begun. Each has a clone.
+/// Tracks a connection's requests whose responses have not started. Each of them holds a clone.
 #[derive(Clone, Default)]
 pub struct OpenRequests(Arc<Seen>);
 
@@ -50,7 +52,7 @@ struct Seen {
 struct Held<S> {
     socket: S,
     bytes: Vec<u8>,
-    /// How many of them the socket has taken.
+    /// How many of `bytes` the socket has accepted.
     sent: usize,
     needs_flush: bool,
     joins: bool,
@@ -72,7 +74,7 @@ impl OpenRequests {
         }
     }
 
-    /// Whether an answer has come since the last call, and others may be about to.
+    /// Whether a response has become ready since the last call, and others may soon follow.
     fn may_follow(&self) -> bool {
         // `JoinedAnswers` and the service each have a clone.
         self.0.answer.swap(false, Relaxed) && Arc::strong_count(&self.0) > 2
@@ -80,18 +82,18 @@ impl OpenRequests {
 }
 
 impl<S: AsyncWrite + Unpin> JoinedAnswers<S> {
-    /// For a connection on `socket`.
+    /// Wraps the `socket` of a connection.
     pub fn new(socket: S) -> Self {
         let held = Held { socket, bytes: Vec::new(), sent: 0, needs_flush: false, joins: false };
         Self { held: Arc::new(Mutex::new(held)), requests: OpenRequests::default(), has_yielded: false }
     }
 
-    /// What the connection reads and writes.
+    /// Returns the socket for the connection to read and write.
     pub fn socket(&self) -> HeldSocket<S> {
         HeldSocket(self.held.clone())
     }
 
-    /// For the connection's service.
+    /// Returns the request tracker for the connection's service.
     pub fn requests(&self) -> OpenRequests {
         self.requests.clone()
     }
@@ -99,10 +101,10 @@ impl<S: AsyncWrite + Unpin> JoinedAnswers<S> {
     /// Runs `connection` to its end.
     ///
     /// # Errors
-    /// Those of the connection, and of writes to its socket.
+    /// If the connection fails, or a write to its socket does.
     ///
     /// # Cancellation
-    /// The future may be dropped at any time, and the next call goes on.
+    /// The future may be dropped at any time. The next call continues where it left off.
     pub async fn drive(
         &mut self,
         mut connection: Pin<&mut impl Future<Output = Result<(), BoxError>>>,
@@ -120,7 +122,7 @@ impl<S: AsyncWrite + Unpin> JoinedAnswers<S> {
             let flushing = unconstrained(poll_fn(|context| self.held.lock().flush(context)));
             match (polled, pin!(flushing).poll(context)) {
                 (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
-                // A connection that ends in order has shut its socket down, which has sent everything.
+                // A connection that closes cleanly has shut down its socket, which flushes everything.
                 (polled, _) => polled,
             }
         })

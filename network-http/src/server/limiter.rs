@@ -1,9 +1,9 @@
-//! Who may hold the connections of a server: a part of them is kept for peers, so that clients can never cut
-//! a node off from its cluster.
+//! Limits a server's connections. Some are reserved for peers, so that clients can never cut a node off from
+//! its cluster.
 //!
-//! Whether a connection is a client's or a peer's shows with its first request. Until then it is a newcomer.
-//! If all connections are in use, the oldest newcomer is closed to make room for the next one. Those at the
-//! addresses for clients and metrics go first, because no peer is among them.
+//! Only the first request shows whether a connection belongs to a client or a peer. Until then it is a
+//! *newcomer*. If all connections are in use, the oldest newcomer is evicted for the next one. Newcomers at
+//! the client and metrics addresses go first, because they cannot be peers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,26 +16,26 @@ use tokio::time::timeout;
 
 use crate::role::Role;
 
-/// At most this many connections are kept for peers. That is enough for sixteen: a peer needs up to six, two
-/// of them for its dials, and one more during a snapshot.
+/// The most connections that are reserved for peers. That is enough for sixteen peers: each needs up to six,
+/// two of them for its dials, and one more during a snapshot.
 const KEPT_FOR_PEERS_MAX: usize = 96;
 
-/// How long a newcomer that must make room may take to close.
+/// How long an evicted newcomer may take to close.
 const CLOSING: Duration = Duration::from_secs(1);
 
-/// The connections that a server may have.
+/// Decides which connections a server admits.
 pub(super) struct ConnectionLimiter {
     max: usize,
-    /// How many of them are for peers only.
+    /// How many connections are reserved for peers.
     kept: usize,
     all: Arc<Semaphore>,
     for_clients: Arc<Semaphore>,
     newcomers: Mutex<Newcomers>,
-    /// Whether the log already says that there is no room.
+    /// Whether reaching the limit has already been logged.
     has_warned: AtomicBool,
 }
 
-/// By number, the oldest first.
+/// Keyed by connection number, so the oldest comes first.
 #[derive(Default)]
 struct Newcomers {
     last: u64,
@@ -44,12 +44,12 @@ struct Newcomers {
     elsewhere: BTreeMap<u64, Weak<ConnectionTicket>>,
 }
 
-/// The place of one connection, which is free again when this is dropped.
+/// One connection's entry in the limiter. Dropping it releases the entry.
 pub(super) struct ConnectionTicket {
     limiter: Arc<ConnectionLimiter>,
     number: u64,
     holder: Mutex<Holder>,
-    /// Tells a newcomer that another connection needs its place.
+    /// Signals a newcomer to close, so that another connection can be admitted.
     eviction: Notify,
 }
 
@@ -60,7 +60,7 @@ enum Holder {
 }
 
 impl ConnectionLimiter {
-    /// Places for `max` connections. A quarter of them is for peers only, up to [`KEPT_FOR_PEERS_MAX`].
+    /// Allows `max` connections. A quarter of them, up to [`KEPT_FOR_PEERS_MAX`], are reserved for peers.
     pub(super) fn new(max: usize) -> Arc<Self> {
         let kept = (max / 4).min(KEPT_FOR_PEERS_MAX);
         Arc::new(Self {
@@ -73,8 +73,8 @@ impl ConnectionLimiter {
         })
     }
 
-    /// Runs `connection` in a place of its own, as soon as one is free. Returns `None` if nobody makes room
-    /// for it.
+    /// Returns a future that runs `connection` once it is admitted, or `None` if the server is full and no
+    /// newcomer can be evicted.
     pub(super) fn occupy<C, F>(
         self: &Arc<Self>,
         address_serves: Role,
@@ -89,7 +89,8 @@ impl ConnectionLimiter {
             self.warn_once("all connections are in use; closing new ones (max_connections)");
             return None;
         }
-        let (limiter, ticket) = (self.clone(), self.newcomer(address_serves));
+        let limiter = self.clone();
+        let ticket = self.newcomer(address_serves);
         Some(async move {
             let permit = match free {
                 Some(permit) => Some(permit),
@@ -114,7 +115,7 @@ impl ConnectionLimiter {
         ticket
     }
 
-    /// Makes room for a connection at an address that serves this role. Returns whether a newcomer closes.
+    /// Evicts a newcomer for a connection at an address that serves this role. Returns whether there was one.
     fn close_oldest_newcomer(&self, address_serves: Role) -> bool {
         let mut newcomers = self.newcomers.lock();
         // A connection at an address for clients displaces a possible peer only if more of those wait than
@@ -124,10 +125,11 @@ impl ConnectionLimiter {
             None if may_displace => newcomers.among_peers.pop_first(),
             oldest => oldest,
         };
-        // A place that is dropped takes the lock.
+        // Dropping a ticket takes this lock.
         drop(newcomers);
-        let ticket = oldest.and_then(|(_, ticket)| ticket.upgrade());
-        ticket.inspect(|ticket| ticket.eviction.notify_one()).is_some()
+        let Some(ticket) = oldest.and_then(|(_, ticket)| ticket.upgrade()) else { return false };
+        ticket.eviction.notify_one();
+        true
     }
 
     fn warn_once(&self, message: &str) {
@@ -138,7 +140,7 @@ impl ConnectionLimiter {
 }
 
 impl ConnectionTicket {
-    /// The connection belongs to a client. Returns whether it may stay.
+    /// Counts the connection as a client's. Returns `false` if clients are at their limit.
     pub(super) fn claim_for_client(&self) -> bool {
         let mut holder = self.holder.lock();
         if let Holder::Newcomer = *holder {
@@ -155,13 +157,14 @@ impl ConnectionTicket {
         true
     }
 
-    /// The connection belongs to a peer. So it stays, and counts for no client.
+    /// Counts the connection as a peer's, so it is never evicted and does not count against the clients'
+    /// limit.
     pub(super) fn claim_for_peer(&self) {
         *self.holder.lock() = Holder::Peer;
         self.forget_newcomer();
     }
 
-    /// Completes when this newcomer must close.
+    /// Completes when this newcomer has been evicted and must close.
     pub(super) async fn evicted(&self) {
         self.eviction.notified().await;
         // Its first request may have come in the same moment.

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use crate::role::Role;
 use crate::socket::{Listener, Socket};
 
-/// Where a server listens: at the address that its peers know, and perhaps at others, which serve less.
+/// Where a server listens: the address that its peers know, and optionally others that serve fewer roles.
 #[derive(Debug)]
 pub struct Listeners {
     sockets: Vec<(Listener, Role)>,
@@ -31,8 +31,8 @@ impl Listeners {
         Self { sockets: listeners, max_streams: Self::DEFAULT_MAX_STREAMS }
     }
 
-    /// Raises the number of requests that may be in progress on one HTTP/2 connection. Peers rely on the default, so a lower number
-    /// has no effect.
+    /// Raises the number of requests that may be in progress on one HTTP/2 connection. Peers rely on the
+    /// default, so a lower number has no effect.
     #[must_use]
     pub fn max_streams(self, streams: u32) -> Self {
         Self { max_streams: streams.max(Self::DEFAULT_MAX_STREAMS), ..self }
@@ -46,17 +46,18 @@ impl Listeners {
         self
     }
 
-    /// Two values for the same sockets, so that one server can follow another without a connection being
-    /// refused in between.
+    /// Duplicates the sockets, so that one server can take over from another without refusing any connection
+    /// in between.
     ///
     /// # Errors
     /// If the process has no file descriptors left.
     pub fn twice(self) -> io::Result<(Self, Self)> {
-        let (mut first, mut second) = (Vec::new(), Vec::new());
+        let mut first = Vec::new();
+        let mut second = Vec::new();
         for (listener, highest) in self.sockets {
-            let (one, other) = listener.twice()?;
-            first.push((one, highest));
-            second.push((other, highest));
+            let (for_first, for_second) = listener.twice()?;
+            first.push((for_first, highest));
+            second.push((for_second, highest));
         }
         Ok((Self { sockets: first, ..self }, Self { sockets: second, ..self }))
     }

@@ -5,9 +5,9 @@
 //! - this file: the parts of a server. `cores`: the core of each group.
 //! - `accept`: how it accepts connections, and how it stops. `listeners`: its addresses. `shared`: what its
 //!   connections share.
-//! - `limiter`: how many connections there may be, and which of them are kept for peers.
-//! - `connection`: one connection. `origin`: what its requests know of it. `visitor`: who is at its other
-//!   end. `joining`: how its answers share a write.
+//! - `limiter`: how many connections there may be, and how many of them are reserved for peers.
+//! - `connection`: one connection. `origin`: what its requests know about it. `visitor`: who is at its other
+//!   end. `joining`: how its responses share a write.
 //! - `routing`: where each request goes. `answer`: the types of the answers. `application`: the application's
 //!   routes.
 //! - `refusal`: the answer to a request that is not served. `refusal_log`: what is logged of it.
@@ -66,7 +66,7 @@ pub struct ServerParts<C: RaftTypeConfig, S> {
     pub identity: Arc<dyn IdentityStore<C>>,
     /// Receives the messages of peers.
     pub raft: RaftSlot<C>,
-    /// Receives requests to form a cluster.
+    /// Receives requests to bootstrap a cluster.
     pub formation: Arc<dyn FormationServer<C>>,
     /// Receives requests to join the cluster.
     pub join: Arc<dyn JoinServer<C>>,
@@ -89,8 +89,7 @@ impl<C: RaftTypeConfig, S> fmt::Debug for ServerParts<C, S> {
 /// closes all connections and returns. Stop the core only then: the last requests of clients need it.
 /// A handler that blocks its thread cannot be cut off. It may outlive this call, but keeps only `app` alive.
 ///
-/// An error on a connection does not end the server. If the future is dropped, all connections are closed at
-/// once.
+/// An error on a connection does not stop the server. Dropping the future closes all connections immediately.
 pub async fn serve<C, S, B>(
     listener: TcpListener,
     parts: ServerParts<C, S>,
@@ -139,7 +138,9 @@ pub async fn serve_on<C, S, B>(
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
     let ServerParts { identity, raft, formation, join, app, limits } = parts;
-    let (guard, received, intake) = (raft.guard().clone(), raft.received().clone(), raft.snapshots().clone());
+    let guard = raft.guard().clone();
+    let received = raft.received().clone();
+    let intake = raft.snapshots().clone();
     let peers = Box::new(TypedService { identity, raft, formation, join });
     let server =
         Server { listeners, peers, app: Box::new(Routes(app)), guard, received, intake, limits, tls };

@@ -22,17 +22,17 @@ pub(super) struct Origin {
     /// connection drops it, so that the stop does not wait for peers.
     pub(super) busy: Mutex<Option<mpsc::Sender<()>>>,
     pub(super) ticket: Arc<ConnectionTicket>,
-    /// Tells a connection of HTTP/2 to end after its present requests.
+    /// Signals an HTTP/2 connection to close after its current requests.
     pub(super) refused: Notify,
-    /// The certificate of the other end; `None` if it has shown none.
+    /// The certificate of the other end, if it presented one.
     pub(super) peer_certificate: Option<PeerCertificate>,
     pub(super) visitor: Visitor,
-    /// Set by the first request without a certificate that is no probe.
+    /// Set by the first request without a certificate that is not a probe.
     pub(super) in_plain_text: OnceLock<InPlainText>,
 }
 
 impl Origin {
-    /// Notes that this is the connection of a peer, which has passed the handshake.
+    /// Records that this connection belongs to a peer that has passed the handshake.
     pub(super) fn mark_as_peer(&self) {
         self.busy.lock().take();
         self.ticket.claim_for_peer();

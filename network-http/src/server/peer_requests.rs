@@ -70,7 +70,8 @@ async fn serve_plain(
     answered_by: &mut Option<NodeName>,
 ) -> PeerAnswer {
     let (head, body) = request.into_parts();
-    let (headers, peers) = (&head.headers, &*server.peers);
+    let headers = &head.headers;
+    let peers = &*server.peers;
     let known = wire::known_version(headers);
     let answer: Bytes = match head.uri.path() {
         TOKEN_PATH => {
@@ -124,8 +125,8 @@ async fn refuse_token(
     // If a part of the request stayed unread, the peer might not get the answer.
     let _ = read(request.into_body(), server).await;
     if joins {
-        // After an error, the node would go on asking. A refusal contains no node, so the type of these does
-        // not matter.
+        // The node would retry after an HTTP error. A refusal contains no node, so the node type does not
+        // matter.
         return Ok(FrameBody::fixed(wire::to_payload(&JoinReply::<BasicNode>::Refused { reason }).into()));
     }
     Err((StatusCode::FORBIDDEN, reason))

@@ -1,4 +1,4 @@
-//! The answers to requests that are not served. Their connections end.
+//! Responses to requests that are not served. Their connections are closed.
 
 use std::sync::Arc;
 
@@ -32,8 +32,8 @@ async fn reject_and_close(
     response.map(Either::Left)
 }
 
-/// Refuses a request for good. Nodes of all releases understand the answer, and so do the clients of
-/// `openraft-node`: nothing was done.
+/// Refuses a request permanently. Nodes of all releases and the clients of `openraft-node` understand from the
+/// response that nothing was done.
 pub(super) async fn refuse(
     request: Request<Incoming>,
     server: Arc<SharedServer>,
@@ -57,7 +57,7 @@ pub(super) async fn refuse(
     Ok(reject_and_close(request, &server, &origin, response.map_err(HandlerError::of)?).await)
 }
 
-/// Answers a client for which there is no connection left.
+/// Rejects a client because the connection limit has been reached.
 pub(super) async fn too_many_connections(
     request: Request<Incoming>,
     server: Arc<SharedServer>,

@@ -1,10 +1,10 @@
-//! `RefusalLog`: logs each reason for which a peer is refused once.
+//! `RefusalLog`: logs why peers are refused, without repeating itself.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// The last reason for refusing each peer. With it, a peer that asks again and again does not fill the log.
+/// The last reason for refusing each peer, so that a peer that keeps retrying does not flood the log.
 #[derive(Default)]
 pub(super) struct RefusalLog(Mutex<BTreeMap<String, String>>);
 

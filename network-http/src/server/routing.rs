@@ -32,8 +32,11 @@ pub(super) fn handle(
     app: &dyn Application,
     origin: &Arc<Origin>,
 ) -> BoxFuture<'static, Answered> {
-    let (path, visitor) = (request.uri().path(), &origin.visitor);
-    if let Some(tls) = server.tls.as_ref().filter(|_| origin.peer_certificate.is_none()) {
+    let path = request.uri().path();
+    let visitor = &origin.visitor;
+    if origin.peer_certificate.is_none()
+        && let Some(tls) = &server.tls
+    {
         let is_probe = matches!(*request.method(), Method::GET | Method::HEAD) && tls.is_open_to_probe(path);
         if !is_probe {
             origin.in_plain_text.get_or_init(|| tls.in_plain_text(origin.remote.ip()));
@@ -44,8 +47,8 @@ pub(super) fn handle(
         }
     }
     if path.starts_with("/raft/") {
-        // Here the guard decides about the token, which a peer may lack. Its place is kept after the
-        // handshake.
+        // On these paths the guard checks the token, which a peer may lack. The connection only counts as a
+        // peer's after the handshake.
         let refusal = match visitor.role() == Some(Role::Node) {
             false if visitor.address_serves() == Role::Node => Some(NOT_A_NODE_CERTIFICATE),
             false => Some(NOT_FOR_PEERS),
@@ -58,8 +61,7 @@ pub(super) fn handle(
         let answer = peer_requests::serve_peer(request, server.clone(), origin.clone());
         return answer.map(|answer| Ok(answer.map_err(HandlerError::of)?.map(Either::Left))).boxed();
     }
-    // A connection without a role gets no place: it ends after this request, or earlier if another one needs
-    // room.
+    // A connection without a role stays a newcomer: it closes after this request, or earlier if it is evicted.
     let role = visitor.role_with_token(server.guard.tokens.get(), request.headers());
     let stays = role.is_some();
     if role == Some(Role::Node) && request.headers().contains_key(KNOWN_VERSION_HEADER) {

@@ -18,8 +18,8 @@ use crate::wire::addressing::NodeName;
 use crate::wire::frame::Frame;
 use crate::wire::handshake::Refusal;
 
-/// Serves the requests of peers. The plain ones come as their body, and fail with the reason why it does not
-/// decode. `known` is the newest version of a cluster that the sender understands.
+/// Serves the requests of peers. Plain requests are passed as their body, and fail if that does not decode.
+/// `known` is the newest cluster version that the sender supports.
 #[async_trait]
 pub(super) trait PeerService: Send + Sync {
     fn cluster_name(&self) -> String;
@@ -30,7 +30,7 @@ pub(super) trait PeerService: Send + Sync {
     /// Whether a core has started.
     fn is_running(&self) -> bool;
 
-    /// Judges the first frame of a stream. Returns the frame that accepts the peer, and what serves its
+    /// Checks the first frame of a stream. Returns the frame that accepts the peer, and the service for its
     /// messages.
     ///
     /// # Errors
@@ -43,12 +43,12 @@ pub(super) trait PeerService: Send + Sync {
         refusals: &Arc<RefusalLog>,
     ) -> Result<(Bytes, Box<dyn StreamService>), Refusal>;
 
-    /// Notes it if a hello that was refused calls this node as a member, although it is in no cluster.
+    /// Records a refused hello if it addresses this node as a member, although this node is not in a cluster.
     fn record_refused_hello(&self, hello: &Frame, origin: &Origin);
 
     async fn form(&self, body: &[u8], origin: &Origin) -> Result<Vec<u8>, String>;
 
-    /// `token` is the guard's verdict on the request.
+    /// `token` is the result of the guard's check of the request.
     async fn join(
         &self,
         body: &[u8],
@@ -69,11 +69,11 @@ pub(super) trait PeerService: Send + Sync {
     async fn repair(&self, body: &[u8], known: ClusterVersion, origin: &Origin) -> Result<Bytes, String>;
 }
 
-/// The answer to a question about a group.
+/// The response to a request about a group.
 pub(super) enum GroupAnswer {
-    /// The encoded reply, and this node if the question was meant for it.
+    /// The encoded reply, and this node's name if the request was meant for it.
     Reply(Vec<u8>, Option<NodeName>),
-    /// The question is meant for another node, for this reason.
+    /// The request is meant for another node, for this reason.
     Misdirected(String),
 }
 
@@ -97,7 +97,7 @@ pub(super) enum StreamEnd {
     /// The other side closed it, or the connection broke.
     #[error("the stream was closed")]
     Closed,
-    /// The peer sent something that it must not send. This is logged as a warning.
+    /// The peer violated the protocol. This is logged as a warning.
     #[error("{0}")]
     Bad(String),
 }

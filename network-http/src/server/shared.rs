@@ -1,4 +1,4 @@
-//! What all connections of a server share: its parts, and the phase of its stop.
+//! What all connections of a server share: its parts, and its shutdown phase.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::service::PeerService;
 use crate::options::ServerLimits;
 use crate::tls::Tls;
 
-/// The steps of a stop.
+/// The phases of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Serving,
@@ -21,7 +21,7 @@ pub(super) enum Phase {
     Cut,
 }
 
-/// Completes when the stop has reached the phase `at_least`, or the server was dropped.
+/// Completes when the shutdown has reached the phase `at_least`, or the server was dropped.
 pub(super) async fn reached(mut phase: watch::Receiver<Phase>, at_least: Phase) {
     let _ = phase.wait_for(|now| *now >= at_least).await;
 }

@@ -53,8 +53,10 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         origin: &Origin,
         refusals: &Arc<RefusalLog>,
     ) -> Result<(Bytes, Box<dyn StreamService>), Refusal> {
-        let (me, cluster) = (self.identity.identity(), self.raft.version());
-        let (running, cluster) = (cluster.is_some(), cluster.unwrap_or(ClusterVersion::FIRST));
+        let me = self.identity.identity();
+        let version = self.raft.version();
+        let running = version.is_some();
+        let cluster = version.unwrap_or(ClusterVersion::FIRST);
         let peer = handshake::judge_hello(&me, running, hello)
             .and_then(|peer| handshake::judge_version(known, cluster).map(|()| peer))?;
         origin.judge_certificate(peer.node_id, &me.cluster_name)?;
@@ -115,7 +117,7 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         let me = self.identity.identity();
         let own_name = NodeName::of(&me);
         match meant.as_ref().map_or(Ok(()), |meant| meant.judge(&own_name)) {
-            // Another cluster name is a lasting mistake in the address, so the node that asks may give up.
+            // A different cluster name means that the address is permanently wrong, so the caller may give up.
             Err(_) if request.cluster_name != me.cluster_name => {
                 let reason = handshake::other_name(&me.cluster_name, &request.cluster_name);
                 return Ok(GroupAnswer::Reply(
@@ -138,10 +140,11 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         Ok(GroupAnswer::Reply(wire::to_payload(&reply), Some(own_name)))
     }
 
-    /// The node that asks must be a peer, as if it had opened a stream.
+    /// The caller must pass the same checks as a peer that opens a stream.
     async fn repair(&self, body: &[u8], known: ClusterVersion, origin: &Origin) -> Result<Bytes, String> {
         let RepairRequest::<C::NodeId> { hello, group, wanted } = codec::decode_value(body)?;
-        let (me, cluster) = (self.identity.identity(), self.raft.version());
+        let me = self.identity.identity();
+        let cluster = self.raft.version();
         let checked = handshake::judge_peer(&me, cluster.is_some(), &hello)
             .and_then(|peer| handshake::judge_version(known, cluster.unwrap_or_default()).map(|()| peer))
             .and_then(|peer| origin.judge_certificate(peer.node_id, &me.cluster_name).map(|()| peer));
@@ -248,8 +251,8 @@ impl<C: RaftTypeConfig> StreamService for TypedStream<C> {
         };
         let request = match wire::append_from_frame::<C>(frame) {
             Ok(request) => request,
-            // The leader gets this reason too, so that its operator sees it: perhaps its program is the newer
-            // one.
+            // Send the reason to the leader too, so that its operator sees it. It may be running a newer
+            // release.
             Err(error) => return Ok(failed(self.refuse(error.to_string()))),
         };
         self.check_sender(frame.group, request.header.from)?;

@@ -1,4 +1,4 @@
-//! What a connection tells of the program at its other end.
+//! What a connection reveals about the client or peer at its other end.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,8 +10,8 @@ use crate::role::Role;
 use crate::tls::Certified;
 use crate::tokens::TokenSet;
 
-/// The other end of a connection. Each request that the server passes to the application has it among its
-/// extensions. It displays as words for a log: the name in its certificate, and its address.
+/// The other end of a connection. The server adds it to the extensions of every request that it passes to the
+/// application. Its `Display` output is meant for logs: the name in its certificate, and its address.
 #[derive(Clone, Debug)]
 pub struct Visitor(Arc<VisitorState>);
 
@@ -34,7 +34,7 @@ impl Visitor {
         Self(Arc::new(VisitorState { remote, address_serves, certified, lacks_certificate }))
     }
 
-    /// The highest role that both its certificate and the address at which it came allow. A certificate
+    /// The highest role that both its certificate and the address it connected to allow. A certificate
     /// limits it only with [`Tls::roles`](crate::Tls::roles). `None` if the certificate names no role, or [is
     /// missing](Self::lacks_certificate).
     pub fn role(&self) -> Option<Role> {
@@ -52,12 +52,12 @@ impl Visitor {
         Some(self.role()?.at_most(tokens.holder(headers)?.role()))
     }
 
-    /// The highest role that is served at the address at which it came.
+    /// The highest role that is served at the address it connected to.
     pub fn address_serves(&self) -> Role {
         self.0.address_serves
     }
 
-    /// Whether the server requires a certificate, and none was shown. The application sees such a request
+    /// Whether the server requires a certificate, and none was presented. The application sees such a request
     /// only for the paths of [`Tls::open_to_probes`](crate::Tls::open_to_probes).
     pub fn lacks_certificate(&self) -> bool {
         self.0.lacks_certificate

@@ -1,4 +1,4 @@
-//! A list of CAs, and whether a chain of certificates passes it.
+//! A list of trusted CAs, and the verification of certificate chains against it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,14 +21,14 @@ use super::error::TlsError;
 use super::files::Revocations;
 use super::validity;
 
-/// The side of a connection on which a certificate is shown.
+/// The side of a connection that presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     Client,
     Server,
 }
 
-/// Whom a program trusts. Clones share it.
+/// The CAs that a process trusts. Clones share them.
 #[derive(Clone, Debug)]
 pub(super) enum Authorities {
     Anyone,
@@ -39,10 +39,10 @@ pub(super) enum Authorities {
 pub(super) struct Listed {
     certificates: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
-    /// They count for clients only.
+    /// These apply only to clients.
     revocations: Vec<Revocations>,
-    /// The issuers and serial numbers in the lists without extensions, such as those of version 1, which webpki cannot read.
-    /// Their signatures are not checked: such a list can only refuse more clients.
+    /// The issuers and serial numbers in the lists without extensions, such as those of version 1, which
+    /// webpki cannot read. Their signatures are not checked: such a list can only refuse more clients.
     plainly_revoked: BTreeSet<(Vec<u8>, Vec<u8>)>,
     client_verifier: Arc<dyn ClientCertVerifier>,
 }
@@ -51,14 +51,15 @@ impl Listed {
     /// A certificate whose serial number cannot be read may be on a list.
     fn is_plainly_revoked(&self, certificate: &[u8]) -> bool {
         !self.plainly_revoked.is_empty()
-            && parse_x509_certificate(certificate).ok().is_none_or(|(_, it)| {
-                self.plainly_revoked.contains(&(it.issuer().as_raw().to_vec(), it.raw_serial().to_vec()))
+            && parse_x509_certificate(certificate).ok().is_none_or(|(_, parsed)| {
+                self.plainly_revoked
+                    .contains(&(parsed.issuer().as_raw().to_vec(), parsed.raw_serial().to_vec()))
             })
     }
 }
 
 impl Authorities {
-    /// Each path is where the value beside it comes from.
+    /// The paths name the files that the certificates and revocations came from, for error messages.
     pub(super) fn new(
         file: &Path,
         certificates: &[CertificateDer<'static>],
@@ -71,22 +72,23 @@ impl Authorities {
                 TlsError(format!("{file} contains a certificate that is not a CA certificate: {error}"))
             })?;
         }
-        let (roots, (revocations_file, revocations)) =
-            (Arc::new(roots), revocations.unwrap_or((file, Vec::new())));
-        let (mut plainly_revoked, mut with_extensions) = (BTreeSet::new(), Vec::new());
+        let roots = Arc::new(roots);
+        let (revocations_file, revocations) = revocations.unwrap_or((file, Vec::new()));
+        let mut plainly_revoked = BTreeSet::new();
+        let mut with_extensions = Vec::new();
         for list in &revocations {
             match parse_x509_crl(list) {
                 Ok(([], plain)) if plain.extensions().is_empty() => plainly_revoked.extend(
                     plain
                         .iter_revoked_certificates()
-                        .map(|it| (plain.issuer().as_raw().to_vec(), it.raw_serial().to_vec())),
+                        .map(|revoked| (plain.issuer().as_raw().to_vec(), revoked.raw_serial().to_vec())),
                 ),
                 _ => with_extensions.push(list.clone()),
             }
         }
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
             .with_crls(with_extensions)
-            // A list speaks only for the CA that has signed it.
+            // A revocation list only covers the CA that signed it.
             .allow_unknown_revocation_status()
             .build()
             .map_err(|error| {
@@ -106,7 +108,7 @@ impl Authorities {
         })))
     }
 
-    /// Checks `chain` as a handshake at the time `time` does, except for its names.
+    /// Verifies `chain` as a handshake at `time` would, except for its names.
     pub(super) fn verify(
         &self,
         chain: &[CertificateDer<'_>],
@@ -150,34 +152,35 @@ impl Authorities {
                 Bad::Revoked | Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. },
             )) => signed,
             // A certificate that is itself on the list needs no signature. `openssl req -x509` marks its
-            // certificates as CAs, and webpki takes none of those from the other side.
-            Err(_) if listed.certificates.iter().any(|it| it[..] == leaf[..]) => validity::check(leaf, time),
+            // certificates as CAs, and webpki does not accept those from the other side.
+            Err(_) if listed.certificates.iter().any(|ca| ca[..] == leaf[..]) => validity::check(leaf, time),
             signed => signed,
         }
     }
 
-    /// Whether these accept all that `earlier` did.
+    /// Whether these CAs accept every certificate that `earlier` did.
     pub(super) fn include(&self, earlier: &Self) -> bool {
         match (self, earlier) {
             (Self::Anyone, _) => true,
             (Self::Listed(_), Self::Anyone) => false,
             (Self::Listed(now), Self::Listed(earlier)) if Arc::ptr_eq(now, earlier) => true,
             (Self::Listed(now), Self::Listed(earlier)) => {
-                let (cas, earlier_cas) = (&now.roots.roots, &earlier.roots.roots);
+                let cas = &now.roots.roots;
+                let earlier_cas = &earlier.roots.roots;
                 now.revocations == earlier.revocations
                     && (cas == earlier_cas || earlier_cas.iter().all(|ca| cas.contains(ca)))
             }
         }
     }
 
-    /// What the handshakes of either side ask.
+    /// Returns the certificate verifier for the handshakes of either side.
     pub(super) fn verifier(&self, client_auth: ClientAuth) -> Arc<Verifier> {
         let algorithms = provider().signature_verification_algorithms;
         Arc::new(Verifier { authorities: self.clone(), client_auth, algorithms })
     }
 }
 
-/// Whether a server wants a certificate of its client.
+/// Whether a server asks its clients for a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientAuth {
     NotAsked,
@@ -185,8 +188,8 @@ pub(super) enum ClientAuth {
     Required,
 }
 
-/// [`Authorities`] for the TLS library. Whoever is trusted, the other side must prove that it has the key of
-/// the certificate that it shows.
+/// Adapts [`Authorities`] to rustls. Even if anyone is trusted, the other side must prove that it has the key
+/// of the certificate that it presents.
 #[derive(Debug)]
 pub(super) struct Verifier {
     authorities: Authorities,
@@ -270,7 +273,7 @@ impl ServerCertVerifier for Verifier {
     verify_signatures!();
 }
 
-/// The cryptography that the application has chosen for its process, or else that of `ring`.
+/// The crypto provider that the application has installed for its process, or else `ring`.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "it has no post-quantum key exchange, but needs little time to build")]
     let ring = ring::default_provider;

@@ -1,5 +1,5 @@
-//! What is made from one state of the files: the settings of both sides, and what others will say of
-//! the certificate.
+//! What is built from one version of the files: the client and server configurations, and checks that predict
+//! whether others will accept the certificate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::validity::{self, Validity};
 /// The name of HTTP/2 in the handshake (ALPN).
 pub(super) const HTTP2: &[u8] = b"h2";
 
-/// What the other side of a connection demands of this program's certificate.
+/// What the other side of a connection requires of this process's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Requirement {
     /// The CA has signed it for this side, and it is valid now.
@@ -36,7 +36,7 @@ pub(super) enum Requirement {
 #[derive(Clone)]
 pub(super) struct Credentials {
     pub(super) contents: Contents,
-    /// The program's own certificate, and those between it and the CA.
+    /// The leaf certificate, followed by any intermediates.
     chain: Vec<CertificateDer<'static>>,
     pub(super) authorities: Authorities,
     pub(super) ends: Vec<CertificateEnd>,
@@ -44,18 +44,19 @@ pub(super) struct Credentials {
     /// The same, but the handshake succeeds without a certificate too.
     pub(super) server_for_probes: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
-    /// Of the separate certificate for dialling.
+    /// The files and credentials of the separate certificate for dialling, if there is one.
     pub(super) dialling: Option<Box<(Source, Self)>>,
 }
 
 impl Credentials {
     /// # Errors
-    /// If no handshake can be made with these contents. Whether it would succeed is a question for
-    /// [`check_requirement`](Self::meet).
+    /// If these contents are unusable for any handshake. Use [`check_requirement`](Self::check_requirement) to
+    /// find out whether a handshake would succeed.
     pub(super) fn new(files: &Source, contents: Contents) -> Result<Self, TlsError> {
         let chain = certificates(&files.cert, &contents.cert)?;
         let key = private_key(&files.key, &contents.key)?;
-        let (mut cas, mut authorities) = (Vec::new(), Authorities::Anyone);
+        let mut cas = Vec::new();
+        let mut authorities = Authorities::Anyone;
         if let Some(ca) = &files.ca {
             let lists = match files.revocations.as_deref() {
                 Some(file) => Some((file, revocations(file, &contents.revocations)?)),
@@ -71,10 +72,13 @@ impl Credentials {
         ParsedCertificate::try_from(&chain[0])
             .map_err(|error| refusal(files, &explain::certificate(&error)))?;
         let own_client = client_config(files, &chain, key.clone_key(), &authorities)?;
-        let dialling = files
-            .dialling()
-            .map(|files| Self::new(&files, contents.dialling()).map(|it| Box::new((files, it))));
-        let dialling = dialling.transpose()?;
+        let dialling = match files.dialling() {
+            Some(dialling_files) => {
+                let credentials = Self::new(&dialling_files, contents.dialling())?;
+                Some(Box::new((dialling_files, credentials)))
+            }
+            None => None,
+        };
         let client = dialling.as_ref().map_or(own_client, |dialling| dialling.1.client.clone());
         let client_auth = match (files.purpose, &files.ca) {
             (Purpose::Server { .. }, None) => ClientAuth::NotAsked,
@@ -82,7 +86,7 @@ impl Credentials {
         };
         let server = server_config(files, &chain, key.clone_key(), &authorities, client_auth)?;
         let server_for_probes = server_config(files, &chain, key, &authorities, ClientAuth::Optional)?;
-        // An end that nobody checks is no reason for a warning.
+        // Don't warn about expiry dates that nobody checks.
         let ends = if files.trusts_anyone() { Vec::new() } else { ends(files, &chain, &cas) };
         Ok(Self { contents, chain, authorities, ends, server, server_for_probes, client, dialling })
     }
@@ -133,14 +137,13 @@ fn refusal(files: &Source, fault: &str) -> TlsError {
     TlsError(format!("the certificate in {} {fault}", files.cert.display()))
 }
 
-/// When the links of `chain` end, and the one of `cas` that has signed it.
+/// When the certificates in `chain` expire, and the CA among `cas` that signed it.
 fn ends(
     files: &Source,
     chain: &[CertificateDer<'static>],
     cas: &[CertificateDer<'static>],
 ) -> Vec<CertificateEnd> {
-    let end = |certificate: &CertificateDer<'_>| Validity::of(certificate).map(|validity| validity.ends);
-    // Who has signed the chain does not depend on the clock. So ask for a time at which all of it had begun.
+    // Who signed the chain does not depend on the clock, so verify at a time when all of it had become valid.
     let begins = chain.iter().filter_map(|link| Validity::of(link)).map(|link| link.begins).max();
     let begins = UnixTime::since_unix_epoch(Duration::from_secs(begins.unwrap_or_default()));
     let side = if files.purpose == Purpose::Mutual && files.for_dialling.is_none() {
@@ -148,18 +151,32 @@ fn ends(
     } else {
         Side::Server
     };
-    let has_signed = |ca: &&CertificateDer<'static>| {
-        let alone =
-            files.ca.as_ref().and_then(|file| Authorities::new(file, std::slice::from_ref(*ca), None).ok());
-        alone.is_some_and(|ca| ca.verify(chain, side, begins).is_ok())
-    };
+    let intermediates = chain[1..].iter().filter(|link| !cas.contains(link));
+    let signers = cas.iter().filter(|ca| has_signed(files, ca, chain, side, begins));
     let links = [
-        (ChainLink::Own, end(&chain[0])),
-        (ChainLink::Intermediate, chain[1..].iter().filter(|link| !cas.contains(link)).filter_map(end).min()),
-        // A CA that was renewed with its key may be there twice.
-        (ChainLink::Ca, cas.iter().filter(has_signed).filter_map(end).max()),
+        (ChainLink::Own, expiry(&chain[0])),
+        (ChainLink::Intermediate, intermediates.filter_map(expiry).min()),
+        // A CA that was renewed with the same key may be listed twice.
+        (ChainLink::Ca, signers.filter_map(expiry).max()),
     ];
     links.into_iter().filter_map(|(link, end)| Some(CertificateEnd { link, unix_seconds: end? })).collect()
+}
+
+fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
+    Validity::of(certificate).map(|validity| validity.ends)
+}
+
+/// Whether `chain` verifies against `ca` alone.
+fn has_signed(
+    files: &Source,
+    ca: &CertificateDer<'static>,
+    chain: &[CertificateDer<'static>],
+    side: Side,
+    time: UnixTime,
+) -> bool {
+    let Some(file) = &files.ca else { return false };
+    Authorities::new(file, std::slice::from_ref(ca), None)
+        .is_ok_and(|alone| alone.verify(chain, side, time).is_ok())
 }
 
 fn unusable(files: &Source, error: &Error) -> TlsError {
@@ -179,7 +196,8 @@ fn client_config(
         .with_custom_certificate_verifier(authorities.verifier(ClientAuth::NotAsked))
         .with_client_auth_cert(chain.to_vec(), key);
     let mut client = client.map_err(|error| {
-        let (key, cert) = (files.key.display(), files.cert.display());
+        let key = files.key.display();
+        let cert = files.cert.display();
         TlsError(format!("{key} is not the private key for the certificate in {cert}: {error}"))
     })?;
     client.resumption = Resumption::disabled();
@@ -211,8 +229,8 @@ fn server_config(
     Ok(Arc::new(server))
 }
 
-/// The server sends a ticket when it has accepted the client's certificate. The client waits for it
-/// (`handshake`). But nothing is kept by which a session could be resumed.
+/// A session store that stores nothing. It lets the server send a ticket once it has accepted the client's
+/// certificate, which the client waits for (see `handshake`), while no session can be resumed.
 #[derive(Debug)]
 struct NoSessionStore;
 

@@ -1,4 +1,4 @@
-//! When the certificates of a program end, and when its log says so.
+//! When certificates expire, and when to warn about it.
 
 use tokio_rustls::rustls::pki_types::UnixTime;
 
@@ -6,17 +6,16 @@ use super::explain;
 use super::files::Source;
 
 const DAY_S: u64 = 24 * 3_600;
-/// The log warns from this long before an end on. The alert in `docs/monitoring/alerts.yml` has the same
-/// time.
+/// How long before expiry the warnings start. The alert in `docs/monitoring/alerts.yml` uses the same period.
 const WARN_WITHIN_S: u64 = 21 * DAY_S;
 
-/// The place of a certificate in the chain from a program to its CA.
+/// The position of a certificate in the chain from a process to its CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChainLink {
-    /// The certificate of the program.
+    /// The process's own certificate.
     Own,
-    /// Of those between it and the CA, the one that ends first.
+    /// The intermediate certificate that expires first.
     Intermediate,
     /// The CA that has signed the chain. Other CAs in the same file do not count.
     Ca,
@@ -42,27 +41,28 @@ impl ChainLink {
     }
 }
 
-/// When a certificate that is in use ends.
+/// When a certificate in use expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateEnd {
-    /// Which certificate.
+    /// Which certificate of the chain this is.
     pub link: ChainLink,
-    /// The last second in which it is valid, since 1970.
+    /// The last second in which it is valid, as Unix time.
     pub unix_seconds: u64,
 }
 
-/// Decides when the log warns of the first end: once a day, and at once when it has passed.
+/// Decides when to warn about the earliest expiry: once a day, and immediately after it has passed.
 #[derive(Debug, Default)]
 pub(super) struct Reminder {
-    /// When it has warned last, and whether the end had passed then.
+    /// The time of the last warning, and whether the certificate had expired by then.
     last: Option<(u64, bool)>,
 }
 
 impl Reminder {
     /// The warning, if one is due.
     pub(super) fn due(&mut self, ends: &[CertificateEnd], files: &Source, now: UnixTime) -> Option<String> {
-        let (first, now) = (ends.iter().min_by_key(|end| end.unix_seconds)?, now.as_secs());
+        let first = ends.iter().min_by_key(|end| end.unix_seconds)?;
+        let now = now.as_secs();
         let passed = first.unix_seconds < now;
         let warned_today =
             self.last.is_some_and(|(at, had_passed)| at.abs_diff(now) < DAY_S && had_passed == passed);
@@ -70,7 +70,8 @@ impl Reminder {
             return None;
         }
         self.last = Some((now, passed));
-        let (which, time) = (first.link.described(files), explain::span(first.unix_seconds.abs_diff(now)));
+        let which = first.link.described(files);
+        let time = explain::span(first.unix_seconds.abs_diff(now));
         Some(match passed {
             false => {
                 format!("{which} expires in {time}: renew it. The new file is picked up without a restart")

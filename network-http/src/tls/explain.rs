@@ -1,4 +1,4 @@
-//! What an error of a handshake means, in words for an operator. Without I/O.
+//! Explains handshake errors to an operator. It does no I/O.
 
 use std::io;
 
@@ -8,13 +8,13 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMes
 /// The keys that `ring` can sign with.
 pub(super) const KEYS: &str = "use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
-/// What is wrong with a certificate that does not pass. Continues "the certificate".
+/// Describes why a certificate was rejected. The text completes a sentence that starts with "the certificate".
 pub(super) fn certificate(error: &Error) -> String {
     use CertificateError as Bad;
     let Error::InvalidCertificate(error) = error else { return format!("cannot be used: {error}") };
     match error {
-        // The signature is wrong if the name of the CA is right, as with two CAs that were made by the same
-        // command.
+        // `BadSignature` means that the CA's name matches but its key does not, as with two CAs that were
+        // created by the same command.
         Bad::UnknownIssuer | Bad::BadSignature => {
             "was not signed by the CA: it is self-signed, another CA signed it, or an intermediate \
              certificate is missing"
@@ -28,13 +28,7 @@ pub(super) fn certificate(error: &Error) -> String {
         }
         Bad::NotValidYet => "is not valid yet: check the clocks".to_owned(),
         Bad::NotValidForNameContext { expected, presented } => {
-            // They come as `DnsName("node-1.shop")`.
-            let name = |peer_certificate: &String| {
-                let inner =
-                    peer_certificate.split_once('(').map_or(peer_certificate.as_str(), |(_, inner)| inner);
-                inner.trim_matches([')', '"']).to_owned()
-            };
-            let presented: Vec<String> = presented.iter().map(name).collect();
+            let presented: Vec<String> = presented.iter().map(|name| bare_name(name)).collect();
             let presented = if presented.is_empty() { "no name".to_owned() } else { presented.join(", ") };
             format!("is not valid for {}: it has {presented}", expected.to_str())
         }
@@ -67,12 +61,18 @@ pub(super) fn certificate(error: &Error) -> String {
     }
 }
 
+/// Extracts the name from text such as `DnsName("node-1.shop")`.
+fn bare_name(presented: &str) -> String {
+    let inner = presented.split_once('(').map_or(presented, |(_, inner)| inner);
+    inner.trim_matches([')', '"']).to_owned()
+}
+
 /// The time from `earlier` to `later`.
 fn distance(later: UnixTime, earlier: UnixTime) -> String {
     span(later.as_secs().saturating_sub(earlier.as_secs()))
 }
 
-/// A time, in the largest unit that fits.
+/// Formats a duration in the largest suitable unit.
 pub(super) fn span(seconds: u64) -> String {
     let (number, unit) = match seconds {
         0..120 => (seconds, "s"),
@@ -88,12 +88,12 @@ pub(super) fn of_tls(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Whether the other side answered in something else than TLS.
+/// Whether the other side answered with something other than TLS.
 pub(super) fn is_plain_text(error: &io::Error) -> bool {
     matches!(of_tls(error), Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)))
 }
 
-/// Why a handshake failed. `it` is the other side.
+/// Describes why a handshake failed. In the text, "it" is the other side.
 pub(super) fn handshake(error: &io::Error) -> String {
     match of_tls(error) {
         // The library does not say which link of the chain it was.
@@ -117,7 +117,7 @@ pub(super) fn handshake(error: &io::Error) -> String {
 
 fn alert_received(alert: AlertDescription) -> String {
     use AlertDescription as Alert;
-    let why = match alert {
+    let reason = match alert {
         Alert::UnknownCA | Alert::DecryptError => "it does not trust the CA that signed it",
         Alert::CertificateExpired => "it has expired, or is not valid yet",
         Alert::CertificateRequired => return "it requires a certificate, and none was presented".to_owned(),
@@ -130,5 +130,5 @@ fn alert_received(alert: AlertDescription) -> String {
         Alert::ProtocolVersion => return "it does not speak TLS 1.3".to_owned(),
         alert => return format!("it refused the TLS handshake ({alert:?})"),
     };
-    format!("it rejected this side's certificate: {why}")
+    format!("it rejected this side's certificate: {reason}")
 }

@@ -1,6 +1,5 @@
 //! The files, and what is in them.
 
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -21,7 +20,7 @@ pub(super) type Revocations = CertificateRevocationListDer<'static>;
 /// The files from which [`Tls`](super::Tls) is made, all in PEM. Each may have up to 4 MiB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate of this program, followed by those between it and the CA, if there are any.
+    /// The certificate of this process, followed by any intermediate certificates.
     pub cert: PathBuf,
     /// The private key of the certificate, without a password.
     pub key: PathBuf,
@@ -30,16 +29,16 @@ pub struct TlsFiles {
     pub ca: PathBuf,
 }
 
-/// What the certificates of a program are for.
+/// What the certificates of a process are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// That of [`Tls`](super::Tls): both sides of connections on which both show one.
+    /// For [`Tls`](super::Tls): both sides of connections with mutual authentication.
     Mutual,
-    /// That of [`ServerTls`](super::ServerTls), with the versions that it speaks.
+    /// For [`ServerTls`](super::ServerTls), with the TLS versions that it accepts.
     Server { tls12: bool, tls13: bool },
 }
 
-/// Where the certificates of a program come from, and what they are for.
+/// Where the certificates of a process come from, and what they are for.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
     pub(super) cert: PathBuf,
@@ -48,7 +47,7 @@ pub(super) struct Source {
     pub(super) ca: Option<PathBuf>,
     pub(super) revocations: Option<PathBuf>,
     pub(super) purpose: Purpose,
-    /// The certificate and the key for connections that this program opens, if it has separate ones.
+    /// The certificate and the key for connections that this process opens, if it has separate ones.
     pub(super) for_dialling: Option<(PathBuf, PathBuf)>,
 }
 
@@ -59,13 +58,13 @@ impl From<TlsFiles> for Source {
 }
 
 impl Source {
-    /// The same with the separate certificate for dialling in place of the own one.
+    /// The same files, with the separate certificate for dialling in place of the main one.
     pub(super) fn dialling(&self) -> Option<Self> {
         let (cert, key) = self.for_dialling.clone()?;
         Some(Self { cert, key, for_dialling: None, ..self.clone() })
     }
 
-    /// Whether neither side looks at the certificate of the other.
+    /// Whether neither side verifies the other's certificate.
     pub(super) fn trusts_anyone(&self) -> bool {
         self.purpose == Purpose::Mutual && self.ca.is_none()
     }
@@ -99,24 +98,41 @@ impl Contents {
     }
 
     fn read_after(before: Option<&Self>, files: &Source) -> Result<Self, TlsError> {
-        let is_pipe = |file: &Path| file.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir());
-        let read = |file: Option<&PathBuf>, limit, part: fn(&Self) -> &Vec<u8>| match (file, before) {
-            (None, _) => Ok(Vec::new()),
-            (Some(file), Some(before)) if is_pipe(file) => Ok(part(before).clone()),
-            (Some(file), _) => read_small_file(file, limit).map_err(TlsError),
-        };
         let (dialling_cert, dialling_key) = files.for_dialling.clone().unzip();
         Ok(Self {
-            dialling_cert: read(dialling_cert.as_ref(), MAX_FILE_BYTES, |contents| &contents.dialling_cert)?,
-            dialling_key: read(dialling_key.as_ref(), MAX_FILE_BYTES, |contents| &contents.dialling_key)?,
-            cert: read(Some(&files.cert), MAX_FILE_BYTES, |contents| &contents.cert)?,
-            key: read(Some(&files.key), MAX_FILE_BYTES, |contents| &contents.key)?,
-            ca: read(files.ca.as_ref(), MAX_FILE_BYTES, |contents| &contents.ca)?,
-            revocations: read(files.revocations.as_ref(), MAX_REVOCATIONS_BYTES, |contents| {
-                &contents.revocations
-            })?,
+            dialling_cert: read_part(
+                dialling_cert.as_ref(),
+                MAX_FILE_BYTES,
+                before.map(|old| &old.dialling_cert[..]),
+            )?,
+            dialling_key: read_part(
+                dialling_key.as_ref(),
+                MAX_FILE_BYTES,
+                before.map(|old| &old.dialling_key[..]),
+            )?,
+            cert: read_part(Some(&files.cert), MAX_FILE_BYTES, before.map(|old| &old.cert[..]))?,
+            key: read_part(Some(&files.key), MAX_FILE_BYTES, before.map(|old| &old.key[..]))?,
+            ca: read_part(files.ca.as_ref(), MAX_FILE_BYTES, before.map(|old| &old.ca[..]))?,
+            revocations: read_part(
+                files.revocations.as_ref(),
+                MAX_REVOCATIONS_BYTES,
+                before.map(|old| &old.revocations[..]),
+            )?,
         })
     }
+}
+
+/// Reads one optional file. A pipe that was read before keeps its `previous` content.
+fn read_part(file: Option<&PathBuf>, limit: u64, previous: Option<&[u8]>) -> Result<Vec<u8>, TlsError> {
+    match (file, previous) {
+        (None, _) => Ok(Vec::new()),
+        (Some(file), Some(previous)) if is_pipe(file) => Ok(previous.to_vec()),
+        (Some(file), _) => read_small_file(file, limit).map_err(TlsError),
+    }
+}
+
+fn is_pipe(file: &Path) -> bool {
+    file.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir())
 }
 
 /// The lists of revocations in a file: several in PEM, or else one in DER.
@@ -140,16 +156,16 @@ pub(super) fn certificates(file: &Path, pem: &[u8]) -> Result<Vec<CertificateDer
     }
 }
 
-/// The key's encoding is told from its content, because the label is often wrong.
+/// Detects the key's encoding from its content, because the PEM label is often wrong.
 pub(super) fn private_key(file: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let (name, quoted) = (file.display(), file.display().to_string().replace('\'', r"'\''"));
-    let refusal = |cause: &dyn Display| {
+    let found = PrivatePkcs8KeyDer::from_pem_slice(&tidy(pem)).map_err(|cause| {
+let name = file.display();
+let quoted = name.to_string().replace('\'', r"'\''");
         TlsError(format!(
             "{name} contains no PEM private key ({cause}); password-protected keys are not supported. To convert a key, run \
              `openssl pkey -in '{quoted}' -out NEW_FILE`"
         ))
-    };
-    let found = PrivatePkcs8KeyDer::from_pem_slice(&tidy(pem)).map_err(|error| refusal(&error))?;
+})?;
     // If it has no known encoding, the caller finds that its type is not supported.
     Ok(PrivateKeyDer::try_from(found.secret_pkcs8_der().to_vec()).unwrap_or_else(|_| found.into()))
 }

@@ -26,7 +26,7 @@ const HANDSHAKE: u8 = 0x16;
 /// How long a client may take to read why it was refused, and how many bytes it may have sent until then.
 const LINGER: (Duration, u64) = (Duration::from_secs(1), 64 * 1024);
 
-/// A client that was refused, and does not know it yet.
+/// A client that was rejected, but has not been informed yet.
 #[derive(Debug)]
 pub(crate) struct Rejected<S = Socket> {
     pub(crate) reason: String,
@@ -51,9 +51,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Rejected<S> {
 /// Why there is no connection.
 #[derive(Debug)]
 pub(crate) enum DialError<E> {
-    /// There was no connection of TCP.
+    /// The TCP connection failed.
     Tcp(E),
-    /// There was one, but no TLS on it. The text continues the name of the other side.
+    /// The TLS handshake failed. The text is meant to follow the name of the other side.
     Tls(String),
 }
 
@@ -61,7 +61,7 @@ impl Tls {
     /// Serves the handshake, if the client begins one. Otherwise, returns the connection as it is.
     ///
     /// # Errors
-    /// The refused client; `None` if it has only gone away.
+    /// The rejected client, or `None` if it simply disconnected.
     pub(crate) async fn accept(&self, stream: Socket) -> Result<Connection, Option<Rejected>> {
         match stream.peek().await {
             Ok(Some(HANDSHAKE)) => {}
@@ -78,13 +78,12 @@ impl Tls {
         Ok(self.established(stream.into(), &credentials))
     }
 
-    /// Connects to `address` by `tcp`, which also says how long it took; with TLS if `tls` is set and its
-    /// mode says so. The handshake may take as long as `within`, and offers HTTP/2 if the connection will
-    /// speak it. When this returns, the other side has accepted the certificate of this one.
+    /// Connects to `address` through `tcp`, which also reports how long that took. Uses TLS if `tls` is set
+    /// and its mode calls for it. The handshake may take up to `within`, and offers HTTP/2 if `http2` is set.
+    /// When this returns, the other side has accepted this side's certificate.
     ///
     /// # Errors
-    /// If there is no connection, or one of both sides refuses the other's certificate. Nothing was sent
-    /// then.
+    /// If the connection fails, or either side rejects the other's certificate. Nothing has been sent then.
     pub(crate) async fn dial<E, F: Future<Output = Result<(Socket, Duration), E>>>(
         tls: Option<&Self>,
         address: &str,

@@ -1,18 +1,18 @@
-//! TLS for a node's one port: between nodes, and for clients. Both sides show a certificate.
+//! Mutual TLS for a node's single port, for both peers and clients.
 //!
-//! - this file: [`Tls`], made from three `files`. `error`: why they cannot be used.
-//! - `server`: [`ServerTls`], for a further port of an application. It shares the rest with [`Tls`].
-//! - `credentials`: what is made from them. `authorities`: whether a certificate passes a list of CAs.
-//! - `renewal`: when changed files are taken into use. `trust`: which connections that closes.
-//! - `expiry`: when the certificates end. `validity` reads their dates.
+//! - this file: [`Tls`], built from three `files`. `error`: why they cannot be used.
+//! - `server`: [`ServerTls`], for an additional port of an application. It shares the rest with [`Tls`].
+//! - `credentials`: what is built from the files. `authorities`: verifies certificates against a list of CAs.
+//! - `renewal`: when changed files take effect. `trust`: which connections that closes.
+//! - `expiry`: when the certificates expire. `validity` reads their dates.
 //! - `handshake`: the handshake of each side.
 //! - `stream`: a connection, encrypted or not.
 //! - `plain_text`: who does not use TLS yet.
 //! - `names`: whether a certificate is that of a certain node, and which role it has.
 //! - `explain`: what an error of the handshake means, for an operator.
 //!
-//! [`Tls`] uses only TLS 1.3, and sessions are not resumed. So certificates are checked for every connection, and
-//! one that has expired, or whose CA was removed, opens no new ones.
+//! [`Tls`] uses only TLS 1.3, and sessions are not resumed. So certificates are checked for every connection,
+//! and one that has expired, or whose CA was removed, opens no new ones.
 
 mod authorities;
 mod credentials;
@@ -59,26 +59,26 @@ pub(crate) use validity::Validity;
 /// A header in the answer of a node that requires TLS to a request in plain text.
 pub const REQUIRES_TLS_HEADER: &str = "x-raft-requires-tls";
 
-/// What a node does with plain text. A cluster that runs without TLS changes to it in the order of these
-/// modes, one node after the other; each mode works beside the one before and the one after.
+/// How a node treats plain text. To move a running cluster to TLS, go through these modes in order, one node
+/// at a time. Each mode is compatible with the one before and the one after it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
-    /// The node takes TLS and plain text, and connects to others in plain text.
+    /// The node accepts TLS and plain text, and connects to others in plain text.
     Accept,
-    /// The node takes TLS and plain text, and connects to others by TLS. Only if another node does not speak
-    /// TLS does it connect in plain text.
+    /// The node accepts TLS and plain text, and connects to others with TLS. It falls back to plain text only
+    /// if the other node does not support TLS.
     Prefer,
-    /// The node takes and makes only connections with TLS.
+    /// The node only accepts and opens TLS connections.
     #[default]
     Require,
 }
 
-/// The certificates of a program, for its server and for its connections to others. Clones share them.
+/// The certificates of a process, for its server and for its outgoing connections. Clones share them.
 ///
-/// The other side of a connection must show a certificate that the CA has signed. Whoever connects also
-/// checks that the certificate names the host or IP address that it connects to, as every client of HTTPS
-/// does. A certificate that itself stands in the file of the CA needs no signature, so all programs may share
-/// one that has signed itself.
+/// The other side of a connection must present a certificate signed by the CA. The connecting side also
+/// checks that the certificate names the host or IP address that it dialled, like any HTTPS client. A
+/// certificate that is itself listed in the CA file needs no signature, so all processes may share one
+/// self-signed certificate.
 ///
 /// The cryptography is that of `ring`. An application that needs another one, for example a post-quantum key
 /// exchange, installs it with `CryptoProvider::install_default` of `rustls` 0.23 before it calls
@@ -128,9 +128,9 @@ impl Tls {
         Self::read(files.into())
     }
 
-    /// Like [`open`](Self::open), for a CA that issues each certificate for one purpose. The program serves with the certificate in
-    /// `files`, and shows `cert` when it connects to others. Each is checked and reloaded for its own side, and with
-    /// [`node_names`](Self::node_names), both need the node's name.
+    /// Like [`open`](Self::open), for a CA that issues single-purpose certificates. The process serves with
+    /// the certificate in `files`, and presents `cert` when it connects to others. Each is checked and
+    /// reloaded for its own side, and with [`node_names`](Self::node_names), both need the node's name.
     ///
     /// # Errors
     /// The same as for `open`, for either certificate.
@@ -149,7 +149,7 @@ impl Tls {
         Ok(tls)
     }
 
-    /// The same certificates, for a program that accepts connections itself before its node runs.
+    /// The same certificates, for an application that accepts connections itself before its node runs.
     #[doc(hidden)]
     pub fn for_own_server(&self) -> ServerTls {
         ServerTls(self.loaded.clone())
@@ -163,21 +163,20 @@ impl Tls {
         Ok(Self::of(loaded))
     }
 
-    /// Encrypts, and **verifies no certificate**: both sides show one, and any will do. This keeps out who only
-    /// reads the network. It does not keep out who connects, or who stands between two programs; the latter can
-    /// also read a token.
+    /// Encrypts, but **verifies no certificate**: both sides present one, and any is accepted. This protects
+    /// against passive eavesdroppers only. It does not stop anyone from connecting, nor a man in the middle,
+    /// who can also read a token.
     ///
-    /// Anybody can write any name into such a certificate. So a node does not start with this and
-    /// [`node_names`](Self::node_names) or [`roles`](Self::roles), and a server without a node then finds neither
-    /// a node nor a role in any certificate. The dates count for nothing, and are not watched.
+    /// Anybody can put any name into such a certificate. A node therefore refuses to start with this and
+    /// [`node_names`](Self::node_names) or [`roles`](Self::roles), and a server without a node finds neither a
+    /// node nor a role in any certificate. Expiry dates are ignored and not monitored.
     ///
     /// # Errors
     /// If a file cannot be used.
     pub fn trusting_anyone(cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Result<Self, TlsError> {
-        let (cert, key) = (cert.into(), key.into());
         Loaded::read(Source {
-            cert,
-            key,
+            cert: cert.into(),
+            key: key.into(),
             ca: None,
             revocations: None,
             purpose: Purpose::Mutual,
@@ -192,8 +191,13 @@ impl Tls {
     }
 
     fn of(loaded: Arc<Loaded>) -> Self {
-        let (plain_text, probes) = Default::default();
-        Self { loaded, plain_text, mode: TlsMode::default(), names: Names::Host, probes }
+        Self {
+            loaded,
+            plain_text: Arc::default(),
+            mode: TlsMode::default(),
+            names: Names::Host,
+            probes: Arc::default(),
+        }
     }
 
     /// Sets what a node does with plain text.
@@ -260,8 +264,8 @@ impl Tls {
         self.mode
     }
 
-    /// When the certificates that are in use end: the program's own, and the others of its chain. With a separate client
-    /// certificate, each link has the earlier of its two ends.
+    /// When the certificates in use expire: the process's own, and the rest of its chain. With a separate
+    /// client certificate, each link has the earlier of its two dates.
     pub fn certificate_ends(&self) -> Vec<CertificateEnd> {
         let in_use = self.in_use();
         let mut ends = in_use.ends.clone();
@@ -274,7 +278,7 @@ impl Tls {
         ends
     }
 
-    /// Notes that a connection from `remote` is in plain text, until the returned value is dropped.
+    /// Tracks a plain text connection from `remote` until the returned value is dropped.
     pub(crate) fn in_plain_text(&self, remote: IpAddr) -> InPlainText {
         self.plain_text.opened(remote)
     }

@@ -12,21 +12,21 @@ use crate::role::Role;
 pub(super) const UNVERIFIED: &str =
     "names in unverified certificates cannot prove a node id or a role: use a CA";
 
-/// What the names in certificates decide. Each includes the one before.
+/// What the names in certificates are checked for. Each level includes the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Names {
-    /// Only the host, for whoever connects to it.
+    /// Only the host, which the connecting side checks.
     Host,
     NodeIds,
     Roles,
 }
 
-/// The certificate that the other side of a connection has shown.
+/// The certificate that the other side of a connection presented.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerCertificate {
     pub(super) certificate: CertificateDer<'static>,
     pub(super) names: Names,
-    /// Otherwise, its holder may have written anything into it.
+    /// If it is not verified, its holder may have put anything into it.
     pub(super) is_verified: bool,
 }
 
@@ -65,13 +65,13 @@ pub(crate) fn node_name(node_id: &impl fmt::Display, cluster: &str) -> Result<Se
 }
 
 impl PeerCertificate {
-    /// Who holds the certificate. Of several roles, the highest counts.
+    /// Identifies the holder of the certificate. If it has several roles, the highest one applies.
     pub(crate) fn certified(&self, cluster: &str) -> Certified {
         let parsed = EndEntityCert::try_from(&self.certificate).ok();
-        let names = || parsed.iter().flat_map(|parsed| parsed.valid_dns_names());
-        let with_roles = names().filter_map(|name| Some((name, role_of(name, cluster)?)));
+        let names: Vec<&str> = parsed.iter().flat_map(|parsed| parsed.valid_dns_names()).collect();
+        let with_roles = names.iter().filter_map(|&name| Some((name, role_of(name, cluster)?)));
         let highest = with_roles.reduce(|best, next| if best.1.includes(next.1) { best } else { next });
-        let name = highest.map(|(name, _)| name).or_else(|| names().next()).map(str::to_owned);
+        let name = highest.map(|(name, _)| name).or(names.first().copied()).map(str::to_owned);
         let name = name.unwrap_or_else(|| {
             let serial = parsed.iter().flat_map(|parsed| parsed.serial());
             serial.fold("with the serial number ".to_owned(), |text, byte| format!("{text}{byte:02X}"))

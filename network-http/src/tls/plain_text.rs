@@ -13,9 +13,9 @@ pub(super) struct PlainText(Mutex<PlainTextUse>);
 #[derive(Debug, Default)]
 struct PlainTextUse {
     open: usize,
-    /// Where the newest came from, if there was one since the last look.
+    /// The source of the newest connection, if there was one since the last check.
     newest: Option<IpAddr>,
-    /// What the log says; `None` before the first look.
+    /// Whether the last log message said that plain text is in use. `None` before the first check.
     last_logged: Option<bool>,
 }
 
@@ -31,7 +31,8 @@ impl PlainText {
         InPlainText(self.clone())
     }
 
-    /// Whether this has changed since the last look: whether plain text was used since then.
+    /// Returns whether plain text was used since the last check, and from where, unless the answer is
+    /// unchanged.
     fn changed(&self) -> Option<(bool, Option<IpAddr>)> {
         let mut usage = self.0.lock();
         let newest = usage.newest.take();

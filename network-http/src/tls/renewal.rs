@@ -1,4 +1,4 @@
-//! Reads the files again while the program runs, and decides whether what they contain is taken into use.
+//! Reloads the files at runtime, and decides whether to start using their new contents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::files::{Contents, Purpose, Source};
 use super::trust::OpenConnections;
 use super::{Tls, TlsMode, handshake, names};
 
-/// How often a server looks whether its files have changed.
+/// How often a server checks whether its files have changed.
 pub(super) const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The certificates that are in use, and the connections that were made with them or with earlier ones.
@@ -25,19 +25,19 @@ pub(super) struct Loaded {
     pub(super) open: Arc<OpenConnections>,
 }
 
-/// Whoever reloads holds the lock of this, so that an older state of the files cannot replace a newer one.
+/// Its lock is held during a reload, so that older file contents cannot replace newer ones.
 #[derive(Default)]
 struct Renewal {
-    /// What others demand of this program's certificate.
+    /// What others require of this process's certificate.
     requirements: Vec<Requirement>,
     /// What was read last, if it was refused. The inner `None` means that a file could not be read.
     refused: Option<Option<Contents>>,
-    /// For the own certificate, and for a separate one for dialling.
+    /// One for the main certificate, and one for the separate certificate for dialling.
     reminders: [Reminder; 2],
 }
 
 impl Loaded {
-    /// Reads the files. Nothing is demanded of the certificate yet.
+    /// Reads the files. The certificate has no requirements to meet yet.
     pub(super) fn read(files: Source) -> Result<Arc<Self>, TlsError> {
         let in_use = Mutex::new(Arc::new(Credentials::new(&files, Contents::read(&files)?)?));
         Ok(Arc::new(Self { files, in_use, renewal: Mutex::default(), open: Arc::default() }))
@@ -47,8 +47,8 @@ impl Loaded {
         self.in_use.lock().clone()
     }
 
-    /// Adds demands, and warns of those that the certificate in use does not meet. That is no error: the
-    /// others may reach this node through a proxy with a certificate of its own.
+    /// Adds requirements, and warns about those that the current certificate does not meet. That is not an
+    /// error: others may reach this node through a proxy with its own certificate.
     pub(super) fn require(&self, requirements: impl IntoIterator<Item = Requirement>) {
         let mut renewal = self.renewal.lock();
         for requirement in requirements {
@@ -103,7 +103,7 @@ impl Loaded {
         faults.dedup();
         faults.iter().for_each(warn_of);
 
-        // A list of CAs that refuses even this program may be a mistake, and the open connections may be all
+        // A list of CAs that refuses even this process may be a mistake, and the open connections may be all
         // that still works.
         if files.purpose == Purpose::Mutual
             && new.check_requirement(&Requirement::Signed(Side::Client), files, now).is_err()
@@ -138,41 +138,41 @@ impl Loaded {
     }
 
     fn remind(&self) {
-        let (mut renewal, in_use) = (self.renewal.lock(), self.in_use());
-        let dialling = in_use.dialling.as_deref().map(|(files, dialling)| (files, dialling));
-        for (reminder, (files, of)) in
-            renewal.reminders.iter_mut().zip([(&self.files, &*in_use)].into_iter().chain(dialling))
-        {
-            if let Some(warning) = reminder.due(&of.ends, files, UnixTime::now()) {
-                tracing::warn!("{warning}");
-            }
+        let mut renewal = self.renewal.lock();
+        let in_use = self.in_use();
+        let [main_reminder, dialling_reminder] = &mut renewal.reminders;
+        warn_if_due(main_reminder, &in_use, &self.files);
+        if let Some((files, dialling)) = in_use.dialling.as_deref() {
+            warn_if_due(dialling_reminder, dialling, files);
         }
     }
 
-    /// Regularly reads changed files, logs whether a certificate ends soon, and calls `also`. Never completes.
+    /// Periodically reloads changed files, warns about expiring certificates, and calls `also`. Never
+    /// completes.
     pub(super) async fn reload_periodically(self: Arc<Self>, also: impl Fn()) {
         self.remind();
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let loaded = self.clone();
-            let look = move || {
+            // This can fail while the runtime shuts down.
+            let _ = openraft_adapters::system::thread::spawn_blocking(move || {
                 loaded.reload_and_log();
                 loaded.remind();
-            };
-            // It may fail when the runtime ends.
-            let _ = openraft_adapters::system::thread::spawn_blocking(look).await;
+            })
+            .await;
             also();
         }
     }
 }
 
 impl Tls {
-    /// Says that these are the certificates of node `id` of `cluster`, which others reach at `address`
-    /// (`host:port`). From now on, [`reload`](Self::reload) also checks that a new certificate names this
-    /// host, and this node if [`node_names`](Self::node_names) is set. If the present one does not, this logs
-    /// a warning. `openraft-node` calls it.
+    /// Declares that these are the certificates of node `id` of `cluster`, which others reach at `address`
+    /// (`host:port`). [`reload`](Self::reload) then also checks that a new certificate names this host, and
+    /// this node if [`node_names`](Self::node_names) is set. If the current one does not, this logs a
+    /// warning. `openraft-node` calls it.
     pub fn used_by_node(&self, id: u64, cluster: &str, address: &str) {
-        let bound = names::node_name(&id, cluster).ok().filter(|_| self.names >= names::Names::NodeIds);
+        let bound =
+            if self.names >= names::Names::NodeIds { names::node_name(&id, cluster).ok() } else { None };
         let names =
             handshake::server_name(address).ok().into_iter().chain(bound.clone()).map(Requirement::Name);
         self.loaded.require(
@@ -183,19 +183,19 @@ impl Tls {
         );
     }
 
-    /// Reads the files again, if they have changed. Returns whether new ones were taken into use. A running
-    /// server does this every ten seconds.
+    /// Reloads the files if they have changed, and returns whether new ones took effect. A running server does
+    /// this every ten seconds.
     ///
-    /// New connections then use the new certificates. Open ones go on, except those whose other side has a
-    /// certificate of a CA that was removed: they are closed, provided that the new CAs accept this program's
-    /// own certificate.
+    /// New connections then use the new certificates. Open ones continue, except those whose other side has a
+    /// certificate from a removed CA. These are closed, provided that the new CAs accept this process's own
+    /// certificate.
     ///
     /// # Errors
     /// If the new files cannot be used, or if others would refuse the new certificate where they accept the
     /// one in use: as a client's, or on a server also as a server's and for its [names](Self::used_by_node).
-    /// The old certificates stay in use then. Each later call tries again, because a certificate may only be
-    /// early. While the same files are still refused, it returns `Ok(false)`, so that the reason can be
-    /// logged once.
+    /// The old certificates then stay in use. Each later call tries again, because a certificate may just not
+    /// be valid yet. While the same files are still refused, it returns `Ok(false)`, so that the reason is
+    /// logged only once.
     pub fn reload(&self) -> Result<bool, TlsError> {
         self.loaded.reload_at(UnixTime::now())
     }
@@ -205,17 +205,24 @@ impl Tls {
         self.loaded.reload_and_log();
     }
 
-    /// What a server does regularly: it reads changed files, and logs whether a certificate ends soon and
+    /// A server's periodic TLS task: reloads changed files, and logs whether a certificate expires soon and
     /// whether plain text is still in use. Never completes.
     pub(crate) async fn keep_loaded(self) {
         let Self { loaded, mode, plain_text, .. } = self;
         loaded.require([Requirement::Signed(Side::Server)]);
-        let log_plain_text = move || {
-            if mode == TlsMode::Prefer {
-                plain_text.log();
-            }
-        };
-        loaded.reload_periodically(log_plain_text).await;
+        loaded
+            .reload_periodically(move || {
+                if mode == TlsMode::Prefer {
+                    plain_text.log();
+                }
+            })
+            .await;
+    }
+}
+
+fn warn_if_due(reminder: &mut Reminder, credentials: &Credentials, files: &Source) {
+    if let Some(warning) = reminder.due(&credentials.ends, files, UnixTime::now()) {
+        tracing::warn!("{warning}");
     }
 }
 

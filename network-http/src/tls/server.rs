@@ -1,4 +1,4 @@
-//! `ServerTls`: TLS for a further port of an application, whose clients are other people's programs.
+//! `ServerTls`: TLS for an additional port of an application, which serves third-party clients.
 
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -38,7 +38,8 @@ impl ServerTlsOptions {
         })
     }
 
-    /// Clients must show a certificate that a CA in this file has signed, or that itself stands in it.
+    /// Requires clients to present a certificate that is signed by a CA in this file, or is itself listed in
+    /// it.
     pub fn client_ca(self, file: impl Into<PathBuf>) -> Self {
         Self(Source { ca: Some(file.into()), ..self.0 })
     }
@@ -57,8 +58,8 @@ impl ServerTlsOptions {
 
 /// The certificates of a port that an application serves itself. Clones share them.
 ///
-/// They are renewed and watched like those of [`Tls`](super::Tls), and the cryptography is the same. The handshake
-/// offers HTTP/2 and HTTP/1.1 (ALPN), and resumes no sessions.
+/// They are renewed and watched like those of [`Tls`](super::Tls), and the cryptography is the same. The
+/// handshake offers HTTP/2 and HTTP/1.1 (ALPN), and resumes no sessions.
 ///
 /// ```no_run
 /// use openraft_network_http::{ServerTls, ServerTlsOptions};
@@ -84,8 +85,8 @@ impl fmt::Debug for ServerTls {
 }
 
 impl ServerTls {
-    /// Reads the files. A certificate that has expired is taken with a warning: whether it will do is for the
-    /// clients to decide.
+    /// Reads the files. An expired certificate is accepted with a warning, because it is up to the clients
+    /// whether they accept it.
     ///
     /// # Errors
     /// If no handshake can be made with the files.
@@ -96,21 +97,19 @@ impl ServerTls {
         Ok(Self(loaded))
     }
 
-    /// Says at which addresses (`host:port`) clients reach this server, and warns of each host that the
-    /// certificate does not name.
+    /// Declares the addresses (`host:port`) at which clients reach this server, and warns about each host
+    /// that the certificate does not name.
     pub fn reached_at(&self, addresses: impl IntoIterator<Item = impl AsRef<str>>) {
-        self.0.require(
-            addresses.into_iter().filter_map(|it| server_name(it.as_ref()).ok()).map(Requirement::Name),
-        );
+        let names = addresses.into_iter().filter_map(|address| server_name(address.as_ref()).ok());
+        self.0.require(names.map(Requirement::Name));
     }
 
-    /// Reads the files again, if they have changed. Returns whether new ones were taken into use. Connections
-    /// whose certificate was revoked, or whose CA was removed, are closed then. This blocks.
+    /// Reloads the files if they have changed, and returns whether new ones took effect. That closes
+    /// connections whose certificate was revoked, or whose CA was removed. This blocks.
     ///
     /// # Errors
-    /// If the new files cannot be used, or fail a check that those in use pass: the certificate is valid now, and
-    /// it names a [host](Self::reached_at). The rest is as with
-    /// [`Tls::reload`](super::Tls::reload).
+    /// If the new files cannot be used, or fail a check that those in use pass: the certificate is valid now,
+    /// and it names a [host](Self::reached_at). The rest is as with [`Tls::reload`](super::Tls::reload).
     pub fn reload(&self) -> Result<bool, TlsError> {
         self.0.reload_at(UnixTime::now())
     }
@@ -120,13 +119,13 @@ impl ServerTls {
         self.0.reload_and_log();
     }
 
-    /// Reloads every ten seconds, and warns daily from 21 days before a certificate ends. Never completes, and may
-    /// be cancelled.
+    /// Reloads every ten seconds, and warns daily from 21 days before a certificate expires. Never completes,
+    /// and may be cancelled.
     pub async fn keep_loaded(self) {
         self.0.reload_periodically(|| {}).await;
     }
 
-    /// When the certificates that are in use end: the server's own, and the others of its chain.
+    /// When the certificates in use expire: the server's own, and the rest of its chain.
     pub fn certificate_ends(&self) -> Vec<CertificateEnd> {
         self.0.in_use().ends.clone()
     }
@@ -134,8 +133,8 @@ impl ServerTls {
     /// Serves the handshake. It waits as long as the client is silent, so give it a deadline.
     ///
     /// # Errors
-    /// Why it failed, in words for the log in which "it" is the client. `None` if the client only went away, as a
-    /// probe does.
+    /// A log message that says why it failed, in which "it" is the client. `None` if the client simply
+    /// disconnected, as a probe does.
     pub async fn accept<S>(&self, stream: S) -> Result<ServerConnection<S>, Option<String>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -147,7 +146,8 @@ impl ServerTls {
                     let chain = stream.get_ref().1.peer_certificates();
                     let accepted =
                         chain.map(|chain| Accepted::now(chain, Side::Client, &credentials.authorities));
-                    return Ok(ServerConnection { stream, trust: accepted.map(|it| self.0.open.add(it)) });
+                    let trust = accepted.map(|accepted| self.0.open.add(accepted));
+                    return Ok(ServerConnection { stream, trust });
                 }
                 Err(failed) => failed,
             };

@@ -16,14 +16,14 @@ use crate::socket::Socket;
 
 type Stream = Either<Socket, Box<TlsStream<Socket>>>;
 
-/// A connection to another program, with or without TLS.
+/// A connection to another process, with or without TLS.
 #[derive(Debug)]
 pub struct Connection {
     stream: Stream,
     peer_certificate: Option<PeerCertificate>,
-    /// `None` if the other side has shown no certificate.
+    /// `None` if the other side presented no certificate.
     trust: Option<Trust>,
-    /// How long the handshake of TCP took, if this side has dialled.
+    /// How long the TCP handshake took, if this side dialled.
     pub(crate) round_trip: Option<Duration>,
 }
 
@@ -44,7 +44,7 @@ impl Connection {
         Self { round_trip: Some(round_trip), ..self }
     }
 
-    /// The connection below.
+    /// The underlying socket.
     pub(crate) fn socket(&self) -> &Socket {
         match &self.stream {
             Either::Left(stream) => stream,
@@ -52,7 +52,7 @@ impl Connection {
         }
     }
 
-    /// What the other side has shown of itself; `None` without a certificate.
+    /// The certificate that the other side presented, if any.
     pub(crate) fn peer_certificate(&self) -> Option<&PeerCertificate> {
         self.peer_certificate.as_ref()
     }
@@ -100,8 +100,8 @@ macro_rules! guarded_io {
             ) -> Poll<io::Result<()>> {
                 self.poll_io(Half::Read, cx, |stream, cx| stream.poll_read(cx, buf)).map_err(|error| {
                     match error.kind() {
-                        // The other process was killed, for example. The TLS library says more than an operator
-                        // needs.
+                        // The other process was killed, for example. The TLS library says more than an
+                        // operator needs.
                         io::ErrorKind::UnexpectedEof => {
                             io::Error::new(error.kind(), "the other side closed the connection")
                         }

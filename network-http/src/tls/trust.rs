@@ -1,4 +1,4 @@
-//! The open connections of a program, so that it can close those of a CA that it no longer trusts.
+//! Tracks open connections, so that they can be closed when their CA is no longer trusted.
 //!
 //! TLS checks a certificate only in the handshake. Without this, a stolen key would work as long as its
 //! connection lasts.
@@ -15,7 +15,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::authorities::{Authorities, Side};
 
-/// What the other side has shown in a handshake, and what accepted it.
+/// The chain that the other side presented in a handshake, and the CAs that accepted it.
 #[derive(Debug)]
 pub(super) struct Accepted {
     chain: Vec<CertificateDer<'static>>,
@@ -45,7 +45,7 @@ struct Watched {
 }
 
 impl Watched {
-    /// Withdraws the trust if `authorities` do not share it. Returns whether this call did so.
+    /// Withdraws trust if `authorities` would not accept the connection. Returns whether this call did so.
     fn judge(&self, authorities: &Authorities) -> bool {
         let withdraws = !self.accepted.passes(authorities) && !self.withdrawn.swap(true, Ordering::SeqCst);
         if withdraws {
@@ -55,7 +55,7 @@ impl Watched {
     }
 }
 
-/// The connections with TLS that are open, accepted and dialled ones.
+/// All open TLS connections, both incoming and outgoing.
 #[derive(Debug, Default)]
 pub(super) struct OpenConnections(Mutex<Open>);
 
@@ -73,11 +73,12 @@ impl OpenConnections {
         let watched =
             Arc::new(Watched { accepted, withdrawn: AtomicBool::new(false), waiting: Default::default() });
         let mut open = self.0.lock();
-        let (key, trusted) = (open.next_key, open.trusted.clone());
+        let key = open.next_key;
+        let trusted = open.trusted.clone();
         open.next_key += 1;
         open.connections.insert(key, watched.clone());
         drop(open);
-        // A handshake uses the CAs of its beginning, and the other side can delay its end until after a
+        // A handshake uses the CAs from when it started, and the other side can drag it out until after a
         // reload.
         if let Some(trusted) = trusted {
             watched.judge(&trusted);
@@ -94,7 +95,7 @@ impl OpenConnections {
         all.iter().filter(|watched| watched.judge(authorities)).count()
     }
 
-    /// From now on, connections are accepted by CAs that close none of the open ones.
+    /// Stops checking newly added connections, because the new CAs must not close any.
     pub(super) fn keep_all(&self) {
         self.0.lock().trusted = None;
     }

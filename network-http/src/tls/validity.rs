@@ -1,7 +1,7 @@
-//! When a certificate begins and ends (RFC 5280, 4.1.2.5). The TLS library checks these dates, but does not
-//! tell them.
+//! The validity period of a certificate (RFC 5280, 4.1.2.5). The TLS library checks these dates, but does not
+//! expose them.
 //!
-//! Only certificates that stand in this program's own files are read here.
+//! Only certificates from this process's own files are parsed here.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio_rustls::rustls::{CertificateError, Error};
 use x509_parser::certificate::X509CertificateParser;
 use x509_parser::nom::Parser;
 
-/// The first and the last second in which a certificate is valid, since 1970.
+/// The first and the last second in which a certificate is valid, as Unix time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Validity {
     pub(super) begins: u64,
@@ -18,13 +18,13 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    /// `None` if these bytes are no certificate in DER. A time before 1970 is 0.
+    /// Returns `None` if these bytes are not a DER certificate. A time before 1970 becomes 0.
     pub(crate) fn of(certificate: &[u8]) -> Option<Self> {
         let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
         let (_, certificate) = parser.parse(certificate).ok()?;
         let dates = certificate.validity();
-        let [begins, ends] =
-            [dates.not_before, dates.not_after].map(|it| it.timestamp().try_into().unwrap_or(0));
+        let begins = dates.not_before.timestamp().try_into().unwrap_or(0);
+        let ends = dates.not_after.timestamp().try_into().unwrap_or(0);
         Some(Self { begins, ends })
     }
 }
@@ -32,8 +32,8 @@ impl Validity {
 /// Checks that `certificate` is valid at `time`, with the errors of the TLS library.
 pub(super) fn check(certificate: &[u8], time: UnixTime) -> Result<(), Error> {
     let Validity { begins, ends } = Validity::of(certificate).ok_or(CertificateError::BadEncoding)?;
-    let [not_before, not_after] =
-        [begins, ends].map(|it| UnixTime::since_unix_epoch(Duration::from_secs(it)));
+    let not_before = UnixTime::since_unix_epoch(Duration::from_secs(begins));
+    let not_after = UnixTime::since_unix_epoch(Duration::from_secs(ends));
     if time < not_before {
         Err(CertificateError::NotValidYetContext { time, not_before }.into())
     } else if time > not_after {

@@ -1,4 +1,4 @@
-//! The file of tokens. No error repeats a word of it, because any may be a secret.
+//! The token file. Errors never quote its content, because any word of it may be a secret.
 
 use std::fmt;
 use std::path::Path;
@@ -16,7 +16,7 @@ const MIN_CHARACTERS: usize = 20;
 /// The limit for the file.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
-/// Whose token a request has. Its text names the token for a log, without the secret.
+/// The holder of a request's token. Its `Display` output identifies the token in logs without revealing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenHolder {
     pub(super) role: Role,

@@ -1,4 +1,4 @@
-//! `TokenSet`: the secrets that a program accepts, and the one that it sends. `file` has the format of their
+//! `TokenSet`: the secrets that a process accepts, and the one that it sends. `file` has the format of their
 //! file.
 
 mod file;
@@ -22,7 +22,7 @@ use crate::role::Role;
 pub use file::TokenHolder;
 use file::{Line, SCHEME};
 
-/// How often a server looks whether the file has changed.
+/// How often a server checks whether the file has changed.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The secrets that a node shares with its peers, clients and operators. A request has one in the header
@@ -40,8 +40,8 @@ struct SharedTokens {
     file: PathBuf,
     /// There is at least one. The first is sent.
     lines: RwLock<Vec<Line>>,
-    /// Why the file was last refused, so that this is logged once. Whoever reloads holds the lock, so that an
-    /// older state of the file cannot replace a newer one.
+    /// Why the file was last rejected, so that this is logged only once. The lock is held during a reload, so
+    /// that older file contents cannot replace newer ones.
     refused: Mutex<Option<String>>,
     changed: Notify,
 }
@@ -71,8 +71,8 @@ impl TokenSet {
         self.lines()[0].holder.role
     }
 
-    /// Whose token a request with these headers has; `None` if it has none of them. The time that this takes
-    /// does not depend on how much of a wrong token is right.
+    /// Returns the holder of the token in these headers, or `None` if they have no valid token. The comparison
+    /// takes the same time however much of a wrong token matches.
     pub fn holder(&self, headers: &HeaderMap) -> Option<TokenHolder> {
         let given = secret_in(headers)?;
         self.lines().iter().find(|line| line.secret().ct_eq(given).into()).map(|line| line.holder.clone())
@@ -83,8 +83,8 @@ impl TokenSet {
         secret_in(headers).is_some_and(|given| self.lines()[0].secret().ct_eq(given).into())
     }
 
-    /// Reads the file again, and logs what has come of it. If it cannot be used, the present tokens stay. A
-    /// running server does this every ten seconds.
+    /// Reloads the file and logs the outcome. If it cannot be used, the current tokens stay. A running server
+    /// does this every ten seconds.
     pub fn reload(&self) {
         let SharedTokens { file, lines, refused, changed } = &*self.0;
         let mut refused = refused.lock();
@@ -131,7 +131,7 @@ impl TokenSet {
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let token = self.clone();
-            // It may fail when the runtime ends.
+            // This can fail while the runtime shuts down.
             let _ = openraft_adapters::system::thread::spawn_blocking(move || token.reload()).await;
         }
     }
@@ -141,7 +141,7 @@ impl TokenSet {
     }
 }
 
-/// What a request states as its token.
+/// Extracts the bearer token from a request's headers.
 fn secret_in(headers: &HeaderMap) -> Option<&[u8]> {
     let (scheme, secret) = headers.get(AUTHORIZATION)?.as_bytes().split_at_checked(SCHEME.len())?;
     scheme.eq_ignore_ascii_case(SCHEME.as_bytes()).then_some(secret)

@@ -1,8 +1,8 @@
-//! For whom a question about a group is meant, and who has answered it. Without I/O.
+//! Identifies the recipient and the responder of a request about a group. It does no I/O.
 //!
-//! These questions have no handshake, and their bodies name the cluster only by its name. So two headers
-//! carry the ids. In a request they name the node that is meant, and in an answer the node that gives it.
-//! Release 0.2.0 neither sends nor reads them.
+//! These requests have no handshake, and their bodies identify the cluster only by name, so two headers carry
+//! the ids. In a request they name the intended recipient, and in a response the responding node. Release
+//! 0.2.0 neither sends nor reads them.
 
 use http::{HeaderMap, HeaderValue};
 use openraft_adapters::Identity;
@@ -14,7 +14,7 @@ use crate::wire;
 const CLUSTER_HEADER: &str = "x-raft-cluster-id";
 /// The encoded id of the node, in hexadecimal digits. A request lacks it if its sender knows only an address.
 const NODE_HEADER: &str = "x-raft-node-id";
-/// The node has not formed or joined a cluster yet.
+/// The node has not bootstrapped or joined a cluster yet.
 const NO_CLUSTER: &str = "none";
 
 /// A node of a cluster, as the headers name it.
@@ -27,10 +27,9 @@ pub(crate) struct NodeName {
 impl NodeName {
     /// The node `node_id` of the cluster, or any node of it.
     pub(crate) fn new<NID: NodeId>(cluster_id: Option<ClusterId>, node_id: Option<NID>) -> Self {
-        let value = |text: String| HeaderValue::try_from(text).expect("letters and digits are a header");
-        let digits = |id| wire::to_payload(&id).iter().map(|byte| format!("{byte:02x}")).collect();
-        let cluster = value(cluster_id.map_or_else(|| NO_CLUSTER.to_owned(), |id| id.to_string()));
-        Self { cluster, node: node_id.map(digits).map(value) }
+        let cluster = header_value(cluster_id.map_or_else(|| NO_CLUSTER.to_owned(), |id| id.to_string()));
+        let node = node_id.map(|id| header_value(to_hex(&wire::to_payload(&id))));
+        Self { cluster, node }
     }
 
     /// The node that has this identity.
@@ -50,18 +49,18 @@ impl NodeName {
         }
     }
 
-    /// Decides whether `found` is the node that this one means.
+    /// Checks that `found` is the node that this name refers to.
     ///
     /// # Errors
-    /// The reason for the node that asks, if it is not.
+    /// The reason to report to the caller, if it is not.
     pub(crate) fn judge(&self, found: &Self) -> Result<(), String> {
-        let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         if self.cluster == NO_CLUSTER {
             Err("you are not in a cluster yet".to_owned())
         } else if found.cluster == NO_CLUSTER {
             Err("it is not in a cluster yet".to_owned())
         } else if self.cluster != found.cluster {
-            let (theirs, yours) = (text(&found.cluster), text(&self.cluster));
+            let theirs = String::from_utf8_lossy(found.cluster.as_bytes());
+            let yours = String::from_utf8_lossy(self.cluster.as_bytes());
             Err(format!(
                 "it is in cluster {theirs}, but you are in {yours}: this address belongs to a node of \
                  another cluster"
@@ -72,6 +71,14 @@ impl NodeName {
             Ok(())
         }
     }
+}
+
+fn header_value(text: String) -> HeaderValue {
+    HeaderValue::try_from(text).expect("letters and digits are a header")
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

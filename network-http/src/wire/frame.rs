@@ -51,7 +51,7 @@ pub enum Kind {
     SnapshotReply = 12,
     /// Why the request with this id gets no other answer.
     Error = 13,
-    /// The order to campaign at once.
+    /// A request to start an election immediately.
     TimeoutNow = 14,
     /// Its answer.
     TimeoutNowReply = 15,
@@ -62,8 +62,9 @@ pub enum Kind {
     /// The made-up message of the release after this one, for clusters of its version.
     #[cfg(feature = "next-release")]
     MadeUp = 18,
-    /// The receiver has a place for a snapshot, or for the rest of one. Sent only to a peer that can resume a
-    /// transfer. If the peer asks for it, later ones report that the receiver has stored more.
+    /// The receiver can accept a snapshot, or the rest of one. Sent only to a peer that can resume a
+    /// transfer. If the peer asks for progress reports, later frames of this kind report that the receiver
+    /// has stored more.
     SnapshotReady = 19,
 }
 
@@ -124,7 +125,7 @@ pub enum FrameError {
         /// The greatest size that is accepted, in bytes.
         limit: u32,
     },
-    /// The head or the payload was changed on the way.
+    /// The head or the payload was corrupted in transit.
     #[error("frame checksum mismatch: the frame has {found:08x}, but its content gives {computed:08x}")]
     Checksum {
         /// The checksum that the frame states.
@@ -177,7 +178,7 @@ pub struct FrameDecoder {
     limit: u32,
     head: [u8; HEAD_BYTES],
     head_len: usize,
-    /// The present frame, if its head is complete.
+    /// The current frame, if its head is complete.
     body: Option<Body>,
 }
 
@@ -239,7 +240,8 @@ impl FrameDecoder {
         }
         let body = self.body.take().expect("a frame has begun");
         self.head_len = 0;
-        let (found, computed) = (number(&self.head[CHECKED_HEAD_BYTES..]) as u32, body.hasher.finalize());
+        let found = number(&self.head[CHECKED_HEAD_BYTES..]) as u32;
+        let computed = body.hasher.finalize();
         if found != computed {
             return Err(FrameError::Checksum { found, computed });
         }

@@ -1,5 +1,5 @@
-//! Which nodes may exchange messages: how the server judges a hello, and how the client judges the answer.
-//! Without I/O.
+//! Decides which nodes may exchange messages: the server checks a hello, and the client checks the reply. It
+//! does no I/O.
 
 use bytes::Bytes;
 use openraft_adapters::Identity;
@@ -14,26 +14,36 @@ use crate::wire;
 pub(crate) struct Refusal {
     /// The reason, as text for the operator of the refused node.
     pub(crate) reason: String,
-    /// Whether the reason does not go away by itself, so that it is useless to ask again soon.
+    /// Whether the reason is permanent, so that retrying soon is pointless.
     pub(crate) lasting: bool,
 }
 
 impl Refusal {
-    /// The answer to a hello that says so. It contains no node id, so the type of these does not matter.
+    /// Encodes the refusal as the reply to a hello. It contains no node id, so the id type does not matter.
     pub(crate) fn to_frame(&self) -> Bytes {
         let reply = HelloReply::<u64>::Refused { reason: self.reason.clone(), lasting: self.lasting };
         wire::to_versioned_frame(Kind::HelloReply, WIRE_VERSION, &reply)
     }
 }
 
-/// Whether a message may name `stated` as its sender if `peer` shook hands on its connection. In the first
-/// group, a node has the store of its directory. In other groups, it has a store for each group, which the
+/// Fails with a permanent refusal.
+fn lasting<T>(reason: String) -> Result<T, Refusal> {
+    Err(Refusal { reason, lasting: true })
+}
+
+/// Fails with a refusal that may soon stop applying.
+fn temporary<T>(reason: &str) -> Result<T, Refusal> {
+    Err(Refusal { reason: reason.to_owned(), lasting: false })
+}
+
+/// Whether a message may name `stated` as its sender on a connection whose handshake named `peer`. In group 0,
+/// a node uses the store id of its directory. In every other group it has a separate store id, which that
 /// group's members check.
 pub(crate) fn may_speak<NID: NodeId>(peer: Replica<NID>, group: u64, stated: Replica<NID>) -> bool {
     stated.node_id == peer.node_id && (group != FIRST_GROUP || stated.store_id == peer.store_id)
 }
 
-/// Decides for the server whether the peer's program knows the version of the cluster.
+/// On the server, checks that the peer supports the cluster version.
 ///
 /// # Errors
 /// The refusal to send, if it does not.
@@ -44,17 +54,16 @@ pub(crate) fn judge_version(known: ClusterVersion, cluster: ClusterVersion) -> R
     Err(Refusal { reason: wire::outdated("your", known, cluster), lasting: true })
 }
 
-/// Decides for the server whether it accepts the sender of a hello, and returns this peer. `running` says
-/// whether this node serves peers yet.
+/// On the server, checks that the sender of a hello is acceptable, and returns it. `running` says whether this
+/// node serves peers yet.
 ///
 /// # Errors
-/// The refusal to send, if it does not.
+/// The refusal to send, if it is not.
 pub(crate) fn judge_hello<NID: NodeId>(
     me: &Identity<NID>,
     running: bool,
     frame: &Frame,
 ) -> Result<Replica<NID>, Refusal> {
-    let lasting = |reason: String| Err(Refusal { reason, lasting: true });
     if frame.kind != Kind::Hello {
         return lasting(format!("the first frame is {:?}, not a hello", frame.kind));
     }
@@ -71,17 +80,15 @@ pub(crate) fn judge_hello<NID: NodeId>(
     }
 }
 
-/// Decides for the server whether it accepts the node that states this of itself. Returns this node.
+/// Like [`judge_hello`], for a hello that is already decoded.
 ///
 /// # Errors
-/// The refusal to send, if it does not.
+/// The refusal to send, if the sender is not acceptable.
 pub(crate) fn judge_peer<NID: NodeId>(
     me: &Identity<NID>,
     running: bool,
     hello: &Hello<NID>,
 ) -> Result<Replica<NID>, Refusal> {
-    let lasting = |reason: String| Err(Refusal { reason, lasting: true });
-    let for_now = |reason: &str| Err(Refusal { reason: reason.to_owned(), lasting: false });
     if hello.cluster_name != me.cluster_name {
         return lasting(other_name(&me.cluster_name, &hello.cluster_name));
     }
@@ -102,13 +109,13 @@ pub(crate) fn judge_peer<NID: NodeId>(
         });
     }
     match (me.cluster_id, hello.cluster_id) {
-        (None, _) => for_now("it is not in a cluster yet"),
-        (_, None) => for_now("you are not in a cluster yet"),
+        (None, _) => temporary("it is not in a cluster yet"),
+        (_, None) => temporary("you are not in a cluster yet"),
         (Some(mine), Some(theirs)) if mine != theirs => lasting(format!(
             "it is in cluster {mine}, but you are in {theirs}: two clusters share a name, because they were \
              bootstrapped with different lists or directories, or one was recovered from the other"
         )),
-        _ if !running => for_now("it is starting"),
+        _ if !running => temporary("it is starting"),
         _ => Ok(hello.from),
     }
 }
@@ -127,7 +134,10 @@ pub(crate) struct MemberCall<NID> {
 /// Recognizes a hello from a cluster while this node is in none. The hello may have any id and cluster name,
 /// because a node that has lost its directory may have lost both with it.
 pub(crate) fn member_call<NID: NodeId>(me: &Identity<NID>, frame: &Frame) -> Option<MemberCall<NID>> {
-    let (_, rest) = wire::split_version(frame).ok().filter(|_| me.cluster_id.is_none())?;
+    if me.cluster_id.is_some() {
+        return None;
+    }
+    let (_, rest) = wire::split_version(frame).ok()?;
     let Hello::<NID> { to, cluster_id, cluster_name, .. } = wire::from_versioned(frame.kind, rest).ok()?;
     let is_for_me = to == me.replica.node_id && cluster_name == me.cluster_name;
     let member = Identity { replica: Replica { node_id: to, ..me.replica }, cluster_id, cluster_name };
@@ -150,7 +160,7 @@ pub(crate) enum HelloOutcome<NID> {
     Refused(Refusal),
 }
 
-/// Decides for the client whether the answer to its hello accepts it, and comes from `target`.
+/// On the client, checks that the reply to its hello accepts it, and comes from `target`.
 ///
 /// # Errors
 /// If the answer cannot be understood.

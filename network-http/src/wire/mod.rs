@@ -3,8 +3,8 @@
 //! - this file: paths, headers, and the payloads of the frames, which are encoded with postcard.
 //! - [`frame`]: the format of a message on a stream, and its decoder.
 //! - `handshake`: which nodes may exchange messages.
-//! - `addressing`: for whom a question about a group is meant.
-//! - `repair`: how a node asks for what is damaged on its own disk.
+//! - `addressing`: the intended recipient of a request about a group.
+//! - `repair`: how a node asks for a copy of data that is corrupt on its own disk.
 //! - `snapshot_content`: which frames make a snapshot.
 
 pub(crate) mod addressing;
@@ -34,11 +34,11 @@ pub const WIRE_VERSION: u16 = 4;
 /// The header with the wire version, in every plain request between nodes and in its answer.
 pub(crate) const VERSION_HEADER: &str = "x-raft-wire-version";
 
-/// The header with the newest version of a cluster that the sender understands, in every request between
-/// nodes and in its answer. Release 0.1.0 ignores it and does not send it.
+/// The header with the newest cluster version that the sender supports, in every request and response between
+/// nodes. Release 0.1.0 ignores it and does not send it.
 ///
-/// If an application's own request from one node to another has this header, its connection takes none of the
-/// places for clients.
+/// If an application's own request from one node to another has this header, its connection does not count
+/// against the limit for clients.
 pub const KNOWN_VERSION_HEADER: &str = "x-raft-cluster-version-known";
 
 /// The header of a request to send a snapshot, and of its answer, with which a node says that it can resume a
@@ -48,16 +48,17 @@ pub(crate) const RESUME_HEADER: &str = "x-raft-snapshot-resume";
 /// With this header, the sender of a snapshot accepts further `SnapshotReady` frames as reports of progress.
 pub(crate) const PROGRESS_HEADER: &str = "x-raft-snapshot-progress";
 
-/// Why a snapshot is refused while the receiver installs one. Senders recognize these words, so they must not change.
+/// The reason for refusing a snapshot while another is being installed. Senders match on this text, so it
+/// must not change.
 pub(crate) const INSTALLING: &str = "a snapshot is being installed";
 
-/// The newest version of a cluster that the sender of these headers understands.
+/// The newest cluster version that the sender of these headers supports.
 pub(crate) fn known_version(headers: &HeaderMap) -> ClusterVersion {
     let stated = headers.get(KNOWN_VERSION_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
     stated.map_or(ClusterVersion::FIRST, ClusterVersion).max(ClusterVersion::FIRST)
 }
 
-/// The error message for a program that does not know the version of its cluster.
+/// The error message for a binary that does not support its cluster's version.
 pub(crate) fn outdated(whose: &str, known: ClusterVersion, cluster: ClusterVersion) -> String {
     format!(
         "the cluster is at version {cluster}, but {whose} binary only supports versions up to {known}: run \
@@ -100,7 +101,7 @@ impl StreamKind {
     }
 }
 
-/// The path of requests to form a cluster.
+/// The path of requests to bootstrap a cluster.
 pub(crate) const FORM_PATH: &str = "/raft/form";
 /// The path of requests to join a cluster.
 pub(crate) const JOIN_PATH: &str = "/raft/join";
@@ -123,7 +124,7 @@ pub(crate) struct Hello<NID> {
 }
 
 impl<NID> Hello<NID> {
-    /// What the node with this identity says to the node `to`.
+    /// The hello that the node with this identity sends to the node `to`.
     pub(crate) fn new(me: Identity<NID>, to: NID) -> Self {
         Self { cluster_name: me.cluster_name, cluster_id: me.cluster_id, from: me.replica, to }
     }
@@ -135,7 +136,7 @@ impl<NID> Hello<NID> {
 pub(crate) enum HelloReply<NID> {
     Refused {
         reason: String,
-        /// Whether the reason does not go away by itself, so that it is useless to ask again soon.
+        /// Whether the reason is permanent, so that retrying soon is pointless.
         lasting: bool,
     },
     Accepted {
@@ -186,6 +187,12 @@ pub(crate) struct PayloadError {
     reason: String,
 }
 
+impl PayloadError {
+    fn new(kind: Kind, reason: String) -> Self {
+        Self { kind, reason }
+    }
+}
+
 /// Encodes a value as a payload.
 pub(crate) fn to_payload<T: Serialize>(value: &T) -> Vec<u8> {
     codec::encode_value(value)
@@ -222,8 +229,7 @@ pub(crate) fn split_version(frame: &Frame) -> Result<(u16, &[u8]), PayloadError>
     Ok((u16::from_le_bytes(*version), rest))
 }
 
-/// Decodes the value after a wire version. The caller has checked that the version is the one of this
-/// program.
+/// Decodes the value after a wire version. The caller has checked that the version is this node's own.
 pub(crate) fn from_versioned<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, PayloadError> {
     from_bytes(kind, bytes)
 }
@@ -254,21 +260,22 @@ pub(crate) fn append_to_frame<C: RaftTypeConfig>(
 pub(crate) fn append_from_frame<C: RaftTypeConfig>(
     frame: &Frame,
 ) -> Result<AppendEntriesRequest<C>, PayloadError> {
-    let malformed = |reason: String| PayloadError { kind: frame.kind, reason };
     let (length, rest) = frame
         .payload
         .split_first_chunk::<4>()
-        .ok_or_else(|| malformed("the header length is missing".to_owned()))?;
+        .ok_or_else(|| PayloadError::new(frame.kind, "the header length is missing".to_owned()))?;
     let length = u32::from_le_bytes(*length);
     if length > MAX_SMALL_FRAME_BYTES || length as usize > rest.len() {
-        return Err(malformed(format!("invalid header length of {length} bytes")));
+        return Err(PayloadError::new(frame.kind, format!("invalid header length of {length} bytes")));
     }
     let header: AppendHeader<C::NodeId> = from_bytes(frame.kind, &rest[..length as usize])?;
     let entries = frame.payload.slice(4 + length as usize..);
     let entries = if entries.is_empty() {
         EntryRange::empty()
     } else {
-        EntryRange::from_batch(EntryBatch::decode(entries).map_err(|e| malformed(e.to_string()))?)
+        let batch =
+            EntryBatch::decode(entries).map_err(|error| PayloadError::new(frame.kind, error.to_string()))?;
+        EntryRange::from_batch(batch)
     };
     Ok(AppendEntriesRequest { header, entries })
 }

@@ -1,5 +1,5 @@
-//! A node's requests for what is damaged on its own disk: entries of another node's log, and parts of its
-//! snapshot. Their form on the wire.
+//! The wire format of repair requests, with which a node fetches log entries or parts of a snapshot from
+//! another node because its own copy is corrupt.
 //!
 //! They are plain requests on connections of their own, so that neither appends nor heartbeats wait behind
 //! the data.
@@ -37,7 +37,7 @@ pub(crate) enum RepairAnswer<C: RaftTypeConfig> {
 const ENTRIES: u8 = 0;
 /// The first byte of an answer: an [`EmptyAnswer`] follows.
 const NOTHING: u8 = 1;
-/// The first byte of an answer: the description of the snapshot follows, behind its length, and the content.
+/// The first byte of an answer: the length-prefixed description of the snapshot follows, and then the content.
 const SNAPSHOT: u8 = 2;
 
 /// Why there is nothing in the answer.
@@ -78,7 +78,7 @@ pub(crate) fn encode_answer<C: RaftTypeConfig>(answer: RepairAnswer<C>) -> Bytes
 /// A decoded answer.
 pub(crate) type Decoded<T> = Result<Result<T, WireError>, String>;
 
-/// The first byte of the answer, the number behind it, and the rest.
+/// Skips the first byte of the answer, and returns the number after it and the remaining bytes.
 fn split(answer: &Bytes) -> Result<(u32, Bytes), String> {
     let number = answer.get(1..).and_then(|rest| rest.first_chunk::<4>()).ok_or("it is truncated")?;
     Ok((u32::from_le_bytes(*number), answer.slice(5..)))

@@ -40,7 +40,7 @@ impl SnapshotContent {
         self.written
     }
 
-    /// What has arrived, as the receiver says it to the sender.
+    /// The report to the sender of how much has arrived.
     pub(crate) fn ready(&self) -> SnapshotReady {
         SnapshotReady { bytes: self.written, crc32: self.hasher.clone().finalize() }
     }
@@ -61,7 +61,9 @@ impl SnapshotContent {
     }
 
     fn chunk(&mut self, offset: u64, content: &[u8]) -> Result<u64, String> {
-        let (size, length, written) = (content.len() as u64, self.length, self.written);
+        let size = content.len() as u64;
+        let length = self.length;
+        let written = self.written;
         if offset != written || size == 0 || size > length - written {
             return Err(format!(
                 "unexpected chunk of {size} bytes at offset {offset}, after receiving {written} of {length} \

@@ -17,7 +17,7 @@ use crate::wire::frame::Kind;
 /// time. More are answered "overloaded", so that the other groups are still served.
 pub(super) async fn run(mut stream: PeerStream, limit: usize) -> StreamEnd {
     let mut under_way = FuturesUnordered::new();
-    // How many requests of each group are under way.
+    // How many requests of each group are in flight.
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     loop {
         let step = tokio::select! {
@@ -38,7 +38,8 @@ pub(super) async fn run(mut stream: PeerStream, limit: usize) -> StreamEnd {
                     stream.answer_error(group, id, ServerError::Overloaded).await
                 }
                 Ok(frame) => stream.service.control(&frame).map(|answering| {
-                    let (group, id) = (frame.group, frame.request_id);
+                    let group = frame.group;
+                    let id = frame.request_id;
                     *counts.entry(group).or_default() += 1;
                     under_way.push(answering.map(move |answer| (group, id, answer)));
                 }),

@@ -1,5 +1,5 @@
-//! Waits for the answers of several groups at once. The answers of one group come in the order of its
-//! messages; groups do not wait for each other.
+//! Waits for the answers of several groups concurrently. Each group's answers are returned in the order of its
+//! messages, and groups do not wait for each other.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -63,8 +63,7 @@ impl<F: Future<Output = T> + Unpin, T> InOrder<F, T> {
         self.groups.get(&group).map_or(0, |group| (group.next - group.oldest) as usize)
     }
 
-    /// The next answer and its group; `None` if there is nothing to wait for. If the future is dropped before
-    /// it completes, nothing is lost.
+    /// Returns the next answer and its group, or `None` if nothing is pending. This is cancel safe.
     pub(super) async fn next(&mut self) -> Option<(u64, T)> {
         loop {
             if let Some(ready) = self.ready.pop_front() {

@@ -38,7 +38,7 @@ struct PeerStream {
 }
 
 impl PeerStream {
-    /// The next frame. If the future is dropped before it completes, nothing is lost.
+    /// Returns the next frame. This is cancel safe.
     async fn next(&mut self) -> Result<Frame, StreamEnd> {
         let frame = self.reader.next().await?.ok_or(StreamEnd::Closed)?;
         self.received.fetch_add(frame.payload.len() as u64, Ordering::Relaxed);
@@ -74,7 +74,7 @@ pub(super) fn open(
             biased;
             () = cut => {}
             reason = server.guard.until_refused(kind, &headers) => {
-                // After a change of the token this is usual: the peer connects again, with the new one.
+                // This is normal after the token has changed: the peer reconnects with the new one.
                 tracing::info!(
                     remote = %origin.remote, ?kind, reason,
                     "closing a peer's stream because its token is no longer accepted"
@@ -94,8 +94,10 @@ async fn serve(
     origin: &Origin,
 ) {
     let known = wire::known_version(request.headers());
-    let has = |header| request.headers().contains_key(header);
-    let sender = snapshot::Sender { resumes: has(RESUME_HEADER), wants_progress: has(wire::PROGRESS_HEADER) };
+    let sender = snapshot::Sender {
+        resumes: request.headers().contains_key(RESUME_HEADER),
+        wants_progress: request.headers().contains_key(wire::PROGRESS_HEADER),
+    };
     let has_token = server.guard.is_of_a_node(request.headers());
     let mut reader = FrameReader::new(request.into_body(), MAX_SMALL_FRAME_BYTES);
     let Some(service) = accept_handshake(&mut reader, known, has_token, &outbound, server, origin).await
@@ -125,8 +127,8 @@ async fn serve(
     }
 }
 
-/// Reads the peer's hello, decides whether to accept the peer, and answers. `known` is the newest version of
-/// a cluster that the peer's program understands. Returns what serves the peer; `None` if it was refused.
+/// Reads the peer's hello, decides whether to accept the peer, and replies. `known` is the newest cluster
+/// version that the peer supports. Returns the service for the peer, or `None` if it was refused.
 async fn accept_handshake(
     reader: &mut FrameReader,
     known: ClusterVersion,

@@ -20,10 +20,10 @@ use crate::wire::frame::{self, Frame, Kind};
 use crate::wire::snapshot_content::Part;
 use crate::wire::{self, FIRST_GROUP, SnapshotReady};
 
-/// How often the sender is told of progress, at most.
+/// The minimum interval between progress reports to the sender.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
-/// What the sender's release understands.
+/// The features that the sender's release supports.
 #[derive(Clone, Copy)]
 pub(super) struct Sender {
     /// It can continue a transfer that broke.
@@ -67,7 +67,8 @@ async fn receive(
     if frame.kind != Kind::SnapshotBegin {
         return Err(StreamEnd::Bad(format!("the snapshot starts with an unexpected {:?} frame", frame.kind)));
     }
-    let (group, offer) = (frame.group, stream.service.snapshot(&frame)?);
+    let group = frame.group;
+    let offer = stream.service.snapshot(&frame)?;
     let begun = async {
         let offer = offer?;
         let mut outvoted = offer.core.outvoted();
@@ -122,7 +123,8 @@ async fn receive(
     stream.answer(group, length, installed).await
 }
 
-/// Tells the sender that the snapshot is still being stored. Buffers hide that from it, and so does the installation.
+/// Reports to the sender that the snapshot is still being stored. Otherwise it could not see the progress
+/// behind the network buffers, or during the installation.
 struct Reporter<'a> {
     outbound: Option<mpsc::Sender<Piece>>,
     group: u64,
@@ -141,7 +143,7 @@ impl Reporter<'_> {
             let now = self.activity.load(Relaxed);
             if std::mem::replace(&mut self.reported, now) != now {
                 let payload = wire::to_payload(&SnapshotReady::default());
-                // A full queue has reports already.
+                // If the queue is full, it already holds reports.
                 let _ = outbound
                     .try_send(frame::encode_small(self.group, Kind::SnapshotReady, 0, &payload).into());
             }
@@ -149,7 +151,7 @@ impl Reporter<'_> {
     }
 }
 
-/// Tells the sender how much of the snapshot is here.
+/// Reports to the sender how much of the snapshot this node already has.
 async fn send_ready(stream: &PeerStream, group: u64, ready: SnapshotReady) -> Result<(), StreamEnd> {
     stream.answer(group, 0, Ok((Kind::SnapshotReady, wire::to_payload(&ready)))).await
 }
@@ -160,16 +162,16 @@ fn later_leader() -> ServerError {
 
 /// Why the content did not arrive.
 enum ContentError {
-    /// The connection broke, or nothing came any more. What has arrived is good.
+    /// The connection broke or went silent. The received part is intact.
     Broken(StreamEnd),
-    /// This node no longer takes snapshots of this leader. What has arrived is good.
+    /// This node does not accept snapshots from this leader any more. The received part is intact.
     Outvoted,
-    /// The content is not what it should be.
+    /// The content is invalid.
     Bad(String),
     Sink(StorageError),
 }
 
-/// Writes what is missing of the content to the sink, and checks everything with the checksum that follows.
+/// Writes the rest of the content to the sink, and verifies all of it against the checksum that follows.
 async fn receive_content(
     stream: &mut PeerStream,
     transfer: &mut Transfer,
