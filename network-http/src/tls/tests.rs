@@ -77,8 +77,8 @@ async fn every_wrong_certificate_of_a_client_is_refused_and_both_sides_say_why()
         (unchecked(ca.sign_expired("old", &[HOST])), "its certificate expired", "it has expired"),
     ];
     for (client, server_says, client_says) in table {
-        let (client_auth, of_server) = shake_hands(&server, &client).await;
-        assert!(client_auth.as_ref().is_some_and(|words| words.contains(server_says)), "{client_auth:?}");
+        let (of_client, of_server) = shake_hands(&server, &client).await;
+        assert!(of_client.as_ref().is_some_and(|words| words.contains(server_says)), "{of_client:?}");
         assert!(of_server.as_ref().is_some_and(|words| words.contains(client_says)), "{of_server:?}");
     }
 }
@@ -109,8 +109,8 @@ async fn a_client_without_a_certificate_is_refused() {
     let server = open(ca.sign("server", &[HOST]));
     let client = open(ca.sign("client", &[]));
     Arc::make_mut(&mut client.loaded.in_use.lock()).client = without_certificate(&ca);
-    let (client_auth, of_server) = shake_hands(&server, &client).await;
-    assert_eq!(client_auth.as_deref(), Some("it presented no certificate"));
+    let (of_client, of_server) = shake_hands(&server, &client).await;
+    assert_eq!(of_client.as_deref(), Some("it presented no certificate"));
     assert_eq!(of_server.as_deref(), Some("it requires a certificate, and none was presented"));
 }
 
