@@ -88,8 +88,8 @@ impl View {
         Ok(self.get(JOURNAL, [])?.and_then(|bytes| Journal::decode(&bytes)))
     }
 
-    /// Appends the journal's writes after the position `from` to `out`, for [`Writer::import_piece`]. It stops after the command
-    /// that reaches `max_bytes`, and returns that position.
+    /// Appends the journal's writes after the position `from` to `out`, for [`Writer::import_piece`]. It
+    /// stops after the command that reaches `max_bytes`, and returns that position.
     ///
     /// # Errors
     /// If a read fails.
@@ -109,7 +109,8 @@ impl View {
 
 #[doc(hidden)]
 impl Writer {
-    /// Records the writes of all later [commands](Self::command) to `slots`. This replaces any earlier journal.
+    /// Records the writes of all later [commands](Self::command) to `slots`. This replaces any earlier
+    /// journal.
     pub fn begin_journal(&mut self, id: u64, slots: RangeInclusive<u16>, max_bytes: u64) {
         self.delete_range(JOURNAL, ..);
         self.put(JOURNAL, [], Journal { id, slots, start: 0, end: 0, max_bytes }.encode());

@@ -1,7 +1,7 @@
 //! `Layer`: the changes of many batches, in memory (a memtable).
 //!
-//! Its maps are persistent: a clone shares their nodes, and a change copies only the path to its row. So a view needs no
-//! lock, and a batch that fails leaves no trace.
+//! Its maps are persistent: a clone shares their nodes, and a change copies only the path to its row. So a
+//! view needs no lock, and a batch that fails leaves no trace.
 
 use std::iter;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -86,8 +86,8 @@ impl Layer {
         self.data_bytes = self.data_bytes - replaced + data_bytes(name, key, value);
     }
 
-    /// Like [`set`](Self::set), but much cheaper. Returns `false`, and changes no row, unless `key` comes after all keys that
-    /// were appended to this table.
+    /// Like [`set`](Self::set), but much cheaper. Returns `false`, and changes no row, unless `key` comes
+    /// after all keys that were appended to this table.
     pub(crate) fn append(&mut self, name: Name<'_>, key: &[u8], value: &[u8]) -> bool {
         let Changes { rows, run, .. } = self.table_mut(name);
         let run = Arc::get_mut(run.get_or_insert_default());

@@ -1,9 +1,9 @@
 //! `Loader`: decides where the writes of a bulk load go.
 //!
 //! A put with an ascending key is appended to a [`Run`](crate::run::Run) in the active layer, which the next
-//! flush writes to the file page by page. Any other write would make that flush copy a whole page for one row,
-//! so it waits in the *unsorted* layer, which sits above the active one and is never flushed. When the load ends
-//! or memory runs out, the writer moves those rows to the active layer in key order.
+//! flush writes to the file page by page. Any other write would make that flush copy a whole page for one
+//! row, so it waits in the *unsorted* layer, which sits above the active one and is never flushed. When the
+//! load ends or memory runs out, the writer moves those rows to the active layer in key order.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -78,8 +78,8 @@ impl Pool {
         }))
     }
 
-    /// Lets all [loads](crate::Store::load) together hold about `bytes` of rows that arrive out of order, in addition to the
-    /// budget. The default is the budget's size.
+    /// Lets all [loads](crate::Store::load) together hold about `bytes` of rows that arrive out of order, in
+    /// addition to the budget. The default is the budget's size.
     #[must_use]
     pub fn with_load_memory(self, bytes: u64) -> Self {
         self.0.budget.load_limit.store(bytes, Ordering::Relaxed);

@@ -1,4 +1,5 @@
-//! `Run`: rows in ascending order, packed into one buffer. Appending costs a copy, and no search or allocation.
+//! `Run`: rows in ascending order, packed into one buffer. Appending costs a copy, and no search or
+//! allocation.
 
 use std::ops::Range;
 

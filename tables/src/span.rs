@@ -5,8 +5,8 @@ use std::ops::{Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo
 
 use crate::table::Table;
 
-/// A range of keys: `..`, `from..`, `from..to` and the like, a pair of [`Bound`]s, or a [`Prefix`]. One that ends before
-/// it begins is empty.
+/// A range of keys: `..`, `from..`, `from..to` and the like, a pair of [`Bound`]s, or a [`Prefix`]. One that
+/// ends before it begins is empty.
 pub trait KeyRange {
     /// The inclusive start and the exclusive end of the range.
     #[doc(hidden)]

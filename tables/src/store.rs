@@ -25,8 +25,8 @@ pub struct Store(Arc<Shared>);
 /// Receives the events of a store that is [in service](Store::serve). It may be called on any thread, and must
 /// not block or call the store.
 pub trait Observer: Send + Sync {
-    /// The store has failed and accepts no more calls. This is called before any caller sees the error, and may
-    /// be called twice.
+    /// The store has failed and accepts no more calls. This is called before any caller sees the error, and
+    /// may be called twice.
     fn failed(&self, error: &Error);
 
     /// A flush has started or stopped waiting for disk space.
@@ -61,7 +61,8 @@ impl Store {
         Self::start(Database::open_or_create(dir, cache_bytes)?, pool)
     }
 
-    /// Opens the tables in `dir` without changing a byte there. Writes stay in memory. No other store may have them open.
+    /// Opens the tables in `dir` without changing a byte there. Writes stay in memory. No other store may
+    /// have them open.
     ///
     /// # Errors
     /// Like [`open`](Self::open), and if `dir` has no tables.
@@ -91,9 +92,9 @@ impl Store {
         moved.map_err(|error| Error::from_io(format_args!("moving the tables to {}", to.display()), &error))
     }
 
-    /// Puts the store in service. From then on, a flush waits for free space on a full disk instead of failing,
-    /// the store shrinks when much of its file is unused, and [`Pool::tick`] scrubs it. A second call does
-    /// nothing.
+    /// Puts the store in service. From then on, a flush waits for free space on a full disk instead of
+    /// failing, the store shrinks when much of its file is unused, and [`Pool::tick`] scrubs it. A second
+    /// call does nothing.
     pub fn serve(&self, observer: Box<dyn Observer>) {
         self.0.serve(observer);
     }
@@ -120,15 +121,16 @@ impl Store {
         finish(Writer::for_batch(&self.0)?, work)
     }
 
-    /// Like [`write`](Self::write), for more than fits into memory. It is not atomic: do not use the store after an error,
-    /// or after a crash that came before the next [`sync`](Self::sync) returned. A sync that began before the end of the load
-    /// does not count.
+    /// Like [`write`](Self::write), for more than fits into memory. It is not atomic: do not use the store
+    /// after an error, or after a crash that came before the next [`sync`](Self::sync) returned. A sync that
+    /// began before the end of the load does not count.
     ///
     /// Puts whose keys ascend within their table are appended, which is several times faster. Other writes
-    /// [wait in memory](Pool::with_load_memory), and reach the file in sorted batches. `work` reads all its own writes.
+    /// [wait in memory](Pool::with_load_memory), and reach the file in sorted batches. `work` reads all its
+    /// own writes.
     ///
-    /// The tables have no [hash](View::hash_of_writes) afterwards, unless `work` [imports](Writer::import) one.
-    /// A cluster that starts from such tables computes a hash from their rows, if its application uses
+    /// The tables have no [hash](View::hash_of_writes) afterwards, unless `work` [imports](Writer::import)
+    /// one. A cluster that starts from such tables computes a hash from their rows, if its application uses
     /// that hash and the default snapshot format.
     ///
     /// # Errors
@@ -168,8 +170,8 @@ impl Store {
         Ok(())
     }
 
-    /// Increments `counter` whenever this store writes or syncs its file, which shows that a long load or sync is advancing.
-    /// A second call does nothing.
+    /// Increments `counter` whenever this store writes or syncs its file, which shows that a long load or
+    /// sync is advancing. A second call does nothing.
     pub fn count_activity_in(&self, counter: Arc<AtomicU64>) {
         self.0.activity.get_or_init(|| counter);
     }

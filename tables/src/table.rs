@@ -96,9 +96,9 @@ impl<'a> Table<'a> {
         self.whole_slot.or_else(|| self.routing_key().map(slot_of))
     }
 
-    /// The prefix of all stored keys of this table. With a routing key, it is the slot (two bytes, big-endian),
-    /// the routing key's length (LEB128), and its bytes. A range of slots is therefore one range of keys. This
-    /// is a stored format.
+    /// The prefix of all stored keys of this table. With a routing key, it is the slot (two bytes,
+    /// big-endian), the routing key's length (LEB128), and its bytes. A range of slots is therefore one range
+    /// of keys. This is a stored format.
     pub(crate) fn prefix(&self) -> Vec<u8> {
         let Some(slot) = self.slot() else { return Vec::new() };
         let mut prefix = slot.to_be_bytes().to_vec();

@@ -12,7 +12,8 @@ use crate::slots::Limit;
 use crate::span::{KeyRange, Span};
 use crate::table::{Name, Table};
 
-/// The tables after one batch. A view never changes, and opening or cloning one costs nothing. Its reads may block.
+/// The tables after one batch. A view never changes, and opening or cloning one costs nothing. Its reads may
+/// block.
 ///
 /// While it exists, the file cannot reuse the pages of its rows, and up to two layers stay in memory.
 #[derive(Clone)]
@@ -45,7 +46,8 @@ pub struct Sizes {
     pub allocated: u64,
     /// The part of the file that holds rows. The rest is reused, or released when the store shrinks.
     pub in_use: u64,
-    /// The part that the next flush can overwrite. Pages become free a flush or two after their last view has ended.
+    /// The part that the next flush can overwrite. Pages become free a flush or two after their last view has
+    /// ended.
     pub free: u64,
     /// The size of its keys and values. A replaced or deleted row counts until the next flush.
     pub data: u64,
@@ -76,15 +78,16 @@ impl View {
         }
     }
 
-    /// Returns the rows of a range, sorted by the bytes of their keys. Use [`rev`](Iterator::rev) to start from
-    /// the end.
+    /// Returns the rows of a range, sorted by the bytes of their keys. Use [`rev`](Iterator::rev) to start
+    /// from the end.
     #[doc(alias = "scan")]
     pub fn range<'a>(&'a self, table: Table<'a>, keys: impl KeyRange) -> Rows<'a> {
         Rows::new(&self.0, table, Span::of(table, keys.ends()), self.check_slot(table).err())
     }
 
     /// A hash of all writes so far, in order. It does not depend on batch boundaries, and exports include it.
-    /// `None` if the tables were [loaded](crate::Store::load) without one, until their cluster has hashed the rows.
+    /// `None` if the tables were [loaded](crate::Store::load) without one, until their cluster has hashed the
+    /// rows.
     ///
     /// # Panics
     /// If called inside a batch, because replicas with the same rows could then diverge.
@@ -93,7 +96,8 @@ impl View {
         self.0.hash
     }
 
-    /// Returns a view without rows that has the given hash, to find out what an application does with the hash.
+    /// Returns a view without rows that has the given hash, to find out what an application does with the
+    /// hash.
     #[doc(hidden)]
     #[must_use]
     pub fn empty_with_hash(&self, hash: u64) -> Self {

@@ -53,8 +53,8 @@ impl Waste {
         self.steps_left = STEPS_AFTER_SHORTAGE;
     }
 
-    /// Steady writes need up to three versions of each page, so a file normally keeps them. When space is short, the log and
-    /// the other stores need it more.
+    /// Steady writes need up to three versions of each page, so a file normally keeps them. When space is
+    /// short, the log and the other stores need it more.
     pub(crate) fn calls_for_rewrite(&self, Sizes { allocated, in_use, .. }: Sizes, space: Space) -> bool {
         let (tolerated, much_smaller) = match space {
             Space::Plenty => (4 * (self.flush_bytes + in_use), self.rewritten_bytes / 2),
@@ -63,7 +63,8 @@ impl Waste {
         allocated > tolerated && (self.steps_left == 0 || in_use < much_smaller)
     }
 
-    /// Whether an empty commit may free many pages. A node that refuses writes for lack of them makes no other commit.
+    /// Whether an empty commit may free many pages. A node that refuses writes for lack of them makes no
+    /// other commit.
     pub(crate) fn calls_for_empty_commit(&self, sizes: Sizes) -> bool {
         let held = sizes.allocated - sizes.in_use - sizes.free;
         held > self.flush_bytes / 4 && self.empty_commits < COMMITS_TO_FREE_PAGES

@@ -174,7 +174,8 @@ impl Worker {
         self.retired.retain(|base| Arc::strong_count(base) > 1);
     }
 
-    /// Starts a rewrite if one is due, and copies its next slice. `flushed` is the layer that this step flushed.
+    /// Starts a rewrite if one is due, and copies its next slice. `flushed` is the layer that this step
+    /// flushed.
     fn continue_rewrite(&mut self, shared: &Shared, flushed: Option<&Layer>) -> Result<(), Error> {
         let base = shared.view().0.base.clone();
         let observer = shared.observer.get();

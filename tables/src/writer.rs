@@ -21,7 +21,8 @@ use crate::view::{Layers, View};
 
 /// The tables during a batch. It is also a [`View`], which shows the writes so far.
 ///
-/// To change rows while iterating over them, read from a clone of that view: `let before = View::clone(tables)`.
+/// To change rows while iterating over them, read from a clone of that view:
+/// `let before = View::clone(tables)`.
 #[doc(alias("write batch", "transaction"))]
 pub struct Writer {
     view: View,
@@ -108,16 +109,16 @@ impl Writer {
         }
     }
 
-    /// A number for the command that is being applied, such as the version of an object that it writes. It is greater than that
-    /// of every earlier command for the same key, also if the key's slot has come from another group. Log indexes are not.
-    /// It is 0 outside a command.
+    /// A number for the command that is being applied, such as the version of an object that it writes. It is
+    /// greater than that of every earlier command for the same key, also if the key's slot has come from
+    /// another group. Log indexes are not. It is 0 outside a command.
     #[doc(alias("revision", "etag"))]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Runs a command with this `version`. If it uses slotted rows outside `slots`, its writes are rolled back,
-    /// and the result is `None`.
+    /// Runs a command with this `version`. If it uses slotted rows outside `slots`, its writes are rolled
+    /// back, and the result is `None`.
     #[doc(hidden)]
     pub fn command<T>(
         &mut self,
@@ -213,7 +214,8 @@ impl Writer {
         }
     }
 
-    /// Adds a write to the hash, and returns the layers to apply it to. Returns `None` after a load has failed.
+    /// Adds a write to the hash, and returns the layers to apply it to. Returns `None` after a load has
+    /// failed.
     fn change(&mut self, action: Action, name: Name<'_>, key: &[u8], rest: &[u8]) -> Option<&mut Layers> {
         self.commit_if_full();
         let layers = self.layers()?;

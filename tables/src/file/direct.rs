@@ -17,7 +17,8 @@ impl Direct {
 
         use rustix::fs::{Mode, OFlags, open};
 
-        // The file may have been renamed, and a duplicate of its descriptor would share the flag with all readers.
+        // The file may have been renamed, and a duplicate of its descriptor would share the flag with all
+        // readers.
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
         let direct = Self(open(path, flags, Mode::empty()).ok()?.into());
@@ -30,8 +31,9 @@ impl Direct {
         None
     }
 
-    /// Whether the reads are known to reach the device. Some file systems accept `O_DIRECT` and still read through the
-    /// cache: ext4 with `data=journal` or encryption, and btrfs with compression. Linux reports this since 6.1.
+    /// Whether the reads are known to reach the device. Some file systems accept `O_DIRECT` and still read
+    /// through the cache: ext4 with `data=journal` or encryption, and btrfs with compression. Linux reports
+    /// this since 6.1.
     #[cfg(target_os = "linux")]
     pub(super) fn is_confirmed(&self) -> bool {
         use rustix::fs::{AtFlags, StatxFlags, fstatfs, statx};
@@ -48,7 +50,8 @@ impl Direct {
         false
     }
 
-    /// Fills `bytes` from `offset`. Fails unless every block that the range touches lies fully within the file.
+    /// Fills `bytes` from `offset`. Fails unless every block that the range touches lies fully within the
+    /// file.
     pub(super) fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let skipped = (offset % ALIGNMENT as u64) as usize;
         let len = (skipped + bytes.len()).next_multiple_of(ALIGNMENT);

@@ -1,6 +1,7 @@
 //! `Gathered`: pages that redb has written, but that have not reached the file yet.
 //!
-//! redb writes a commit's pages in scattered order. Gathering them lets neighbours go to the disk in one request.
+//! redb writes a commit's pages in scattered order. Gathering them lets neighbours go to the disk in one
+//! request.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ impl Gathered {
         self.pages.insert(offset, page);
     }
 
-    /// Drops the pages that overlap a range. Either they were written, or redb has freed them and reuses their space.
+    /// Drops the pages that overlap a range. Either they were written, or redb has freed them and reuses
+    /// their space.
     pub(super) fn discard(&mut self, offset: u64, len: usize) {
         while let Some((&start, page)) = self.pages.range(..offset + len as u64).next_back()
             && start + page.len() as u64 > offset

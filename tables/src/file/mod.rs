@@ -134,7 +134,8 @@ impl Database {
         self.pages.check().map(|()| result)
     }
 
-    /// Like [`commit`](Self::commit), but may return before the transaction is durable. The next ordinary commit waits for it.
+    /// Like [`commit`](Self::commit), but may return before the transaction is durable. The next ordinary
+    /// commit waits for it.
     pub(crate) fn commit_lagging(
         &self,
         hash: Option<u64>,

@@ -97,8 +97,8 @@ impl Database {
         self.verify_slice(source, progress, bytes)
     }
 
-    /// Like [`scrub`](Self::scrub), for a caller that waits for the whole pass. It empties the file's cache and reads
-    /// through it, because direct reads have no readahead.
+    /// Like [`scrub`](Self::scrub), for a caller that waits for the whole pass. It empties the file's cache
+    /// and reads through it, because direct reads have no readahead.
     pub(crate) fn verify(&self, progress: &mut Scrub, bytes: u64) -> Result<bool, Error> {
         self.pages.device.drop_cached();
         self.verify_slice(Source::Cache, progress, bytes)

@@ -12,7 +12,8 @@ use crate::layer::{Change, Layer, data_bytes};
 use crate::span::{Direction, Span};
 use crate::table::Name;
 
-/// After this many new keys in a row, the following ones probably fall into the same gap between two stored keys.
+/// After this many new keys in a row, the following ones probably fall into the same gap between two stored
+/// keys.
 const STREAK_MIN: usize = 8;
 
 pub(crate) struct Tables<'t> {

@@ -1,8 +1,9 @@
 //! `Deadlines`: keys that expire.
 //!
-//! Each table of deadlines has a replicated [`Clock`], or one per slot if it is slotted. Only a leader's [`Tick`] advances it,
-//! and by no more time than that leader has measured. A command does not know the time, so its deadline first *waits*. The next
-//! tick *arms* it, at the time on the clock plus its TTL. So a key can expire late, but never early.
+//! Each table of deadlines has a replicated [`Clock`], or one per slot if it is slotted. Only a leader's
+//! [`Tick`] advances it, and by no more time than that leader has measured. A command does not know the time,
+//! so its deadline first *waits*. The next tick *arms* it, at the time on the clock plus its TTL. So a key
+//! can expire late, but never early.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -11,7 +12,8 @@
 //! | | `ARMED`, the time when it is due, routing key, key | 0 |
 //! | `CLOCKS` | The name of the application's table | A [`Reading`] |
 //!
-//! These, and the tick, are stored formats. Slotted rows have their slot and an empty routing key, so that a slot has one queue.
+//! These, and the tick, are stored formats. Slotted rows have their slot and an empty routing key, so that a
+//! slot has one queue.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -35,8 +37,9 @@ const ARMED: u8 = 2;
 /// Deadlines for keys of type `K`. `apply` [sets](Self::set) them, and is notified when they
 /// [expire](Self::expire).
 ///
-/// Time is counted by the leader, which writes it to the log in [`Tick`]s once you have called `NodeBuilder::expiry`. No node's
-/// wall clock matters, and a key never expires early. It expires late if leaders change, and no time passes without a leader.
+/// Time is counted by the leader, which writes it to the log in [`Tick`]s once you have called
+/// `NodeBuilder::expiry`. No node's wall clock matters, and a key never expires early. It expires late if
+/// leaders change, and no time passes without a leader.
 #[doc(alias("TTL", "lease", "timer"))]
 pub struct Deadlines<'a, K> {
     pub(super) table: Table<'a>,
@@ -120,8 +123,8 @@ impl<K: TableKey> Deadlines<'_, K> {
             .cancel(tables, (self.table.routing_key().unwrap_or_default(), &key::encode(&key)))
     }
 
-    /// Applies a tick. It removes a bounded number of the deadlines that are due, and calls `expired` with each key. A deadline
-    /// that was renewed or cancelled before this point in the log does not expire.
+    /// Applies a tick. It removes a bounded number of the deadlines that are due, and calls `expired` with
+    /// each key. A deadline that was renewed or cancelled before this point in the log does not expire.
     ///
     /// Pass every tick to all of your tables of deadlines.
     ///
@@ -147,8 +150,8 @@ impl<K: TableKey> Slotted<Deadlines<'_, K>> {
         Deadlines { table: Table::slotted(self.0).of(routing_key), keys: PhantomData }
     }
 
-    /// Like [`Deadlines::expire`], for all routing keys. `expired` gets the routing key and the key, and may use only rows of that
-    /// routing key.
+    /// Like [`Deadlines::expire`], for all routing keys. `expired` gets the routing key and the key, and may
+    /// use only rows of that routing key.
     ///
     /// # Errors
     /// Fails if a read or `expired` fails.
@@ -298,7 +301,8 @@ impl<'a> Queue<'a> {
     }
 }
 
-/// A group also holds rows that it does not serve: those of frozen slots, and of slots that are still arriving.
+/// A group also holds rows that it does not serve: those of frozen slots, and of slots that are still
+/// arriving.
 fn is_served(tables: &View, slot: Option<u16>) -> bool {
     slot.zip(tables.slots()).is_none_or(|(slot, served)| served.contains(slot))
 }

@@ -1,7 +1,7 @@
 //! `Feed`: the events that commands have emitted, in order.
 //!
-//! The key of an event is its position and its number in that position. No event has position 0, so the key `(0, 0)`
-//! holds the [`Head`]. These are stored formats.
+//! The key of an event is its position and its number in that position. No event has position 0, so the key
+//! `(0, 0)` holds the [`Head`]. These are stored formats.
 
 use std::marker::PhantomData;
 
@@ -19,13 +19,15 @@ use crate::writer::Writer;
 const DEFAULT_LIMIT_BYTES: u64 = 16 << 20;
 const KEY_BYTES: u64 = 12;
 
-/// A change feed: `apply` [emits](Self::emit) events of type `E`, and any node streams them with `Node::follow`.
+/// A change feed: `apply` [emits](Self::emit) events of type `E`, and any node streams them with
+/// `Node::follow`.
 ///
-/// A *position* in the feed is the [version](Writer::version) of a command. The exception is a command that a recovery kept
-/// without knowing that it was committed: its events move to a higher position, which no consumer of the old cluster can have.
+/// A *position* in the feed is the [version](Writer::version) of a command. The exception is a command that a
+/// recovery kept without knowing that it was committed: its events move to a higher position, which no
+/// consumer of the old cluster can have.
 ///
-/// A feed keeps its newest 16 MiB of events, unless you [set a limit](Self::set_limit). Events are encoded like the values of a
-/// [`TypedTable`].
+/// A feed keeps its newest 16 MiB of events, unless you [set a limit](Self::set_limit). Events are encoded
+/// like the values of a [`TypedTable`].
 #[doc(alias("watch", "events", "changelog"))]
 pub struct Feed<'a, E> {
     pub(super) table: Table<'a>,
@@ -72,8 +74,8 @@ impl<E> Slotted<Feed<'_, E>> {
 }
 
 impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
-    /// Appends an event, and trims the oldest ones if the feed exceeds its limit. Outside a command, as in an import, this does
-    /// nothing.
+    /// Appends an event, and trims the oldest ones if the feed exceeds its limit. Outside a command, as in an
+    /// import, this does nothing.
     ///
     /// # Errors
     /// Fails if a read fails, or postcard cannot encode the event.
@@ -82,8 +84,8 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
         append(tables, self.table, &event)
     }
 
-    /// Returns the position of the newest event, or 0. Return it from a query that lists rows, and the caller can follow the feed
-    /// from exactly that state.
+    /// Returns the position of the newest event, or 0. Return it from a query that lists rows, and the caller
+    /// can follow the feed from exactly that state.
     ///
     /// # Errors
     /// Fails if a read fails.
@@ -91,8 +93,8 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
         Ok(Head::read(tables, self.table)?.last)
     }
 
-    /// Sets how many bytes of events the feed keeps. The limit is stored in the feed. The events of the newest position stay
-    /// even if they exceed it.
+    /// Sets how many bytes of events the feed keeps. The limit is stored in the feed. The events of the
+    /// newest position stay even if they exceed it.
     ///
     /// # Errors
     /// Fails if a read fails.
@@ -136,7 +138,8 @@ pub(super) fn position_after(tables: &View, table: Table<'_>, position: u64) -> 
     Ok(next_event.map(|(position, _)| position))
 }
 
-/// Moves the position `from` to `to`, with the events that `before` has there. No event may lie between the two.
+/// Moves the position `from` to `to`, with the events that `before` has there. No event may lie between the
+/// two.
 pub(super) fn move_events(
     tables: &mut Writer,
     before: &View,
@@ -219,7 +222,8 @@ impl View {
             || self.get(table, key::encode::<(u64, u32)>(&(position, 0)))?.is_some())
     }
 
-    /// Reads about `max_bytes` of the events after a position. The page ends with the last event of a position.
+    /// Reads about `max_bytes` of the events after a position. The page ends with the last event of a
+    /// position.
     ///
     /// # Errors
     /// If a read fails.

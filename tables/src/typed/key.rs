@@ -13,8 +13,8 @@ use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, 
 
 use crate::span::{KeyRange, Prefix};
 
-/// The key type of a [`TypedTable`](super::TypedTable): an integer, `String`, `Vec<u8>`, `[u8; N]`, `()`, or a tuple of two to
-/// four of these. Rows are in the order of [`Ord`].
+/// The key type of a [`TypedTable`](super::TypedTable): an integer, `String`, `Vec<u8>`, `[u8; N]`, `()`, or
+/// a tuple of two to four of these. Rows are in the order of [`Ord`].
 pub trait TableKey: AsKey<Self> + Sized {
     /// Takes one value from the front of `bytes`.
     #[doc(hidden)]
@@ -164,10 +164,12 @@ tuple_keys!(A P 0; B Q 1);
 tuple_keys!(A P 0, B Q 1; C R 2);
 tuple_keys!(A P 0, B Q 1, C R 2; D S 3);
 
-/// A range of keys of type `K`: `..`, `from..`, `from..to` and the like, a pair of [`Bound`]s, or a [`Prefix`].
+/// A range of keys of type `K`: `..`, `from..`, `from..to` and the like, a pair of [`Bound`]s, or a
+/// [`Prefix`].
 ///
-/// `Prefix(("eu",))` selects the tuples whose first part is exactly `"eu"`. If a prefix has all parts of the key, and the last
-/// is a string or bytes, it selects the keys in which that part *starts with* it, as `Prefix("db/")` and `Prefix(("eu", "db/"))` do.
+/// `Prefix(("eu",))` selects the tuples whose first part is exactly `"eu"`. If a prefix has all parts of the
+/// key, and the last is a string or bytes, it selects the keys in which that part *starts with* it, as
+/// `Prefix("db/")` and `Prefix(("eu", "db/"))` do.
 pub trait TypedRange<K> {
     #[doc(hidden)]
     fn encoded(&self) -> (Vec<u8>, Option<Vec<u8>>);

@@ -1,10 +1,11 @@
-//! Gives new positions to the events of commands that a recovery has kept without knowing that they were committed.
+//! Gives new positions to the events of commands that a recovery has kept without knowing that they were
+//! committed.
 //!
-//! The old cluster may have given the same positions to other events, and a consumer of those must not be able to resume.
-//! But it may also have acknowledged these commands, so they must run exactly as they did there: a command can read a feed's
-//! position, and a move counts the bytes that commands write. Therefore they only leave marks, in a local table that no
-//! command sees, and the events move once the whole log is applied. The marks are as durable as the commands, so a crash in
-//! between changes nothing.
+//! The old cluster may have given the same positions to other events, and a consumer of those must not be
+//! able to resume. But it may also have acknowledged these commands, so they must run exactly as they did
+//! there: a command can read a feed's position, and a move counts the bytes that commands write. Therefore
+//! they only leave marks, in a local table that no command sees, and the events move once the whole log is
+//! applied. The marks are as durable as the commands, so a crash in between changes nothing.
 
 use std::collections::BTreeMap;
 
@@ -58,10 +59,12 @@ impl Writer {
         self.marked_command = Some(MarkedCommand { index, marks: 0 });
     }
 
-    /// Moves the marked events of each log index to the position that `new_position` returns for it, and removes all marks.
+    /// Moves the marked events of each log index to the position that `new_position` returns for it, and
+    /// removes all marks.
     ///
-    /// Events never move back or overtake others: they stay where they are instead. Later events without a mark exist if a slot
-    /// has left this group and come back. For the same reason, the feeds of slots that are still `arriving` do not change.
+    /// Events never move back or overtake others: they stay where they are instead. Later events without a
+    /// mark exist if a slot has left this group and come back. For the same reason, the feeds of slots that
+    /// are still `arriving` do not change.
     ///
     /// # Errors
     /// If a read fails.
@@ -101,7 +104,8 @@ struct Move {
 }
 
 impl Move {
-    /// `next_position` followed these events before anything moved, and `last_move` is the latest move in their feed.
+    /// `next_position` followed these events before anything moved, and `last_move` is the latest move in
+    /// their feed.
     fn keeps_the_order(self, next_position: Option<u64>, last_move: Option<&Self>) -> bool {
         let next_position_now = match last_move {
             Some(last_move) if next_position == Some(last_move.from) => Some(last_move.to),

@@ -17,8 +17,9 @@ use crate::writer::Writer;
 
 /// A [`Table`] with [keys](TableKey) of type `K` in their natural order, and values of any serde type `V`.
 ///
-/// Values are encoded with postcard, which stores neither names nor types. So never change `V` once it has rows, except by
-/// adding variants at the end of an enum. Wrap a self-describing value, such as a `serde_json::Value`, in `Json`.
+/// Values are encoded with postcard, which stores neither names nor types. So never change `V` once it has
+/// rows, except by adding variants at the end of an enum. Wrap a self-describing value, such as a
+/// `serde_json::Value`, in `Json`.
 ///
 /// ```
 /// use openraft_tables::{Error, Pool, Prefix, Store, TypedTable};
@@ -70,7 +71,8 @@ impl<'a, K: TableKey, V: Serialize + DeserializeOwned> TypedTable<'a, K, V> {
         tables.get(self.table, key::encode(&key))?.map(|bytes| decode(self.table, &bytes)).transpose()
     }
 
-    /// Returns the rows of a range in order. Use [`rev`](Iterator::rev) to start from the end. A row that does not decode is an error.
+    /// Returns the rows of a range in order. Use [`rev`](Iterator::rev) to start from the end. A row that
+    /// does not decode is an error.
     #[doc(alias = "scan")]
     pub fn range<'v, R: TypedRange<K>>(
         self,

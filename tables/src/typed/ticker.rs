@@ -1,4 +1,5 @@
-//! `Ticker`: decides when a leader writes a [`Tick`], and how much time it reports. It has no I/O and no clock.
+//! `Ticker`: decides when a leader writes a [`Tick`], and how much time it reports. It has no I/O and no
+//! clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,8 +9,8 @@ use super::deadlines::{Clock, Reading, Step, Tick};
 /// The pause between two checks. It is longer if there are many clocks to read.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_PER_CLOCK: Duration = Duration::from_micros(50);
-/// The next leader does not know the time since the last tick. So a clock is advanced after a quarter of the time to its next
-/// deadline, within these bounds.
+/// The next leader does not know the time since the last tick. So a clock is advanced after a quarter of the
+/// time to its next deadline, within these bounds.
 const SAVED_EVERY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 /// How long a clock gets no ticks after `apply` has ignored one.
 const IGNORED_FOR: Duration = Duration::from_secs(10);
