@@ -1,4 +1,4 @@
-//! Counts the bytes that the layers of all stores have in memory.
+//! Tracks how much memory the layers of all stores use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,38 +7,38 @@ use openraft_adapters::system::scaled;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// A larger fold keeps the disk from the log for too long.
-const LARGEST_FOLD: u64 = 4 << 20;
+/// A larger flush would block the log's access to the disk for too long.
+const MAX_FLUSH_BYTES: u64 = 4 << 20;
 
 pub(crate) struct Budget {
     bytes: u64,
-    /// By [`Stage`].
+    /// Indexed by [`Stage`].
     used: Mutex<[u64; 3]>,
-    /// How many bytes of the disk the folds of all layers may take.
-    pub(crate) room: AtomicU64,
-    /// How many bytes of unsorted rows all loads may hold, and how many they do.
+    /// The disk space that flushing all layers may need.
+    pub(crate) reserved_disk_bytes: AtomicU64,
+    /// How many bytes of unsorted rows all loads may hold together, and how many they currently hold.
     pub(crate) load_limit: AtomicU64,
     pub(crate) loading: AtomicU64,
-    /// Is notified of all that a store of the pool may wait for.
+    /// Notified of every change that a store in the pool may be waiting for.
     pub(crate) changed: Notify,
 }
 
-/// What keeps a layer in memory.
+/// Why a layer is in memory.
 #[derive(Clone, Copy)]
 pub(crate) enum Stage {
-    /// It takes writes.
+    /// It accepts writes.
     Active,
-    /// It is being folded.
+    /// It is being flushed.
     Frozen,
-    /// Views, or a store that has failed. No fold frees it.
+    /// Views or a failed store still hold it. Flushing does not free it.
     Kept,
 }
 
-/// The share of one layer. It ends with the last view of the layer.
+/// One layer's share of the budget. It is released when the last view of the layer is dropped.
 pub(crate) struct Charge {
     budget: Arc<Budget>,
-    booked: Mutex<(Stage, u64)>,
-    room: AtomicU64,
+    accounted: Mutex<(Stage, u64)>,
+    reserved_disk_bytes: AtomicU64,
 }
 
 impl Budget {
@@ -46,30 +46,31 @@ impl Budget {
         Self {
             bytes,
             used: Mutex::default(),
-            room: AtomicU64::new(0),
+            reserved_disk_bytes: AtomicU64::new(0),
             load_limit: AtomicU64::new(bytes),
             loading: AtomicU64::new(0),
             changed: Notify::new(),
         }
     }
 
-    /// A layer of this size is full.
-    pub(crate) fn fold_bytes(&self) -> u64 {
-        scaled(LARGEST_FOLD.min(self.bytes / 8)).max(1)
+    /// The size at which a layer is full.
+    pub(crate) fn flush_bytes(&self) -> u64 {
+        scaled(MAX_FLUSH_BYTES.min(self.bytes / 8)).max(1)
     }
 
     pub(crate) fn used(&self) -> u64 {
         self.used.lock().iter().sum()
     }
 
-    /// Whether writers must wait. Views count only up to their share: so when this holds, a fold will end it.
-    pub(crate) fn is_used_up(&self) -> bool {
+    /// Whether writers must wait. Memory held by views counts only up to their share, so a flush always ends
+    /// this condition.
+    pub(crate) fn is_exhausted(&self) -> bool {
         let [active, frozen, kept] = *self.used.lock();
         active + frozen + kept.min(self.share_of_views()) > scaled(self.bytes)
     }
 
     /// Whether a layer should be frozen before it is full.
-    pub(crate) fn wants_fold(&self) -> bool {
+    pub(crate) fn needs_flush(&self) -> bool {
         self.used.lock()[Stage::Active as usize] > scaled(self.bytes) / 2
     }
 
@@ -81,11 +82,11 @@ impl Budget {
         scaled(self.bytes) / 2
     }
 
-    /// Completes with the first result of `look`.
-    pub(crate) async fn until<T>(&self, mut look: impl FnMut() -> Option<T>) -> T {
+    /// Calls `poll` after every change until it returns a value.
+    pub(crate) async fn until<T>(&self, mut poll: impl FnMut() -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(found) = look() {
+            if let Some(found) = poll() {
                 return found;
             }
             changed.await;
@@ -95,28 +96,32 @@ impl Budget {
 
 impl Charge {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
-        Self { budget, booked: Mutex::new((Stage::Active, 0)), room: AtomicU64::new(0) }
+        Self { budget, accounted: Mutex::new((Stage::Active, 0)), reserved_disk_bytes: AtomicU64::new(0) }
     }
 
-    pub(crate) fn book(&self, stage: Stage, bytes: u64) {
-        let (mut booked, mut used) = (self.booked.lock(), self.budget.used.lock());
-        used[booked.0 as usize] -= booked.1;
+    pub(crate) fn account(&self, stage: Stage, bytes: u64) {
+        let mut accounted = self.accounted.lock();
+        let mut used = self.budget.used.lock();
+        let (old_stage, old_bytes) = *accounted;
+        used[old_stage as usize] -= old_bytes;
         used[stage as usize] += bytes;
-        *booked = (stage, bytes);
+        *accounted = (stage, bytes);
         if matches!(stage, Stage::Kept) {
-            self.book_room(0);
+            self.reserve_disk(0);
         }
     }
 
-    pub(crate) fn book_room(&self, bytes: u64) {
-        self.budget.room.fetch_add(bytes, Ordering::Relaxed);
-        self.budget.room.fetch_sub(self.room.swap(bytes, Ordering::Relaxed), Ordering::Relaxed);
+    pub(crate) fn reserve_disk(&self, bytes: u64) {
+        self.budget.reserved_disk_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.budget
+            .reserved_disk_bytes
+            .fetch_sub(self.reserved_disk_bytes.swap(bytes, Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.book(Stage::Kept, 0);
+        self.account(Stage::Kept, 0);
         self.budget.changed.notify_waiters();
     }
 }

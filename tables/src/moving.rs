@@ -1,10 +1,10 @@
 //! Carries the rows of some slots to another store, as a stream of bytes that may be cut into pieces anywhere.
 //!
-//! The stream has the items of `stream`, without its beginning and its end. Equal rows give equal bytes. Items from a `journal`
-//! may also be deletions.
+//! The stream consists of the items of `stream`, without its header and end marker. The same rows always
+//! produce the same bytes. Items from a `journal` may also be deletions.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{self, Write};
 use std::ops::RangeInclusive;
 
 use openraft_adapters::slots::SlotSet;
@@ -18,9 +18,9 @@ use crate::table::{Kind, Name, OwnedName, Table};
 use crate::view::View;
 use crate::writer::Writer;
 
-/// Its key.
+/// Followed by the deleted key.
 pub(crate) const DELETION: u8 = 3;
-/// Its first key, and the first key after it.
+/// Followed by the inclusive start and the exclusive end of the range.
 pub(crate) const RANGE_DELETION: u8 = 4;
 
 /// The table and the key at which a pass over some slots continues. The default is the beginning.
@@ -32,9 +32,9 @@ pub(crate) enum Item<'a> {
     RangeDeletion(&'a [u8], &'a [u8]),
 }
 
-/// Between two pieces, its one row has the item of the present table, and what has arrived of the next item. It is a plain
-/// table, so that snapshots carry it.
-pub(crate) const REST: Table = Table::new("openraft: the rest of a piece");
+/// Between two pieces, its only row holds the item that names the current table, followed by the part of the
+/// next item that has arrived. It is a plain table, so that snapshots include it.
+pub(crate) const REMAINDER: Table = Table::new("openraft: the rest of a piece");
 
 #[doc(hidden)]
 impl View {
@@ -43,21 +43,20 @@ impl View {
     /// # Errors
     /// If the file or `out` fails.
     pub fn export_slots(&self, slots: &RangeInclusive<u16>, out: &mut dyn Write) -> Result<(), Error> {
-        let failed = |error| Error::of_io("exporting slots", &error);
         for name in self.slotted_names() {
             for (number, row) in self.0.scan(name, Span::of_slots(slots), Direction::Up).enumerate() {
                 let row = row?;
                 if number == 0 {
-                    write_item(out, &[TABLE], &[name.1.as_bytes()]).map_err(failed)?;
+                    write_item(out, &[TABLE], &[name.1.as_bytes()]).map_err(export_error)?;
                 }
-                write_item(out, &[ROW], &[row.key(), row.value()]).map_err(failed)?;
+                write_item(out, &[ROW], &[row.key(), row.value()]).map_err(export_error)?;
             }
         }
         self.check()
     }
 
-    /// Like [`export_slots`](Self::export_slots), but appends only the rows from `cursor` on that weigh about `most` bytes.
-    /// Returns where to continue, or `None` at the end.
+    /// Like [`export_slots`](Self::export_slots), but appends only one page: about `max_weight` bytes of rows,
+    /// starting at `cursor`. Returns where to continue, or `None` at the end.
     ///
     /// # Errors
     /// If a read fails.
@@ -65,11 +64,11 @@ impl View {
         &self,
         slots: &RangeInclusive<u16>,
         cursor: &Cursor,
-        most: u64,
+        max_weight: u64,
         out: &mut Vec<u8>,
     ) -> Result<Option<Cursor>, Error> {
         let mut table = None;
-        self.visit_page(slots, cursor, most, |name, key, value| {
+        self.visit_page(slots, cursor, max_weight, |name, key, value| {
             if table.replace(name) != Some(name) {
                 push_item(out, TABLE, &[name.as_bytes()]);
             }
@@ -77,7 +76,8 @@ impl View {
         })
     }
 
-    /// Adds the bytes that such a page has of each slot to `sizes`.
+    /// Measures the page that [`export_page`](Self::export_page) would write, and adds each slot's bytes to
+    /// `sizes`.
     ///
     /// # Errors
     /// If a read fails.
@@ -85,12 +85,12 @@ impl View {
         &self,
         slots: &RangeInclusive<u16>,
         cursor: &Cursor,
-        most: u64,
+        max_weight: u64,
         sizes: &mut BTreeMap<u16, u64>,
     ) -> Result<Option<Cursor>, Error> {
-        self.visit_page(slots, cursor, most, |_, key, value| {
+        self.visit_page(slots, cursor, max_weight, |_, key, value| {
             let slot = key.first_chunk().map_or(*slots.start(), |slot| u16::from_be_bytes(*slot));
-            // Its kind and two lengths.
+            // The overhead is one byte for the kind, and two lengths.
             *sizes.entry(slot).or_default() += (9 + key.len() + value.len()) as u64;
         })
     }
@@ -99,18 +99,19 @@ impl View {
         &'a self,
         slots: &RangeInclusive<u16>,
         (table, key): &Cursor,
-        most: u64,
+        max_weight: u64,
         mut visit: impl FnMut(&'a str, &[u8], &[u8]),
     ) -> Result<Option<Cursor>, Error> {
         let mut weight = 0;
         for name in self.slotted_names().filter(|name| name.1 >= table.as_str()) {
-            let (mut span, mut last) = (Span::of_slots(slots), None::<Row<'_>>);
+            let mut span = Span::of_slots(slots);
+            let mut last: Option<Row<'_>> = None;
             if name.1 == table && *key > span.from {
                 span.from.clone_from(key);
             }
             for row in self.0.scan(name, span, Direction::Up) {
                 let row = row?;
-                if weight >= most.max(1) {
+                if weight >= max_weight.max(1) {
                     let key = last.map(|last| separator(last.key(), row.key())).unwrap_or_default();
                     return Ok(Some((name.1.to_owned(), key)));
                 }
@@ -123,19 +124,25 @@ impl View {
     }
 }
 
-/// The shortest prefix of `next` that comes after `last`. A cursor is stored with every piece, and keys can be long.
+fn export_error(cause: io::Error) -> Error {
+    Error::from_io("exporting slots", &cause)
+}
+
+/// The shortest prefix of `next` that sorts after `last`. Keys can be long, and every piece stores a cursor.
 fn separator(last: &[u8], next: &[u8]) -> Vec<u8> {
-    next[..=last.iter().zip(next).take_while(|(one, other)| one == other).count()].to_vec()
+    let common = last.iter().zip(next).take_while(|(left, right)| left == right).count();
+    next[..=common].to_vec()
 }
 
 #[doc(hidden)]
 impl Writer {
-    /// Deletes all rows of `slots`, with their journal, and forgets a stream that has arrived in part.
+    /// Deletes all rows of `slots` and their journal, and discards any partially received stream.
     ///
     /// # Errors
     /// If a read fails.
     pub fn delete_slots(&mut self, slots: &SlotSet) -> Result<(), Error> {
-        // Copies with the same rows may know different empty tables, and each deletion goes into the hash.
+        // Skip empty spans: every deletion changes the hash, and replicas with the same rows may know of
+        // different empty tables.
         let mut spans: Vec<(OwnedName, Span)> = Vec::new();
         for name in self.slotted_names() {
             for span in slots.ranges().map(|range| Span::of_slots(&range)) {
@@ -144,7 +151,9 @@ impl Writer {
                 }
             }
         }
-        spans.into_iter().for_each(|(name, span)| self.delete_span(name.get(), span));
+        for (name, span) in spans {
+            self.delete_span(name.get(), span);
+        }
         if self.journal()?.is_some_and(|journal| !(slots & &journal.slots.into()).is_empty()) {
             self.end_journal()?;
         }
@@ -154,15 +163,16 @@ impl Writer {
 
     /// Forgets the incomplete item at the end of the last piece, so that the next piece begins a new stream.
     pub fn forget_pieces(&mut self) {
-        self.delete(REST, []);
+        self.delete(REMAINDER, []);
     }
 
-    /// Takes the next piece of what [`View::export_slots`], [`View::export_page`] and [`View::export_journal`] have written.
+    /// Imports the next piece of the output of [`View::export_slots`], [`View::export_page`] or
+    /// [`View::export_journal`].
     ///
     /// # Errors
     /// If a read fails, or the stream is not valid.
     pub fn import_piece(&mut self, piece: &[u8], is_last: bool) -> Result<(), Error> {
-        let bytes = [&self.get(REST, [])?.unwrap_or_default()[..], piece].concat();
+        let bytes = [&self.get(REMAINDER, [])?.unwrap_or_default()[..], piece].concat();
         let (table, rest) = read_piece(&bytes, |table, item| {
             let name = Name(Kind::Slotted, table);
             match item {
@@ -174,40 +184,42 @@ impl Writer {
             }
         })?;
         match (is_last, rest) {
-            (false, _) => self.put(REST, [], [table, rest].concat()),
-            (true, []) => self.delete(REST, []),
+            (false, _) => self.put(REMAINDER, [], [table, rest].concat()),
+            (true, []) => self.delete(REMAINDER, []),
             (true, _) => return Err(invalid("it ends in the middle of an item")),
         }
         Ok(())
     }
 }
 
-/// Passes on each complete item with its table's name. Returns the item of the last table, and the incomplete item at the end.
+/// Calls `visit` with each complete item and the name of its table. Returns the item that names the last
+/// table, and the incomplete item at the end.
 pub(crate) fn read_piece<'a>(
     bytes: &'a [u8],
-    mut each: impl FnMut(&'a str, Item<'a>),
+    mut visit: impl FnMut(&'a str, Item<'a>),
 ) -> Result<(&'a [u8], &'a [u8]), Error> {
-    // The item of the present table, and its name.
-    let (mut rest, mut table) = (bytes, None::<(&[u8], &str)>);
+    let mut rest = bytes;
+    // The encoded item that names the current table, and that name.
+    let mut table: Option<(&[u8], &str)> = None;
     while let Some((kind, parts)) = rest.split_first() {
-        let Some((first, behind)) = counted(parts) else { break };
+        let Some((first, tail)) = length_prefixed(parts) else { break };
         rest = match (*kind, table) {
             (TABLE, _) => {
                 let name = str::from_utf8(first).map_err(|_| invalid("a table name is malformed"))?;
-                table = Some((&rest[..rest.len() - behind.len()], name));
-                behind
+                table = Some((&rest[..rest.len() - tail.len()], name));
+                tail
             }
             (DELETION, Some((_, name))) => {
-                each(name, Item::Deletion(first));
-                behind
+                visit(name, Item::Deletion(first));
+                tail
             }
             (ROW | RANGE_DELETION, Some((_, name))) => {
-                let Some((second, behind)) = counted(behind) else { break };
-                each(
+                let Some((second, tail)) = length_prefixed(tail) else { break };
+                visit(
                     name,
                     if *kind == ROW { Item::Row(first, second) } else { Item::RangeDeletion(first, second) },
                 );
-                behind
+                tail
             }
             _ => return Err(invalid("it contains an unknown or misplaced item")),
         };
@@ -215,8 +227,8 @@ pub(crate) fn read_piece<'a>(
     Ok((table.unwrap_or_default().0, rest))
 }
 
-/// The bytes behind a length, and what follows them. `None` if not all have arrived.
-fn counted(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+/// Splits off a length-prefixed part, and returns it with the remaining bytes. `None` if it is incomplete.
+fn length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
@@ -272,7 +284,7 @@ mod tests {
             };
             target.write(import).unwrap();
             assert_eq!(
-                (exported(&target.view(), &ALL), target.view().get(REST, []).unwrap()),
+                (exported(&target.view(), &ALL), target.view().get(REMAINDER, []).unwrap()),
                 (stream.clone(), None)
             );
         }
@@ -281,9 +293,9 @@ mod tests {
         assert_eq!([&slots, &ALL].map(|slots| source.view().has_rows_in(slots).unwrap()), [false, true]);
     }
 
-    fn begin_journal(store: &Store, slots: RangeInclusive<u16>, most_bytes: u64) {
+    fn begin_journal(store: &Store, slots: RangeInclusive<u16>, max_bytes: u64) {
         let begin = |tables: &mut Writer| {
-            tables.begin_journal(7, slots, most_bytes);
+            tables.begin_journal(7, slots, max_bytes);
             Ok::<_, Error>(())
         };
         store.write(begin).unwrap();
@@ -364,10 +376,10 @@ mod tests {
     #[test]
     fn pages_of_any_size_measure_every_row_once() {
         let (store, _kept) = filled();
-        let measured = [1, 700, u64::MAX].map(|most| {
+        let measured = [1, 700, u64::MAX].map(|max_weight| {
             let (mut sizes, mut cursor) = (BTreeMap::new(), Some(Cursor::default()));
             while let Some(from) = cursor {
-                cursor = store.view().measure_page(&ALL, &from, most, &mut sizes).unwrap();
+                cursor = store.view().measure_page(&ALL, &from, max_weight, &mut sizes).unwrap();
             }
             sizes
         });
@@ -395,9 +407,9 @@ mod tests {
     fn the_first_slots_are_weighed_over_all_tables() {
         let (store, _kept) = filled();
         let (view, (_, all)) = (store.view(), store.view().weigh_slots(&ALL, u64::MAX).unwrap());
-        for most in (0..all).step_by(500) {
-            let (count, weight) = view.weigh_slots(&ALL, most).unwrap();
-            assert!(weight <= most && view.weigh_slots(&(0..=count), u64::MAX).unwrap().1 > most);
+        for max_weight in (0..all).step_by(500) {
+            let (count, weight) = view.weigh_slots(&ALL, max_weight).unwrap();
+            assert!(weight <= max_weight && view.weigh_slots(&(0..=count), u64::MAX).unwrap().1 > max_weight);
             assert_eq!(view.weigh_slots(&(0..=count - 1), u64::MAX).unwrap(), (count, weight));
         }
     }

@@ -1,4 +1,5 @@
-//! `Run`: rows in ascending order, packed into one buffer. Appending costs a copy, and no search or allocation.
+//! `Run`: rows in ascending order, packed into one buffer. Appending costs a copy, and no search or
+//! allocation.
 
 use std::ops::Range;
 
@@ -12,7 +13,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// What a row takes besides its key and value.
+    /// The memory overhead of a row.
     pub(crate) const ROW_BYTES: u64 = size_of::<(usize, usize)>() as u64;
 
     /// Whether `key` comes after all keys so far.
@@ -45,10 +46,10 @@ impl Run {
     }
 
     fn numbers_in(&self, span: &Span) -> Range<usize> {
-        let count_while = |holds: &dyn Fn(&[u8]) -> bool| {
-            self.starts.partition_point(|&(start, end)| holds(&self.bytes[start..end]))
-        };
-        count_while(&|key| *key < *span.from)..count_while(&|key| span.end.is_after(key))
+        let first = self.starts.partition_point(|&(start, end)| self.bytes[start..end] < *span.from);
+        let after_last =
+            self.starts.partition_point(|&(start, end)| span.end.is_after(&self.bytes[start..end]));
+        first..after_last
     }
 
     fn row(&self, number: usize) -> (&[u8], &[u8]) {

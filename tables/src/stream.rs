@@ -1,8 +1,9 @@
 //! All tables as one stream of bytes.
 //!
-//! It begins with the byte [`FORMAT`], a byte that is 1 if there is a hash, and the hash in 8 bytes. Each item after that
-//! begins with a byte for its kind. A name, a key and a value each follow their length in 4 bytes. Numbers are
-//! little-endian. Tables and rows are in order, and no table is empty: so equal tables give equal bytes.
+//! The header is the byte [`FORMAT`], a byte that is 1 if there is a hash, and the 8-byte hash. Each item
+//! after that starts with a byte for its kind. Names, keys and values are prefixed with a 4-byte length.
+//! Numbers are little-endian. Tables and rows are sorted and empty tables are omitted, so the same tables
+//! always produce the same bytes.
 
 use std::io::{self, Read, Write};
 
@@ -14,9 +15,9 @@ use crate::writer::Writer;
 
 const FORMAT: u8 = 1;
 pub(crate) const END: u8 = 0;
-/// Its name. The rows after it are its own.
+/// Followed by the name of the table to which the next rows belong.
 pub(crate) const TABLE: u8 = 1;
-/// Its key, and its value.
+/// Followed by a key and a value.
 pub(crate) const ROW: u8 = 2;
 
 impl View {
@@ -25,22 +26,23 @@ impl View {
     /// # Errors
     /// If the file or `out` fails.
     pub fn export(&self, out: &mut dyn Write) -> Result<(), Error> {
-        let mut write = |kind: &[u8], parts: &[&[u8]]| {
-            write_item(out, kind, parts).map_err(|error| Error::of_io("writing a table snapshot", &error))
-        };
-        write(&header(self.0.hash), &[])?;
+        export_item(out, &header(self.0.hash), &[])?;
         for name in self.0.names().into_iter().filter(|name| name.is_data()) {
             for (number, row) in self.0.scan(name, Span::ALL, Direction::Up).enumerate() {
                 let row = row?;
                 if number == 0 {
-                    write(&[TABLE], &[name.to_string().as_bytes()])?;
+                    export_item(out, &[TABLE], &[name.to_string().as_bytes()])?;
                 }
-                write(&[ROW], &[row.key(), row.value()])?;
+                export_item(out, &[ROW], &[row.key(), row.value()])?;
             }
         }
         self.check()?;
-        write(&[END], &[])
+        export_item(out, &[END], &[])
     }
+}
+
+fn export_item(out: &mut dyn Write, kind: &[u8], parts: &[&[u8]]) -> Result<(), Error> {
+    write_item(out, kind, parts).map_err(|error| Error::from_io("writing a table snapshot", &error))
 }
 
 pub(crate) fn header(hash: Option<u64>) -> Vec<u8> {
@@ -57,13 +59,13 @@ pub(crate) fn write_item(out: &mut dyn Write, kind: &[u8], parts: &[&[u8]]) -> i
 }
 
 /// # Panics
-/// If a part has 4 GiB, which no table holds.
+/// If a part is 4 GiB or larger, which no table allows.
 pub(crate) fn push_item(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     write_item(out, &[kind], parts).expect("keys and values have at most 1 GiB");
 }
 
 impl Writer {
-    /// Reads what [`View::export`] has written, and nothing behind it. The tables must be empty.
+    /// Reads the output of [`View::export`], and nothing after it. The tables must be empty.
     ///
     /// # Errors
     /// If the file or `input` fails, or the stream is not valid.
@@ -81,34 +83,39 @@ impl Writer {
 
 /// Returns the hash.
 pub(crate) fn read_header(input: &mut dyn Read) -> Result<Option<u64>, Error> {
-    let [FORMAT] = fixed(input)? else {
+    let [FORMAT] = read_array(input)? else {
         return Err(invalid(
             "its format is unknown. A newer release may have written it. To create tables from your own data, use `Backup::import`",
         ));
     };
-    match (fixed(input)?, u64::from_le_bytes(fixed(input)?)) {
+    match (read_array(input)?, u64::from_le_bytes(read_array(input)?)) {
         ([0], 0) => Ok(None),
         ([1], hash) => Ok(Some(hash)),
         _ => Err(invalid("its hash is malformed")),
     }
 }
 
-type EachRow<'a> = &'a mut dyn FnMut(Name<'_>, &[u8], &[u8]) -> Result<(), Error>;
+type VisitRow<'a> = &'a mut dyn FnMut(Name<'_>, &[u8], &[u8]) -> Result<(), Error>;
 
 /// Reads the items after the header, up to the end.
-pub(crate) fn read_rows(input: &mut dyn Read, each: EachRow<'_>) -> Result<(), Error> {
-    let (mut table, mut last_key) = (None::<OwnedName>, None);
+pub(crate) fn read_rows(input: &mut dyn Read, visit: VisitRow<'_>) -> Result<(), Error> {
+    let mut table: Option<OwnedName> = None;
+    let mut last_key = None;
     loop {
         let may_end = table.is_none() || last_key.is_some();
-        match (fixed(input)?, &table) {
+        match (read_array(input)?, &table) {
             ([END], _) if may_end => return Ok(()),
-            ([TABLE], _) if may_end => (table, last_key) = (Some(next_table(input, table.as_ref())?), None),
+            ([TABLE], _) if may_end => {
+                table = Some(next_table(input, table.as_ref())?);
+                last_key = None;
+            }
             ([ROW], Some(table)) => {
-                let (key, value) = (counted(input)?, counted(input)?);
+                let key = length_prefixed(input)?;
+                let value = length_prefixed(input)?;
                 if last_key.as_ref() >= Some(&key) {
                     return Err(invalid("its keys are out of order"));
                 }
-                each(table.get(), &key, &value)?;
+                visit(table.get(), &key, &value)?;
                 last_key = Some(key);
             }
             _ => return Err(invalid("it contains an unknown or misplaced item")),
@@ -117,28 +124,28 @@ pub(crate) fn read_rows(input: &mut dyn Read, each: EachRow<'_>) -> Result<(), E
 }
 
 fn next_table(input: &mut dyn Read, last: Option<&OwnedName>) -> Result<OwnedName, Error> {
-    let text = counted(input)?;
+    let text = length_prefixed(input)?;
     let name = str::from_utf8(&text).ok().and_then(Name::parse);
     let name = name.filter(|name| name.is_data() && Some(*name) > last.map(OwnedName::get));
     name.map(Name::owned).ok_or_else(|| invalid("a table name is malformed or out of order"))
 }
 
-fn fixed<const BYTES: usize>(input: &mut dyn Read) -> Result<[u8; BYTES], Error> {
+fn read_array<const BYTES: usize>(input: &mut dyn Read) -> Result<[u8; BYTES], Error> {
     let mut bytes = [0; BYTES];
     input.read_exact(&mut bytes).map_err(unreadable)?;
     Ok(bytes)
 }
 
-/// Takes memory only for bytes that arrive.
-fn counted(input: &mut dyn Read) -> Result<Vec<u8>, Error> {
-    let length = u32::from_le_bytes(fixed(input)?) as usize;
+/// Reads a length-prefixed part. Memory grows with the bytes that actually arrive, not with the stated length.
+fn length_prefixed(input: &mut dyn Read) -> Result<Vec<u8>, Error> {
+    let length = u32::from_le_bytes(read_array(input)?) as usize;
     let mut bytes = Vec::with_capacity(length.min(1 << 16));
     input.take(length as u64).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() == length { Ok(bytes) } else { Err(unreadable(io::ErrorKind::UnexpectedEof.into())) }
 }
 
 fn unreadable(cause: io::Error) -> Error {
-    Error::of_io("reading a table snapshot", &cause)
+    Error::from_io("reading a table snapshot", &cause)
 }
 
 pub(crate) fn invalid(reason: &str) -> Error {

@@ -1,7 +1,7 @@
-//! `Worker`: all work on the file of one store. One thread has it at a time.
+//! `Worker`: does all work on one store's file. Only one thread holds it at a time.
 //!
-//! Only the worker begins and ends transactions of the database. That holds ordinary locks during its calls to the disk, and
-//! so no reader ever waits for one of them.
+//! Only the worker begins and ends database transactions. The database holds ordinary locks during its disk
+//! calls, and this rule ensures that no reader ever waits for one of them.
 
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ use crate::view::Sizes;
 use crate::waste::{Space, Waste};
 
 /// The ticks before the first pass of the scrub, and between two passes.
-const FIRST_REST: u64 = 60;
-const REST: u64 = 3_600;
+const FIRST_SCRUB_DELAY_TICKS: u64 = 60;
+const SCRUB_INTERVAL_TICKS: u64 = 3_600;
 
 pub(crate) type Reply = oneshot::Sender<Result<(), Error>>;
 
-/// A layer that takes no more changes, with its last batch and the hash after that.
+/// A layer that accepts no more changes, with its last batch and the hash after that batch.
 #[derive(Clone)]
 pub(crate) struct Frozen {
     pub(crate) layer: Layer,
@@ -32,15 +32,16 @@ pub(crate) struct Frozen {
     pub(crate) may_lag: bool,
 }
 
-/// What one step is to do.
-pub(crate) struct Orders {
+/// The work for one step.
+pub(crate) struct Job {
     pub(crate) frozen: Option<Frozen>,
-    /// Those who wait for a rewrite that begins now.
+    /// The callers waiting for a rewrite that starts in this step.
     pub(crate) rewrites: Vec<Reply>,
     pub(crate) scrub: bool,
 }
 
-/// What would reclaim space in a file. Whether that is due depends on the disk, which must be asked without a lock.
+/// The actions that would reclaim space in a file. Whether they are due depends on the free disk space, which
+/// must be queried without holding a lock.
 pub(crate) struct Needs {
     in_use: u64,
     rewrite: bool,
@@ -54,7 +55,7 @@ impl Needs {
     }
 
     fn is_rewrite_due(&self, shared: &Shared) -> bool {
-        // Without the space it does not begin, or the next attempt would have to wait.
+        // Don't start without enough space: a failed attempt would delay the next one.
         shared.observer.get().is_some_and(|disk| {
             (self.rewrite || (self.rewrite_if_short && disk.is_short_of_room())) && disk.has_room(self.in_use)
         })
@@ -68,26 +69,26 @@ impl Needs {
 
 pub(crate) struct Worker {
     database: Arc<Database>,
-    /// Earlier bases. Each is dropped here, when no view has it any more.
+    /// Earlier bases. The worker drops each one once no view uses it.
     retired: Vec<Arc<Base>>,
     rewrite: Option<Rewrite>,
-    /// Those who wait for `rewrite`.
+    /// The callers waiting for `rewrite`.
     replies: Vec<Reply>,
     waste: Waste,
     scrub: Scrub,
-    rest_ticks: u64,
+    ticks_until_scrub: u64,
 }
 
 impl Worker {
-    pub(crate) fn new(database: Arc<Database>, fold_bytes: u64) -> Self {
+    pub(crate) fn new(database: Arc<Database>, flush_bytes: u64) -> Self {
         Self {
             database,
             retired: Vec::new(),
             rewrite: None,
             replies: Vec::new(),
-            waste: Waste::new(fold_bytes),
+            waste: Waste::new(flush_bytes),
             scrub: Scrub::default(),
-            rest_ticks: scaled(FIRST_REST),
+            ticks_until_scrub: scaled(FIRST_SCRUB_DELAY_TICKS),
         }
     }
 
@@ -101,9 +102,9 @@ impl Worker {
 
     /// Returns whether the scrub is due.
     pub(crate) fn tick(&mut self) -> bool {
-        self.waste.note_tick();
-        self.rest_ticks = self.rest_ticks.saturating_sub(1);
-        self.rest_ticks == 0
+        self.waste.record_tick();
+        self.ticks_until_scrub = self.ticks_until_scrub.saturating_sub(1);
+        self.ticks_until_scrub == 0
     }
 
     /// Whether a step would close a file that a rewrite has replaced.
@@ -126,39 +127,43 @@ impl Worker {
     pub(crate) fn step(
         &mut self,
         shared: &Shared,
-        Orders { frozen, rewrites, scrub }: Orders,
+        Job { frozen, rewrites, scrub }: Job,
     ) -> Result<(), Error> {
         self.replies.extend(rewrites);
         self.release();
         if let Some(Frozen { layer, hash, batch, may_lag }) = &frozen {
             let apply = |tables: &mut Tables<'_>| tables.apply(layer);
-            let (committed, took) = timed(|| match may_lag {
-                true => self.database.commit_lagging(*hash, apply),
-                false => self.database.commit(*hash, apply),
+            let (committed, took) = timed(|| {
+                if *may_lag {
+                    self.database.commit_lagging(*hash, apply)
+                } else {
+                    self.database.commit(*hash, apply)
+                }
             });
             committed?;
             shared.pool.fold_times().add(1, took);
             self.retired.push(shared.publish(self.database.base()?.into(), Some(*batch)));
-            self.waste.note_fold();
+            self.waste.record_flush();
         } else {
             self.free_pages_if_due(shared)?;
         }
         self.continue_rewrite(shared, frozen.as_ref().map(|frozen| &frozen.layer))?;
-        if scrub && self.database.scrub(&mut self.scrub, shared.fold_bytes() / 4)? {
-            (self.scrub, self.rest_ticks) = (Scrub::default(), scaled(REST));
+        if scrub && self.database.scrub(&mut self.scrub, shared.flush_bytes() / 4)? {
+            self.scrub = Scrub::default();
+            self.ticks_until_scrub = scaled(SCRUB_INTERVAL_TICKS);
         }
         Ok(())
     }
 
     fn free_pages_if_due(&mut self, shared: &Shared) -> Result<(), Error> {
         if self.needs(shared.view().0.base.sizes).is_empty_commit_due(shared) {
-            self.commit_nothing(shared)?;
-            self.waste.note_empty_commit();
+            self.commit_empty(shared)?;
+            self.waste.record_empty_commit();
         }
         Ok(())
     }
 
-    pub(crate) fn commit_nothing(&mut self, shared: &Shared) -> Result<(), Error> {
+    pub(crate) fn commit_empty(&mut self, shared: &Shared) -> Result<(), Error> {
         let hash = shared.view().0.base.hash;
         self.database.commit(hash, |_| Ok(()))?;
         self.retired.push(shared.publish(self.database.base()?.into(), None));
@@ -169,18 +174,20 @@ impl Worker {
         self.retired.retain(|base| Arc::strong_count(base) > 1);
     }
 
-    /// Begins a rewrite if one is due, and copies its next slice. `folded` is what this step has folded.
-    fn continue_rewrite(&mut self, shared: &Shared, folded: Option<&Layer>) -> Result<(), Error> {
-        let (base, observer) = (shared.view().0.base.clone(), shared.observer.get());
-        let has_room = |bytes| observer.is_none_or(|observer| observer.has_room(bytes));
-        let slice_bytes = 2 * shared.fold_bytes();
+    /// Starts a rewrite if one is due, and copies its next slice. `flushed` is the layer that this step
+    /// flushed.
+    fn continue_rewrite(&mut self, shared: &Shared, flushed: Option<&Layer>) -> Result<(), Error> {
+        let base = shared.view().0.base.clone();
+        let observer = shared.observer.get();
+        let has_space = |bytes| observer.is_none_or(|observer| observer.has_room(bytes));
+        let slice_bytes = 2 * shared.flush_bytes();
         let is_wasteful = self.needs(base.sizes).is_rewrite_due(shared);
         let copied = match self.rewrite.take() {
-            Some(rewrite) => rewrite.step(&base, folded, slice_bytes, &has_room),
+            Some(rewrite) => rewrite.step(&base, flushed, slice_bytes, &has_space),
             None if is_wasteful || !self.replies.is_empty() => {
-                self.waste.note_rewrite(base.sizes);
-                Rewrite::begin(&base, &has_room)
-                    .and_then(|rewrite| rewrite.step(&base, None, slice_bytes, &has_room))
+                self.waste.record_rewrite(base.sizes);
+                Rewrite::begin(&base, &has_space)
+                    .and_then(|rewrite| rewrite.step(&base, None, slice_bytes, &has_space))
             }
             None => return Ok(()),
         };
@@ -191,30 +198,32 @@ impl Worker {
                 self.retired.push(shared.publish(self.database.base()?.into(), None));
                 drop(base);
                 self.release();
-                self.answer(&Ok(()));
+                self.reply_to_all(&Ok(()));
             }
             Ok(rewrite) => self.rewrite = Some(rewrite),
             Err(error) => {
                 base.check()?;
                 if error.kind() == ErrorKind::NoRoom {
-                    self.waste.note_shortage();
+                    self.waste.record_shortage();
                 }
                 tracing::warn!(%error, "cannot shrink the tables file, so no disk space was freed");
-                self.answer(&Err(error));
+                self.reply_to_all(&Err(error));
             }
         }
         Ok(())
     }
 
-    fn answer(&mut self, result: &Result<(), Error>) {
-        // Those who have asked may have given up.
-        self.replies.drain(..).for_each(|reply| drop(reply.send(result.clone())));
+    fn reply_to_all(&mut self, result: &Result<(), Error>) {
+        for reply in self.replies.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = reply.send(result.clone());
+        }
     }
 
     /// The store has failed with `error`.
     pub(crate) fn give_up(&mut self, error: &Error) {
         self.rewrite = None;
-        self.answer(&Err(error.clone()));
+        self.reply_to_all(&Err(error.clone()));
     }
 
     /// Views may keep the files open, but cannot use them.

@@ -21,7 +21,8 @@ use crate::view::{Layers, View};
 
 /// The tables during a batch. It is also a [`View`], which shows the writes so far.
 ///
-/// To change rows while you go through them, read from a clone of that view: `let before = View::clone(tables)`.
+/// To change rows while iterating over them, read from a clone of that view:
+/// `let before = View::clone(tables)`.
 #[doc(alias("write batch", "transaction"))]
 pub struct Writer {
     view: View,
@@ -38,7 +39,7 @@ enum Mode {
     Batch,
     /// It commits whenever its layer is full.
     Load,
-    /// It no longer has the store's turn to write: it is committed, or has this error.
+    /// Its turn to write has ended: it has either committed, or failed with this error.
     Over(Option<Error>),
 }
 
@@ -76,15 +77,16 @@ impl fmt::Debug for Writer {
 impl Writer {
     /// Sets the value of `key`. Key and value may have up to 1 GiB each.
     pub fn put(&mut self, table: Table<'_>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.view.note_slot(table);
-        let (key, value) = (table.stored_key(key.as_ref()), value.as_ref());
+        self.view.track_slot_access(table);
+        let key = table.stored_key(key.as_ref());
+        let value = value.as_ref();
         self.record(table, ROW, &[&key, value]);
         self.set(table.name, &key, Some(value));
     }
 
     /// Deletes `key`, if it is there.
     pub fn delete(&mut self, table: Table<'_>, key: impl AsRef<[u8]>) {
-        self.view.note_slot(table);
+        self.view.track_slot_access(table);
         let key = table.stored_key(key.as_ref());
         self.record(table, DELETION, &[&key]);
         self.set(table.name, &key, None);
@@ -92,7 +94,7 @@ impl Writer {
 
     /// Deletes all keys of a range. This reads nothing from the disk, however many there are.
     pub fn delete_range(&mut self, table: Table<'_>, keys: impl KeyRange) {
-        self.view.note_slot(table);
+        self.view.track_slot_access(table);
         let span = Span::of(table, keys.ends());
         // In a slotted table, every range ends before the next routing key.
         if let End::Before(end) = &span.end {
@@ -103,20 +105,20 @@ impl Writer {
 
     fn record(&mut self, table: Table<'_>, kind: u8, parts: &[&[u8]]) {
         if let Some(recording) = &mut self.recording {
-            recording.note(table, kind, parts);
+            recording.record(table, kind, parts);
         }
     }
 
-    /// A number for the command that is being applied, such as the version of an object that it writes. It is greater than that
-    /// of every earlier command for the same key, also if the key's slot has come from another group. Log indexes are not.
-    /// It is 0 outside a command.
+    /// A number for the command that is being applied, such as the version of an object that it writes. It is
+    /// greater than that of every earlier command for the same key, also if the key's slot has come from
+    /// another group. Log indexes are not. It is 0 outside a command.
     #[doc(alias("revision", "etag"))]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Runs a command that has this `version`. If it uses slotted rows outside `slots`, its writes are taken back, and the
-    /// result is `None`.
+    /// Runs a command with this `version`. If it uses slotted rows outside `slots`, its writes are rolled
+    /// back, and the result is `None`.
     #[doc(hidden)]
     pub fn command<T>(
         &mut self,
@@ -126,8 +128,9 @@ impl Writer {
     ) -> Option<T> {
         let before = slots.is_some().then(|| self.view.0.clone());
         self.recording = slots.as_ref().and_then(|_| Recording::begin(&self.view));
-        (self.version, self.view.2) = (version, slots.map(Limit::new));
-        let done = work(self);
+        self.version = version;
+        self.view.2 = slots.map(Limit::new);
+        let result = work(self);
         self.version = 0;
         self.marked_command = None;
         if let Some(recording) = self.recording.take() {
@@ -138,7 +141,7 @@ impl Writer {
                 self.view.0 = before;
                 None
             }
-            _ => Some(done),
+            _ => Some(result),
         }
     }
 
@@ -176,13 +179,13 @@ impl Writer {
         {
             loader.set(Arc::make_mut(&mut self.view.0), name, key, value);
             if loader.is_full() {
-                self.pass_unsorted_on();
+                self.drain_unsorted();
             }
         }
     }
 
     /// Moves the rows that a load has held back into the active layer, in order.
-    pub(crate) fn pass_unsorted_on(&mut self) {
+    pub(crate) fn drain_unsorted(&mut self) {
         let layers = if self.loader.is_some() { self.layers() } else { None };
         let Some(unsorted) = layers.and_then(|layers| layers.unsorted.take()) else { return };
         for (name, changes) in unsorted.tables() {
@@ -199,7 +202,7 @@ impl Writer {
 
     pub(crate) fn delete_span(&mut self, name: Name<'_>, span: Span) {
         if self.view.0.unsorted.as_ref().is_some_and(|unsorted| unsorted.table(name).is_some()) {
-            self.pass_unsorted_on();
+            self.drain_unsorted();
         }
         let layers = match &span.end {
             _ if span.is_empty() => None,
@@ -211,7 +214,8 @@ impl Writer {
         }
     }
 
-    /// Takes a write into the hash, and returns where it goes. After a load has failed, it goes nowhere.
+    /// Adds a write to the hash, and returns the layers to apply it to. Returns `None` after a load has
+    /// failed.
     fn change(&mut self, action: Action, name: Name<'_>, key: &[u8], rest: &[u8]) -> Option<&mut Layers> {
         self.commit_if_full();
         let layers = self.layers()?;
@@ -222,11 +226,12 @@ impl Writer {
     }
 
     fn commit_if_full(&mut self) {
-        if matches!(self.mode, Mode::Load) && self.view.0.active.bytes >= self.shared.fold_bytes() {
+        if matches!(self.mode, Mode::Load) && self.view.0.active.bytes >= self.shared.flush_bytes() {
             match self.end(Shared::end_part).and_then(|()| self.shared.begin()) {
                 Ok(mut view) => {
                     Arc::make_mut(&mut view.0).unsorted = self.view.0.unsorted.clone();
-                    (self.view, self.mode) = (view, Mode::Load);
+                    self.view = view;
+                    self.mode = Mode::Load;
                 }
                 Err(error) => self.mode = Mode::Over(Some(error)),
             }
@@ -259,7 +264,8 @@ impl Writer {
 
     pub(crate) fn for_load(shared: &Arc<Shared>) -> Result<Self, Error> {
         let mut writer = Self::for_batch(shared)?;
-        (writer.mode, writer.loader) = (Mode::Load, Some(Loader::new(shared.budget())));
+        writer.mode = Mode::Load;
+        writer.loader = Some(Loader::new(shared.budget()));
         writer.set_hash(None);
         Ok(writer)
     }
@@ -272,7 +278,7 @@ impl Writer {
         }
     }
 
-    /// Shows the batch to later views, unless one of its reads has failed.
+    /// Makes the batch visible to later views, unless one of its reads has failed.
     pub(crate) fn commit(&mut self) -> Result<(), Error> {
         self.end(Shared::end)
     }
@@ -292,7 +298,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if !matches!(self.mode, Mode::Over(_)) {
-            // The caller has an error of its own, or panics.
+            // Ignore the result: the caller is already returning an error, or panicking.
             let _ = self.shared.end(None);
         }
     }

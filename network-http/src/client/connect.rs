@@ -46,7 +46,7 @@ pub(crate) struct Link {
     pub(crate) reader: FrameReader,
     /// The store of the peer, as it stated in the handshake.
     pub(crate) peer_store: StoreId,
-    /// The newest version of a cluster that the peer understands.
+    /// The newest cluster version that the peer supports.
     pub(crate) known_version: ClusterVersion,
     /// Whether the peer can resume the transfer of a snapshot.
     pub(crate) resumes: bool,
@@ -63,16 +63,16 @@ pub fn innermost(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-/// The error if a connection was made, but the other side does not answer as a node does.
-pub(crate) fn no_node(target: &str, error: &dyn std::error::Error) -> NetworkError {
+/// The error for a connection that succeeded, but whose other side does not respond like a node.
+pub(crate) fn not_a_node(target: &str, error: &dyn std::error::Error) -> NetworkError {
     let cause = innermost(error);
     let reason =
         format!("connected, but the response did not come from a node ({cause}): is a node listening there?");
     NetworkError::unreachable_because(target, reason)
 }
 
-/// A request to `path` at `address`. Its header states the newest version of a cluster that this node
-/// understands, and `authorization` sends its token.
+/// Builds a request to `path` at `address`. Its headers carry the newest cluster version that this node
+/// supports, and the token in `authorization`.
 pub(crate) fn post<B>(
     target: &str,
     address: &str,
@@ -112,8 +112,7 @@ where
     }
 }
 
-/// Keeps a connection open. When this is dropped, the connection closes at once, even if a request has not
-/// ended.
+/// Keeps a connection open. Dropping it closes the connection immediately, even with requests in progress.
 pub(crate) struct OpenConnection(Tasks);
 
 impl Drop for OpenConnection {
@@ -125,7 +124,7 @@ impl Drop for OpenConnection {
 /// How a connection notices that its peer has gone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeepAlive {
-    /// The peer must answer regular pings of HTTP/2.
+    /// The peer must answer regular HTTP/2 pings.
     Pings,
     /// The peer's kernel must acknowledge data: see [`bulk`].
     Tcp,
@@ -154,7 +153,7 @@ where
         .keep_alive_while_idle(true)
         .handshake(TokioIo::new(stream))
         .await
-        .map_err(|e| no_node(target, &e))?;
+        .map_err(|e| not_a_node(target, &e))?;
     let name = target.to_owned();
     open.0.execute(async move {
         if let Err(error) = connection.await {
@@ -180,7 +179,7 @@ pub(crate) struct Destination<'a> {
     pub(crate) target: &'a dyn Target,
     pub(crate) address: &'a str,
     pub(crate) kind: StreamKind,
-    /// About how long a message and its answer take, if the peer has answered before.
+    /// The approximate round-trip time, if the peer has answered before.
     pub(crate) round_trip: Option<Duration>,
     /// The header with this node's token, if it has one.
     pub(crate) authorization: Option<HeaderValue>,
@@ -194,7 +193,7 @@ pub(crate) async fn open_stream(
     options: &HttpOptions,
 ) -> Result<Link, OpenError> {
     let Destination { name, target, address, kind, round_trip, authorization } = destination;
-    let body = body.preceded_by(target.hello(stream.shown()).map_err(OpenError::Refused)?);
+    let body = body.preceded_by(target.hello(stream.peer_certificate()).map_err(OpenError::Refused)?);
     let mut request = post(name, address, kind.path(), authorization, body)?;
     if kind == StreamKind::Snapshot {
         request.headers_mut().insert(RESUME_HEADER, 1.into());
@@ -212,7 +211,7 @@ pub(crate) async fn open_stream(
     }
     let (mut sender, connection) = http2(name, stream, options, keep_alive).await?;
     let opening = async {
-        let response = sender.send_request(request).await.map_err(|e| no_node(name, &e))?;
+        let response = sender.send_request(request).await.map_err(|e| not_a_node(name, &e))?;
         if !response.status().is_success() {
             return Err(another_server(name, response.status(), kind.path()).into());
         }
@@ -238,7 +237,7 @@ pub(crate) async fn open_stream(
 }
 
 impl WireError {
-    /// The same for the caller that waits for the answer of `target`. It is counted as a refusal.
+    /// Converts an error that `target` sent into the caller's error, and counts it as a refusal.
     pub(crate) fn into_network_error(self, target: &str, counters: &Counters) -> NetworkError {
         match self {
             Self::Overloaded => {

@@ -1,4 +1,4 @@
-//! Decides when to try again to reach a peer, and what to log: one line when the peer cannot be reached, and
+//! Decides when to retry an unreachable peer, and what to log: one line when the peer becomes unreachable, and
 //! one when it is back.
 
 use std::collections::BTreeMap;
@@ -30,19 +30,19 @@ pub(crate) struct Outage {
 struct OutageState {
     /// The longest pause after the next failure.
     backoff: Backoff,
-    /// Until when there is no new attempt, and the error that callers get until then.
+    /// When the next attempt is allowed, and the error that callers get until then.
     pause: Option<(Instant, NetworkError)>,
     /// How early [`Outage::retry_soon`] may end the pause; `None` unless it follows a failure to connect.
     earliest_retry: Option<Instant>,
-    /// The refusal that was logged last in the present outage; empty if only a failure to connect was logged.
-    /// `None`: there is no outage.
+    /// The refusal last logged during the current outage, or empty if only a connection failure was logged.
+    /// `None` if there is no outage.
     reported: Option<String>,
     /// Why the last attempt to connect failed; `None` if it succeeded.
     trouble: Option<NetworkError>,
     /// The groups whose messages the peer rejects, although it is connected, with the reasons.
     rejected: BTreeMap<u64, NetworkError>,
-    /// Makes the pauses random, so that many nodes do not try to reach a returning peer at the same moment.
-    chance: SmallRng,
+    /// Adds jitter to the pauses, so that many nodes do not reconnect to a returning peer at the same moment.
+    rng: SmallRng,
 }
 
 impl Outage {
@@ -58,7 +58,7 @@ impl Outage {
                 reported: None,
                 trouble: None,
                 rejected: BTreeMap::new(),
-                chance: SmallRng::seed_from_u64(seed),
+                rng: SmallRng::seed_from_u64(seed),
             }),
             round_trip: AtomicU64::new(u64::MAX),
         }
@@ -75,11 +75,13 @@ impl Outage {
         }
     }
 
-    /// A caller waits for the peer: the pause after a failure to connect becomes the shortest one. That counts
-    /// from the failure, so many calls cause no more attempts than one for each shortest pause.
+    /// Shortens the pause after a connection failure to the minimum, because a caller is waiting for the peer.
+    /// The pause counts from the failure, so any number of calls causes at most one attempt per minimum pause.
     pub(crate) fn retry_soon(&self) {
         let mut state = self.state.lock();
-        if let (Some(earliest), Some((until, _))) = (state.earliest_retry, &mut state.pause) {
+        if let Some(earliest) = state.earliest_retry
+            && let Some((until, _)) = &mut state.pause
+        {
             *until = earliest.min(*until);
         }
     }
@@ -102,7 +104,7 @@ impl Outage {
         self.round_trip.fetch_min(time.as_micros().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// The approximate time for a message and its answer; `None` if the peer has not answered yet.
+    /// The approximate round-trip time, or `None` if the peer has not answered yet.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         let micros = self.round_trip.load(Ordering::Relaxed);
         (micros < u64::MAX).then(|| Duration::from_micros(micros))
@@ -112,7 +114,7 @@ impl Outage {
     pub(crate) fn failed(&self, now: Instant, error: &NetworkError) {
         let mut state = self.state.lock();
         let longest = state.backoff.next_pause();
-        let pause = longest.mul_f64(state.chance.random_range(0.5..=1.0));
+        let pause = longest.mul_f64(state.rng.random_range(0.5..=1.0));
         state.pause = Some((now + pause, error.clone()));
         state.earliest_retry = Some(now + self.min);
         state.trouble = Some(error.clone());
@@ -129,7 +131,7 @@ impl Outage {
         let error = NetworkError::Refused { target: self.target.clone(), reason: refusal.reason.clone() };
         let mut state = self.state.lock();
         let shortest = if refusal.lasting { self.refused } else { self.min };
-        let pause = shortest.mul_f64(state.chance.random_range(1.0..=2.0));
+        let pause = shortest.mul_f64(state.rng.random_range(1.0..=2.0));
         state.pause = Some((now + pause, error.clone()));
         state.earliest_retry = None;
         state.trouble = Some(error.clone());
@@ -146,7 +148,7 @@ impl Outage {
         state.trouble.clone().or_else(|| state.rejected.values().next().cloned())
     }
 
-    /// Like [`trouble`](Self::trouble), without what the peer rejects in other groups than this one.
+    /// Like [`trouble`](Self::trouble), but ignores rejections in other groups.
     pub(crate) fn trouble_of(&self, group: u64) -> Option<NetworkError> {
         let state = self.state.lock();
         state.trouble.clone().or_else(|| state.rejected.get(&group).cloned())
@@ -168,11 +170,11 @@ impl Outage {
         }
     }
 
-    /// An open connection has broken. There is a short pause before the next attempt: otherwise a peer that
-    /// accepts every connection and then breaks it would be tried again without end.
+    /// Records that an open connection broke. The next attempt waits briefly: otherwise a peer that accepts
+    /// every connection and then breaks it would be retried in a tight loop.
     pub(crate) fn broke(&self, now: Instant, error: &NetworkError) {
         let mut state = self.state.lock();
-        let pause = self.min.mul_f64(state.chance.random_range(0.5..=1.0));
+        let pause = self.min.mul_f64(state.rng.random_range(0.5..=1.0));
         state.pause = Some((now + pause, error.clone()));
         state.earliest_retry = None;
         tracing::debug!(target = self.target, %error, "a connection to the peer broke");
@@ -184,14 +186,14 @@ pub(crate) struct Acceptance {
     outage: Arc<Outage>,
     group: u64,
     /// The greatest log index that the replica has acknowledged.
-    taken: AtomicU64,
+    acknowledged: AtomicU64,
     /// Whether it has rejected messages since then.
     rejecting: AtomicBool,
 }
 
 impl Drop for Acceptance {
-    /// This node sends the replica nothing more, for example because it has left the group. Nothing else
-    /// would end the rejection.
+    /// Clears the rejection, which nothing else would do once this node stops sending to the replica, for
+    /// example because that has left the group.
     fn drop(&mut self) {
         if *self.rejecting.get_mut() {
             self.outage.state.lock().rejected.remove(&self.group);
@@ -201,7 +203,7 @@ impl Drop for Acceptance {
 
 impl Acceptance {
     pub(crate) fn new(outage: Arc<Outage>, group: u64) -> Self {
-        Self { outage, group, taken: AtomicU64::new(0), rejecting: AtomicBool::new(false) }
+        Self { outage, group, acknowledged: AtomicU64::new(0), rejecting: AtomicBool::new(false) }
     }
 
     /// The replica has rejected a message.
@@ -213,8 +215,8 @@ impl Acceptance {
     /// The replica has acknowledged the log up to `index`. Only a greater index than before clears a
     /// [rejection](Self::rejected). An equal one shows nothing: after a rejection, the leader probes the log
     /// again, and the replica acknowledges entries that it already had.
-    pub(crate) fn taken(&self, index: u64) {
-        if self.taken.fetch_max(index, Ordering::Relaxed) < index
+    pub(crate) fn acknowledged(&self, index: u64) {
+        if self.acknowledged.fetch_max(index, Ordering::Relaxed) < index
             && self.rejecting.swap(false, Ordering::Relaxed)
         {
             self.outage.accepted_again(self.group);
@@ -263,13 +265,13 @@ mod tests {
         let (outage, _, error) = outage();
         let outage = Arc::new(outage);
         let (one, other) = (Acceptance::new(outage.clone(), 1), Acceptance::new(outage.clone(), 2));
-        one.taken(7);
+        one.acknowledged(7);
         one.rejected(&error);
         outage.up();
-        one.taken(7);
-        other.taken(8);
+        one.acknowledged(7);
+        other.acknowledged(8);
         assert_eq!(outage.trouble(), Some(error));
-        one.taken(8);
+        one.acknowledged(8);
         assert_eq!(outage.trouble(), None);
     }
 

@@ -56,14 +56,14 @@ pub(crate) struct Route {
     control: Mutex<ControlSlot>,
     /// The connections for appends. They close when no stream uses them.
     appends: [Mutex<Weak<AppendConnection>>; APPEND_CONNECTIONS],
-    line_is_fast: AtomicBool,
-    /// The newest version of a cluster that the peer has shown to understand; 0 before it has answered.
+    link_is_fast: AtomicBool,
+    /// The newest cluster version that the peer supports, or 0 before it has answered.
     known_version: AtomicU16,
 }
 
 impl Route {
-    /// The route to `target`, whose id is shown as `node_id`. The pauses between attempts are drawn from
-    /// `own_store`.
+    /// Creates the route to `target`, whose id is displayed as `node_id`. `own_store` seeds the jitter of the
+    /// pauses between attempts.
     pub(crate) fn new(
         shared: Arc<SharedClient>,
         target: Box<dyn Target>,
@@ -86,7 +86,7 @@ impl Route {
             next_address: Mutex::new(0),
             control: Mutex::new(ControlSlot::None),
             appends: Default::default(),
-            line_is_fast: AtomicBool::new(false),
+            link_is_fast: AtomicBool::new(false),
             known_version: AtomicU16::new(0),
         })
     }
@@ -100,7 +100,7 @@ impl Route {
         self.shared.transfers.lock().clone()
     }
 
-    /// Opens a stream on a new connection, and notes whether this succeeded.
+    /// Opens a stream on a new connection, and records whether that succeeded.
     pub(crate) async fn open(&self, kind: StreamKind, body: FrameBody) -> Result<Link, NetworkError> {
         self.outage.gate(Instant::now())?;
         let counters = self.counters.of_kind(kind);
@@ -138,9 +138,9 @@ impl Route {
         let address = &addresses[used];
         let result = self.open_at(&describe(&self.node_id, address), address, kind, body).await;
         if result.is_ok() {
-            self.target.note_answer(address);
+            self.target.record_working_address(address);
         }
-        *self.next_address.lock() = used + usize::from(result.is_err());
+        *self.next_address.lock() = if result.is_ok() { used } else { used + 1 };
         result
     }
 
@@ -170,7 +170,7 @@ impl Route {
         Ok(link)
     }
 
-    /// Sends an encoded request for what is damaged here, and returns the answer.
+    /// Sends an encoded repair request, and returns the response.
     pub(crate) fn ask_for_repair(
         &self,
         body: Vec<u8>,
@@ -195,7 +195,7 @@ impl Route {
         let opening = {
             let mut slot = self.control.lock();
             match &*slot {
-                ControlSlot::Open(control) if control.is_open() && self.knows_the_version() => {
+                ControlSlot::Open(control) if control.is_open() && self.supports_cluster_version() => {
                     return Ok(control.clone());
                 }
                 ControlSlot::Opening(opening) => opening.clone(),
@@ -245,7 +245,8 @@ impl Route {
     /// If the last attempt to connect has failed and it is too soon for another.
     pub(crate) fn appends(self: &Arc<Self>, group: u64) -> Result<Arc<AppendConnection>, NetworkError> {
         let mut slot = self.appends[group as usize % APPEND_CONNECTIONS].lock();
-        if let Some(connection) = slot.upgrade().filter(|c| c.is_usable() && self.knows_the_version()) {
+        if let Some(connection) = slot.upgrade().filter(|c| c.is_usable() && self.supports_cluster_version())
+        {
             return Ok(connection);
         }
         self.outage.gate(Instant::now())?;
@@ -254,7 +255,7 @@ impl Route {
         Ok(connection)
     }
 
-    /// The version of the cluster.
+    /// The cluster version.
     #[cfg(feature = "next-release")]
     pub(crate) fn version(&self) -> ClusterVersion {
         self.shared.version()
@@ -265,21 +266,21 @@ impl Route {
         (known > 0).then_some(ClusterVersion(known))
     }
 
-    /// Whether the peer's program, when it last shook hands, knew the version that the cluster has now. If
-    /// not, only a new handshake can show that there is a newer program.
-    fn knows_the_version(&self) -> bool {
+    /// Whether the peer supported the current cluster version at its last handshake. If not, only a new
+    /// handshake can show that it has been upgraded.
+    fn supports_cluster_version(&self) -> bool {
         self.known_version().is_none_or(|known| known >= self.shared.version())
     }
 
-    /// Whether an answer has shown that the line to the peer is fast.
-    pub(crate) fn line_is_fast(&self) -> bool {
-        self.line_is_fast.load(Ordering::Relaxed)
+    /// Whether a reply has shown that the link to the peer is fast.
+    pub(crate) fn link_is_fast(&self) -> bool {
+        self.link_is_fast.load(Ordering::Relaxed)
     }
 
-    /// An answer came `after` this time to a message of this size.
+    /// Records that a message of `bytes` was answered `after` this long.
     pub(crate) fn answered(&self, bytes: u64, after: Duration) {
         if bulk::is_fast(bytes, after) {
-            self.line_is_fast.store(true, Ordering::Relaxed);
+            self.link_is_fast.store(true, Ordering::Relaxed);
         }
     }
 }

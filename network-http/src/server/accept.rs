@@ -13,15 +13,16 @@ use super::application::Application;
 use super::connection;
 use super::guard::Guard;
 use super::intake::Intake;
+use super::limiter::ConnectionLimiter;
 use super::listeners::Listeners;
-use super::places::Places;
 use super::service::PeerService;
 use super::shared::{Phase, SharedServer};
 use crate::options::ServerLimits;
 use crate::task;
 use crate::tls::Tls;
 
-/// How long a server waits for the connections that it has cut. Only one whose thread is blocked takes that long.
+/// How long a server waits for connections that it has cut off. Only one whose thread is blocked takes that
+/// long.
 const CUT_WITHIN: Duration = Duration::from_secs(1);
 
 /// A server that has not started yet.
@@ -37,8 +38,8 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Serves until `shutdown` completes. The future is in a box, because an `async fn` is compiled where it
-    /// is polled.
+    /// Serves until `shutdown` completes. The future is boxed, because an `async fn` is compiled in the crate
+    /// that polls it.
     pub(super) fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
         accept_until(self, shutdown).boxed()
     }
@@ -47,7 +48,7 @@ impl Server {
 async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
     let Server { listeners, peers, app, guard, received, intake, limits, tls } = parts;
     let (phase, phase_seen) = watch::channel(Phase::Serving);
-    let places = Places::new(limits.max_connections);
+    let limiter = ConnectionLimiter::new(limits.max_connections);
     let drain_timeout = limits.drain_timeout;
     let _keeps_loaded = tls.clone().map(|tls| task::spawn_owned(tls.keep_loaded()));
     let _keeps_tokens = guard.tokens.get().map(|tokens| task::spawn_owned(tokens.clone().keep_loaded()));
@@ -81,9 +82,11 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
                 }
             },
         };
-        let (server, app, busy) = (server.clone(), app.duplicate(), busy.clone());
+        let server = server.clone();
+        let app = app.duplicate();
+        let busy = busy.clone();
         if let Some(connection) =
-            places.occupy(serves, move |place| connection::run(stream, serves, server, app, busy, place))
+            limiter.occupy(serves, move |ticket| connection::run(stream, serves, server, app, busy, ticket))
         {
             task::spawn_in(&mut connections, connection);
         }

@@ -1,4 +1,4 @@
-//! One connection, from its first bytes, which decide about TLS and the version of HTTP, to its end.
+//! Serves one connection, from the first bytes that select TLS and the HTTP version until it closes.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,8 +21,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use super::answer::{Answered, HandlerError};
 use super::application::Application;
 use super::joining::JoinedAnswers;
+use super::limiter::ConnectionTicket;
 use super::origin::Origin;
-use super::places::ConnectionPlace;
 use super::routing;
 use super::shared::{Phase, SharedServer, reached};
 use super::visitor::Visitor;
@@ -32,12 +32,12 @@ use crate::socket::Socket;
 use crate::task;
 use crate::tls::{Connection, Tls, TlsMode};
 
-/// How many requests of an HTTP/2 connection may have been given up before the server has seen them, for example while it stalled, as
-/// a multiple of those that may be under way. One more ends the connection for all its requests, because these still take memory.
-const GIVEN_UP_FACTOR: usize = 8;
+/// How many requests on an HTTP/2 connection may be reset before the server has seen them, for example during
+/// a stall, as a multiple of the concurrency limit. Such requests still use memory, so one more closes the
+/// connection with all its requests.
+const RESET_STREAMS_FACTOR: usize = 8;
 
-/// When the kernel begins to ask whether the machine of a silent client is still there, how often it asks,
-/// and how many times.
+/// TCP keepalive for silent clients: the idle time before the first probe, the interval, and the probe count.
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBES: u32 = 3;
@@ -52,39 +52,42 @@ pub(super) async fn run(
     server: Arc<SharedServer>,
     app: Box<dyn Application>,
     busy: mpsc::Sender<()>,
-    place: Arc<ConnectionPlace>,
+    ticket: Arc<ConnectionTicket>,
 ) {
     let Ok(remote) = stream.peer_addr() else { return };
     // If this fails, the connection still works.
     let _ = prepare(&stream);
     let stream = match &server.tls {
         None => Connection::plain(stream),
-        Some(tls) => match accept(tls, stream, remote, &server, &place).await {
+        Some(tls) => match accept(tls, stream, remote, &server, &ticket).await {
             Some(stream) => stream,
             None => return,
         },
     };
-    let certified = stream.shown().map(|shown| shown.certified(&server.peers.cluster_name()));
+    let certified = stream
+        .peer_certificate()
+        .map(|peer_certificate| peer_certificate.certified(&server.peers.cluster_name()));
     let only_tls =
         server.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require || tls.has_roles());
     let origin = Arc::new(Origin {
         remote,
         busy: Mutex::new(Some(busy)),
-        place,
+        ticket,
         refused: Notify::new(),
-        shown: stream.shown().cloned(),
+        peer_certificate: stream.peer_certificate().cloned(),
         visitor: Visitor::new(remote, address_serves, certified, only_tls),
         in_plain_text: OnceLock::new(),
     });
-    let (builder, first_request_within) =
-        (builder(&server.limits, server.max_streams), server.limits.header_timeout);
-    let (phase, of_requests) = (server.phase.clone(), origin.clone());
-    // The server keeps the node's store open, and a handler that blocks its thread can keep this task alive for
-    // any time. So the task must not own the server.
+    let builder = builder(&server.limits, server.max_streams);
+    let first_request_within = server.limits.header_timeout;
+    let phase = server.phase.clone();
+    let request_origin = origin.clone();
+    // The server keeps the node's store open, and a handler that blocks its thread can keep this task alive
+    // for any time. So the task must not own the server.
     let weak_server = Arc::downgrade(&server);
     drop(server);
     let handler = move |request| match weak_server.upgrade() {
-        Some(server) => routing::handle(request, &server, &*app, &of_requests),
+        Some(server) => routing::handle(request, &server, &*app, &request_origin),
         None => future::ready(Err(HandlerError::of("the server has stopped"))).boxed(),
     };
     serve(stream, Box::new(handler), builder, first_request_within, phase, origin).await;
@@ -116,7 +119,8 @@ async fn serve(
     phase: watch::Receiver<Phase>,
     origin: Arc<Origin>,
 ) {
-    let (remote, used) = (origin.remote, &AtomicBool::new(false));
+    let remote = origin.remote;
+    let used = &AtomicBool::new(false);
     let mut answers = JoinedAnswers::new(stream);
     let requests = answers.requests();
     let service = service_fn(move |request: Request<Incoming>| {
@@ -126,9 +130,11 @@ async fn serve(
     let connection = builder.serve_connection(TokioIo::new(answers.socket()), service);
     tokio::pin!(connection);
     let first_request_due = tokio::time::sleep(first_request_within);
-    let (draining, cut) = (reached(phase.clone(), Phase::Draining), reached(phase, Phase::Cut));
+    let draining = reached(phase.clone(), Phase::Draining);
+    let cut = reached(phase, Phase::Cut);
     tokio::pin!(first_request_due, draining, cut);
-    let (mut is_closing, mut checked) = (false, false);
+    let mut is_closing = false;
+    let mut checked = false;
     loop {
         tokio::select! {
             biased;
@@ -139,7 +145,7 @@ async fn serve(
                 }
                 return;
             }
-            () = origin.place.must_make_room() => {
+            () = origin.ticket.evicted() => {
                 tracing::debug!(%remote, "a connection without a request was closed to make room for another");
                 return;
             }
@@ -162,19 +168,19 @@ async fn serve(
     }
 }
 
-/// Does the handshake of TLS, if the client begins one. Returns `None` if the connection must close.
+/// Performs the TLS handshake, if the client starts one. Returns `None` if the connection must close.
 async fn accept(
     tls: &Tls,
     stream: Socket,
     remote: SocketAddr,
     server: &SharedServer,
-    place: &ConnectionPlace,
+    ticket: &ConnectionTicket,
 ) -> Option<Connection> {
     let accepted = tokio::select! {
         biased;
         accepted = tls.accept(stream) => accepted,
         () = reached(server.phase.clone(), Phase::Draining) => return None,
-        () = place.must_make_room() => return None,
+        () = ticket.evicted() => return None,
         () = tokio::time::sleep(server.limits.header_timeout) => return None,
     };
     match accepted {
@@ -185,7 +191,7 @@ async fn accept(
                 tokio::select! {
                     biased;
                     () = reached(server.phase.clone(), Phase::Draining) => {}
-                    () = place.must_make_room() => {}
+                    () = ticket.evicted() => {}
                     () = rejected.close() => {}
                 }
             }
@@ -206,7 +212,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RequestTasks {
 
 fn builder(limits: &ServerLimits, max_streams: u32) -> auto::Builder<RequestTasks> {
     let mut builder = auto::Builder::new(RequestTasks);
-    // The date is that of the real machine, and would make two runs of a simulation differ.
+    // The date comes from the real clock, and would make two runs of a simulation differ.
     let with_date = !is_simulated();
     builder
         .http1()
@@ -222,7 +228,7 @@ fn builder(limits: &ServerLimits, max_streams: u32) -> auto::Builder<RequestTask
         .initial_stream_window_size(limits.stream_window)
         .initial_connection_window_size(limits.connection_window)
         .max_frame_size(HTTP2_FRAME_BYTES)
-        .max_pending_accept_reset_streams(GIVEN_UP_FACTOR.saturating_mul(max_streams as usize))
+        .max_pending_accept_reset_streams(RESET_STREAMS_FACTOR.saturating_mul(max_streams as usize))
         .max_concurrent_streams(max_streams);
     builder
 }

@@ -36,8 +36,8 @@ pub(super) async fn serve_peer(
     let mut answered_by = None;
     let body = if request.method() != Method::POST {
         Err((StatusCode::METHOD_NOT_ALLOWED, "this path is for nodes only, and requires POST\n".to_owned()))
-    } else if let Some(words) = other_version(&request) {
-        Err((StatusCode::BAD_REQUEST, words))
+    } else if let Some(message) = other_version(&request) {
+        Err((StatusCode::BAD_REQUEST, message))
     } else if let Err(reason) = server.guard.judge(request.uri().path(), request.headers()) {
         refuse_token(request, &server, &origin, reason).await
     } else if let Some(kind) = StreamKind::from_path(request.uri().path()) {
@@ -47,7 +47,7 @@ pub(super) async fn serve_peer(
     };
     let (status, body) = match body {
         Ok(body) => (StatusCode::OK, body),
-        Err((status, words)) => (status, FrameBody::fixed(Bytes::from(words))),
+        Err((status, message)) => (status, FrameBody::fixed(Bytes::from(message))),
     };
     let mut response = Response::builder().status(status).header(VERSION_HEADER, WIRE_VERSION);
     if status == StatusCode::METHOD_NOT_ALLOWED {
@@ -70,13 +70,14 @@ async fn serve_plain(
     answered_by: &mut Option<NodeName>,
 ) -> PeerAnswer {
     let (head, body) = request.into_parts();
-    let (headers, peers) = (&head.headers, &*server.peers);
+    let headers = &head.headers;
+    let peers = &*server.peers;
     let known = wire::known_version(headers);
     let answer: Bytes = match head.uri.path() {
         TOKEN_PATH => {
-            let verdict =
+            let checked =
                 if peers.is_running() { server.guard.compare(headers) } else { Err("it is starting") };
-            verdict.map_err(|reason| (StatusCode::FORBIDDEN, reason.to_owned()))?;
+            checked.map_err(|reason| (StatusCode::FORBIDDEN, reason.to_owned()))?;
             peers.own_replica().into()
         }
         FORM_PATH => {
@@ -124,8 +125,8 @@ async fn refuse_token(
     // If a part of the request stayed unread, the peer might not get the answer.
     let _ = read(request.into_body(), server).await;
     if joins {
-        // After an error, the node would go on asking. A refusal contains no node, so the type of these does
-        // not matter.
+        // The node would retry after an HTTP error. A refusal contains no node, so the node type does not
+        // matter.
         return Ok(FrameBody::fixed(wire::to_payload(&JoinReply::<BasicNode>::Refused { reason }).into()));
     }
     Err((StatusCode::FORBIDDEN, reason))

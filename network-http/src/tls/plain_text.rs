@@ -13,10 +13,10 @@ pub(super) struct PlainText(Mutex<PlainTextUse>);
 #[derive(Debug, Default)]
 struct PlainTextUse {
     open: usize,
-    /// Where the newest came from, if there was one since the last look.
+    /// The source of the newest connection, if there was one since the last check.
     newest: Option<IpAddr>,
-    /// What the log says; `None` before the first look.
-    told: Option<bool>,
+    /// Whether the last log message said that plain text is in use. `None` before the first check.
+    last_logged: Option<bool>,
 }
 
 /// One connection in plain text, as long as it is open.
@@ -25,18 +25,19 @@ pub(crate) struct InPlainText(Arc<PlainText>);
 
 impl PlainText {
     pub(super) fn opened(self: &Arc<Self>, remote: IpAddr) -> InPlainText {
-        let mut seen = self.0.lock();
-        seen.open += 1;
-        seen.newest = Some(remote);
+        let mut usage = self.0.lock();
+        usage.open += 1;
+        usage.newest = Some(remote);
         InPlainText(self.clone())
     }
 
-    /// Whether this has changed since the last look: whether plain text was used since then.
+    /// Returns whether plain text was used since the last check, and from where, unless the answer is
+    /// unchanged.
     fn changed(&self) -> Option<(bool, Option<IpAddr>)> {
-        let mut seen = self.0.lock();
-        let newest = seen.newest.take();
-        let used = seen.open > 0 || newest.is_some();
-        (seen.told.replace(used) != Some(used)).then_some((used, newest))
+        let mut usage = self.0.lock();
+        let newest = usage.newest.take();
+        let used = usage.open > 0 || newest.is_some();
+        (usage.last_logged.replace(used) != Some(used)).then_some((used, newest))
     }
 
     /// Logs whether plain text is used, if that has changed.

@@ -10,37 +10,41 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::{TlsStream, server};
 use tokio_util::either::Either;
 
-use super::names::Shown;
+use super::names::PeerCertificate;
 use super::trust::{Half, Trust};
 use crate::socket::Socket;
 
 type Stream = Either<Socket, Box<TlsStream<Socket>>>;
 
-/// A connection to another program, with or without TLS.
+/// A connection to another process, with or without TLS.
 #[derive(Debug)]
 pub struct Connection {
     stream: Stream,
-    shown: Option<Shown>,
-    /// `None` if the other side has shown no certificate.
+    peer_certificate: Option<PeerCertificate>,
+    /// `None` if the other side presented no certificate.
     trust: Option<Trust>,
-    /// How long the handshake of TCP took, if this side has dialled.
+    /// How long the TCP handshake took, if this side dialled.
     pub(crate) round_trip: Option<Duration>,
 }
 
 impl Connection {
     pub(crate) fn plain(stream: Socket) -> Self {
-        Self { stream: Either::Left(stream), shown: None, trust: None, round_trip: None }
+        Self { stream: Either::Left(stream), peer_certificate: None, trust: None, round_trip: None }
     }
 
-    pub(super) fn encrypted(stream: TlsStream<Socket>, shown: Option<Shown>, trust: Option<Trust>) -> Self {
-        Self { stream: Either::Right(Box::new(stream)), shown, trust, round_trip: None }
+    pub(super) fn encrypted(
+        stream: TlsStream<Socket>,
+        peer_certificate: Option<PeerCertificate>,
+        trust: Option<Trust>,
+    ) -> Self {
+        Self { stream: Either::Right(Box::new(stream)), peer_certificate, trust, round_trip: None }
     }
 
     pub(super) fn dialled_in(self, round_trip: Duration) -> Self {
         Self { round_trip: Some(round_trip), ..self }
     }
 
-    /// The connection below.
+    /// The underlying socket.
     pub(crate) fn socket(&self) -> &Socket {
         match &self.stream {
             Either::Left(stream) => stream,
@@ -48,9 +52,9 @@ impl Connection {
         }
     }
 
-    /// What the other side has shown of itself; `None` without a certificate.
-    pub(crate) fn shown(&self) -> Option<&Shown> {
-        self.shown.as_ref()
+    /// The certificate that the other side presented, if any.
+    pub(crate) fn peer_certificate(&self) -> Option<&PeerCertificate> {
+        self.peer_certificate.as_ref()
     }
 }
 
@@ -96,8 +100,8 @@ macro_rules! guarded_io {
             ) -> Poll<io::Result<()>> {
                 self.poll_io(Half::Read, cx, |stream, cx| stream.poll_read(cx, buf)).map_err(|error| {
                     match error.kind() {
-                        // The other process was killed, for example. The TLS library says more than an operator
-                        // needs.
+                        // The other process was killed, for example. The TLS library says more than an
+                        // operator needs.
                         io::ErrorKind::UnexpectedEof => {
                             io::Error::new(error.kind(), "the other side closed the connection")
                         }

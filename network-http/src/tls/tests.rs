@@ -11,7 +11,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::authorities::provider;
 use super::files::certificates;
-use super::renewal::LOOK_EVERY;
+use super::renewal::RELOAD_INTERVAL;
 use super::*;
 use crate::client::Dialer;
 
@@ -189,7 +189,7 @@ async fn a_server_looks_at_its_files_by_itself() {
     std::fs::copy(renewed.cert, files.cert).unwrap();
     let changed = async {
         while Arc::ptr_eq(&before, &server.in_use()) {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
         }
     };
     tokio::select! {

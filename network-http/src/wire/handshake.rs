@@ -1,5 +1,5 @@
-//! Which nodes may exchange messages: how the server judges a hello, and how the client judges the answer.
-//! Without I/O.
+//! Decides which nodes may exchange messages: the server checks a hello, and the client checks the reply. It
+//! does no I/O.
 
 use bytes::Bytes;
 use openraft_adapters::Identity;
@@ -14,26 +14,36 @@ use crate::wire;
 pub(crate) struct Refusal {
     /// The reason, as text for the operator of the refused node.
     pub(crate) reason: String,
-    /// Whether the reason does not go away by itself, so that it is useless to ask again soon.
+    /// Whether the reason is permanent, so that retrying soon is pointless.
     pub(crate) lasting: bool,
 }
 
 impl Refusal {
-    /// The answer to a hello that says so. It contains no node id, so the type of these does not matter.
+    /// Encodes the refusal as the reply to a hello. It contains no node id, so the id type does not matter.
     pub(crate) fn to_frame(&self) -> Bytes {
         let reply = HelloReply::<u64>::Refused { reason: self.reason.clone(), lasting: self.lasting };
         wire::to_versioned_frame(Kind::HelloReply, WIRE_VERSION, &reply)
     }
 }
 
-/// Whether a message may name `stated` as its sender if `peer` shook hands on its connection. In the first
-/// group, a node has the store of its directory. In other groups, it has a store for each group, which the
+/// Fails with a permanent refusal.
+fn lasting<T>(reason: String) -> Result<T, Refusal> {
+    Err(Refusal { reason, lasting: true })
+}
+
+/// Fails with a refusal that may soon stop applying.
+fn temporary<T>(reason: &str) -> Result<T, Refusal> {
+    Err(Refusal { reason: reason.to_owned(), lasting: false })
+}
+
+/// Whether a message may name `stated` as its sender on a connection whose handshake named `peer`. In group 0,
+/// a node uses the store id of its directory. In every other group it has a separate store id, which that
 /// group's members check.
 pub(crate) fn may_speak<NID: NodeId>(peer: Replica<NID>, group: u64, stated: Replica<NID>) -> bool {
     stated.node_id == peer.node_id && (group != FIRST_GROUP || stated.store_id == peer.store_id)
 }
 
-/// Decides for the server whether the peer's program knows the version of the cluster.
+/// On the server, checks that the peer supports the cluster version.
 ///
 /// # Errors
 /// The refusal to send, if it does not.
@@ -44,17 +54,16 @@ pub(crate) fn judge_version(known: ClusterVersion, cluster: ClusterVersion) -> R
     Err(Refusal { reason: wire::outdated("your", known, cluster), lasting: true })
 }
 
-/// Decides for the server whether it accepts the sender of a hello, and returns this peer. `running` says
-/// whether this node serves peers yet.
+/// On the server, checks that the sender of a hello is acceptable, and returns it. `running` says whether this
+/// node serves peers yet.
 ///
 /// # Errors
-/// The refusal to send, if it does not.
+/// The refusal to send, if it is not.
 pub(crate) fn judge_hello<NID: NodeId>(
     me: &Identity<NID>,
     running: bool,
     frame: &Frame,
 ) -> Result<Replica<NID>, Refusal> {
-    let lasting = |reason: String| Err(Refusal { reason, lasting: true });
     if frame.kind != Kind::Hello {
         return lasting(format!("the first frame is {:?}, not a hello", frame.kind));
     }
@@ -71,17 +80,15 @@ pub(crate) fn judge_hello<NID: NodeId>(
     }
 }
 
-/// Decides for the server whether it accepts the node that states this of itself. Returns this node.
+/// Like [`judge_hello`], for a hello that is already decoded.
 ///
 /// # Errors
-/// The refusal to send, if it does not.
+/// The refusal to send, if the sender is not acceptable.
 pub(crate) fn judge_peer<NID: NodeId>(
     me: &Identity<NID>,
     running: bool,
     hello: &Hello<NID>,
 ) -> Result<Replica<NID>, Refusal> {
-    let lasting = |reason: String| Err(Refusal { reason, lasting: true });
-    let for_now = |reason: &str| Err(Refusal { reason: reason.to_owned(), lasting: false });
     if hello.cluster_name != me.cluster_name {
         return lasting(other_name(&me.cluster_name, &hello.cluster_name));
     }
@@ -102,13 +109,13 @@ pub(crate) fn judge_peer<NID: NodeId>(
         });
     }
     match (me.cluster_id, hello.cluster_id) {
-        (None, _) => for_now("it is not in a cluster yet"),
-        (_, None) => for_now("you are not in a cluster yet"),
+        (None, _) => temporary("it is not in a cluster yet"),
+        (_, None) => temporary("you are not in a cluster yet"),
         (Some(mine), Some(theirs)) if mine != theirs => lasting(format!(
             "it is in cluster {mine}, but you are in {theirs}: two clusters share a name, because they were \
              bootstrapped with different lists or directories, or one was recovered from the other"
         )),
-        _ if !running => for_now("it is starting"),
+        _ if !running => temporary("it is starting"),
         _ => Ok(hello.from),
     }
 }
@@ -127,7 +134,10 @@ pub(crate) struct MemberCall<NID> {
 /// Recognizes a hello from a cluster while this node is in none. The hello may have any id and cluster name,
 /// because a node that has lost its directory may have lost both with it.
 pub(crate) fn member_call<NID: NodeId>(me: &Identity<NID>, frame: &Frame) -> Option<MemberCall<NID>> {
-    let (_, rest) = wire::split_version(frame).ok().filter(|_| me.cluster_id.is_none())?;
+    if me.cluster_id.is_some() {
+        return None;
+    }
+    let (_, rest) = wire::split_version(frame).ok()?;
     let Hello::<NID> { to, cluster_id, cluster_name, .. } = wire::from_versioned(frame.kind, rest).ok()?;
     let is_for_me = to == me.replica.node_id && cluster_name == me.cluster_name;
     let member = Identity { replica: Replica { node_id: to, ..me.replica }, cluster_id, cluster_name };
@@ -145,26 +155,26 @@ pub(crate) fn other_name(mine: &str, theirs: &str) -> String {
 
 /// The answer to a hello, as the client understands it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum HelloVerdict<NID> {
+pub(crate) enum HelloOutcome<NID> {
     Accepted(Replica<NID>),
     Refused(Refusal),
 }
 
-/// Decides for the client whether the answer to its hello accepts it, and comes from `target`.
+/// On the client, checks that the reply to its hello accepts it, and comes from `target`.
 ///
 /// # Errors
 /// If the answer cannot be understood.
 pub(crate) fn judge_reply<NID: NodeId>(
     target: NID,
     frame: &Frame,
-) -> Result<HelloVerdict<NID>, PayloadError> {
-    let lasting = |reason: String| Ok(HelloVerdict::Refused(Refusal { reason, lasting: true }));
+) -> Result<HelloOutcome<NID>, PayloadError> {
+    let lasting = |reason: String| Ok(HelloOutcome::Refused(Refusal { reason, lasting: true }));
     if frame.kind != Kind::HelloReply {
         return lasting(format!("it answered the hello with a frame of kind {:?}", frame.kind));
     }
     let (version, rest) = wire::split_version(frame)?;
     match wire::from_versioned(frame.kind, rest)? {
-        HelloReply::Refused { reason, lasting } => Ok(HelloVerdict::Refused(Refusal { reason, lasting })),
+        HelloReply::Refused { reason, lasting } => Ok(HelloOutcome::Refused(Refusal { reason, lasting })),
         HelloReply::Accepted { .. } if version != WIRE_VERSION => lasting(format!(
             "it answered in wire format version {version}, but this node speaks version {WIRE_VERSION}: run \
              the same version of this library on all nodes"
@@ -173,7 +183,7 @@ pub(crate) fn judge_reply<NID: NodeId>(
             "node {} answered instead of node {target}: check the addresses in the list of nodes",
             from.node_id
         )),
-        HelloReply::Accepted { from } => Ok(HelloVerdict::Accepted(from)),
+        HelloReply::Accepted { from } => Ok(HelloOutcome::Accepted(from)),
     }
 }
 
@@ -271,8 +281,8 @@ mod tests {
     #[test]
     fn the_client_takes_no_answer_from_another_node() {
         let accepted = |from| frame(Kind::HelloReply, WIRE_VERSION, &HelloReply::Accepted { from });
-        assert_eq!(judge_reply(2, &accepted(replica(2, 22))), Ok(HelloVerdict::Accepted(replica(2, 22))));
-        let Ok(HelloVerdict::Refused(refusal)) = judge_reply(2u64, &accepted(replica(3, 33))) else {
+        assert_eq!(judge_reply(2, &accepted(replica(2, 22))), Ok(HelloOutcome::Accepted(replica(2, 22))));
+        let Ok(HelloOutcome::Refused(refusal)) = judge_reply(2u64, &accepted(replica(3, 33))) else {
             panic!()
         };
         assert!(refusal.reason.contains("node 3 answered instead of node 2"), "{refusal:?}");
@@ -283,6 +293,6 @@ mod tests {
         let reply = HelloReply::<u64>::Refused { reason: "too old".to_owned(), lasting: true };
         let frame = frame(Kind::HelloReply, WIRE_VERSION + 1, &reply);
         let expected = Refusal { reason: "too old".to_owned(), lasting: true };
-        assert_eq!(judge_reply(2, &frame), Ok(HelloVerdict::Refused(expected)));
+        assert_eq!(judge_reply(2, &frame), Ok(HelloOutcome::Refused(expected)));
     }
 }

@@ -1,6 +1,8 @@
-//! `Backlog`: the writes and syncs that a load has left to a second thread, so that it can build the next pages meanwhile.
+//! `Backlog`: the writes and syncs that a load hands to a second thread, so that it can build the next pages
+//! in the meantime.
 //!
-//! They reach the device in their original order. So a crash leaves the file as an earlier crash could have left it.
+//! They reach the device in their original order, so a crash leaves the file in a state that an earlier crash
+//! could also have produced.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,10 +12,10 @@ use openraft_adapters::system::thread::Condvar;
 use parking_lot::Mutex;
 
 /// A little more than the pages of one full layer.
-const MOST_BYTES: u64 = 8 << 20;
+const MAX_BYTES: u64 = 8 << 20;
 
 pub(super) enum Call {
-    /// A position, and whole pages or the header.
+    /// A file offset, and either whole pages or the header.
     Write(u64, Vec<u8>),
     Sync,
 }
@@ -26,7 +28,7 @@ pub(super) struct Backlog {
 
 #[derive(Default)]
 struct State {
-    /// The first one may be under way.
+    /// The first call may be in progress.
     calls: VecDeque<Arc<Call>>,
     bytes: u64,
     is_served: bool,
@@ -42,11 +44,12 @@ impl Call {
 }
 
 impl Backlog {
-    /// Waits while the backlog is full. Returns `true` if the caller must have it [served](Self::serve).
+    /// Waits while the backlog is full. Returns `true` if the caller must arrange for [`serve`](Self::serve)
+    /// to run.
     #[must_use]
     pub(super) fn push(&self, call: Call) -> bool {
         let mut state = self.state.lock();
-        while state.bytes >= scaled(MOST_BYTES) {
+        while state.bytes >= scaled(MAX_BYTES) {
             self.shrunk.wait(&mut state);
         }
         state.bytes += call.bytes().len() as u64;
@@ -54,12 +57,12 @@ impl Backlog {
         !std::mem::replace(&mut state.is_served, true)
     }
 
-    /// Makes the calls until none is left.
-    pub(super) fn serve(&self, make: impl Fn(&Call)) {
+    /// Executes the queued calls until none is left.
+    pub(super) fn serve(&self, execute: impl Fn(&Call)) {
         let mut state = self.state.lock();
         while let Some(call) = state.calls.front().cloned() {
             drop(state);
-            make(&call);
+            execute(&call);
             state = self.state.lock();
             state.calls.pop_front();
             state.bytes -= call.bytes().len() as u64;
@@ -76,13 +79,15 @@ impl Backlog {
     }
 
     /// Fills `page` from the last write that covers it, if there is one.
-    pub(super) fn read(&self, at: u64, page: &mut [u8]) -> bool {
+    pub(super) fn read(&self, offset: u64, page: &mut [u8]) -> bool {
         let state = self.state.lock();
         let found = state.calls.iter().rev().find_map(|call| match &**call {
-            Call::Write(start, bytes) => bytes.get(at.checked_sub(*start)? as usize..)?.get(..page.len()),
+            Call::Write(start, bytes) => bytes.get(offset.checked_sub(*start)? as usize..)?.get(..page.len()),
             Call::Sync => None,
         });
-        found.map(|bytes| page.copy_from_slice(bytes)).is_some()
+        let Some(bytes) = found else { return false };
+        page.copy_from_slice(bytes);
+        true
     }
 }
 
@@ -97,9 +102,9 @@ mod tests {
         let (backlog, made) = (Backlog::default(), RefCell::new(Vec::new()));
         let calls = [Call::Write(4, "abcd".into()), Call::Sync, Call::Write(6, "XY".into())];
         assert_eq!(calls.map(|call| backlog.push(call)), [true, false, false]);
-        let read = |at| {
+        let read = |offset| {
             let mut page = [b'-'; 2];
-            backlog.read(at, &mut page);
+            backlog.read(offset, &mut page);
             page
         };
         assert_eq!([2, 4, 6, 8].map(read), [*b"--", *b"ab", *b"XY", *b"--"]);

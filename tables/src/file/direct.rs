@@ -1,4 +1,4 @@
-//! `Direct`: reads a file past the page cache, and leaves the cache as it is.
+//! `Direct`: reads a file without using or changing the page cache.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -17,7 +17,8 @@ impl Direct {
 
         use rustix::fs::{Mode, OFlags, open};
 
-        // The file may have been renamed, and a duplicate of its descriptor would share the flag with all readers.
+        // The file may have been renamed, and a duplicate of its descriptor would share the flag with all
+        // readers.
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
         let direct = Self(open(path, flags, Mode::empty()).ok()?.into());
@@ -30,8 +31,9 @@ impl Direct {
         None
     }
 
-    /// Whether the reads are known to reach the device. Some file systems accept `O_DIRECT` and still read through the
-    /// cache: ext4 with `data=journal` or encryption, and btrfs where it compresses. Linux tells since 6.1.
+    /// Whether the reads are known to reach the device. Some file systems accept `O_DIRECT` and still read
+    /// through the cache: ext4 with `data=journal` or encryption, and btrfs with compression. Linux reports
+    /// this since 6.1.
     #[cfg(target_os = "linux")]
     pub(super) fn is_confirmed(&self) -> bool {
         use rustix::fs::{AtFlags, StatxFlags, fstatfs, statx};
@@ -48,14 +50,15 @@ impl Direct {
         false
     }
 
-    /// Fills `bytes` from position `at`. Fails unless the file has all of each block that this touches.
-    pub(super) fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        let skipped = (at % ALIGNMENT as u64) as usize;
+    /// Fills `bytes` from `offset`. Fails unless every block that the range touches lies fully within the
+    /// file.
+    pub(super) fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        let skipped = (offset % ALIGNMENT as u64) as usize;
         let len = (skipped + bytes.len()).next_multiple_of(ALIGNMENT);
         let mut buffer = vec![0; len + ALIGNMENT];
         let address = buffer.as_ptr().addr();
         let blocks = &mut buffer[address.next_multiple_of(ALIGNMENT) - address..][..len];
-        self.0.read_exact_at(blocks, at - skipped as u64)?;
+        self.0.read_exact_at(blocks, offset - skipped as u64)?;
         bytes.copy_from_slice(&blocks[skipped..][..bytes.len()]);
         Ok(())
     }

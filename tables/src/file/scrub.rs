@@ -1,4 +1,4 @@
-//! Walks through the pages of the last commit, and verifies each against its parent. No commit may run meanwhile.
+//! Verifies each page of the last commit against the checksum in its parent. No commit may run concurrently.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -8,8 +8,8 @@ use super::format::{Link, Node, root_of};
 use super::pages::Pages;
 use crate::error::Error;
 
-/// How far a pass has come: the name of a table in the file, and the key up to which that is verified. Commits move the
-/// pages between two slices, but not the keys.
+/// The progress of a pass: the stored name of a table, and the key up to which it has been verified. This is a
+/// key because commits between two slices move pages.
 #[derive(Default)]
 pub(crate) struct Scrub(Option<(Vec<u8>, Option<Vec<u8>>)>);
 
@@ -28,49 +28,58 @@ impl Walk<'_> {
         work(&Node::verified(&page, link.shape, link.sum).ok_or_else(|| self.pages.mismatch(link.at))?)
     }
 
-    /// Visits all rows of a tree. `visit` returns `None` for one that it cannot read.
+    /// Visits all rows of a tree. `visit` returns `None` if a row is malformed.
     pub(super) fn rows(&self, link: Link, visit: Visit<'_>) -> Result<(), Error> {
-        let malformed = || self.pages.mismatch(link.at);
-        self.with_node(link, |node| match node.is_leaf() {
-            true => (0..node.count)
-                .try_for_each(|index| visit(node.key(index)?, node.value(index)?))
-                .ok_or_else(malformed),
-            false => {
-                node.links().ok_or_else(malformed)?.into_iter().try_for_each(|child| self.rows(child, visit))
+        self.with_node(link, |node| {
+            if node.is_leaf() {
+                return (0..node.count)
+                    .try_for_each(|index| visit(node.key(index)?, node.value(index)?))
+                    .ok_or_else(|| self.pages.mismatch(link.at));
             }
+            for child in node.links().ok_or_else(|| self.pages.mismatch(link.at))? {
+                self.rows(child, visit)?;
+            }
+            Ok(())
         })
     }
 
-    /// The names and roots of the tables of a catalogue that have rows, in the order of the names.
+    /// The names and roots of a catalogue's non-empty tables, sorted by name.
     pub(super) fn tables(&self, catalogue: Option<Link>) -> Result<Vec<(Vec<u8>, Link)>, Error> {
         let mut tables = Vec::new();
         if let Some(link) = catalogue {
             self.rows(link, &mut |name, row| {
-                root_of(row).map(|root| tables.extend(root.map(|root| (name.to_vec(), root))))
+                if let Some(root) = root_of(row)? {
+                    tables.push((name.to_vec(), root));
+                }
+                Some(())
             })?;
         }
         Ok(tables)
     }
 
-    /// Verifies the pages that have keys after `done`. When it has read `left` bytes, it breaks off with the key up to
-    /// which it has come.
+    /// Verifies the pages with keys after `verified`. Once `bytes_left` is used up, it breaks with the key
+    /// that it has reached.
     fn verify_after(
         &self,
         link: Link,
-        done: Option<&[u8]>,
-        left: &mut u64,
+        verified: Option<&[u8]>,
+        bytes_left: &mut u64,
     ) -> Result<ControlFlow<Vec<u8>>, Error> {
-        let malformed = || self.pages.mismatch(link.at);
-        *left = left.saturating_sub(link.bytes);
+        *bytes_left = bytes_left.saturating_sub(link.bytes);
         self.with_node(link, |node| {
-            for (index, child) in node.links().ok_or_else(malformed)?.into_iter().enumerate() {
-                let bound =
-                    (index < node.count).then(|| node.key(index).ok_or_else(malformed)).transpose()?;
-                if bound.is_some() && bound <= done {
+            let children = node.links().ok_or_else(|| self.pages.mismatch(link.at))?;
+            for (index, child) in children.into_iter().enumerate() {
+                // The last child has no upper bound.
+                let bound = if index < node.count {
+                    Some(node.key(index).ok_or_else(|| self.pages.mismatch(link.at))?)
+                } else {
+                    None
+                };
+                if bound.is_some() && bound <= verified {
                     continue;
                 }
-                match (self.verify_after(child, done, left)?, bound) {
-                    (Continue(()), Some(bound)) if *left == 0 => return Ok(Break(bound.to_vec())),
+                match (self.verify_after(child, verified, bytes_left)?, bound) {
+                    (Continue(()), Some(bound)) if *bytes_left == 0 => return Ok(Break(bound.to_vec())),
                     (Continue(()), _) => {}
                     (stopped, _) => return Ok(stopped),
                 }
@@ -81,32 +90,39 @@ impl Walk<'_> {
 }
 
 impl Database {
-    /// Verifies about `bytes` more, from the device. Clients keep their cached pages. Returns whether the pass is complete.
-    pub(crate) fn scrub(&self, place: &mut Scrub, bytes: u64) -> Result<bool, Error> {
-        let source = self.pages.device.bypass_cache(place.0.is_none());
-        self.verify_slice(source, place, bytes)
+    /// Verifies about `bytes` more, reading from the device without evicting the pages that clients use.
+    /// Returns whether the pass is complete.
+    pub(crate) fn scrub(&self, progress: &mut Scrub, bytes: u64) -> Result<bool, Error> {
+        let source = self.pages.device.bypass_cache(progress.0.is_none());
+        self.verify_slice(source, progress, bytes)
     }
 
-    /// Like [`scrub`](Self::scrub), for a caller that waits for the whole pass. It empties the file's cache and reads
-    /// through it, because direct reads have no readahead.
-    pub(crate) fn verify(&self, place: &mut Scrub, bytes: u64) -> Result<bool, Error> {
+    /// Like [`scrub`](Self::scrub), for a caller that waits for the whole pass. It empties the file's cache
+    /// and reads through it, because direct reads have no readahead.
+    pub(crate) fn verify(&self, progress: &mut Scrub, bytes: u64) -> Result<bool, Error> {
         self.pages.device.drop_cached();
-        self.verify_slice(Source::Cache, place, bytes)
+        self.verify_slice(Source::Cache, progress, bytes)
     }
 
-    fn verify_slice(&self, source: Source, Scrub(place): &mut Scrub, mut bytes: u64) -> Result<bool, Error> {
-        let (walk, header) = (Walk { pages: &self.pages, source }, self.pages.header()?);
-        if place.is_none() {
+    fn verify_slice(
+        &self,
+        source: Source,
+        Scrub(progress): &mut Scrub,
+        mut bytes: u64,
+    ) -> Result<bool, Error> {
+        let walk = Walk { pages: &self.pages, source };
+        let header = self.pages.header()?;
+        if progress.is_none() {
             self.pages.verify_header(&walk.source)?;
             for (_, root) in walk.tables(header.system)? {
                 walk.rows(root, &mut |_, _| Some(()))?;
             }
         }
-        let (first, mut done) = place.take().unwrap_or_default();
-        for (name, root) in walk.tables(header.data)?.into_iter().filter(|(name, _)| *name >= first) {
-            let done = done.take().filter(|_| name == first);
-            if let Break(key) = walk.verify_after(root, done.as_deref(), &mut bytes)? {
-                *place = Some((name, Some(key)));
+        let (first_table, last_key) = progress.take().unwrap_or_default();
+        for (name, root) in walk.tables(header.data)?.into_iter().filter(|(name, _)| *name >= first_table) {
+            let verified = if name == first_table { last_key.as_deref() } else { None };
+            if let Break(key) = walk.verify_after(root, verified, &mut bytes)? {
+                *progress = Some((name, Some(key)));
                 return Ok(false);
             }
         }
@@ -147,8 +163,9 @@ mod tests {
             if read_from_device(|| drop(std::fs::read(dir.path().join(NAME)).unwrap())) < VALUE_BYTES {
                 return eprintln!("skipped: the temporary directory is not on a device");
             }
-            let mut place = Scrub::default();
-            let read = read_from_device(|| while !verify_slice(&database, &mut place, 1 << 20).unwrap() {});
+            let mut progress = Scrub::default();
+            let read =
+                read_from_device(|| while !verify_slice(&database, &mut progress, 1 << 20).unwrap() {});
             assert!(read >= VALUE_BYTES, "only {read} bytes came from the device");
         }
     }

@@ -1,7 +1,7 @@
 //! `Feed`: the events that commands have emitted, in order.
 //!
-//! The key of an event is its position and its number in that position. No event has position 0, so the key `(0, 0)`
-//! holds the [`Head`]. These are stored formats.
+//! The key of an event is its position and its number in that position. No event has position 0, so the key
+//! `(0, 0)` holds the [`Head`]. These are stored formats.
 
 use std::marker::PhantomData;
 
@@ -19,13 +19,15 @@ use crate::writer::Writer;
 const DEFAULT_LIMIT_BYTES: u64 = 16 << 20;
 const KEY_BYTES: u64 = 12;
 
-/// A change feed: `apply` [emits](Self::emit) events of type `E`, and any node streams them with `Node::follow`.
+/// A change feed: `apply` [emits](Self::emit) events of type `E`, and any node streams them with
+/// `Node::follow`.
 ///
-/// A *position* in the feed is the [version](Writer::version) of a command. The exception is a command that a recovery kept
-/// without knowing that it was committed: its events move to a higher position, which no consumer of the old cluster can have.
+/// A *position* in the feed is the [version](Writer::version) of a command. The exception is a command that a
+/// recovery kept without knowing that it was committed: its events move to a higher position, which no
+/// consumer of the old cluster can have.
 ///
-/// A feed keeps its newest 16 MiB of events, unless you [set a limit](Self::set_limit). Events are encoded like the values of a
-/// [`TypedTable`].
+/// A feed keeps its newest 16 MiB of events, unless you [set a limit](Self::set_limit). Events are encoded
+/// like the values of a [`TypedTable`].
 #[doc(alias("watch", "events", "changelog"))]
 pub struct Feed<'a, E> {
     pub(super) table: Table<'a>,
@@ -35,7 +37,7 @@ pub struct Feed<'a, E> {
 #[derive(Serialize, Deserialize)]
 struct Head {
     limit_bytes: u64,
-    /// Of the events that are kept, with their keys.
+    /// The size of the retained events, including their keys.
     bytes: u64,
     /// The newest position whose events are gone.
     trimmed: u64,
@@ -44,7 +46,7 @@ struct Head {
     last_count: u32,
 }
 
-/// What a feed has after some position. Nodes exchange this.
+/// The events of a feed after some position. Nodes exchange this.
 #[doc(hidden)]
 #[derive(Debug, PartialEq, Eq)]
 pub enum FeedPage {
@@ -72,8 +74,8 @@ impl<E> Slotted<Feed<'_, E>> {
 }
 
 impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
-    /// Appends an event, and trims the oldest ones if the feed exceeds its limit. Outside a command, as in an import, this does
-    /// nothing.
+    /// Appends an event, and trims the oldest ones if the feed exceeds its limit. Outside a command, as in an
+    /// import, this does nothing.
     ///
     /// # Errors
     /// Fails if a read fails, or postcard cannot encode the event.
@@ -82,8 +84,8 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
         append(tables, self.table, &event)
     }
 
-    /// Returns the position of the newest event, or 0. Return it from a query that lists rows, and the caller can follow the feed
-    /// from exactly that state.
+    /// Returns the position of the newest event, or 0. Return it from a query that lists rows, and the caller
+    /// can follow the feed from exactly that state.
     ///
     /// # Errors
     /// Fails if a read fails.
@@ -91,8 +93,8 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
         Ok(Head::read(tables, self.table)?.last)
     }
 
-    /// Sets how many bytes of events the feed keeps. The limit is stored in the feed. The events of the newest position stay
-    /// even if they exceed it.
+    /// Sets how many bytes of events the feed keeps. The limit is stored in the feed. The events of the
+    /// newest position stay even if they exceed it.
     ///
     /// # Errors
     /// Fails if a read fails.
@@ -100,7 +102,7 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
         Head { limit_bytes: bytes, ..Head::read(tables, self.table)? }.trim_and_store(tables, self.table)
     }
 
-    /// Its name and its routing key.
+    /// Returns the feed's name and routing key.
     #[doc(hidden)]
     pub fn address(self) -> (&'a str, Option<&'a [u8]>) {
         (self.table.name.1, self.table.routing_key())
@@ -114,7 +116,8 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
 }
 
 fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Error> {
-    let (position, mut head) = (tables.version(), Head::read(tables, table)?);
+    let position = tables.version();
+    let mut head = Head::read(tables, table)?;
     if position == 0 {
         return Ok(());
     }
@@ -123,7 +126,8 @@ fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Err
         renumbering::mark_feed(tables, table, position)?;
     }
     tables.put(table, key::encode::<(u64, u32)>(&(position, number)), event);
-    (head.last, head.last_count) = (position, number + 1);
+    head.last = position;
+    head.last_count = number + 1;
     head.bytes += KEY_BYTES + event.len() as u64;
     head.trim_and_store(tables, table)
 }
@@ -134,7 +138,8 @@ pub(super) fn position_after(tables: &View, table: Table<'_>, position: u64) -> 
     Ok(next_event.map(|(position, _)| position))
 }
 
-/// Moves the position `from` to `to`, with the events that `before` has there. No event may lie between the two.
+/// Moves the position `from` to `to`, with the events that `before` has there. No event may lie between the
+/// two.
 pub(super) fn move_events(
     tables: &mut Writer,
     before: &View,
@@ -162,7 +167,7 @@ pub(super) fn move_events(
     Head::row(table).put(tables, (0, 0), &head)
 }
 
-/// The events after `position`, each with its own.
+/// The events after `position`, each with its own position.
 fn events_after<'v>(
     tables: &'v View,
     table: Table<'v>,
@@ -184,7 +189,7 @@ impl Head {
         Ok(Self::row(table).get(tables, (0, 0))?.unwrap_or(empty))
     }
 
-    /// Trims an eighth of the limit at once, because each range deletion slows reads until the next flush.
+    /// Trims an eighth of the limit at a time, because each range deletion slows reads until the next flush.
     fn trim_and_store(mut self, tables: &mut Writer, table: Table<'_>) -> Result<(), Error> {
         let before = self.trimmed;
         if self.bytes > self.limit_bytes {
@@ -194,7 +199,8 @@ impl Head {
                 if is_enough || position == self.last {
                     break;
                 }
-                (self.bytes, self.trimmed) = (self.bytes - KEY_BYTES - event.len() as u64, position);
+                self.bytes = self.bytes - KEY_BYTES - event.len() as u64;
+                self.trimmed = position;
             }
         }
         if self.trimmed > before {
@@ -206,7 +212,7 @@ impl Head {
 
 #[doc(hidden)]
 impl View {
-    /// Whether the feed has or had events at this position, as far as it can tell.
+    /// Whether the feed is known to have, or to have had, events at this position.
     ///
     /// # Errors
     /// If a read fails.
@@ -216,7 +222,8 @@ impl View {
             || self.get(table, key::encode::<(u64, u32)>(&(position, 0)))?.is_some())
     }
 
-    /// Reads about `most_bytes` of the events after a position. The page ends with the last event of a position.
+    /// Reads about `max_bytes` of the events after a position. The page ends with the last event of a
+    /// position.
     ///
     /// # Errors
     /// If a read fails.
@@ -224,20 +231,24 @@ impl View {
         &self,
         (name, routing_key): (&str, Option<&[u8]>),
         after: u64,
-        most_bytes: u64,
+        max_bytes: u64,
     ) -> Result<FeedPage, Error> {
         let table = Table::named(name, routing_key);
         let Head { trimmed, last, .. } = Head::read(self, table)?;
         if after < trimmed {
             return Ok(FeedPage::Trimmed(trimmed));
         }
-        let (mut page, mut bytes) = (Vec::<(u64, Vec<Vec<u8>>)>::new(), 0);
-        for event in (after < last).then(|| events_after(self, table, after)).into_iter().flatten() {
+        if after >= last {
+            return Ok(FeedPage::Events(Vec::new()));
+        }
+        let mut page: Vec<(u64, Vec<Vec<u8>>)> = Vec::new();
+        let mut bytes = 0;
+        for event in events_after(self, table, after) {
             let (position, event) = event?;
             let size = KEY_BYTES + event.len() as u64;
             match page.last_mut() {
                 Some((last, events)) if *last == position => events.push(event),
-                Some(_) if bytes >= most_bytes => break,
+                Some(_) if bytes >= max_bytes => break,
                 _ => page.push((position, vec![event])),
             }
             bytes += size;

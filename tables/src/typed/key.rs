@@ -13,8 +13,8 @@ use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, 
 
 use crate::span::{KeyRange, Prefix};
 
-/// The key type of a [`TypedTable`](super::TypedTable): an integer, `String`, `Vec<u8>`, `[u8; N]`, `()`, or a tuple of two to
-/// four of these. Rows are in the order of [`Ord`].
+/// The key type of a [`TypedTable`](super::TypedTable): an integer, `String`, `Vec<u8>`, `[u8; N]`, `()`, or
+/// a tuple of two to four of these. Rows are in the order of [`Ord`].
 pub trait TableKey: AsKey<Self> + Sized {
     /// Takes one value from the front of `bytes`.
     #[doc(hidden)]
@@ -35,7 +35,8 @@ pub(super) fn encode<K>(key: &impl AsKey<K>) -> Vec<u8> {
 }
 
 pub(super) fn decode<K: TableKey>(mut bytes: &[u8]) -> Option<K> {
-    K::decode(&mut bytes, true).filter(|_| bytes.is_empty())
+    let key = K::decode(&mut bytes, true)?;
+    bytes.is_empty().then_some(key)
 }
 
 impl<K, Q: AsKey<K> + ?Sized> AsKey<K> for &Q {
@@ -90,7 +91,9 @@ fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>, is_last: bool) {
     }
     for byte in bytes {
         out.push(*byte);
-        out.extend((*byte == 0).then_some(u8::MAX));
+        if *byte == 0 {
+            out.push(u8::MAX);
+        }
     }
     out.extend([0, 0]);
 }
@@ -161,10 +164,12 @@ tuple_keys!(A P 0; B Q 1);
 tuple_keys!(A P 0, B Q 1; C R 2);
 tuple_keys!(A P 0, B Q 1, C R 2; D S 3);
 
-/// A range of keys of type `K`: `..`, `from..`, `from..to` and the like, a pair of [`Bound`]s, or a [`Prefix`].
+/// A range of keys of type `K`: `..`, `from..`, `from..to` and the like, a pair of [`Bound`]s, or a
+/// [`Prefix`].
 ///
-/// `Prefix(("eu",))` selects the tuples whose first part is exactly `"eu"`. If a prefix has all parts of the key, and the last
-/// is a string or bytes, it selects the keys in which that part *starts with* it, as `Prefix("db/")` and `Prefix(("eu", "db/"))` do.
+/// `Prefix(("eu",))` selects the tuples whose first part is exactly `"eu"`. If a prefix has all parts of the
+/// key, and the last is a string or bytes, it selects the keys in which that part *starts with* it, as
+/// `Prefix("db/")` and `Prefix(("eu", "db/"))` do.
 pub trait TypedRange<K> {
     #[doc(hidden)]
     fn encoded(&self) -> (Vec<u8>, Option<Vec<u8>>);
@@ -198,7 +203,8 @@ macro_rules! leading_parts {
     ($($key:ident $given:ident $at:tt),*; $($rest:ident),*) => {
         impl<$($key, $given: AsKey<$key>,)* $($rest),*> TypedRange<($($key,)* $($rest),*)> for Prefix<($($given,)*)> {
             fn encoded(&self) -> (Vec<u8>, Option<Vec<u8>>) {
-                let (Prefix(parts), mut bytes) = (self, Vec::new());
+                let Prefix(parts) = self;
+                let mut bytes = Vec::new();
                 $(parts.$at.encode(&mut bytes, false);)*
                 Prefix(bytes).ends()
             }

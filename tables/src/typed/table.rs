@@ -17,8 +17,9 @@ use crate::writer::Writer;
 
 /// A [`Table`] with [keys](TableKey) of type `K` in their natural order, and values of any serde type `V`.
 ///
-/// Values are encoded with postcard, which stores neither names nor types. So never change `V` once it has rows, except by
-/// adding variants at the end of an enum. Wrap a self-describing value, such as a `serde_json::Value`, in `Json`.
+/// Values are encoded with postcard, which stores neither names nor types. So never change `V` once it has
+/// rows, except by adding variants at the end of an enum. Wrap a self-describing value, such as a
+/// `serde_json::Value`, in `Json`.
 ///
 /// ```
 /// use openraft_tables::{Error, Pool, Prefix, Store, TypedTable};
@@ -70,7 +71,8 @@ impl<'a, K: TableKey, V: Serialize + DeserializeOwned> TypedTable<'a, K, V> {
         tables.get(self.table, key::encode(&key))?.map(|bytes| decode(self.table, &bytes)).transpose()
     }
 
-    /// Returns the rows of a range in order. Use [`rev`](Iterator::rev) to start from the end. A row that does not decode is an error.
+    /// Returns the rows of a range in order. Use [`rev`](Iterator::rev) to start from the end. A row that
+    /// does not decode is an error.
     #[doc(alias = "scan")]
     pub fn range<'v, R: TypedRange<K>>(
         self,
@@ -117,7 +119,8 @@ impl KeyRange for Ends {
 }
 
 pub(super) fn decode_key<K: TableKey>(table: Table<'_>, bytes: &[u8]) -> Result<K, Error> {
-    let (table, expected) = (table.name.1, type_name::<K>());
+    let table = table.name.1;
+    let expected = type_name::<K>();
     key::decode(bytes).ok_or_else(|| {
         Error::other(format_args!(
             "a key in table {table} cannot be decoded as {expected}: has its type changed?"
@@ -125,14 +128,15 @@ pub(super) fn decode_key<K: TableKey>(table: Table<'_>, bytes: &[u8]) -> Result<
     })
 }
 
-/// A value that does not decode is refused in debug builds, and outside commands: an import's data has passed no other check.
+/// Also checks that the value decodes again, in debug builds and outside commands. Imported data has passed no
+/// other check.
 pub(super) fn encode<V: Serialize + DeserializeOwned>(
     tables: &Writer,
     table: Table<'_>,
     value: &V,
 ) -> Result<Vec<u8>, Error> {
-    let failed = |cause: postcard::Error| unsuitable(table, "encoded", type_name::<V>(), &cause.to_string());
-    let bytes = postcard::to_stdvec(value).map_err(failed)?;
+    let bytes = postcard::to_stdvec(value)
+        .map_err(|cause| unsuitable(table, "encoded", type_name::<V>(), &cause.to_string()))?;
     if cfg!(debug_assertions) || tables.version() == 0 {
         decode::<V>(table, &bytes)?;
     }

@@ -20,10 +20,10 @@ use crate::wire::frame::{self, Frame, Kind};
 use crate::wire::snapshot_content::Part;
 use crate::wire::{self, FIRST_GROUP, SnapshotReady};
 
-/// How often the sender is told of progress, at most.
+/// The minimum interval between progress reports to the sender.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
-/// What the sender's release understands.
+/// The features that the sender's release supports.
 #[derive(Clone, Copy)]
 pub(super) struct Sender {
     /// It can continue a transfer that broke.
@@ -57,17 +57,18 @@ async fn receive(
     Sender { resumes, wants_progress }: Sender,
     within: Duration,
 ) -> Result<(), StreamEnd> {
-    let Some(_place) = intake.place() else {
+    let Some(_permit) = intake.try_acquire_permit() else {
         return stream.answer_error(FIRST_GROUP, 0, ServerError::Overloaded).await;
     };
     if resumes {
-        say_ready(stream, FIRST_GROUP, SnapshotReady::default()).await?;
+        send_ready(stream, FIRST_GROUP, SnapshotReady::default()).await?;
     }
     let frame = next(stream, within).await?;
     if frame.kind != Kind::SnapshotBegin {
         return Err(StreamEnd::Bad(format!("the snapshot starts with an unexpected {:?} frame", frame.kind)));
     }
-    let (group, offer) = (frame.group, stream.service.snapshot(&frame)?);
+    let group = frame.group;
+    let offer = stream.service.snapshot(&frame)?;
     let begun = async {
         let offer = offer?;
         let mut outvoted = offer.core.outvoted();
@@ -75,54 +76,55 @@ async fn receive(
             return Err(later_leader());
         }
         let transfer = intake.begin(group, &offer.header).await?;
-        let arrived = intake.arrived(&transfer, &offer).await?;
-        Ok((offer, outvoted, transfer, arrived))
+        let received = intake.received(&transfer, &offer).await?;
+        Ok((offer, outvoted, transfer, received))
     };
-    let (offer, outvoted, mut transfer, mut arrived) = match begun.await {
+    let (offer, outvoted, mut transfer, mut received) = match begun.await {
         Ok(begun) => begun,
         Err(error) => return stream.answer_error(group, 0, error).await,
     };
-    let activity = arrived.sink.activity().unwrap_or_default();
+    let activity = received.sink.activity().unwrap_or_default();
     let outbound = wants_progress.then(|| stream.outbound.clone());
     let mut reporter = Reporter { outbound, group, reported: activity.load(Relaxed), activity: &activity };
     let content = async {
         if resumes {
-            let ready = arrived.content.ready();
-            say_ready(stream, group, ready).await.map_err(ContentError::Broken)?;
+            let ready = received.content.ready();
+            send_ready(stream, group, ready).await.map_err(ContentError::Broken)?;
         }
         reporter
-            .during(receive_content(stream, &mut transfer, &mut arrived, &activity, outvoted, within))
+            .during(receive_content(stream, &mut transfer, &mut received, &activity, outvoted, within))
             .await
     };
     match content.await {
         Ok(()) => {}
         Err(ContentError::Broken(end)) => {
-            intake.keep(&transfer, arrived, resumes).await;
+            intake.keep(&transfer, received, resumes).await;
             return Err(end);
         }
         Err(ContentError::Outvoted) => {
             // The same leader may be elected again, and then continue.
-            intake.keep(&transfer, arrived, resumes).await;
+            intake.keep(&transfer, received, resumes).await;
             return stream.answer_error(group, 0, later_leader()).await;
         }
         Err(ContentError::Bad(reason)) => {
-            arrived.delete(&reason).await;
+            received.delete(&reason).await;
             return Err(StreamEnd::Bad(reason));
         }
         Err(ContentError::Sink(error)) => {
             tracing::warn!(peer = %stream.service.peer(), %error, group, "cannot store a snapshot");
-            arrived.delete(&error).await;
+            received.delete(&error).await;
             return stream.answer_error(group, 0, ServerError::Stopped(error.to_string())).await;
         }
     }
-    arrived.progress.done();
+    received.progress.done();
     transfer.installs();
-    let length = arrived.content.written();
-    let installed = reporter.during(offer.core.finish(arrived.sink)).await;
+    let length = received.content.written();
+    let installed = reporter.during(offer.core.finish(received.sink)).await;
     stream.answer(group, length, installed).await
 }
 
-/// Tells the sender that the snapshot is still being stored. Buffers hide that from it, and so does the installation.
+/// Reports to the sender that the snapshot is still being stored. Otherwise it could not see the progress
+/// behind the network buffers, or during the installation.
 struct Reporter<'a> {
     outbound: Option<mpsc::Sender<Piece>>,
     group: u64,
@@ -141,7 +143,7 @@ impl Reporter<'_> {
             let now = self.activity.load(Relaxed);
             if std::mem::replace(&mut self.reported, now) != now {
                 let payload = wire::to_payload(&SnapshotReady::default());
-                // A full queue has reports already.
+                // If the queue is full, it already holds reports.
                 let _ = outbound
                     .try_send(frame::encode_small(self.group, Kind::SnapshotReady, 0, &payload).into());
             }
@@ -149,8 +151,8 @@ impl Reporter<'_> {
     }
 }
 
-/// Tells the sender how much of the snapshot is here.
-async fn say_ready(stream: &PeerStream, group: u64, ready: SnapshotReady) -> Result<(), StreamEnd> {
+/// Reports to the sender how much of the snapshot this node already has.
+async fn send_ready(stream: &PeerStream, group: u64, ready: SnapshotReady) -> Result<(), StreamEnd> {
     stream.answer(group, 0, Ok((Kind::SnapshotReady, wire::to_payload(&ready)))).await
 }
 
@@ -160,39 +162,39 @@ fn later_leader() -> ServerError {
 
 /// Why the content did not arrive.
 enum ContentError {
-    /// The connection broke, or nothing came any more. What has arrived is good.
+    /// The connection broke or went silent. The received part is intact.
     Broken(StreamEnd),
-    /// This node no longer takes snapshots of this leader. What has arrived is good.
+    /// This node does not accept snapshots from this leader any more. The received part is intact.
     Outvoted,
-    /// The content is not what it should be.
+    /// The content is invalid.
     Bad(String),
     Sink(StorageError),
 }
 
-/// Writes what is missing of the content to the sink, and checks everything with the checksum that follows.
+/// Writes the rest of the content to the sink, and verifies all of it against the checksum that follows.
 async fn receive_content(
     stream: &mut PeerStream,
     transfer: &mut Transfer,
-    arrived: &mut ReceivedPart,
+    received: &mut ReceivedPart,
     activity: &AtomicU64,
     mut outvoted: BoxFuture<'static, ()>,
     within: Duration,
 ) -> Result<(), ContentError> {
     // Before it continues, the sender may have to read its own copy of the part that is here.
-    let mut may_take = within + transfer_time(arrived.content.written());
+    let mut time_limit = within + transfer_time(received.content.written());
     loop {
         let frame = tokio::select! {
             biased;
             _ = &mut transfer.stopped => return Err(ContentError::Broken(StreamEnd::Closed)),
             () = &mut outvoted => return Err(ContentError::Outvoted),
-            frame = next(stream, may_take) => frame.map_err(ContentError::Broken)?,
+            frame = next(stream, time_limit) => frame.map_err(ContentError::Broken)?,
         };
-        may_take = within;
-        match arrived.content.take(&frame).map_err(ContentError::Bad)? {
+        time_limit = within;
+        match received.content.take(&frame).map_err(ContentError::Bad)? {
             Part::Chunk(offset) => {
                 let bytes = frame.payload.len() as u64;
-                arrived.sink.write_at(offset, frame.payload).await.map_err(ContentError::Sink)?;
-                arrived.progress.advance(offset + bytes, bytes);
+                received.sink.write_at(offset, frame.payload).await.map_err(ContentError::Sink)?;
+                received.progress.advance(offset + bytes, bytes);
                 activity.fetch_add(1, Relaxed);
             }
             Part::End => return Ok(()),

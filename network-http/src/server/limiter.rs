@@ -1,9 +1,9 @@
-//! Who may hold the connections of a server: a part of them is kept for peers, so that clients can never cut
-//! a node off from its cluster.
+//! Limits a server's connections. Some are reserved for peers, so that clients can never cut a node off from
+//! its cluster.
 //!
-//! Whether a connection is a client's or a peer's shows with its first request. Until then it is a newcomer.
-//! If all connections are in use, the oldest newcomer is closed to make room for the next one. Those at the
-//! addresses for clients and metrics go first, because no peer is among them.
+//! Only the first request shows whether a connection belongs to a client or a peer. Until then it is a
+//! *newcomer*. If all connections are in use, the oldest newcomer is evicted for the next one. Newcomers at
+//! the client and metrics addresses go first, because they cannot be peers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,41 +16,41 @@ use tokio::time::timeout;
 
 use crate::role::Role;
 
-/// At most this many connections are kept for peers. That is enough for sixteen: a peer needs up to six, two
-/// of them for its dials, and one more during a snapshot.
+/// The most connections that are reserved for peers. That is enough for sixteen peers: each needs up to six,
+/// two of them for its dials, and one more during a snapshot.
 const KEPT_FOR_PEERS_MAX: usize = 96;
 
-/// How long a newcomer that must make room may take to close.
+/// How long an evicted newcomer may take to close.
 const CLOSING: Duration = Duration::from_secs(1);
 
-/// The connections that a server may have.
-pub(super) struct Places {
+/// Decides which connections a server admits.
+pub(super) struct ConnectionLimiter {
     max: usize,
-    /// How many of them are for peers only.
+    /// How many connections are reserved for peers.
     kept: usize,
     all: Arc<Semaphore>,
     for_clients: Arc<Semaphore>,
     newcomers: Mutex<Newcomers>,
-    /// Whether the log already says that there is no room.
-    told: AtomicBool,
+    /// Whether reaching the limit has already been logged.
+    has_warned: AtomicBool,
 }
 
-/// By number, the oldest first.
+/// Keyed by connection number, so the oldest comes first.
 #[derive(Default)]
 struct Newcomers {
     last: u64,
     /// At the address that peers use.
-    among_peers: BTreeMap<u64, Weak<ConnectionPlace>>,
-    elsewhere: BTreeMap<u64, Weak<ConnectionPlace>>,
+    among_peers: BTreeMap<u64, Weak<ConnectionTicket>>,
+    elsewhere: BTreeMap<u64, Weak<ConnectionTicket>>,
 }
 
-/// The place of one connection, which is free again when this is dropped.
-pub(super) struct ConnectionPlace {
-    places: Arc<Places>,
+/// One connection's entry in the limiter. Dropping it releases the entry.
+pub(super) struct ConnectionTicket {
+    limiter: Arc<ConnectionLimiter>,
     number: u64,
     holder: Mutex<Holder>,
-    /// Tells a newcomer that another connection needs its place.
-    makes_room: Notify,
+    /// Signals a newcomer to close, so that another connection can be admitted.
+    eviction: Notify,
 }
 
 enum Holder {
@@ -59,8 +59,8 @@ enum Holder {
     Peer,
 }
 
-impl Places {
-    /// Places for `max` connections. A quarter of them is for peers only, up to [`KEPT_FOR_PEERS_MAX`].
+impl ConnectionLimiter {
+    /// Allows `max` connections. A quarter of them, up to [`KEPT_FOR_PEERS_MAX`], are reserved for peers.
     pub(super) fn new(max: usize) -> Arc<Self> {
         let kept = (max / 4).min(KEPT_FOR_PEERS_MAX);
         Arc::new(Self {
@@ -69,52 +69,53 @@ impl Places {
             all: Arc::new(Semaphore::new(max)),
             for_clients: Arc::new(Semaphore::new(max - kept)),
             newcomers: Mutex::default(),
-            told: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
         })
     }
 
-    /// Runs `connection` in a place of its own, as soon as one is free. Returns `None` if nobody makes room
-    /// for it.
+    /// Returns a future that runs `connection` once it is admitted, or `None` if the server is full and no
+    /// newcomer can be evicted.
     pub(super) fn occupy<C, F>(
         self: &Arc<Self>,
         address_serves: Role,
         connection: C,
     ) -> Option<impl Future<Output = ()> + Send + use<C, F>>
     where
-        C: FnOnce(Arc<ConnectionPlace>) -> F + Send,
+        C: FnOnce(Arc<ConnectionTicket>) -> F + Send,
         F: Future<Output = ()> + Send,
     {
         let free = self.all.clone().try_acquire_owned().ok();
         if free.is_none() && !self.close_oldest_newcomer(address_serves) {
-            self.tell("all connections are in use; closing new ones (max_connections)");
+            self.warn_once("all connections are in use; closing new ones (max_connections)");
             return None;
         }
-        let (places, place) = (self.clone(), self.newcomer(address_serves));
+        let limiter = self.clone();
+        let ticket = self.newcomer(address_serves);
         Some(async move {
             let permit = match free {
                 Some(permit) => Some(permit),
-                None => timeout(CLOSING, places.all.clone().acquire_owned()).await.ok().and_then(Result::ok),
+                None => timeout(CLOSING, limiter.all.clone().acquire_owned()).await.ok().and_then(Result::ok),
             };
             if permit.is_some() {
-                connection(place).await;
+                connection(ticket).await;
             }
         })
     }
 
-    fn newcomer(self: &Arc<Self>, address_serves: Role) -> Arc<ConnectionPlace> {
+    fn newcomer(self: &Arc<Self>, address_serves: Role) -> Arc<ConnectionTicket> {
         let mut newcomers = self.newcomers.lock();
         newcomers.last += 1;
         let number = newcomers.last;
         let holder = Mutex::new(Holder::Newcomer);
-        let place =
-            Arc::new(ConnectionPlace { places: self.clone(), number, holder, makes_room: Notify::new() });
+        let ticket =
+            Arc::new(ConnectionTicket { limiter: self.clone(), number, holder, eviction: Notify::new() });
         let queue =
             if address_serves == Role::Node { &mut newcomers.among_peers } else { &mut newcomers.elsewhere };
-        queue.insert(number, Arc::downgrade(&place));
-        place
+        queue.insert(number, Arc::downgrade(&ticket));
+        ticket
     }
 
-    /// Makes room for a connection at an address that serves this role. Returns whether a newcomer closes.
+    /// Evicts a newcomer for a connection at an address that serves this role. Returns whether there was one.
     fn close_oldest_newcomer(&self, address_serves: Role) -> bool {
         let mut newcomers = self.newcomers.lock();
         // A connection at an address for clients displaces a possible peer only if more of those wait than
@@ -124,46 +125,48 @@ impl Places {
             None if may_displace => newcomers.among_peers.pop_first(),
             oldest => oldest,
         };
-        // A place that is dropped takes the lock.
+        // Dropping a ticket takes this lock.
         drop(newcomers);
-        let place = oldest.and_then(|(_, place)| place.upgrade());
-        place.inspect(|place| place.makes_room.notify_one()).is_some()
+        let Some(ticket) = oldest.and_then(|(_, ticket)| ticket.upgrade()) else { return false };
+        ticket.eviction.notify_one();
+        true
     }
 
-    fn tell(&self, words: &str) {
-        if !self.told.swap(true, Ordering::Relaxed) {
-            tracing::warn!(limit = self.max, "{words}");
+    fn warn_once(&self, message: &str) {
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(limit = self.max, "{message}");
         }
     }
 }
 
-impl ConnectionPlace {
-    /// The connection belongs to a client. Returns whether it may stay.
-    pub(super) fn is_for_client(&self) -> bool {
+impl ConnectionTicket {
+    /// Counts the connection as a client's. Returns `false` if clients are at their limit.
+    pub(super) fn claim_for_client(&self) -> bool {
         let mut holder = self.holder.lock();
         if let Holder::Newcomer = *holder {
-            let Ok(permit) = self.places.for_clients.clone().try_acquire_owned() else {
-                self.places.tell(
+            let Ok(permit) = self.limiter.for_clients.clone().try_acquire_owned() else {
+                self.limiter.warn_once(
                     "clients are using all connections that are not reserved for nodes (max_connections)",
                 );
                 return false;
             };
             *holder = Holder::Client(permit);
-            self.places.told.store(false, Ordering::Relaxed);
+            self.limiter.has_warned.store(false, Ordering::Relaxed);
             self.forget_newcomer();
         }
         true
     }
 
-    /// The connection belongs to a peer. So it stays, and counts for no client.
-    pub(super) fn is_for_peer(&self) {
+    /// Counts the connection as a peer's, so it is never evicted and does not count against the clients'
+    /// limit.
+    pub(super) fn claim_for_peer(&self) {
         *self.holder.lock() = Holder::Peer;
         self.forget_newcomer();
     }
 
-    /// Completes when this newcomer must close.
-    pub(super) async fn must_make_room(&self) {
-        self.makes_room.notified().await;
+    /// Completes when this newcomer has been evicted and must close.
+    pub(super) async fn evicted(&self) {
+        self.eviction.notified().await;
         // Its first request may have come in the same moment.
         if !matches!(*self.holder.lock(), Holder::Newcomer) {
             std::future::pending().await
@@ -172,17 +175,17 @@ impl ConnectionPlace {
 
     /// How many connections the server may have.
     pub(super) fn max(&self) -> usize {
-        self.places.max
+        self.limiter.max
     }
 
     fn forget_newcomer(&self) {
-        let mut newcomers = self.places.newcomers.lock();
+        let mut newcomers = self.limiter.newcomers.lock();
         newcomers.among_peers.remove(&self.number);
         newcomers.elsewhere.remove(&self.number);
     }
 }
 
-impl Drop for ConnectionPlace {
+impl Drop for ConnectionTicket {
     fn drop(&mut self) {
         self.forget_newcomer();
     }
@@ -206,16 +209,16 @@ mod tests {
             (&[Node, Node], Operator, None),
             (&[Node, Node, Node], Monitor, Some(0)),
         ] {
-            let places = Places::new(8);
-            let held: Vec<_> = waiting.iter().map(|serves| places.newcomer(*serves)).collect();
-            assert_eq!(places.close_oldest_newcomer(next), expected.is_some(), "{waiting:?} {next}");
-            let closes = held.iter().position(|place| place.must_make_room().now_or_never().is_some());
+            let limiter = ConnectionLimiter::new(8);
+            let held: Vec<_> = waiting.iter().map(|serves| limiter.newcomer(*serves)).collect();
+            assert_eq!(limiter.close_oldest_newcomer(next), expected.is_some(), "{waiting:?} {next}");
+            let closes = held.iter().position(|ticket| ticket.evicted().now_or_never().is_some());
             assert_eq!(closes, expected, "{waiting:?} {next}");
         }
     }
 
     #[test]
     fn clients_leave_six_connections_for_each_of_sixteen_peers() {
-        assert_eq!(Places::new(800).for_clients.available_permits(), 800 - 6 * 16);
+        assert_eq!(ConnectionLimiter::new(800).for_clients.available_permits(), 800 - 6 * 16);
     }
 }
