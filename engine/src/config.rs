@@ -119,12 +119,12 @@ impl<NID> EngineConfig<NID> {
 
     /// How much longer than its election timeout this node waits before its first campaign after a leader was
     /// lost.
-    pub(crate) fn reluctance(&self) -> Duration {
+    pub(crate) fn campaign_delay(&self) -> Duration {
         self.windows(ELECTION_PRIORITY_MAX.saturating_sub(self.election_priority))
     }
 
     /// The same for a node that must come after those of every priority.
-    pub(crate) fn greatest_reluctance(&self) -> Duration {
+    pub(crate) fn max_campaign_delay(&self) -> Duration {
         self.windows(ELECTION_PRIORITY_MAX + 1)
     }
 

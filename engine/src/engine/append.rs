@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::state::{Role, WaitingKind};
-use super::{Engine, is_believable};
+use super::{Engine, is_plausible};
 use crate::promise::Promise;
 use crate::{
     AppendHeader, AppendResult, Command, HeartbeatRequest, LogId, LogIdOptionExt, Node, NodeId, RaftEntry,
@@ -59,7 +59,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.enter("handle_append");
         let position = header.position;
         let sender = Envelope::of_append(&header);
-        if !self.listens_to(&sender) {
+        if !self.accepts_envelope(&sender) {
             return self.refuse_append(token, position, AppendResult::Refused);
         }
         if !well_formed(&header, entries.clone()) {
@@ -70,12 +70,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         let promised = self.give_promise(now, header.promise);
         if self.state.installing.is_some() {
-            let promised = self.binding_at_once(promised);
+            let promised = self.immediate_promise(promised);
             return self.send_append_reply(token, position, AppendResult::Busy, promised);
         }
         let is_rival = |log_id: LogId<NID>| self.state.log.has_rival_of(&log_id);
         if header.prev_log_id.is_some_and(is_rival) || entries.clone().any(|run| is_rival(run.log_id())) {
-            self.note_rival_entries(now);
+            self.quarantine_as_contradicted(now);
             return self.refuse_append(token, position, AppendResult::Refused);
         }
         if let Some(prev) = header.prev_log_id
@@ -123,14 +123,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub fn handle_append_refused_busy(&mut self, now: Timestamp, token: u64, header: AppendHeader<NID>) {
         self.enter("handle_append_refused_busy");
         let sender = Envelope::of_append(&header);
-        if !self.listens_to(&sender) {
+        if !self.accepts_envelope(&sender) {
             return self.refuse_append(token, header.position, AppendResult::Refused);
         }
         if !self.accept_leader(now, &sender, header.vote) {
             return self.refuse_append(token, header.position, AppendResult::HigherVote);
         }
         let promised = self.give_promise(now, header.promise);
-        let promised = self.binding_at_once(promised);
+        let promised = self.immediate_promise(promised);
         self.send_append_reply(token, header.position, AppendResult::Busy, promised);
     }
 
@@ -139,11 +139,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     ///
     /// A node that is not in a cluster yet accepts the message too, and becomes a member through its entries:
     /// a leader that names this store has admitted it. A wiped node has a new store, which no leader names.
-    pub(super) fn listens_to(&mut self, sender: &Envelope<NID>) -> bool {
-        self.note_addressee(sender);
+    pub(super) fn accepts_envelope(&mut self, sender: &Envelope<NID>) -> bool {
+        self.check_addressee(sender);
         sender.to == self.config.replica.store_id
             && !self.contradicts(&sender.from, sender.admitted)
-            && !self.state.set_back
+            && !self.state.quarantined
     }
 
     /// Follows the leader with this vote, unless the vote is invalid or outdated. Returns whether this node
@@ -152,8 +152,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if !vote.committed
             || vote.node_id != sender.from.node_id
             || vote.node_id == self.id()
-            || !is_believable(&vote)
-            || !self.listens_to(sender)
+            || !is_plausible(&vote)
+            || !self.accepts_envelope(sender)
         {
             return false;
         }
@@ -170,14 +170,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             }
             // Both votes are committed, in one term, for different nodes.
             None => {
-                self.note_second_leader(now);
+                self.on_second_leader(now);
                 return false;
             }
             _ => return false,
         }
         self.timing.heard = Some(now);
         self.timing.preferred = None;
-        self.state.rests = false;
+        self.state.quiescent = false;
         self.state.leader_forgotten = false;
         // A leader sends only to members, so this node may have been admitted again.
         self.state.removed = false;
@@ -228,7 +228,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 self.state.memberships.push(StoredMembership::new(last, membership.clone()));
             }
         }
-        self.note_membership();
+        self.update_was_member();
         self.sizes.append(count, bytes);
         let io = self.state.lane.submit(last.index + 1);
         self.push(Command::AppendInputEntries { io, first: since, last });
@@ -241,7 +241,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.log.truncate(since);
         self.sizes.truncate(since);
         self.state.lane.truncate(since);
-        self.forget_damage_outside(0, since);
+        self.forget_corruption_outside(0, since);
         let memberships = &mut self.state.memberships;
         let stay = memberships.partition_point(|stored| stored.log_id.next_index() <= since).max(1);
         memberships.truncate(stay);

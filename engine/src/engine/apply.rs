@@ -17,7 +17,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             self.push(Command::ReplicateCommitted { committed: upto });
             self.confirm_reads();
         }
-        self.order_apply();
+        self.schedule_apply();
     }
 
     /// Removes the memberships before the last committed one: no truncation can put them in force again.
@@ -33,7 +33,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Orders the entries to be applied that are committed and durable here, but only as many as
     /// [`max_unapplied_bytes`](EngineConfig::max_unapplied_bytes) allows.
-    pub(super) fn order_apply(&mut self) {
+    pub(super) fn schedule_apply(&mut self) {
         if self.state.installing.is_some() {
             return;
         }
@@ -73,6 +73,6 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.consider_snapshot();
         self.arm_snapshot(now);
         self.consider_purge(now);
-        self.order_apply();
+        self.schedule_apply();
     }
 }

@@ -22,15 +22,16 @@ const TERMS_SKIPPED: u64 = 8;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when `candidate` asks for a vote, and its log is behind this one.
-    pub(super) fn note_candidate_behind(&mut self, now: Timestamp, candidate: NID) {
+    pub(super) fn on_candidate_behind(&mut self, now: Timestamp, candidate: NID) {
         let (Role::Follower, Some(heard)) = (&self.state.role, self.timing.heard) else { return };
         let (voters, both) = (self.state.membership().membership.voters(), [self.id(), candidate]);
-        let (shortest, reluctance) = (heard + self.config.election_timeout_min, self.config.reluctance());
+        let (shortest, campaign_delay) =
+            (heard + self.config.election_timeout_min, self.config.campaign_delay());
         // A later deadline is that of quiescence or of another attempt, or the driver has delayed it.
-        let first_by = heard + self.config.election_timeout_max + reluctance;
+        let first_by = heard + self.config.election_timeout_max + campaign_delay;
         let Some(due) = self.timing.election.as_mut().filter(|due| **due <= first_by) else { return };
         // With this node's priority, the candidate would still be waiting.
-        if !reluctance.is_zero() && now < shortest + reluctance {
+        if !campaign_delay.is_zero() && now < shortest + campaign_delay {
             self.timing.preferred = Some((candidate, first_by + self.config.election_timeout_max));
         }
         // If the two are a quorum, no third follower can split the votes.

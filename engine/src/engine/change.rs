@@ -243,12 +243,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         change: &MembershipChange<NID, N>,
         preconditions: &[ChangePrecondition<NID>],
     ) -> Planned<NID, N> {
-        self.leads_alone()?;
+        self.active_leader()?;
         self.check_preconditions(preconditions)?;
         self.may_change()?;
         let stored = self.membership();
         let Some(changed) =
-            stored.membership.changed(change, self.next_own()).map_err(ChangeRefused::Invalid)?
+            stored.membership.changed(change, self.next_log_id()).map_err(ChangeRefused::Invalid)?
         else {
             return Ok(None);
         };
@@ -259,7 +259,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// This node's leadership; an error if it does not lead, or is handing leadership over.
-    fn leads_alone(&self) -> Result<&Leader<NID, N>, ChangeRefused<NID>> {
+    fn active_leader(&self) -> Result<&Leader<NID, N>, ChangeRefused<NID>> {
         let Role::Leader(leader) = &self.state.role else {
             return Err(ChangeRefused::NotLeader { leader: self.leader() });
         };
@@ -273,7 +273,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// first entry is committed; the membership in force is committed; it is uniform; and no caller's change
     /// waits for the answers of its voters.
     fn may_change(&self) -> Result<&Leader<NID, N>, ChangeRefused<NID>> {
-        let leader = self.leads_alone()?;
+        let leader = self.active_leader()?;
         if self.state.committed < Some(leader.first_own) {
             return Err(ChangeRefused::NotReady);
         }
@@ -324,7 +324,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// The log id of the leader's next entry.
-    fn next_own(&self) -> LogId<NID> {
+    fn next_log_id(&self) -> LogId<NID> {
         LogId { leader_id: self.state.vote.leader_id(), index: self.state.log.last().next_index() }
     }
 
@@ -334,7 +334,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         // If voters were asked for the promotion of a learner, that was about the membership before this one.
         self.take_asked_change();
         let before = self.membership().membership.clone();
-        let log_id = self.next_own();
+        let log_id = self.next_log_id();
         self.append_own(log_id, OwnPayload::Membership(membership));
         self.update_replications(now, &before);
         self.push(Command::ReplicateInputEntries { last: log_id });

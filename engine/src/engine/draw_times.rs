@@ -19,7 +19,7 @@ pub(crate) struct DrawTimes(VecDeque<(u64, Timestamp)>);
 impl DrawTimes {
     /// Notes that `position` was drawn at `now`. Every follower has confirmed the positions up to
     /// `confirmed`. If there are too many times without those, removes every second one of the older half.
-    pub(crate) fn note(&mut self, position: u64, now: Timestamp, confirmed: u64) {
+    pub(crate) fn record(&mut self, position: u64, now: Timestamp, confirmed: u64) {
         while self.0.len() >= KEPT_MIN && self.0[1].0 <= confirmed {
             self.0.pop_front();
         }
@@ -63,7 +63,7 @@ mod tests {
     fn drawn(positions: u64) -> DrawTimes {
         let mut times = DrawTimes::default();
         for position in 1..=positions {
-            times.note(position, Timestamp::from_nanos(position), 0);
+            times.record(position, Timestamp::from_nanos(position), 0);
         }
         times
     }
@@ -85,10 +85,10 @@ mod tests {
     #[test]
     fn positions_that_all_followers_have_confirmed_are_forgotten_but_for_the_last_ones() {
         let mut times = drawn(1000);
-        times.note(1001, Timestamp::from_nanos(1001), 500);
+        times.record(1001, Timestamp::from_nanos(1001), 500);
         assert_eq!(times.of(499), None);
         assert_eq!(times.of(500), Some(Timestamp::from_nanos(500)));
-        times.note(1002, Timestamp::from_nanos(1002), 1001);
+        times.record(1002, Timestamp::from_nanos(1002), 1001);
         assert_eq!(times.0.len(), KEPT_MIN);
         assert_eq!(times.of(1002), Some(Timestamp::from_nanos(1002)));
     }

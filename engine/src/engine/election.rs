@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::state::{Candidate, PreCandidate, Role, WaitingKind};
-use super::{Engine, NUMBER_MAX, is_believable};
+use super::{Engine, NUMBER_MAX, is_plausible};
 use crate::quorum::{self, VoteResult};
 use crate::{Command, LogId, LogIdOptionExt, Node, NodeId, Replica, Timestamp, Vote, VoteReply, VoteRequest};
 
@@ -209,8 +209,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let round = if request.pre_vote { Round::PreVote } else { Round::Vote };
         let known = self.is_initialized()
             && !self.contradicts(&request.from, request.admitted)
-            && !self.state.set_back;
-        let sound = is_believable(&request.vote)
+            && !self.state.quarantined;
+        let sound = is_plausible(&request.vote)
             && !request.vote.committed
             && request.vote.node_id == request.from.node_id
             && request.vote.node_id != self.id();
@@ -224,13 +224,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             };
             return self.send_vote_reply(token, round, answer);
         }
-        self.note_log_of_stranger(now, &request);
+        self.check_non_member_log(now, &request);
         // A quiescent leader has asked nobody for a while. Its next heartbeat shows whether it still leads.
         self.wake(now);
         let bound = self.is_bound(now, request.deposes) || self.refuses_while_quiescent(now, &request);
         let newer = request.vote > self.state.vote;
         if request.last_log_id < self.state.log.last() {
-            self.note_candidate_behind(now, request.from.node_id);
+            self.on_candidate_behind(now, request.from.node_id);
         }
         if request.pre_vote {
             let granted = newer && !bound && request.last_log_id >= self.state.log.last();
@@ -260,12 +260,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         // A committed vote is incomparable only to that of another leader of its term.
         if reply.vote.committed && reply.vote.partial_cmp(&self.state.vote).is_none() {
-            if !self.state.set_back {
-                self.note_second_leader(now);
+            if !self.state.quarantined {
+                self.on_second_leader(now);
             }
             return;
         }
-        if is_believable(&reply.vote) {
+        if is_plausible(&reply.vote) {
             self.state.seen_term = self.state.seen_term.max(reply.vote.term);
             self.skip_terms(&reply);
         }
@@ -281,8 +281,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             // Only a rollback can erase a committed admission.
             let is_admitted = admitted.is_some() && admitted <= self.state.committed;
             return match reply.last_log_id {
-                None if is_admitted => self.note_forgotten_by(now, reply.from.node_id),
-                _ => self.hear_of_removal(),
+                None if is_admitted => self.record_forgotten_by(now, reply.from.node_id),
+                _ => self.on_removed(),
             };
         }
         // A grant states the vote that was granted. The answer to a pre-vote states the voter's own vote,
@@ -323,7 +323,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             self.state.vote
         );
         self.state.vote = vote;
-        self.state.rests = false;
+        self.state.quiescent = false;
         self.state.leader_forgotten = false;
         self.state.seen_term = self.state.seen_term.max(vote.term);
         let io = self.state.lane.submit(self.state.log.last().next_index());
@@ -373,7 +373,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// A member has answered that this node was removed. This node stops campaigning, which would only
     /// disturb the others, until a leader sends it a message. The caller has ignored answers to earlier
     /// requests: since those, this node's log may have grown.
-    fn hear_of_removal(&mut self) {
+    fn on_removed(&mut self) {
         self.state.removed = true;
         self.state.role = Role::Follower;
         self.timing.election = None;

@@ -43,19 +43,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// A voter's history lacks this node's committed admission. If the other voters can still elect a leader, that leader
     /// will quarantine the voter. Otherwise nobody would ever compare the histories, so this node raises the alarm.
-    pub(super) fn note_forgotten_by(&mut self, now: Timestamp, voter: NID) {
+    pub(super) fn record_forgotten_by(&mut self, now: Timestamp, voter: NID) {
         let others = self.state.forgotten_by.iter().copied().filter(|id| *id != voter);
         self.state.forgotten_by = others.chain([voter]).collect();
         let answer = |id: &NID| self.state.forgotten_by.contains(id).then_some(false);
         if quorum::vote_result(self.membership().membership.voters(), answer) == VoteResult::Lost {
-            self.note_rival_entries(now);
+            self.quarantine_as_contradicted(now);
         }
     }
 
     /// Steps down if a candidate outside the membership has entries of a later leader. Normally this leader was replaced
     /// already. After a rollback it was not, and the histories are compared only once the candidate, or a node
     /// with a still later term, has been elected.
-    pub(super) fn note_log_of_stranger(&mut self, now: Timestamp, request: &VoteRequest<NID>) {
+    pub(super) fn check_non_member_log(&mut self, now: Timestamp, request: &VoteRequest<NID>) {
         let Some(LogId { leader_id, .. }) = request.last_log_id else { return };
         let own = LeaderId { term: self.state.vote.term, node_id: self.state.vote.node_id };
         let is_later = leader_id > own && leader_id.term < request.vote.term;

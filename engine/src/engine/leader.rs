@@ -5,7 +5,7 @@ use litemap::LiteMap;
 use super::state::{Leader, Role, Transfer};
 use super::timing::LeaderTiming;
 use super::watchdog::StepDown;
-use super::{Engine, is_believable};
+use super::{Engine, is_plausible};
 use crate::{
     ChangeRefused, Command, LeaderId, LogId, LogIdOptionExt, Node, NodeId, OwnPayload, ReadRefused,
     ReplicationReport, ReplicationTarget, Reply, Timestamp, TransferRefused, quorum,
@@ -69,13 +69,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             }
             _ => return Err(NotProposed::NotLeader { leader: self.leader() }),
         }
-        self.note_use();
+        self.record_use();
         let leader_id = self.state.vote.leader_id();
         let first = self.state.log.last().next_index();
         let last = LogId { leader_id, index: first + count - 1 };
         self.state.log.extend(last, count);
         self.sizes.append(count, bytes);
-        self.timing.leader.spare_followers.note_proposal(bytes);
+        self.timing.leader.spare_followers.record_proposal(bytes);
         let io = self.state.lane.submit(last.index + 1);
         self.push(Command::AppendInputEntries { io, first, last });
         self.push(Command::ReplicateInputEntries { last });
@@ -119,7 +119,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             Role::Leader(leader) => leader.followers.values().map(|follower| follower.confirmed).min(),
             _ => None,
         };
-        self.timing.leader.drawn.note(self.state.position, now, confirmed.unwrap_or(self.state.position));
+        self.timing.leader.drawn.record(self.state.position, now, confirmed.unwrap_or(self.state.position));
         self.state.position
     }
 
@@ -150,7 +150,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let confirmed_at = |id| self.timing.leader.confirmed_at.get(id).copied();
         let heard = leader.followers.keys().map(confirmed_at).min().flatten()?;
         let due = heard + self.config.heartbeat_interval;
-        let in_use = self.rest.is_used_since(heard);
+        let in_use = self.quiescence.is_used_since(heard);
         (in_use
             && now < due
             && now.since(self.timing.leader.last_heartbeat) < self.config.election_timeout_max)
@@ -185,7 +185,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if let Some(stall) = self.stalled(now) {
             return self.step_down(now, StepDown::Stalled(stall));
         }
-        self.give_way_if_behind(now);
+        self.transfer_if_disk_lags(now);
         if let Some(later) = self.later_heartbeat(now) {
             self.timing.leader.heartbeat = Some(later);
             return;
@@ -207,7 +207,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         })
         .unwrap_or(Timestamp::ZERO)
         .max(self.timing.leader.began)
-        .max(self.rest.awake_since)
+        .max(self.quiescence.awake_since)
     }
 
     /// Evaluates a report of a replication task. Ignores it if another task replicates to this follower by
@@ -221,9 +221,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         if let Some(higher) = report.higher_vote
             && higher > self.state.vote
-            && is_believable(&higher)
+            && is_plausible(&higher)
         {
-            return self.hear_of_greater_vote(now, higher);
+            return self.on_greater_vote(now, higher);
         }
         // Count only a match that this log confirms. A follower cannot have entries that the leader did not
         // send: a peer that claims them is lying.
@@ -261,11 +261,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             *latest = at.max(*latest);
         }
         if let Some(promised) = report.promised {
-            self.note_promise(report.target.node_id, promised);
+            self.record_promise(report.target.node_id, promised);
         }
-        self.note_quiescent_follower(now, report.target.node_id, report.promised);
+        self.record_quiescence_reply(now, report.target.node_id, report.promised);
         if catches_up {
-            self.note_follower_progress(now, report.target.node_id);
+            self.record_follower_progress(now, report.target.node_id);
         }
         self.update_catch_up_round(now, report.target.node_id);
         self.advance_leader_commit(now);
@@ -275,7 +275,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.confirm_reads();
         self.consider_purge(now);
         self.hand_over_if_preferred(now, report.target.node_id);
-        self.tell_target();
+        self.send_timeout_now_if_ready();
         self.renew_leadership(now);
     }
 
@@ -358,10 +358,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if let Some(token) = leader.change {
             self.respond(token, Reply::Membership(Err(ChangeRefused::LeadershipLost)));
         }
-        if let Some(Transfer { token: Some(token), told, .. }) = leader.transfer {
+        if let Some(Transfer { token: Some(token), timeout_now_sent, .. }) = leader.transfer {
             // Before it is told to campaign, the target cannot have ended this leadership: the transfer has
             // failed.
-            let result = if told { Ok(()) } else { Err(TransferRefused::NotLeader { leader: None }) };
+            let result =
+                if timeout_now_sent { Ok(()) } else { Err(TransferRefused::NotLeader { leader: None }) };
             self.respond(token, Reply::Transfer(result));
         }
         let stop = leader.followers.values().map(|follower| follower.session).collect();

@@ -52,7 +52,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Notes until when a follower's promise lasts. A later promise never shortens an earlier one.
-    pub(super) fn note_promise(&mut self, from: NID, promised: Promised) {
+    pub(super) fn record_promise(&mut self, from: NID, promised: Promised) {
         // Believe no longer promise than this leader asks for, and no position that it has not drawn.
         let within = Promise::decode(promised.within).time().min(self.promise_asked());
         if promised.position > self.state.position {

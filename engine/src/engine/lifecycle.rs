@@ -51,16 +51,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 promise_cap: found.promise_cap,
                 leader_forgotten: false,
                 promised: false,
-                rests: false,
+                quiescent: false,
                 seen_term: found.vote.term,
                 role: Role::Follower,
                 removed: false,
                 forgotten_by: Box::default(),
-                set_back: false,
+                quarantined: false,
                 was_member: false,
                 log,
                 lane,
-                damaged: None,
+                first_corrupt: None,
                 state_lost: false,
                 state_holders: Box::default(),
                 keeps_for_transfers: false,
@@ -81,7 +81,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             sizes,
             config,
             commands: Vec::new(),
-            rest: Default::default(),
+            quiescence: Default::default(),
             avoided: Default::default(),
             checker: Default::default(),
         };
@@ -90,7 +90,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         // This comes before the commit index, which removes earlier memberships: if only one of those names
         // this node, it still was a member.
-        engine.note_membership();
+        engine.update_was_member();
         if let Some(hint) = found.committed_hint.filter(|hint| engine.state.log.holds(hint)) {
             engine.advance_commit(Some(hint));
         }
@@ -175,7 +175,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.sizes.append(1, OWN_ENTRY_BYTES);
         if let OwnPayload::Membership(membership) = &payload {
             self.state.memberships.push(StoredMembership::new(log_id, membership.clone()));
-            self.note_membership();
+            self.update_was_member();
         }
         let io = self.state.lane.submit(log_id.index + 1);
         self.push(Command::AppendOwnEntry { io, log_id, payload });

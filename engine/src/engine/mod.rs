@@ -7,7 +7,7 @@ mod candidate_behind;
 mod change;
 #[cfg_attr(not(debug_assertions), path = "check_off.rs")]
 mod check;
-mod damage;
+mod corruption;
 mod draw_times;
 mod election;
 mod headers;
@@ -86,7 +86,7 @@ pub struct Engine<NID: NodeId, N: Node> {
     sizes: LogSizes,
     commands: Vec<Command<NID, N>>,
     /// The leader's side of quiescence.
-    rest: quiescence::Quiescence<NID>,
+    quiescence: quiescence::Quiescence<NID>,
     /// See [`Engine::avoid_as_leaders`].
     avoided: BTreeSet<NID>,
     /// Remembers earlier values, with which the invariants are checked if debug assertions are on.
@@ -99,7 +99,7 @@ pub struct Engine<NID: NodeId, N: Node> {
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 /// Whether a peer's vote can be from an election: these have terms from 1 to `NUMBER_MAX`.
-fn is_believable<NID>(vote: &Vote<NID>) -> bool {
+fn is_plausible<NID>(vote: &Vote<NID>) -> bool {
     (1..=NUMBER_MAX).contains(&vote.term)
 }
 
@@ -328,7 +328,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             Role::Leader(_) => self.advance_leader_commit(now),
             Role::Follower | Role::PreCandidate(_) => {}
         }
-        self.order_apply();
+        self.schedule_apply();
         self.renew_leadership(now);
         debug_assert!(
             !unawaited || self.commands.len() == ordered,
@@ -360,7 +360,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let votes = |stored: &StoredMembership<NID, N>| {
             stored.membership.is_voter(&self.id()) && stored.membership.knows(&self.config.replica)
         };
-        !self.state.removed && !self.state.set_back && self.state.memberships.iter().any(votes)
+        !self.state.removed && !self.state.quarantined && self.state.memberships.iter().any(votes)
     }
 
     /// Whether this node is the only voter, which is elected without asking anyone.
@@ -395,7 +395,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Remembers whether a membership has ever named this node with its store.
-    fn note_membership(&mut self) {
+    fn update_was_member(&mut self) {
         let me = &self.config.replica;
         if !self.state.was_member {
             self.state.was_member = self.state.memberships.iter().any(|stored| stored.membership.knows(me));

@@ -45,7 +45,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// The promise that may be stated in an answer which does not wait for the vote to be durable: none if
     /// the vote, and the cap saved with it, are not durable yet.
-    pub(super) fn binding_at_once(&self, promised: Duration) -> Duration {
+    pub(super) fn immediate_promise(&self, promised: Duration) -> Duration {
         if self.state.lane.flushed() >= self.state.vote_io { promised } else { Duration::ZERO }
     }
 

@@ -55,7 +55,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Why this node is quarantined; `None` if it is not.
     #[doc(alias = "quarantine")]
     pub fn misfit(&self) -> Option<Misfit> {
-        match self.state.set_back {
+        match self.state.quarantined {
             true => stored_misfit(self.state.promise_cap).or(Some(Misfit::SetBack)),
             false => self.timing.other_store.then_some(Misfit::OtherStore),
         }
@@ -74,8 +74,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// node is quarantined as [`Misfit::Contradicted`], and keeps its log.
     pub fn handle_contradiction(&mut self, now: Timestamp) {
         self.enter("handle_contradiction");
-        if !self.state.set_back {
-            self.note_rival_entries(now);
+        if !self.state.quarantined {
+            self.quarantine_as_contradicted(now);
         }
     }
 
@@ -114,10 +114,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// A node whose own leader is still active only refuses the message. Otherwise one late message from the
     /// leader that has lost its quorum could stop the majority. That leader steps down, and then it and its
     /// followers raise the alarm.
-    pub(super) fn note_second_leader(&mut self, now: Timestamp) {
+    pub(super) fn on_second_leader(&mut self, now: Timestamp) {
         // A quiescent leader's next heartbeat shows whether it still has a quorum.
         self.wake(now);
-        let is_quiescent = self.state.rests && now < self.timing.quiescent_until;
+        let is_quiescent = self.state.quiescent && now < self.timing.quiescent_until;
         let is_led = is_quiescent || self.is_bound(now, None);
         if !is_led && self.is_initialized() {
             self.quarantine_durably(now, vote::CONTRADICTED);
@@ -126,7 +126,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Called when a peer's log ids prove that its history has diverged from this log. This node's entries
     /// may be the only copy of acknowledged writes, even if a restart has made it forget that they are committed.
-    pub(super) fn note_rival_entries(&mut self, now: Timestamp) {
+    pub(super) fn quarantine_as_contradicted(&mut self, now: Timestamp) {
         self.quarantine_durably(now, vote::CONTRADICTED);
     }
 
@@ -148,13 +148,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// From now on, this node is quarantined.
     pub(super) fn quarantine(&mut self, now: Timestamp) {
-        self.state.set_back = true;
+        self.state.quarantined = true;
         self.become_follower(now);
     }
 
     /// Notes whether a leader's message is meant for another store of this node. A node that leads has been elected
     /// with its store, so such a message comes from a duplicate of the cluster. No later one would take it back.
-    pub(super) fn note_addressee(&mut self, sender: &Envelope<NID>) {
+    pub(super) fn check_addressee(&mut self, sender: &Envelope<NID>) {
         self.timing.other_store =
             self.is_initialized() && !self.is_leader() && sender.to != self.config.replica.store_id;
     }

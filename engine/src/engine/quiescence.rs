@@ -89,7 +89,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     #[doc(alias("quiesce", "hibernate"))]
     pub fn allow_rest(&mut self, time: Option<Duration>) {
         self.enter("allow_rest");
-        self.rest.time = time.filter(|time| *time > self.config.election_timeout_max);
+        self.quiescence.time = time.filter(|time| *time > self.config.election_timeout_max);
     }
 
     /// Sets whether a leader asks to quiesce after one idle heartbeat interval, instead of three election
@@ -99,14 +99,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     #[doc(alias("quiesce", "hibernate"))]
     pub fn rest_early(&mut self, early: bool) {
         self.enter("rest_early");
-        self.rest.early = early;
+        self.quiescence.early = early;
     }
 
     /// The promise that heartbeats ask for now. It may ask to quiesce: see [`allow_rest`](Self::allow_rest).
     /// Drivers that have a [`Sender`](crate::Sender) for each follower pass it to them with every heartbeat
     /// that the engine orders.
     pub fn heartbeat_promise(&self) -> Duration {
-        match (self.rest.asked, self.rest.time) {
+        match (self.quiescence.asked, self.quiescence.time) {
             (Some(_), Some(time)) => Promise::Quiesce(time).encode(),
             _ => self.promise_asked(),
         }
@@ -115,7 +115,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Whether this node is a quiescent leader: it sends heartbeats seldom.
     #[doc(alias = "quiescent")]
     pub fn is_resting(&self) -> bool {
-        self.rest.quiescent
+        self.quiescence.quiescent
     }
 
     /// Whether this node is quiescent: nothing happens here before the next deadline, unless a message comes.
@@ -127,9 +127,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     #[doc(alias = "quiescent")]
     pub fn is_at_rest(&self) -> bool {
         match &self.state.role {
-            Role::Leader(_) => self.rest.quiescent && self.has_nothing_to_do(),
+            Role::Leader(_) => self.quiescence.quiescent && self.is_idle(),
             Role::Follower => {
-                self.state.rests || (self.timing.heard.is_none() && self.next_deadline().is_none())
+                self.state.quiescent || (self.timing.heard.is_none() && self.next_deadline().is_none())
             }
             Role::PreCandidate(_) | Role::Candidate(_) => false,
         }
@@ -140,7 +140,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// whether it was quiescent.
     pub fn doubt_leader(&mut self, now: Timestamp) -> bool {
         self.enter("doubt_leader");
-        let was_quiescent = std::mem::take(&mut self.state.rests);
+        let was_quiescent = std::mem::take(&mut self.state.quiescent);
         if was_quiescent {
             self.timing.election = None;
             self.settle_election_deadline(now);
@@ -167,7 +167,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             Promise::Quiesce(time) if settled => time.min(LONGEST),
             _ => return Promise::Plain(promised),
         };
-        self.state.rests = true;
+        self.state.quiescent = true;
         self.timing.quiescent_until = now + time;
         if self.is_voter() {
             self.timing.arm_first_election(&self.config, now + time);
@@ -178,30 +178,30 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Whether this node refuses its vote because it is quiescent under another leader. That leader's own
     /// node may campaign: it does so after a restart.
     pub(super) fn refuses_while_quiescent(&mut self, now: Timestamp, request: &VoteRequest<NID>) -> bool {
-        self.state.rests &= now < self.timing.quiescent_until;
+        self.state.quiescent &= now < self.timing.quiescent_until;
         let ordered = request.deposes == Some(self.state.vote);
-        self.state.rests && request.from.node_id != self.state.vote.node_id && !ordered
+        self.state.quiescent && request.from.node_id != self.state.vote.node_id && !ordered
     }
 
     /// A caller uses this leader. Its idle time begins again now, because the work may be done before the
     /// next heartbeat looks for it. A quiescent leader wakes only if there is something to send: see
     /// `quiesce_or_wake`.
-    pub(super) fn note_use(&mut self) {
-        self.rest.used = true;
-        if self.rest.asked.is_some() {
+    pub(super) fn record_use(&mut self) {
+        self.quiescence.used = true;
+        if self.quiescence.asked.is_some() {
             // Only a message wakes a quiescent follower.
             self.timing.leader.spare_followers.include_next_time();
         }
-        if !self.rest.quiescent {
-            self.rest.interrupt();
+        if !self.quiescence.quiescent {
+            self.quiescence.interrupt();
         }
     }
 
     /// Begins a leadership that is not quiescent.
     pub(super) fn begin_awake(&mut self, now: Timestamp) {
-        self.rest = Quiescence {
-            time: self.rest.time,
-            early: self.rest.early,
+        self.quiescence = Quiescence {
+            time: self.quiescence.time,
+            early: self.quiescence.early,
             awake_since: now,
             ..Quiescence::default()
         };
@@ -216,18 +216,18 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// leader has become idle, and can ask to quiesce: after a start, a node has thousands of such groups, and
     /// they take more memory while they are awake.
     pub(super) fn quiesce_or_wake(&mut self, now: Timestamp) {
-        if self.rest.quiescent {
-            if !self.has_nothing_to_do() {
+        if self.quiescence.quiescent {
+            if !self.is_idle() {
                 self.wake(now);
-                if self.rest.early && self.state.committed < self.state.log.last() {
+                if self.quiescence.early && self.state.committed < self.state.log.last() {
                     // The new entries wake the followers.
                     self.timing.leader.heartbeat = Some(now + self.config.heartbeat_interval);
                 }
             }
-        } else if self.rest.time.is_some()
-            && !self.rest.used
-            && self.rest.asked.is_none()
-            && self.has_nothing_to_do()
+        } else if self.quiescence.time.is_some()
+            && !self.quiescence.used
+            && self.quiescence.asked.is_none()
+            && self.is_idle()
         {
             self.timing.leader.heartbeat = Some(now);
         }
@@ -235,10 +235,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Wakes this leader if it is quiescent.
     pub(super) fn wake(&mut self, now: Timestamp) {
-        if self.rest.quiescent {
-            let used = self.rest.used;
+        if self.quiescence.quiescent {
+            let used = self.quiescence.used;
             self.begin_awake(now);
-            self.rest.used = used;
+            self.quiescence.used = used;
             self.timing.leader.heartbeat = Some(now);
         }
     }
@@ -246,42 +246,42 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when a heartbeat is due. If the leader was quiescent until now, its followers are asked again, and
     /// what they answered before is too old to count against this leader.
     pub(super) fn quiescence_is_over(&mut self, now: Timestamp) {
-        if std::mem::take(&mut self.rest.quiescent) {
-            (self.rest.awake_since, self.rest.asked) = (now, None);
+        if std::mem::take(&mut self.quiescence.quiescent) {
+            (self.quiescence.awake_since, self.quiescence.asked) = (now, None);
         }
     }
 
     /// Called before each regular heartbeat: decides whether it asks to quiesce. `position` is the one that it
     /// will carry.
     pub(super) fn ask_to_quiesce_if_idle(&mut self, now: Timestamp, position: u64) {
-        if self.rest.time.is_none() {
+        if self.quiescence.time.is_none() {
             return;
         }
-        if !self.has_nothing_to_do() {
-            return self.rest.interrupt();
+        if !self.is_idle() {
+            return self.quiescence.interrupt();
         }
-        let since = *self.rest.idle_since.get_or_insert(now);
-        let idle = match (self.rest.used, self.rest.early) {
+        let since = *self.quiescence.idle_since.get_or_insert(now);
+        let idle = match (self.quiescence.used, self.quiescence.early) {
             (false, _) => Duration::ZERO,
             (true, true) => self.config.heartbeat_interval,
             (true, false) => self.config.election_timeout_max * IDLE_TIMEOUTS,
         };
-        if self.rest.asked.is_none() && now.since(since) >= idle {
-            self.rest.asked = Some(position);
-            self.rest.agreed.clear();
+        if self.quiescence.asked.is_none() && now.since(since) >= idle {
+            self.quiescence.asked = Some(position);
+            self.quiescence.agreed.clear();
         }
     }
 
     /// Notes whether a follower agrees to quiesce, and quiesces if enough of them do.
-    pub(super) fn note_quiescent_follower(&mut self, now: Timestamp, from: NID, promised: Option<Promised>) {
-        let (Some(asked), Some(time)) = (self.rest.asked, self.rest.time) else { return };
+    pub(super) fn record_quiescence_reply(&mut self, now: Timestamp, from: NID, promised: Option<Promised>) {
+        let (Some(asked), Some(time)) = (self.quiescence.asked, self.quiescence.time) else { return };
         let agrees = |promised: Promised| matches!(Promise::decode(promised.within), Promise::Quiesce(_));
         if !promised.is_some_and(|promised| promised.position >= asked && agrees(promised)) {
             return;
         }
-        self.rest.agreed.insert(from);
-        if !self.rest.quiescent && self.has_nothing_to_do() && self.enough_are_quiescent() {
-            (self.rest.quiescent, self.rest.used) = (true, false);
+        self.quiescence.agreed.insert(from);
+        if !self.quiescence.quiescent && self.is_idle() && self.enough_are_quiescent() {
+            (self.quiescence.quiescent, self.quiescence.used) = (true, false);
             self.timing.leader.heartbeat = Some(now + time / 2);
         }
     }
@@ -290,7 +290,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// back, and is answered.
     fn enough_are_quiescent(&self) -> bool {
         let Role::Leader(leader) = &self.state.role else { return false };
-        let agreed = &self.rest.agreed;
+        let agreed = &self.quiescence.agreed;
         let others = leader.followers.iter().all(|(id, follower)| !follower.reachable || agreed.contains(id));
         let (me, voters) = (self.id(), self.membership().membership.voters());
         others && quorum::vote_result(voters, |id| Some(*id == me || agreed.contains(id))) == VoteResult::Won
@@ -298,7 +298,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Whether this leader has nothing to do: nothing waits, nothing is under way, and every follower that
     /// answers has the whole log.
-    fn has_nothing_to_do(&self) -> bool {
+    fn is_idle(&self) -> bool {
         let state = &self.state;
         let Role::Leader(leader) = &state.role else { return false };
         let last = state.log.last();

@@ -17,7 +17,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// leader does not know what is committed.
     pub fn read_index(&mut self, now: Timestamp, tokens: Vec<u64>) {
         self.enter("read_index");
-        self.note_use();
+        self.record_use();
         if !matches!(self.state.role, Role::Leader(_)) {
             let leader = self.leader();
             return self.refuse_read(Readers::Here(tokens), ReadRefused::NotLeader { leader });
@@ -39,7 +39,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.enter("handle_read_index");
         let refused = if !matches!(self.state.role, Role::Leader(_)) {
             Some(ReadRefused::NotLeader { leader: self.leader() })
-        } else if self.places_for_reads() == 0 {
+        } else if self.free_read_slots() == 0 {
             Some(ReadRefused::Overloaded)
         } else {
             None
@@ -66,7 +66,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// How many more reads may wait.
-    fn places_for_reads(&self) -> usize {
+    fn free_read_slots(&self) -> usize {
         let unconfirmed = match &self.state.role {
             Role::Leader(leader) => leader.reads.iter().map(|read| read.readers.count()).sum(),
             _ => 0,
@@ -77,7 +77,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Refuses the reads for which there is no place, and returns the others.
     fn admit_reads(&mut self, mut tokens: Vec<u64>) -> Vec<u64> {
-        let places = self.places_for_reads().min(tokens.len());
+        let places = self.free_read_slots().min(tokens.len());
         self.refuse_read(Readers::Here(tokens.split_off(places)), ReadRefused::Overloaded);
         tokens
     }

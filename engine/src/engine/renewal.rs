@@ -15,7 +15,7 @@ use crate::{Node, NodeId, Timestamp, Vote};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// A follower has answered this leader with a vote that is greater than the leader's.
-    pub(super) fn hear_of_greater_vote(&mut self, now: Timestamp, greater: Vote<NID>) {
+    pub(super) fn on_greater_vote(&mut self, now: Timestamp, greater: Vote<NID>) {
         self.state.seen_term = self.state.seen_term.max(greater.term);
         if greater.committed {
             // Another node leads.

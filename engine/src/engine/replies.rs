@@ -62,7 +62,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     fn send_reply(&mut self, waiting: WaitingReply<NID>, end: WaitEnd) {
         let WaitingReply { token, kind, .. } = waiting;
         // The node may have learned since the request that it is quarantined.
-        let holds = end == WaitEnd::Durable && !self.state.set_back;
+        let holds = end == WaitEnd::Durable && !self.state.quarantined;
         match kind {
             WaitingKind::Vote => {
                 let answer = if holds { VoteAnswer::Granted } else { VoteAnswer::Refused };

@@ -11,7 +11,7 @@ use super::state::Role;
 use crate::{Node, NodeId, Timestamp};
 
 /// A disk counts as sound again when it has not been slow for so many of the longest election timeouts.
-const SOUND_AFTER: u32 = 30;
+const HEALTHY_AFTER_TIMEOUTS: u32 = 30;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Whether a quorum without this leader had entries at the last heartbeat that its own disk had not. Then the next
@@ -21,23 +21,24 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// How long a write may take on a sound disk.
-    fn disk_patience(&self) -> Duration {
+    fn slow_disk_timeout(&self) -> Duration {
         self.config.election_timeout_min.saturating_mul(2)
     }
 
-    fn note_slow_disk(&mut self, now: Timestamp) {
-        self.timing.slow_disk_until = now + self.config.election_timeout_max.saturating_mul(SOUND_AFTER);
+    fn mark_disk_slow(&mut self, now: Timestamp) {
+        self.timing.slow_disk_until =
+            now + self.config.election_timeout_max.saturating_mul(HEALTHY_AFTER_TIMEOUTS);
     }
 
     /// Called on every node when the watchdog was updated.
-    pub(super) fn judge_disk(&mut self, now: Timestamp) {
-        if self.timing.flush_watch.stands_for(now, self.disk_patience()) {
-            self.note_slow_disk(now);
+    pub(super) fn check_disk(&mut self, now: Timestamp) {
+        if self.timing.flush_watch.is_stalled_for(now, self.slow_disk_timeout()) {
+            self.mark_disk_slow(now);
         }
     }
 
     /// Called when a heartbeat is due.
-    pub(super) fn give_way_if_behind(&mut self, now: Timestamp) {
+    pub(super) fn transfer_if_disk_lags(&mut self, now: Timestamp) {
         let Role::Leader(leader) = &self.state.role else { return };
         let (own, others) = (self.state.lane.durable(), self.end_on_quorum(leader, 0).unwrap_or(0));
         let is_transferring = leader.transfer.is_some();
@@ -48,10 +49,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         let (_, since) = *behind.get_or_insert((others, now));
-        if now.since(since) >= self.disk_patience()
+        if now.since(since) >= self.slow_disk_timeout()
             && let Some(to) = self.transfer_target(None)
         {
-            self.note_slow_disk(now);
+            self.mark_disk_slow(now);
             self.begin_transfer(now, None, to);
         }
     }

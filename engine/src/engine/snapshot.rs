@@ -17,7 +17,7 @@ fn precedes<NID: NodeId>(earlier: &LogId<NID>, later: &LogId<NID>) -> bool {
 }
 
 /// Whether this can be the description of a snapshot that ends with `last`.
-fn is_sound<NID: NodeId, N: Node>(meta: &SnapshotMeta<NID, N>, last: &LogId<NID>) -> bool {
+fn is_valid_meta<NID: NodeId, N: Node>(meta: &SnapshotMeta<NID, N>, last: &LogId<NID>) -> bool {
     meta.members().validate().is_ok()
         && meta.membership.log_id.is_some_and(|stated| precedes(&stated, last))
         && last.index <= NUMBER_MAX
@@ -29,7 +29,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// one. Returns whether it was ordered.
     pub fn trigger_snapshot(&mut self) -> bool {
         self.enter("trigger_snapshot");
-        self.order_snapshot()
+        self.schedule_snapshot()
     }
 
     /// Orders a snapshot although nothing was applied since the last one, because that one is damaged.
@@ -60,7 +60,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.keeps_for_transfers = keeps;
     }
 
-    fn order_snapshot(&mut self) -> bool {
+    fn schedule_snapshot(&mut self) -> bool {
         self.state.applied > self.state.snapshot && self.build_snapshot()
     }
 
@@ -85,7 +85,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.state.snapshot = self.state.snapshot.max(last_log_id);
         self.arm_snapshot(now);
-        self.purge_damage();
+        self.purge_corrupt_entry();
         self.consider_purge(now);
     }
 
@@ -101,7 +101,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 .snapshot_every_bytes
                 .is_some_and(|every| self.sizes.reaches(begun..end, every.max(1)))
         {
-            self.order_snapshot();
+            self.schedule_snapshot();
         }
     }
 
@@ -120,7 +120,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         self.timing.snapshot = None;
-        if !self.order_snapshot() {
+        if !self.schedule_snapshot() {
             // A snapshot is being built or installed. Entries that it does not cover get a new deadline.
             self.arm_snapshot(now);
         }
@@ -185,7 +185,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub(super) fn purge(&mut self, upto: LogId<NID>) {
         self.state.log.purge(upto);
         self.sizes.purge(upto.index + 1);
-        self.forget_damage_outside(upto.index + 1, u64::MAX);
+        self.forget_corruption_outside(upto.index + 1, u64::MAX);
         let io = self.state.lane.submit(self.state.log.last().next_index());
         self.push(Command::PurgeLog { io, upto });
     }
@@ -202,9 +202,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let Some(last) = header.meta.last_log_id else {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         };
-        let sound = is_sound(&header.meta, &last) && last.leader_id <= header.vote.leader_id();
+        let sound = is_valid_meta(&header.meta, &last) && last.leader_id <= header.vote.leader_id();
         let sender = Envelope { from: header.from, admitted: header.admitted, to: header.to };
-        if !sound || !self.listens_to(&sender) {
+        if !sound || !self.accepts_envelope(&sender) {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }
         if !self.accept_leader(now, &sender, header.vote) {
@@ -220,7 +220,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.send_snapshot_reply(token, position, AppendResult::Busy);
         }
         if self.conflicts_with_lineage(&header.meta) {
-            self.note_rival_entries(now);
+            self.quarantine_as_contradicted(now);
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }
         if self.is_of_another_history(&last) {
@@ -232,7 +232,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }
         // The others may have purged the entry that this node lacks.
-        let replaces_damage = self.is_mended_by(&last);
+        let replaces_damage = self.is_repaired_by(&last);
         if last.index < self.state.committed.next_index() && !replaces_damage {
             if last.index < self.state.lane.durable() {
                 let kind = WaitingKind::Snapshot { position, matched: last };
@@ -273,13 +273,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// contradicts committed entries.
     pub fn handle_fetched_snapshot(&mut self, now: Timestamp, token: u64, meta: SnapshotMeta<NID, N>) {
         self.enter("handle_fetched_snapshot");
-        let replaces_damage = |last: LogId<NID>| is_sound(&meta, &last) && self.is_mended_by(&last);
-        let is_free = !self.is_leader() && !self.state.set_back && self.state.installing.is_none();
+        let replaces_damage = |last: LogId<NID>| is_valid_meta(&meta, &last) && self.is_repaired_by(&last);
+        let is_free = !self.is_leader() && !self.state.quarantined && self.state.installing.is_none();
         if !is_free || !meta.last_log_id.is_some_and(replaces_damage) || self.contradicts_commit(&meta) {
             return self.send_snapshot_reply(token, 0, AppendResult::Refused);
         }
         if self.conflicts_with_lineage(&meta) {
-            self.note_rival_entries(now);
+            self.quarantine_as_contradicted(now);
             return self.send_snapshot_reply(token, 0, AppendResult::Refused);
         }
         // A campaign that began before the damage was found must not succeed while the log is replaced.
@@ -331,8 +331,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let last = meta.last_log_id.expect("a snapshot without a last entry was refused");
         if !installed {
             self.send_snapshot_reply(token, position, AppendResult::Refused);
-            self.purge_damage();
-            return self.order_apply();
+            self.purge_corrupt_entry();
+            return self.schedule_apply();
         }
         self.state.snapshot = self.state.snapshot.max(Some(last));
         self.keep_lineage(&meta);
@@ -357,7 +357,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         } else {
             self.send_snapshot_reply(token, position, AppendResult::HigherVote);
         }
-        self.order_apply();
+        self.schedule_apply();
     }
 
     /// Orders the whole log to be dropped, because it does not have `last`, the last entry of a snapshot.
@@ -367,7 +367,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             self.state.log.truncate(begin);
             self.sizes.truncate(begin);
             self.state.lane.truncate(begin);
-            self.forget_damage_outside(0, begin);
+            self.forget_corruption_outside(0, begin);
             let io = self.state.lane.submit(begin);
             self.push(Command::TruncateLog { io, since: begin });
         }
@@ -388,6 +388,6 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 .filter(|later| later.log_id > covered && later.log_id <= held),
         );
         self.state.memberships = memberships;
-        self.note_membership();
+        self.update_was_member();
     }
 }

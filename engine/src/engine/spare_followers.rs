@@ -29,7 +29,7 @@ pub(crate) struct SpareFollowers<NID> {
     needed: SmallVec<[NID; 2]>,
     /// When all followers were last told the end of the log. `None` if they must be told at the next
     /// opportunity.
-    told_at: Option<Timestamp>,
+    broadcast_at: Option<Timestamp>,
     /// The size of the proposals since then.
     bytes: u64,
     /// If the spare followers lack entries: when they get them at the latest.
@@ -40,7 +40,7 @@ pub(crate) struct SpareFollowers<NID> {
 
 impl<NID> Default for SpareFollowers<NID> {
     fn default() -> Self {
-        Self { needed: SmallVec::new(), told_at: None, bytes: 0, due: None, due_uncommitted: None }
+        Self { needed: SmallVec::new(), broadcast_at: None, bytes: 0, due: None, due_uncommitted: None }
     }
 }
 
@@ -50,13 +50,13 @@ impl<NID> SpareFollowers<NID> {
         Timestamp::earliest([self.due, self.due_uncommitted])
     }
 
-    pub(super) fn note_proposal(&mut self, bytes: u64) {
+    pub(super) fn record_proposal(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
     /// The next entries go to all followers.
     pub(super) fn include_next_time(&mut self) {
-        self.told_at = None;
+        self.broadcast_at = None;
     }
 
     /// No follower is spare until the next commit, and what they lack is due now.
@@ -79,12 +79,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.enter("replicates_to_all");
         let spare = &mut self.timing.leader.spare_followers;
         let may_wait = !spare.needed.is_empty() && spare.bytes < FULL_APPEND_BYTES;
-        let Some(told_at) = spare.told_at.filter(|told_at| may_wait && now.since(*told_at) < lag / 2) else {
-            (spare.told_at, spare.bytes) = (Some(now), 0);
+        let Some(broadcast_at) =
+            spare.broadcast_at.filter(|broadcast_at| may_wait && now.since(*broadcast_at) < lag / 2)
+        else {
+            (spare.broadcast_at, spare.bytes) = (Some(now), 0);
             (spare.due, spare.due_uncommitted) = (None, None);
             return true;
         };
-        spare.due.get_or_insert(told_at + lag);
+        spare.due.get_or_insert(broadcast_at + lag);
         spare.due_uncommitted.get_or_insert(now + LONGEST_WAIT);
         false
     }
@@ -133,7 +135,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let spare = &mut self.timing.leader.spare_followers;
         let is_due = spare.deadline().is_some_and(|deadline| deadline <= now);
         if let Some(last) = self.state.log.last().filter(|_| is_due) {
-            (spare.told_at, spare.due, spare.due_uncommitted) = (None, None, None);
+            (spare.broadcast_at, spare.due, spare.due_uncommitted) = (None, None, None);
             self.push(Command::ReplicateInputEntries { last });
         }
     }

@@ -29,7 +29,7 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     /// this node neither grants votes nor campaigns. `Timing` has the time at which it ends.
     pub(crate) promised: bool,
     /// Whether this follower is quiescent: see `quiescence.rs`. `Timing` has the time at which this ends.
-    pub(crate) rests: bool,
+    pub(crate) quiescent: bool,
     /// The greatest term that this node has seen, or expects of a candidate that is behind. Its next campaign
     /// uses a greater one.
     pub(crate) seen_term: u64,
@@ -40,14 +40,14 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     /// The voters that have answered, since a leader last sent a message, that they never admitted this node.
     pub(crate) forgotten_by: Box<[NID]>,
     /// This store is not what the cluster counts on, so the node is quarantined: see `Misfit`.
-    pub(crate) set_back: bool,
+    pub(crate) quarantined: bool,
     /// Whether any membership that this node has known since its start names it, with its store.
     pub(crate) was_member: bool,
     pub(crate) log: LogIds<NID>,
     pub(crate) lane: LogLane,
-    /// The first entry whose stored copy is known to be damaged: see `damage.rs`.
-    pub(crate) damaged: Option<u64>,
-    /// Whether the state machine has lost its state: see `damage.rs`.
+    /// The first entry whose stored copy is known to be first_corrupt: see `corruption.rs`.
+    pub(crate) first_corrupt: Option<u64>,
+    /// Whether the state machine has lost its state: see `corruption.rs`.
     pub(crate) state_lost: bool,
     /// While it is lost: the members that are known to have one.
     pub(crate) state_holders: Box<[NID]>,
@@ -159,7 +159,7 @@ pub(crate) struct Transfer<NID> {
     /// priority.
     pub(crate) token: Option<u64>,
     /// Whether the leader has told the target to campaign. It does so when the target has the whole log.
-    pub(crate) told: bool,
+    pub(crate) timeout_now_sent: bool,
 }
 
 /// What the leader needs to know of a follower for its decisions. The follower's `Progress` belongs to its

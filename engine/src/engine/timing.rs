@@ -77,7 +77,7 @@ impl<NID: NodeId> Timing<NID> {
     /// campaign first, and so keep a node with a low priority from ever being elected. A slow disk is below every priority.
     pub(crate) fn arm_first_election(&mut self, config: &EngineConfig<NID>, now: Timestamp) {
         let delay =
-            if now < self.slow_disk_until { config.greatest_reluctance() } else { config.reluctance() };
+            if now < self.slow_disk_until { config.max_campaign_delay() } else { config.campaign_delay() };
         self.arm_election(config, now + delay);
     }
 }

@@ -55,10 +55,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Begins a transfer. None may be under way.
     pub(super) fn begin_transfer(&mut self, now: Timestamp, token: Option<u64>, to: NID) {
         let Role::Leader(leader) = &mut self.state.role else { return };
-        leader.transfer = Some(Transfer { to, token, told: false });
+        leader.transfer = Some(Transfer { to, token, timeout_now_sent: false });
         self.timing.leader.transfer = Some(now + self.config.election_timeout_min);
         self.timing.leader.spare_followers.include_now(now);
-        self.tell_target();
+        self.send_timeout_now_if_ready();
     }
 
     /// The voter that was asked for, or the one that has most of the log, if possible one that is not
@@ -77,10 +77,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Tells the target to campaign, once, when it has the whole log.
-    pub(super) fn tell_target(&mut self) {
+    pub(super) fn send_timeout_now_if_ready(&mut self) {
         let last_log_id = self.state.log.last();
         let Role::Leader(leader) = &mut self.state.role else { return };
-        let Some(transfer) = leader.transfer.as_mut().filter(|transfer| !transfer.told) else { return };
+        let Some(transfer) = leader.transfer.as_mut().filter(|transfer| !transfer.timeout_now_sent) else {
+            return;
+        };
         let to = transfer.to;
         if leader.followers.get(&to).is_none_or(|follower| follower.matched != last_log_id) {
             return;
@@ -89,7 +91,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         // A target that was removed meanwhile is not told. Then the transfer ends at its deadline.
         let Some(member) = membership.and_then(|membership| membership.nodes().get(&to)) else { return };
         let node = member.node.clone();
-        transfer.told = true;
+        transfer.timeout_now_sent = true;
         leader.released = true;
         let request = TimeoutNowRequest {
             from: self.config.replica,

@@ -59,7 +59,7 @@ impl Watch {
     }
 
     /// Whether it has made no progress for `time`, although work is waiting.
-    pub(super) fn stands_for(&self, now: Timestamp, time: Duration) -> bool {
+    pub(super) fn is_stalled_for(&self, now: Timestamp, time: Duration) -> bool {
         self.since.is_some_and(|since| now.since(since) >= time)
     }
 }
@@ -96,7 +96,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// timeout. Perhaps no other node has the entry: then it can neither be repaired nor committed, and only
     /// another leader can go on.
     pub(super) fn stalled(&self, now: Timestamp) -> Option<Stall> {
-        let stands = |watch: &Watch, limit| watch.stands_for(now, limit);
+        let stands = |watch: &Watch, limit| watch.is_stalled_for(now, limit);
         let lacks_uncommitted =
             self.lacking().is_some_and(|index| index >= self.state.committed.next_index());
         if lacks_uncommitted && stands(&self.timing.leader.commit_watch, self.config.election_timeout_max) {
@@ -120,13 +120,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if let Some(follower) = leader.followers.get_mut(&target).filter(|known| known.session == session) {
             follower.after_snapshot = self.state.keeps_for_transfers;
             self.timing.leader.transferred_at.insert(target, now);
-            self.note_follower_progress(now, target);
+            self.record_follower_progress(now, target);
         }
     }
 
     /// A follower has received more of the log or of a snapshot. If it is a voter, this counts as progress of
     /// commit.
-    pub(super) fn note_follower_progress(&mut self, now: Timestamp, id: NID) {
+    pub(super) fn record_follower_progress(&mut self, now: Timestamp, id: NID) {
         if self.membership().membership.is_voter(&id)
             && let Some(since) = &mut self.timing.leader.commit_watch.since
         {
@@ -147,6 +147,6 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 state.log.last().next_index(),
             );
         }
-        self.judge_disk(now);
+        self.check_disk(now);
     }
 }

@@ -57,7 +57,7 @@ impl<NID: NodeId> Sender<NID> {
         self.timing.heartbeat_pause.clear();
         self.on_reached(now);
         let own = self.config.leadership.vote;
-        if self.state.report.see_vote(own, reply.vote) && reply.accepted {
+        if self.state.report.observe_vote(own, reply.vote) && reply.accepted {
             self.confirm(position, reply.position, reply.promised);
             if self.state.appends.is_empty() {
                 // The follower answers again, so its appends need not wait for the whole pause.
@@ -72,7 +72,7 @@ impl<NID: NodeId> Sender<NID> {
         self.state.heartbeats.clear();
         self.timing.heartbeats.clear();
         self.state.leader.heartbeat = true;
-        self.state.told = None;
+        self.state.commit_sent = None;
         self.state.report.reachable = false;
         self.timing.heartbeat_pause.fail(now, &mut self.timing.rng);
     }
@@ -96,7 +96,7 @@ impl<NID: NodeId> Sender<NID> {
         self.timing.last_append_reply = now;
         self.on_reached(now);
         // Under another vote than this leader's, an answer says nothing about this leader's log.
-        let ours = self.state.report.see_vote(self.config.leadership.vote, reply.vote);
+        let ours = self.state.report.observe_vote(self.config.leadership.vote, reply.vote);
         let result = if ours { reply.result } else { AppendResult::HigherVote };
         if !matches!(result, AppendResult::HigherVote | AppendResult::Refused) {
             self.confirm(position, reply.position, reply.promised);
@@ -156,7 +156,7 @@ impl<NID: NodeId> Sender<NID> {
         }
         let SnapshotStep::Sent { last, position } = self.state.snapshot else { return Ok(false) };
         self.on_reached(now);
-        let ours = self.state.report.see_vote(self.config.leadership.vote, reply.vote);
+        let ours = self.state.report.observe_vote(self.config.leadership.vote, reply.vote);
         let answers = !matches!(reply.result, AppendResult::HigherVote | AppendResult::Refused);
         if ours && answers {
             self.confirm(position, reply.position, Duration::ZERO);

@@ -138,7 +138,7 @@ struct SenderState<NID> {
     snapshot: SnapshotStep<NID>,
     /// The greatest committed entry that a message has told the follower of. `None` if that was a heartbeat
     /// that may be lost. Lost appends do not matter: the probe after them states the commit again.
-    told: Option<LogId<NID>>,
+    commit_sent: Option<LogId<NID>>,
     /// The greatest position that any message carried.
     position_sent: u64,
     report: ReplicationReport<NID>,
@@ -210,7 +210,7 @@ impl<NID: NodeId> Sender<NID> {
                 reading: None,
                 probe_limit: None,
                 snapshot: SnapshotStep::None,
-                told: None,
+                commit_sent: None,
                 position_sent: 0,
                 report: ReplicationReport::empty(config.session, config.target),
             },
@@ -231,7 +231,7 @@ impl<NID: NodeId> Sender<NID> {
     pub fn resume(config: SenderConfig<NID>) -> Self {
         let mut sender = Self::new(config);
         sender.state.progress = Progress::resume_at(config.last, config.windows);
-        sender.state.told = config.last;
+        sender.state.commit_sent = config.last;
         sender
     }
 
@@ -331,7 +331,7 @@ impl<NID: NodeId> Sender<NID> {
     }
 
     /// What a heartbeat states as committed: only entries that the follower is known to have.
-    fn committed_there(&self) -> Option<LogId<NID>> {
+    fn committed_on_follower(&self) -> Option<LogId<NID>> {
         lesser_index(self.state.progress.matched(), self.state.leader.committed)
     }
 
@@ -343,7 +343,7 @@ impl<NID: NodeId> Sender<NID> {
             || (state.progress.state() == ProgressState::Replicate
                 && state.appends.is_empty()
                 && state.reading.is_none()
-                && self.committed_there().next_index() > state.told.next_index())
+                && self.committed_on_follower().next_index() > state.commit_sent.next_index())
     }
 
     /// A heartbeat waits while a pause lasts, while too many are unanswered, and for a short time after the
@@ -361,13 +361,13 @@ impl<NID: NodeId> Sender<NID> {
     }
 
     fn heartbeat(&mut self, now: Timestamp) -> HeartbeatRequest<NID> {
-        let committed = self.committed_there();
+        let committed = self.committed_on_follower();
         let state = &mut self.state;
         let LeaderNews { position, state_hash, promise, .. } = state.leader;
         state.leader.heartbeat = false;
         state.heartbeats.push_back(position);
         state.position_sent = position;
-        state.told = greater_index(state.told, committed);
+        state.commit_sent = greater_index(state.commit_sent, committed);
         self.timing.heartbeats.push_back(now);
         let leadership = Leadership { promise, ..self.config.leadership };
         leadership.heartbeat(self.config.target.store_id, committed, position, state_hash)
@@ -392,7 +392,7 @@ impl<NID: NodeId> Sender<NID> {
         state.progress.sent(prev, last, bytes);
         state.appends.push_back(position);
         state.position_sent = position;
-        state.told = greater_index(state.told, lesser_index(last, committed));
+        state.commit_sent = greater_index(state.commit_sent, lesser_index(last, committed));
         self.timing.appends.push_back(Sent { at: now, may_take });
         self.config.leadership.append_header(self.config.target.store_id, prev, committed, position)
     }

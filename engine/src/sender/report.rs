@@ -65,14 +65,14 @@ impl<NID: NodeId> ReplicationReport<NID> {
     #[must_use]
     pub fn answered(self, own: Vote<NID>, vote: Vote<NID>, position: u64, promised: Duration) -> Self {
         let mut answered = self;
-        if answered.see_vote(own, vote) {
+        if answered.observe_vote(own, vote) {
             answered.confirm(position, promised);
         }
         answered
     }
 
     /// Whether an answer was given under the leader's vote `own`. A greater vote is reported.
-    pub(super) fn see_vote(&mut self, own: Vote<NID>, vote: Vote<NID>) -> bool {
+    pub(super) fn observe_vote(&mut self, own: Vote<NID>, vote: Vote<NID>) -> bool {
         if vote > own {
             self.higher_vote = greater_vote(self.higher_vote, Some(vote));
         }

@@ -29,8 +29,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub fn handle_damage(&mut self, now: Timestamp, first: Option<u64>) {
         self.enter("handle_damage");
         let there = self.state.log.purged().next_index()..self.state.log.last().next_index();
-        self.state.damaged = first.filter(|index| there.contains(index));
-        self.purge_damage();
+        self.state.first_corrupt = first.filter(|index| there.contains(index));
+        self.purge_corrupt_entry();
         self.advance_leader_commit(now);
     }
 
@@ -70,15 +70,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Whether a snapshot up to `last` has something that this node lacks, although it may be committed here.
-    pub(super) fn is_mended_by(&self, last: &LogId<NID>) -> bool {
+    pub(super) fn is_repaired_by(&self, last: &LogId<NID>) -> bool {
         self.lacking().is_some_and(|first| first <= last.index)
             || (self.state.state_lost && self.state.applied.next_index() <= last.index + 1)
     }
 
     /// Purges the log up to the first damaged entry, if the durable snapshot covers it.
-    pub(super) fn purge_damage(&mut self) {
+    pub(super) fn purge_corrupt_entry(&mut self) {
         let covered = self.state.snapshot.min(self.state.applied).next_index();
-        if let Some(index) = self.state.damaged.filter(|index| *index < covered)
+        if let Some(index) = self.state.first_corrupt.filter(|index| *index < covered)
             && self.state.installing.is_none()
             && let Some(damaged) = self.state.log.get(index)
         {
@@ -88,17 +88,17 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// The first entry whose stored copy is known to be damaged.
     pub fn damaged(&self) -> Option<u64> {
-        self.state.damaged
+        self.state.first_corrupt
     }
 
     /// The log ends before `end` or begins with `begin` now: damage elsewhere does not matter any more.
-    pub(super) fn forget_damage_outside(&mut self, begin: u64, end: u64) {
-        self.state.damaged = self.state.damaged.filter(|index| (begin..end).contains(index));
+    pub(super) fn forget_corruption_outside(&mut self, begin: u64, end: u64) {
+        self.state.first_corrupt = self.state.first_corrupt.filter(|index| (begin..end).contains(index));
     }
 
     /// The first damaged entry that is not applied.
     pub(super) fn lacking(&self) -> Option<u64> {
-        self.state.damaged.filter(|index| *index >= self.state.applied.next_index())
+        self.state.first_corrupt.filter(|index| *index >= self.state.applied.next_index())
     }
 
     /// The first entry that this node does not acknowledge, although it is in its log.
