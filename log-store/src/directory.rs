@@ -9,12 +9,12 @@ use openraft_adapters::system::data_dir::inherit_owner;
 use openraft_adapters::system::fs::{self, File, LockKind, Open, sync_dir};
 use openraft_adapters::system::scaled;
 
-use crate::disk::{Disk, EVIDENCE, SegmentFile};
+use crate::disk::{Disk, HIGH_WATER_FILES, SegmentFile};
 use crate::error::OpenError;
 use crate::open_files::{LazyFile, OpenFiles};
 use crate::system::{
-    cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, room, sync_path,
-    unreadable,
+    cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, free_space,
+    sync_path, unreadable,
 };
 
 const LOCK_FILE: &str = "lock";
@@ -72,8 +72,8 @@ impl Directory {
 
     /// Wraps the newly opened `file`. The evidence files are written in every round, so they always stay open.
     fn wrap(&self, id: u64, len: u64, file: File) -> Arc<dyn SegmentFile> {
-        let files = if EVIDENCE.contains(&id) { Arc::default() } else { self.segments.clone() };
-        Arc::new(DirectoryFile { id, len, file: files.add(id, file, self.path(id), self.how()) })
+        let files = if HIGH_WATER_FILES.contains(&id) { Arc::default() } else { self.segments.clone() };
+        Arc::new(DirectoryFile { id, len, file: files.add(id, file, self.path(id), self.mode()) })
     }
 
     fn create_file(&self, path: &Path, bytes: u64, is_awaited: &dyn Fn() -> bool) -> io::Result<File> {
@@ -88,12 +88,12 @@ impl Directory {
         Ok(file)
     }
 
-    fn how(&self) -> Open {
+    fn mode(&self) -> Open {
         if self.is_read_only { Open::Read } else { Open::Existing }
     }
 
     fn path(&self, id: u64) -> PathBuf {
-        self.dir.join(match EVIDENCE.iter().position(|evidence| *evidence == id) {
+        self.dir.join(match HIGH_WATER_FILES.iter().position(|high_water_mark| *high_water_mark == id) {
             Some(slot) => format!("evidence-{slot}"),
             None => format!("{id:08}.{EXTENSION}"),
         })
@@ -123,14 +123,14 @@ impl Disk for Directory {
                 ids.extend(path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok()));
             }
         }
-        ids.retain(|id| !EVIDENCE.contains(id));
+        ids.retain(|id| !HIGH_WATER_FILES.contains(id));
         ids.sort_unstable();
         Ok(ids)
     }
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
         let path = self.path(id);
-        let file = self.segments.making_space(|| File::private(&path, self.how()))?;
+        let file = self.segments.freeing_descriptors(|| File::private(&path, self.mode()))?;
         if self.is_read_only { drop_cached(&file) } else { forget_cached(&file, &path) }?;
         Ok(self.wrap(id, file.len()?, file))
     }
@@ -145,7 +145,8 @@ impl Disk for Directory {
         bytes: u64,
         is_awaited: &dyn Fn() -> bool,
     ) -> io::Result<Arc<dyn SegmentFile>> {
-        let file = self.segments.making_space(|| self.create_file(&self.path(id), bytes, is_awaited))?;
+        let file =
+            self.segments.freeing_descriptors(|| self.create_file(&self.path(id), bytes, is_awaited))?;
         Ok(self.wrap(id, bytes, file))
     }
 
@@ -153,8 +154,8 @@ impl Disk for Directory {
         fs::remove_file(&self.path(id))
     }
 
-    fn room_to_overwrite(&self) -> Option<u64> {
-        self.lock.as_ref().filter(|_| self.copies_on_write).and_then(room)
+    fn free_space_for_overwrites(&self) -> Option<u64> {
+        self.lock.as_ref().filter(|_| self.copies_on_write).and_then(free_space)
     }
 
     fn name(&self, id: u64) -> String {

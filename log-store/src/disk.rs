@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-/// The numbers of the two files of the [evidence](crate::evidence). All other files are for segments.
-pub(crate) const EVIDENCE: [u64; 2] = [u64::MAX - 1, u64::MAX];
+/// The numbers of the two files of the [evidence](crate::high_water_mark). All other files are for segments.
+pub(crate) const HIGH_WATER_FILES: [u64; 2] = [u64::MAX - 1, u64::MAX];
 
 /// A directory of numbered files.
 pub(crate) trait Disk: Send + Sync + 'static {
@@ -35,7 +35,7 @@ pub(crate) trait Disk: Send + Sync + 'static {
 
     /// The free bytes of a disk that needs new blocks for every write. `None` if it writes over a file's
     /// blocks in place.
-    fn room_to_overwrite(&self) -> Option<u64> {
+    fn free_space_for_overwrites(&self) -> Option<u64> {
         None
     }
 

@@ -25,7 +25,7 @@ pub(crate) fn read(
     out: &mut Vec<u8>,
 ) -> Result<u64, ReadFailure> {
     let segment = &*place.segment;
-    let missing = |at| segment.damaged(at, format!("entry {next} of group {group} is missing"));
+    let missing = |at| segment.corruption_at(at, format!("entry {next} of group {group} is missing"));
     let (point, known) = match &place.points {
         Points::Here(points) => (points.first().copied(), place.end),
         Points::Stored(at) => {
@@ -43,8 +43,10 @@ pub(crate) fn read(
     while next < end && out.len() - start < max_bytes {
         let Some((head, body)) = window.record(at)? else {
             damage.get_or_insert_with(|| {
-                segment
-                    .damaged(at, format!("a record before entry {next} of group {group} has a bad checksum"))
+                segment.corruption_at(
+                    at,
+                    format!("a record before entry {next} of group {group} has a bad checksum"),
+                )
             });
             let of_group = |head: &[u8; HEAD]| head[24..] == group.to_le_bytes();
             let Some(found) = window.find(at.saturating_add(1), &[Kind::Entries, Kind::Moved], of_group)?
@@ -59,11 +61,9 @@ pub(crate) fn read(
         if holds_entries && (head.first..until).contains(&next) {
             let until = until.min(end);
             let wanted = cut(body, next - head.first, until - next);
-            out.extend_from_slice(
-                wanted.ok_or_else(|| {
-                    segment.damaged(at, "a record has fewer entries than its header states")
-                })?,
-            );
+            out.extend_from_slice(wanted.ok_or_else(|| {
+                segment.corruption_at(at, "a record has fewer entries than its header states")
+            })?);
             (next, damage) = (until, None);
         } else if holds_entries && damage.is_some() && head.first > next {
             // The entries before this record were in the damaged one.

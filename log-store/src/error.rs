@@ -140,7 +140,7 @@ pub(crate) enum ReadFailure {
     #[error("reading {file}: {source}")]
     Io { file: String, source: std::io::Error },
     #[error(transparent)]
-    Damaged(#[from] Damage),
+    Corrupt(#[from] Damage),
     /// These entries are lost.
     #[error("{damage}; this node has lost entries {}..{}", entries.start, entries.end)]
     Lost { entries: Range<u64>, damage: Damage },
@@ -150,7 +150,7 @@ impl From<ReadFailure> for OpenError {
     fn from(failure: ReadFailure) -> Self {
         match failure {
             ReadFailure::Io { file, source } => Self::io(format!("reading {file}"), source),
-            ReadFailure::Damaged(damage) | ReadFailure::Lost { damage, .. } => Self::Damaged(damage),
+            ReadFailure::Corrupt(damage) | ReadFailure::Lost { damage, .. } => Self::Damaged(damage),
         }
     }
 }

@@ -8,7 +8,7 @@ use openraft_adapters::{LogIdOf, RaftTypeConfig, SavedVoteOf, StorageError};
 use parking_lot::Mutex;
 
 use crate::batch::Batch;
-use crate::damaged::Damaged;
+use crate::corrupt_ranges::CorruptRanges;
 use crate::draft::{Draft, SmallBytes, encode_to};
 use crate::extents::{Extents, Written};
 use crate::mark::Mark;
@@ -33,7 +33,7 @@ pub(crate) struct Index<C: RaftTypeConfig> {
     pub(crate) next: u64,
     pub(crate) extents: Extents,
     /// The entries whose stored copies are known to be damaged.
-    pub(crate) damaged: Damaged,
+    pub(crate) corrupt: CorruptRanges,
     /// The number of truncations. If it changes during a read, the reader begins again.
     pub(crate) truncations: u64,
     /// How often entries have got another place. If it changes during a read, a failure says nothing about them.
@@ -118,7 +118,7 @@ impl<C: RaftTypeConfig> Group<C> {
                 purged,
                 next,
                 extents,
-                damaged: Damaged::default(),
+                corrupt: CorruptRanges::default(),
                 truncations: 0,
                 moves: 0,
             }),
@@ -189,7 +189,7 @@ impl<C: RaftTypeConfig> Index<C> {
 
     /// Shows readers entries that were written again. Returns how many points this added.
     pub(crate) fn moved(&mut self, written: &Written<'_>) -> u64 {
-        self.damaged.remove(written.first..written.end);
+        self.corrupt.remove(written.first..written.end);
         self.moves += 1;
         let points = self.extents.moved(written);
         self.extents.purge(self.purged.next_index());
@@ -197,24 +197,24 @@ impl<C: RaftTypeConfig> Index<C> {
     }
 
     /// Shows readers what `work` did, once its record was written. Returns how many points this added.
-    pub(crate) fn show(&mut self, work: &Work<C>, written: &Written<'_>) -> u64 {
+    pub(crate) fn publish(&mut self, work: &Work<C>, written: &Written<'_>) -> u64 {
         match work {
             Work::Append(_) => return self.append(written),
             Work::Truncate(since) => {
                 self.next = self.next.min(*since);
                 self.extents.truncate(*since);
-                self.damaged.remove(*since..u64::MAX);
+                self.corrupt.remove(*since..u64::MAX);
                 self.truncations += 1;
             }
             Work::Purge(upto) => {
                 self.purged = Some(*upto);
                 self.next = self.next.max(self.purged.next_index());
                 self.extents.purge(self.purged.next_index());
-                self.damaged.remove(0..self.purged.next_index());
+                self.corrupt.remove(0..self.purged.next_index());
             }
             Work::Remove => {
                 (self.purged, self.next, self.extents) = (None, 0, Extents::default());
-                self.damaged = Damaged::default();
+                self.corrupt = CorruptRanges::default();
                 self.truncations += 1;
             }
             Work::Repair(_) => return self.moved(written),

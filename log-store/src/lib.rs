@@ -14,7 +14,7 @@
 //!   (corruption).
 //! - `record`, `segment`: records with checksums, and one use of a file. `outline`: the record that repeats
 //!   what a start needs of the others. `damaged`: which entries are known to be damaged.
-//! - `evidence`: what names the last round (a durable high-water mark). `mark`: what a store remembers of
+//! - `high_water_mark`: what names the last round (a durable high-water mark). `mark`: what a store remembers of
 //!   writes that it has lost.
 //! - `spares`: files that are ready to become segments.
 //! - `journal`: the segment that is written to, and those that hold live entries.
@@ -30,15 +30,15 @@
 //! - `testing`: with the feature `fuzzing`, the decoders for tests with hostile input.
 
 mod batch;
-mod damaged;
+mod corrupt_ranges;
 mod directory;
 mod disk;
 mod draft;
 mod entries;
 mod error;
-mod evidence;
 mod extents;
 mod group;
+mod high_water_mark;
 mod journal;
 mod log;
 mod mark;

@@ -50,9 +50,9 @@ impl<C: RaftTypeConfig> GroupLog<C> {
             }
             return;
         }
-        if let Work::Mark(Mark::SetBack) = work {
+        if let Work::Mark(Mark::RolledBack) = work {
             // The other groups must not wait for the disk to learn of it.
-            self.handle.shared.show_mark(Mark::SetBack);
+            self.handle.shared.publish_mark(Mark::RolledBack);
         }
         self.handle.shared.queue.submit(Submission { group: self.group.clone(), work, flushed });
     }
@@ -61,7 +61,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
 #[async_trait]
 impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     async fn log_state(&self) -> Result<LogState<C>, StorageError> {
-        self.handle.shared.queue.shown(&self.group).await?;
+        self.handle.shared.queue.wait_until_visible(&self.group).await?;
         let state = self.group.state.lock().to_log_state();
         let state = state.map_err(|reason| StorageError::message("decoding a membership", reason))?;
         let vote = match self.handle.shared.mark() {
@@ -70,7 +70,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
             _ if state.vote.is_contradicted() => state.vote,
             Mark::None => state.vote,
             Mark::LostVotes => SavedVote::lost(state.vote.vote),
-            Mark::SetBack => SavedVote::set_back(state.vote.vote),
+            Mark::RolledBack => SavedVote::set_back(state.vote.vote),
         };
         Ok(LogState { vote, ..state.cast() })
     }
@@ -82,7 +82,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     fn save_vote(&self, mut vote: SavedVoteOf<C>, flushed: IoFlushed) {
         if vote.is_set_back() {
             // The mark belongs to the store: it holds for all groups, and a recovery takes it from all.
-            self.submit(Work::Mark(Mark::SetBack), None);
+            self.submit(Work::Mark(Mark::RolledBack), None);
             vote = vote.vote.into();
         }
         self.submit(Work::Vote(vote), Some(flushed));
@@ -117,11 +117,11 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     fn is_set_back(&self) -> bool {
-        self.handle.shared.mark() == Mark::SetBack
+        self.handle.shared.mark() == Mark::RolledBack
     }
 
     fn damaged(&self) -> Vec<Range<u64>> {
-        self.group.index.lock().damaged.to_vec()
+        self.group.index.lock().corrupt.to_vec()
     }
 
     fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
@@ -140,7 +140,7 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
         if indexes.is_empty() {
             return Ok(EntryRange::empty());
         }
-        self.handle.shared.queue.shown(&self.group).await?;
+        self.handle.shared.queue.wait_until_visible(&self.group).await?;
         // The semaphore is never closed.
         let _permit = self.handle.shared.reads.acquire().await;
         // The thread must not wait for a file descriptor after this future is gone, or it would block the runtime's shutdown.
@@ -187,7 +187,7 @@ pub(crate) fn read<C: RaftTypeConfig>(
                 let mut index = group.index.lock();
                 let is_there = moves == index.moves && next >= index.purged.next_index();
                 if truncations == Some(index.truncations) && is_there {
-                    index.damaged.add(lost);
+                    index.corrupt.add(lost);
                     return Err(error.into());
                 }
                 // The entries were replaced, repaired or purged meanwhile.
@@ -229,7 +229,7 @@ fn read_at<C: RaftTypeConfig>(
     let end = read.map_err(|failure| {
         let lost = match &failure {
             ReadFailure::Lost { entries, .. } => entries.clone(),
-            ReadFailure::Damaged(_) => indexes.start..place.end.min(indexes.end),
+            ReadFailure::Corrupt(_) => indexes.start..place.end.min(indexes.end),
             ReadFailure::Io { .. } => 0..0,
         };
         (lost, StorageError::new(action(), &failure))

@@ -12,13 +12,13 @@ pub(crate) enum Mark {
     /// A round is damaged beyond its outline. It may have held votes, and may have been acknowledged.
     LostVotes,
     /// Writes are lost that were acknowledged, or nothing shows any more that none is.
-    SetBack,
+    RolledBack,
 }
 
 impl Mark {
     /// Its record. Release 0.2.0 ignores `first`, so it takes both marks for lost votes.
     pub(crate) fn draft<'a>(self) -> Draft<&'a [u8]> {
-        let (first, count) = (u64::from(self == Self::SetBack), u32::from(self != Self::None));
+        let (first, count) = (u64::from(self == Self::RolledBack), u32::from(self != Self::None));
         Draft::repeated(Kind::Mark, 0, first, count, SmallBytes::new())
     }
 
@@ -27,7 +27,7 @@ impl Mark {
         match (head.count, head.first) {
             (0, _) => Self::None,
             (_, 0) => Self::LostVotes,
-            _ => Self::SetBack,
+            _ => Self::RolledBack,
         }
     }
 }

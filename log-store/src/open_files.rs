@@ -26,7 +26,7 @@ struct State {
 pub(crate) struct LazyFile {
     id: u64,
     path: PathBuf,
-    how: Open,
+    mode: Open,
     files: Arc<OpenFiles>,
 }
 
@@ -37,7 +37,9 @@ impl LazyFile {
         }
         // Closing one first leaves a descriptor for this one.
         self.files.close_idle(OPEN_MAX - 1);
-        Ok(self.files.insert(self.id, self.files.making_space(|| File::private(&self.path, self.how))?))
+        Ok(self
+            .files
+            .insert(self.id, self.files.freeing_descriptors(|| File::private(&self.path, self.mode))?))
     }
 
     /// Keeps this file open until another one is pinned.
@@ -64,9 +66,9 @@ impl Drop for LazyFile {
 
 impl OpenFiles {
     /// Takes over the open `file`, which is at `path`.
-    pub(crate) fn add(self: Arc<Self>, id: u64, file: File, path: PathBuf, how: Open) -> LazyFile {
+    pub(crate) fn add(self: Arc<Self>, id: u64, file: File, path: PathBuf, mode: Open) -> LazyFile {
         self.insert(id, file);
-        LazyFile { id, path, how, files: self }
+        LazyFile { id, path, mode, files: self }
     }
 
     /// Adds a file that was just opened, unless another thread was faster.
@@ -80,7 +82,7 @@ impl OpenFiles {
     }
 
     /// Runs `call`, which needs a descriptor. If there is none, closes all idle files and tries once more.
-    pub(crate) fn making_space<T>(&self, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn freeing_descriptors<T>(&self, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match call() {
             Err(error) if lacks_descriptor(&error) && self.close_idle(0) => call(),
             result => result,

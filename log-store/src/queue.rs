@@ -16,7 +16,7 @@ use crate::group::{Group, Work};
 const ROUND_BYTES: u64 = 4 << 20;
 /// How long a commit hint waits for a write to share a round with. After that it gets a round of its own, because a
 /// replica can only detect that a rolled-back majority has lost an entry if it knows that the entry was committed.
-const HINT_WAITS: Duration = Duration::from_millis(80);
+const HINT_DELAY: Duration = Duration::from_millis(80);
 
 pub(crate) struct Submission<C: RaftTypeConfig> {
     pub(crate) group: Arc<Group<C>>,
@@ -28,7 +28,7 @@ struct QueueState<C: RaftTypeConfig> {
     items: Vec<Submission<C>>,
     /// How many writes were queued, not counting committed log ids, and how many of them readers see.
     queued: u64,
-    shown: u64,
+    visible: u64,
     /// Waiting readers, each with the number of writes that it must see.
     waiting: Vec<(u64, oneshot::Sender<()>)>,
     /// The writer sleeps, and the next write must wake it.
@@ -49,7 +49,7 @@ impl<C: RaftTypeConfig> Queue<C> {
         let state = QueueState {
             items: Vec::new(),
             queued: 0,
-            shown: 0,
+            visible: 0,
             waiting: Vec::new(),
             sleeps: false,
             sleeps_indefinitely: false,
@@ -87,7 +87,7 @@ impl<C: RaftTypeConfig> Queue<C> {
             submission.group.submitted.store(state.queued, Relaxed);
             state.items.push(submission);
         }
-        let has_write = state.shown < state.queued;
+        let has_write = state.visible < state.queued;
         if std::mem::take(&mut state.sleeps_indefinitely) || (has_write && std::mem::take(&mut state.sleeps))
         {
             drop(state);
@@ -110,12 +110,12 @@ impl<C: RaftTypeConfig> Queue<C> {
             self.work.wait(&mut state);
         }
         let is_idle = |state: &mut QueueState<C>| {
-            state.sleeps = state.shown == state.queued && !state.closed;
+            state.sleeps = state.visible == state.queued && !state.closed;
             state.sleeps
         };
-        self.work.wait_while_for(&mut state, is_idle, due_in.unwrap_or(HINT_WAITS));
+        self.work.wait_while_for(&mut state, is_idle, due_in.unwrap_or(HINT_DELAY));
         state.sleeps = false;
-        if state.items.is_empty() || (due_in.is_some() && state.shown == state.queued) {
+        if state.items.is_empty() || (due_in.is_some() && state.visible == state.queued) {
             return due_in.map(|_| Vec::new());
         }
         let mut bytes = 0;
@@ -137,37 +137,37 @@ impl<C: RaftTypeConfig> Queue<C> {
     }
 
     /// Readers see `count` more writes.
-    pub(crate) fn show(&self, count: u64) {
+    pub(crate) fn publish(&self, count: u64) {
         let mut state = self.lock();
-        state.shown += count;
-        let shown = state.shown;
+        state.visible += count;
+        let visible = state.visible;
         if !state.waiting.is_empty() {
-            let done: Vec<_> = state.waiting.extract_if(.., |(wanted, _)| *wanted <= shown).collect();
+            let done: Vec<_> = state.waiting.extract_if(.., |(wanted, _)| *wanted <= visible).collect();
             drop(state);
-            for (_, tell) in done {
+            for (_, tx) in done {
                 // The reader may have given up.
-                let _ = tell.send(());
+                let _ = tx.send(());
             }
         }
     }
 
     /// Waits until readers see every write to the log of `group` that was submitted before this call.
-    pub(crate) async fn shown(&self, group: &Group<C>) -> Result<(), StorageError> {
-        let told = {
+    pub(crate) async fn wait_until_visible(&self, group: &Group<C>) -> Result<(), StorageError> {
+        let rx = {
             let mut state = self.lock();
             if let Some(failed) = &state.failed {
                 return Err(failed.clone());
             }
             let wanted = group.submitted.load(Relaxed);
-            if state.shown >= wanted {
+            if state.visible >= wanted {
                 return Ok(());
             }
-            let (tell, told) = oneshot::channel();
-            state.waiting.push((wanted, tell));
-            told
+            let (tx, rx) = oneshot::channel();
+            state.waiting.push((wanted, tx));
+            rx
         };
         let closed = || StorageError::message("reading the log", "the store was closed");
-        told.await.map_err(|_| self.failure().unwrap_or_else(closed))
+        rx.await.map_err(|_| self.failure().unwrap_or_else(closed))
     }
 
     /// Waits for `pause`. Returns `false` at once if the queue is closed.
@@ -186,7 +186,7 @@ impl<C: RaftTypeConfig> Queue<C> {
         let mut state = self.lock();
         state.failed.get_or_insert_with(|| cause.clone());
         state.waiting.clear();
-        state.shown = state.queued;
+        state.visible = state.queued;
         std::mem::take(&mut state.items)
     }
 

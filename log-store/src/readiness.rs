@@ -13,35 +13,35 @@ use crate::writer::Writer;
 
 /// What a file system that copies on write must have free besides the round: for the evidence, and for its
 /// own records.
-const ROOM_MARGIN: u64 = 1 << 20;
+const HEADROOM_BYTES: u64 = 1 << 20;
 
 impl<C: RaftTypeConfig> Writer<C> {
     /// Prepares a round with records of `len` bytes.
     pub(crate) fn make_ready(&mut self, len: usize) -> Result<(), Halt> {
-        self.patiently(|writer| writer.check_room(len))?;
-        self.patiently(Self::catch_up)?;
-        if !self.journal.active.as_ref().is_some_and(|active| active.has_room(len)) {
+        self.retry_on_shortage(|writer| writer.check_free_space(len))?;
+        self.retry_on_shortage(Self::catch_up)?;
+        if !self.journal.active.as_ref().is_some_and(|active| active.has_space_for(len)) {
             self.next_segment(len, None)?;
             // A new file may have taken the room.
-            self.patiently(|writer| writer.check_room(len))?;
+            self.retry_on_shortage(|writer| writer.check_free_space(len))?;
         }
         Ok(())
     }
 
     /// Whether [`make_ready`](Self::make_ready) has nothing to do.
     pub(crate) fn is_ready(&self, len: usize) -> bool {
-        self.journal.active.as_ref().is_some_and(|active| active.has_room(len))
-            && self.journal.evidence.names(self.journal.reach)
-            && self.check_room(len).is_ok()
+        self.journal.active.as_ref().is_some_and(|active| active.has_space_for(len))
+            && self.journal.high_water_mark.is_at(self.journal.reach)
+            && self.check_free_space(len).is_ok()
     }
 
     /// Ends a start: stores the mark that it has found, or brings the evidence up to the end of the log. If
     /// something is short, the first round does this instead, so that the store opens on a full disk. From
     /// now on, the writer waits.
-    pub(crate) fn store_findings(&mut self) -> Result<(), Halt> {
+    pub(crate) fn finish_recovery(&mut self) -> Result<(), Halt> {
         self.journal.release();
         let stored = if self.journal.has_new_mark { self.begin_segment() } else { self.catch_up() };
-        self.waits = true;
+        self.waits_on_shortage = true;
         match stored {
             Err(halt) if halt.is_shortage => {
                 tracing::warn!(cause = %halt, "the log is open but not writable yet");
@@ -69,20 +69,21 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// on this round from now on.
     fn catch_up(&mut self) -> Result<(), Halt> {
         // Until a new mark is durable, the evidence is what shows the loss to the next start.
-        if self.journal.has_new_mark || self.journal.evidence.names(self.journal.reach) {
+        if self.journal.has_new_mark || self.journal.high_water_mark.is_at(self.journal.reach) {
             return Ok(());
         }
-        self.check_room(0)?;
-        self.journal.evidence.settle(self.journal.reach)
+        self.check_free_space(0)?;
+        self.journal.high_water_mark.settle(self.journal.reach)
     }
 
     /// A file system that copies on write may find out only in the sync that it has no room. That would end
     /// the store.
-    pub(crate) fn check_room(&self, len: usize) -> Result<(), Halt> {
-        let needed = len as u64 + ROOM_MARGIN;
-        match self.journal.disk.room_to_overwrite() {
-            Some(room) if room < needed => {
-                let reason = format!("the disk has {room} bytes free, but the next write needs {needed}");
+    pub(crate) fn check_free_space(&self, len: usize) -> Result<(), Halt> {
+        let needed = len as u64 + HEADROOM_BYTES;
+        match self.journal.disk.free_space_for_overwrites() {
+            Some(free_space) if free_space < needed => {
+                let reason =
+                    format!("the disk has {free_space} bytes free, but the next write needs {needed}");
                 Err(Halt::of("writing to the log", io::Error::new(io::ErrorKind::StorageFull, reason)))
             }
             _ => Ok(()),
@@ -92,21 +93,21 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// Waits before the next attempt, and returns whether the store is still open. The evidence does not wait
     /// so long, unless its own sync may lack room.
     fn pause(&mut self) -> Result<bool, Halt> {
-        if self.check_room(0).is_ok() {
-            self.journal.evidence.sync()?;
+        if self.check_free_space(0).is_ok() {
+            self.journal.high_water_mark.sync()?;
         }
         Ok(self.shared.queue.pause(SHORTAGE_PAUSE))
     }
 
     /// Repeats `attempt` while it fails for a shortage, until the store is closed.
-    pub(crate) fn patiently<T>(
+    pub(crate) fn retry_on_shortage<T>(
         &mut self,
         mut attempt: impl FnMut(&mut Self) -> Result<T, Halt>,
     ) -> Result<T, Halt> {
         let mut has_waited = false;
         loop {
             match attempt(self) {
-                Err(halt) if halt.is_shortage && self.waits && self.pause()? => {
+                Err(halt) if halt.is_shortage && self.waits_on_shortage && self.pause()? => {
                     if std::mem::replace(&mut has_waited, true) {
                         continue;
                     }

@@ -52,15 +52,27 @@ pub(crate) enum Kind {
     /// the mark away.
     Mark = 13,
     /// Only in a file of the evidence, or in a segment's last block: the round `count` of the segment `group` was synced.
-    Evidence = 14,
+    HighWaterMark = 14,
 }
 
 impl Kind {
     pub(crate) fn from_number(number: u32) -> Option<Self> {
         use Kind::*;
         [
-            Segment, Round, Group, Entries, Moved, Vote, Truncate, Purge, Committed, Index, Remove, Outline,
-            Mark, Evidence,
+            Segment,
+            Round,
+            Group,
+            Entries,
+            Moved,
+            Vote,
+            Truncate,
+            Purge,
+            Committed,
+            Index,
+            Remove,
+            Outline,
+            Mark,
+            HighWaterMark,
         ]
         .into_iter()
         .find(|kind| *kind as u32 == number)

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use litemap::LiteMap;
 use openraft_adapters::RaftTypeConfig;
 
-use crate::disk::{Disk, EVIDENCE};
+use crate::disk::{Disk, HIGH_WATER_FILES};
 use crate::error::{Damage, OpenError};
-use crate::evidence::{Evidence, Reach};
 use crate::group::Group;
+use crate::high_water_mark::{HighWaterMark, Reach};
 use crate::journal::{Active, Journal};
 use crate::mark::Mark;
 use crate::replay::Replay;
@@ -39,13 +39,13 @@ pub(crate) fn open<C: RaftTypeConfig>(
     let journal = Journal {
         spares: Spares::new(disk.clone(), ids.last().map_or(1, |last| last + 1)),
         unused: Vec::new(),
-        unfit: Vec::new(),
+        unusable: Vec::new(),
         segments: BTreeMap::new(),
         active: None,
         newest: None,
         next_number: 1,
         reach: Reach::default(),
-        evidence: Evidence::read(disk.clone())?,
+        high_water_mark: HighWaterMark::read(disk.clone())?,
         mark: Mark::None,
         has_new_mark: false,
         tag,
@@ -54,7 +54,7 @@ pub(crate) fn open<C: RaftTypeConfig>(
     let mut log = Opened { groups: Groups::new(), journal, damage: Vec::new() };
     let mut segments = log.identify(ids)?;
     // A number is never used twice, even if its segment is lost.
-    let named = log.journal.evidence.reach().unwrap_or_default().segment;
+    let named = log.journal.high_water_mark.reach().unwrap_or_default().segment;
     log.journal.next_number = segments.last().map_or(0, |last| last.seed.number).max(named).saturating_add(1);
     while let Some(newest) = segments.pop() {
         if log.replay(&newest, &segments)? {
@@ -63,15 +63,15 @@ pub(crate) fn open<C: RaftTypeConfig>(
         }
         // A power failure came before the segment was begun, or its beginning is lost. The one before it is
         // the newest.
-        if newest.is_sound() {
+        if newest.is_intact() {
             log.journal.unused.push(newest.file.clone());
         } else {
-            log.journal.unfit.push(newest.file.id());
+            log.journal.unusable.push(newest.file.id());
         }
     }
     log.journal.segments = segments.into_iter().map(|segment| (segment.seed.number, segment)).collect();
-    log.compare_with_evidence(demand_evidence);
-    log.note_missing_entries();
+    log.compare_with_high_water_mark(demand_evidence);
+    log.mark_missing_entries();
     if log.journal.has_new_mark {
         // What is left behind the end of the log is not written over.
         log.journal.active = None;
@@ -89,11 +89,11 @@ impl<C: RaftTypeConfig> Opened<C> {
             match Segment::identify(&file, &name)? {
                 FileUse::Segment(segment) => segments.push(Arc::new(segment)),
                 FileUse::None => journal.unused.push(file),
-                FileUse::Unfinished => journal.unfit.push(id),
+                FileUse::Unfinished => journal.unusable.push(id),
                 FileUse::Unknown => {
                     let what = "the segment header is unreadable".to_owned();
                     let damage = Damage { file: name, at: 0, what };
-                    if journal.evidence.reach().is_none() {
+                    if journal.high_water_mark.reach().is_none() {
                         // Nothing tells whether it is the newest one.
                         return Err(damage.into());
                     }
@@ -102,7 +102,7 @@ impl<C: RaftTypeConfig> Opened<C> {
                 }
             }
         }
-        for damage in segments.iter().filter_map(|segment| segment.cut()) {
+        for damage in segments.iter().filter_map(|segment| segment.truncation()) {
             tracing::error!(%damage, "a log file is truncated");
             self.damage.push(damage);
         }
@@ -114,23 +114,24 @@ impl<C: RaftTypeConfig> Opened<C> {
     fn replay(&mut self, segment: &Arc<Segment>, older: &[Arc<Segment>]) -> Result<bool, OpenError> {
         let mut replay = Replay::new(segment.clone(), older);
         let mut rounds = Rounds::new(segment);
-        let (names, mut is_whole) = ([self.journal.evidence.reach(), segment.named_round()?], true);
+        let (names, mut is_whole) =
+            ([self.journal.high_water_mark.reach(), segment.read_high_water_mark()?], true);
         let end = loop {
             while rounds.next(|found| replay.record(found))? {}
             let next = Reach { segment: segment.seed.number, round: rounds.ordinal + 1 };
             let is_named =
                 names.into_iter().flatten().any(|named| named.segment == next.segment && named >= next);
             let damage = match rounds.end(is_named)? {
-                End::Damaged(damage) => damage,
+                End::Corrupt(damage) => damage,
                 end => break end,
             };
             is_whole = false;
             let Some(records) = rounds.outline()? else {
                 // Without its first round, the whole segment is lost. A cut has taken the name in its last
                 // block, and the files may be many rounds behind.
-                let is_cut = segment.cut().is_some() && self.journal.evidence.reach().is_some();
+                let is_cut = segment.truncation().is_some() && self.journal.high_water_mark.reach().is_some();
                 let is_shorter = is_named || rounds.ordinal == 0 || is_cut;
-                self.mark(if is_shorter { Mark::SetBack } else { Mark::LostVotes }, damage);
+                self.mark(if is_shorter { Mark::RolledBack } else { Mark::LostVotes }, damage);
                 break End::Torn;
             };
             tracing::error!(
@@ -145,7 +146,7 @@ impl<C: RaftTypeConfig> Opened<C> {
             return Ok(false);
         }
         let journal = &mut self.journal;
-        if end == End::Clean && is_whole && segment.is_sound() {
+        if end == End::Clean && is_whole && segment.is_intact() {
             let active = Active::resume(segment.clone(), rounds.at, rounds.ordinal, replay.points);
             journal.active = Some(active.map_err(|e| OpenError::io(format!("reading {}", segment.name), e))?);
         }
@@ -157,22 +158,22 @@ impl<C: RaftTypeConfig> Opened<C> {
     }
 
     /// Notices whole segments that are lost. [`replay`](Self::replay) has noticed the lost end of one.
-    fn compare_with_evidence(&mut self, is_demanded: bool) {
-        let Journal { disk, evidence, reach, newest, .. } = &self.journal;
-        let (file, what) = match evidence.reach() {
+    fn compare_with_high_water_mark(&mut self, is_demanded: bool) {
+        let Journal { disk, high_water_mark, reach, newest, .. } = &self.journal;
+        let (file, what) = match high_water_mark.reach() {
             Some(named) if named.segment > reach.segment => (
                 format!("log segment {}", named.segment),
                 format!("all of its {} write batches are missing", named.round),
             ),
             None if is_demanded && newest.is_some() => (
-                disk.name(EVIDENCE[0]),
+                disk.name(HIGH_WATER_FILES[0]),
                 "neither this file nor its copy holds a valid high-water mark, so the log may have lost \
                  writes"
                     .to_owned(),
             ),
             _ => return,
         };
-        self.mark(Mark::SetBack, Damage { file, at: 0, what });
+        self.mark(Mark::RolledBack, Damage { file, at: 0, what });
     }
 
     /// The start has found that writes are lost.
@@ -183,13 +184,13 @@ impl<C: RaftTypeConfig> Opened<C> {
     }
 
     /// Entries whose segment is gone are damaged.
-    fn note_missing_entries(&self) {
+    fn mark_missing_entries(&self) {
         for group in self.groups.values() {
             let index = &mut *group.index.lock();
             for part in index.extents.iter().filter(|part| part.segment.file.len() == 0) {
                 let (entries, file) = (part.first..part.end, &part.segment.name);
                 tracing::error!(group = group.id, ?entries, "log entries are missing: they were in {file}");
-                index.damaged.add(entries);
+                index.corrupt.add(entries);
             }
         }
     }

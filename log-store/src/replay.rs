@@ -35,13 +35,13 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
 
     pub(crate) fn record(&mut self, found: FoundRecord<'_>) -> Result<(), OpenError> {
         let FoundRecord { at, head, body } = found;
-        let damaged = |what: String| OpenError::from(self.segment.damaged(at, what));
+        let damaged = |what: String| OpenError::from(self.segment.corruption_at(at, what));
         let group = self.groups.get(&head.group).cloned();
         let group = group.unwrap_or_else(|| Group::new(head.group));
         let (first, end) = (head.first, head.first.saturating_add(head.count.into()));
         let written = Written { segment: &self.segment, at, first, end, bytes: (HEAD + body.len()) as u64 };
         let work = match head.kind {
-            Kind::Segment | Kind::Round | Kind::Index | Kind::Outline | Kind::Evidence => return Ok(()),
+            Kind::Segment | Kind::Round | Kind::Index | Kind::Outline | Kind::HighWaterMark => return Ok(()),
             Kind::Mark => {
                 self.mark = Mark::of(&head);
                 return Ok(());
@@ -70,7 +70,7 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
             Kind::Remove => Work::Remove,
         };
         group.change(&work).map_err(|e| damaged(e.to_string()))?;
-        self.points += group.index.lock().show(&work, &written);
+        self.points += group.index.lock().publish(&work, &written);
         self.groups.insert(head.group, group);
         Ok(())
     }
@@ -81,7 +81,7 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
         RepeatedRecord { at, item, is_whole }: &RepeatedRecord,
     ) -> Result<(), OpenError> {
         let at = *at;
-        let damaged = |what: String| OpenError::from(self.segment.damaged(at, what));
+        let damaged = |what: String| OpenError::from(self.segment.corruption_at(at, what));
         let head = item
             .head()
             .ok_or_else(|| damaged("a write batch's summary refers to an unknown record".to_owned()))?;
@@ -100,7 +100,7 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
             && let Some(group) = self.groups.get(&head.group)
         {
             let entries = head.first..head.first.saturating_add(head.count.into());
-            group.index.lock().damaged.add(entries);
+            group.index.lock().corrupt.add(entries);
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ pub(crate) enum End {
     /// be taken for parts of a later round.
     Torn,
     /// A round that was synced and is damaged now.
-    Damaged(Damage),
+    Corrupt(Damage),
 }
 
 /// Whether the rest of the round `ordinal`, behind `before` whole records, is its outline, which is damaged.
@@ -119,7 +119,7 @@ impl<'a> Rounds<'a> {
         let segment = self.window.segment;
         let next = self.ordinal + 1;
         if is_named {
-            return Ok(End::Damaged(self.damaged("a synced write batch is corrupt or missing")));
+            return Ok(End::Corrupt(self.corruption_at("a synced write batch is corrupt or missing")));
         }
         // `written` counts the first sectors that the next round has written, or may have.
         let (mut newest, mut written, mut gap) = (None, 0, false);
@@ -135,16 +135,16 @@ impl<'a> Rounds<'a> {
         }
         if newest > Some(next) {
             let what = "a write batch is corrupt, although it was synced before the next one was written";
-            return Ok(End::Damaged(self.damaged(what)));
+            return Ok(End::Corrupt(self.corruption_at(what)));
         }
         // If the first record is not whole, at least its own sectors must be there for it to count as
         // damaged.
         let end = (self.at + HEAD as u64).saturating_add(self.round_len()?.unwrap_or(0) as u64);
         let sectors = end.div_ceil(PAYLOAD as u64) - self.at / PAYLOAD as u64;
         // Without a gap, the round goes on in the part of the file that was cut off.
-        if written >= sectors || (!gap && segment.cut().is_some()) {
+        if written >= sectors || (!gap && segment.truncation().is_some()) {
             let what = "the newest write batch is corrupt, and there is no sign of an interrupted write";
-            return Ok(End::Damaged(self.damaged(what)));
+            return Ok(End::Corrupt(self.corruption_at(what)));
         }
         Ok(End::Torn)
     }
@@ -175,7 +175,7 @@ impl<'a> Rounds<'a> {
         Ok(Some(records))
     }
 
-    fn damaged(&self, what: &str) -> Damage {
-        self.window.segment.damaged(self.at, what)
+    fn corruption_at(&self, what: &str) -> Damage {
+        self.window.segment.corruption_at(self.at, what)
     }
 }

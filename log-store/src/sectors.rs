@@ -132,11 +132,11 @@ pub(crate) fn stamps(
     read: impl Fn(&mut [u8], u64) -> io::Result<Vec<u64>>,
     mut each: impl FnMut(Stamp),
 ) -> io::Result<()> {
-    const AT_ONCE: u64 = 2048;
+    const SECTORS_PER_READ: u64 = 2048;
     let (mut sector, end) = (from / PAYLOAD as u64, to.div_ceil(PAYLOAD as u64));
     let mut bytes = Vec::new();
     while sector < end {
-        let count = AT_ONCE.min(end - sector);
+        let count = SECTORS_PER_READ.min(end - sector);
         bytes.resize(count as usize * SECTOR, 0);
         let unreadable = read(&mut bytes, sector * SECTOR as u64)?;
         for (bytes, sector) in bytes.chunks_exact(SECTOR).zip(sector..) {
@@ -184,11 +184,11 @@ impl Buffer {
     /// Adds payload.
     pub(crate) fn put(&mut self, mut payload: &[u8]) {
         while !payload.is_empty() {
-            let room = PAYLOAD - (self.at % PAYLOAD as u64) as usize;
-            let (now, later) = payload.split_at(room.min(payload.len()));
+            let free_space = PAYLOAD - (self.at % PAYLOAD as u64) as usize;
+            let (now, later) = payload.split_at(free_space.min(payload.len()));
             self.bytes.extend_from_slice(now);
             self.at += now.len() as u64;
-            if now.len() == room {
+            if now.len() == free_space {
                 self.bytes.extend_from_slice(&[0; STAMP]);
             }
             payload = later;

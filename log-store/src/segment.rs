@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::disk::SegmentFile;
 use crate::error::{Damage, OpenError, ReadFailure};
-use crate::evidence::Reach;
+use crate::high_water_mark::Reach;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK, SECTOR, Stamp};
 
@@ -23,7 +23,7 @@ pub(crate) struct Segment {
     /// The file's name, for messages.
     pub(crate) name: String,
     /// The length that the file had, if it is shorter now.
-    cut_from: Option<u64>,
+    truncated_from: Option<u64>,
     has_unreadable_blocks: AtomicBool,
 }
 
@@ -46,7 +46,7 @@ fn is_whole(bytes: u64) -> bool {
 impl Segment {
     /// A segment of the present format.
     pub(crate) fn new(seed: Seed, file: Arc<dyn SegmentFile>, name: String) -> Self {
-        Self { seed, format: FORMAT, file, name, cut_from: None, has_unreadable_blocks: false.into() }
+        Self { seed, format: FORMAT, file, name, truncated_from: None, has_unreadable_blocks: false.into() }
     }
 
     /// What `file` is used for at present.
@@ -81,21 +81,23 @@ impl Segment {
             format: head.count,
             // A file that is longer has lost nothing. Builds before 0.2.0 could write the last round past its
             // end.
-            cut_from: (bytes > file.len()).then_some(bytes),
+            truncated_from: (bytes > file.len()).then_some(bytes),
             has_unreadable_blocks: unreadable.into(),
             ..Self::new(Seed { number: head.group, tag: head.first as u32 }, file.clone(), name.to_owned())
         }))
     }
 
     /// The damage, if the file has lost its end.
-    pub(crate) fn cut(&self) -> Option<Damage> {
-        let what = format!("the file is truncated there, and used to have {} bytes", self.cut_from?);
+    pub(crate) fn truncation(&self) -> Option<Damage> {
+        let what = format!("the file is truncated there, and used to have {} bytes", self.truncated_from?);
         Some(Damage { file: self.name.clone(), at: self.file.len(), what })
     }
 
     /// Whether the file may be written to: it has its length, and no read has failed.
-    pub(crate) fn is_sound(&self) -> bool {
-        self.cut_from.is_none() && is_whole(self.file.len()) && !self.has_unreadable_blocks.load(Relaxed)
+    pub(crate) fn is_intact(&self) -> bool {
+        self.truncated_from.is_none()
+            && is_whole(self.file.len())
+            && !self.has_unreadable_blocks.load(Relaxed)
     }
 
     /// As [`sectors::read_around`]. Records in blocks that cannot be read then have wrong checksums, as other
@@ -120,7 +122,7 @@ impl Segment {
     pub(crate) fn stamps(&self, from: u64, mut each: impl FnMut(Stamp)) -> Result<(), ReadFailure> {
         let read = |bytes: &mut [u8], at| self.read(bytes, at);
         sectors::stamps(self.seed.tag, from, self.capacity(), read, &mut each).map_err(|e| self.failed(e))?;
-        if self.cut_from.is_some_and(|bytes| sectors::capacity(bytes) > self.capacity()) {
+        if self.truncated_from.is_some_and(|bytes| sectors::capacity(bytes) > self.capacity()) {
             each(Stamp::Unknown);
         }
         Ok(())
@@ -151,8 +153,8 @@ impl Segment {
     }
 
     /// The round that the last block names. `None` if it names none yet, or is damaged or cut off.
-    pub(crate) fn named_round(&self) -> Result<Option<Reach>, ReadFailure> {
-        if self.cut_from.is_some() || !is_whole(self.file.len()) {
+    pub(crate) fn read_high_water_mark(&self) -> Result<Option<Reach>, ReadFailure> {
+        if self.truncated_from.is_some() || !is_whole(self.file.len()) {
             return Ok(None);
         }
         let mut record = [0; HEAD];
@@ -163,10 +165,10 @@ impl Segment {
     /// How much payload the file holds.
     pub(crate) fn capacity(&self) -> u64 {
         let len = self.file.len();
-        sectors::capacity(self.cut_from.unwrap_or(len)).min(sectors::payload_within(len))
+        sectors::capacity(self.truncated_from.unwrap_or(len)).min(sectors::payload_within(len))
     }
 
-    pub(crate) fn damaged(&self, at: u64, what: impl Into<String>) -> Damage {
+    pub(crate) fn corruption_at(&self, at: u64, what: impl Into<String>) -> Damage {
         Damage { file: self.name.clone(), at: sectors::byte_in_file(at), what: what.into() }
     }
 
@@ -177,7 +179,7 @@ impl Segment {
     /// Reads the record at `at`, which must be there.
     pub(crate) fn record(&self, at: u64) -> Result<(Head, Vec<u8>), ReadFailure> {
         let mut window = Window::new(self, HEAD);
-        let missing = || self.damaged(at, "a record has a bad checksum");
+        let missing = || self.corruption_at(at, "a record has a bad checksum");
         let (head, body) = window.record(at)?.ok_or_else(missing)?;
         Ok((head, body.to_vec()))
     }
@@ -189,16 +191,16 @@ pub(crate) struct Window<'a> {
     start: u64,
     bytes: Vec<u8>,
     /// How much is read at once. Grows while the reading goes on.
-    at_once: usize,
+    read_ahead: usize,
 }
 
 /// The most that is read at once, if no single record is larger.
-const AT_ONCE_MAX: usize = 1 << 20;
+const READ_AHEAD_MAX: usize = 1 << 20;
 
 impl<'a> Window<'a> {
-    /// Begins with reading `at_once` bytes.
-    pub(crate) fn new(segment: &'a Segment, at_once: usize) -> Self {
-        Self { segment, start: 0, bytes: Vec::new(), at_once }
+    /// Begins with reading `read_ahead` bytes.
+    pub(crate) fn new(segment: &'a Segment, read_ahead: usize) -> Self {
+        Self { segment, start: 0, bytes: Vec::new(), read_ahead }
     }
 
     /// `len` bytes from `at` on, or `None` if the segment is not that long.
@@ -209,11 +211,11 @@ impl<'a> Window<'a> {
         }
         let held = self.start..self.start + self.bytes.len() as u64;
         if at < held.start || at + len as u64 > held.end {
-            let wanted = (len.max(self.at_once) as u64).min(left) as usize;
+            let wanted = (len.max(self.read_ahead) as u64).min(left) as usize;
             let read = sectors::payload(at, wanted, |bytes, at| self.segment.read(bytes, at));
             self.bytes = read.map_err(|e| self.segment.failed(e))?;
             self.start = at;
-            self.at_once = (self.at_once * 2).clamp(SECTOR, AT_ONCE_MAX);
+            self.read_ahead = (self.read_ahead * 2).clamp(SECTOR, READ_AHEAD_MAX);
         }
         let from = (at - self.start) as usize;
         Ok(Some(&self.bytes[from..from + len]))

@@ -36,10 +36,10 @@ impl<C: RaftTypeConfig> Writer<C> {
             let largest = if shrinking { self.usual } else { self.usual.max(self.largest_segment()) };
             self.journal.spares.remove_above(largest);
         }
-        if shrinking { self.note_segment_size(self.usual) } else { self.note_files() }
+        if shrinking { self.update_size_metrics(self.usual) } else { self.update_file_bytes() }
     }
 
-    pub(crate) fn note_files(&self) {
+    pub(crate) fn update_file_bytes(&self) {
         self.shared.counters.file_bytes.store(self.segment_bytes() + self.journal.spares.bytes(), Relaxed);
     }
 

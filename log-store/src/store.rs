@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::directory::Directory;
-use crate::disk::{Disk, EVIDENCE};
+use crate::disk::{Disk, HIGH_WATER_FILES};
 use crate::error::{Damage, OpenError};
 use crate::group::{Group, Work};
 use crate::log::GroupLog;
@@ -24,11 +24,11 @@ use crate::queue::Queue;
 use crate::recovery::{self, Groups, Opened, Tags};
 use crate::state::GroupState;
 use crate::writer::Writer;
-use crate::{evidence, turnover};
+use crate::{high_water_mark, turnover};
 
 /// How many reads of entries are under way at the same time. After a start, thousands of groups read their
 /// logs, and each read takes a thread and memory.
-const READS_AT_ONCE: usize = 16;
+const CONCURRENT_READS_MAX: usize = 16;
 
 /// A shorter log never counts as old: to copy it to a new segment costs less than a snapshot.
 const OLD_LOG_BYTES_MIN: u64 = 16 << 10;
@@ -94,7 +94,7 @@ pub(crate) struct Counters {
 pub(crate) struct SharedLogs<C: RaftTypeConfig> {
     pub(crate) queue: Queue<C>,
     pub(crate) groups: Mutex<Groups<C>>,
-    /// Has a permit for each of [`READS_AT_ONCE`].
+    /// Has a permit for each of [`CONCURRENT_READS_MAX`].
     pub(crate) reads: Semaphore,
     pub(crate) counters: Counters,
     /// See [`LogStore::fit_into`].
@@ -109,10 +109,10 @@ pub(crate) struct SharedLogs<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> SharedLogs<C> {
     pub(crate) fn mark(&self) -> Mark {
-        [Mark::None, Mark::LostVotes, Mark::SetBack][usize::from(self.mark.load(Relaxed))]
+        [Mark::None, Mark::LostVotes, Mark::RolledBack][usize::from(self.mark.load(Relaxed))]
     }
 
-    pub(crate) fn show_mark(&self, mark: Mark) {
+    pub(crate) fn publish_mark(&self, mark: Mark) {
         self.mark.store(mark as u8, Relaxed);
     }
 }
@@ -169,29 +169,30 @@ impl<C: RaftTypeConfig> OpenStore<C> {
             // From now on, a directory without any segment is known to have lost its log.
             writer.begin_segment()?;
         }
-        writer.store_findings()?;
+        writer.finish_recovery()?;
         Self::start(writer)
     }
 
     #[inline(never)]
     fn open_read_only(dir: &Path, options: LogOptions) -> Result<Arc<Self>, OpenError> {
-        let Writer { shared, journal, .. } = look(dir, Directory::open_read_only, &options)?;
+        let Writer { shared, journal, .. } = read_existing(dir, Directory::open_read_only, &options)?;
         let refusal = StorageError::message(
             format!("writing to the log in {}", dir.display()),
             "it was opened read-only",
         );
-        let has_evidence = journal.evidence.reach().is_some();
+        let has_evidence = journal.high_water_mark.reach().is_some();
         let read_only = Some(ReadOnly { refusal, _disk: journal.disk });
         Ok(Arc::new(Self { shared, thread: None, read_only, has_evidence }))
     }
 
     #[inline(never)]
     fn remove_evidence(dir: &Path) -> Result<(), OpenError> {
-        let journal = look::<C>(dir, Directory::open, &LogOptions::default())?.journal;
+        let journal = read_existing::<C>(dir, Directory::open, &LogOptions::default())?.journal;
         if journal.mark != Mark::None {
             return Err(OpenError::LostWrites { dir: dir.to_owned() });
         }
-        let removed = EVIDENCE.into_iter().try_for_each(|id| evidence::remove(&*journal.disk, id));
+        let removed =
+            HIGH_WATER_FILES.into_iter().try_for_each(|id| high_water_mark::remove(&*journal.disk, id));
         removed.and_then(|()| sync_dir(dir)).map_err(|e| {
             OpenError::io(format!("removing the high-water mark files from {}", dir.display()), e)
         })
@@ -202,9 +203,11 @@ impl<C: RaftTypeConfig> OpenStore<C> {
         let starting = |e| OpenError::io("starting the log's threads", e);
         writer.journal.spares.start().map_err(starting)?;
         writer.journal.prepare_spare(*writer.sizes.start());
-        writer
-            .note_segment_size(writer.journal.active.as_ref().map_or(0, |active| active.segment.file.len()));
-        let (shared, has_evidence) = (writer.shared.clone(), writer.journal.evidence.reach().is_some());
+        writer.update_size_metrics(
+            writer.journal.active.as_ref().map_or(0, |active| active.segment.file.len()),
+        );
+        let (shared, has_evidence) =
+            (writer.shared.clone(), writer.journal.high_water_mark.reach().is_some());
         let thread = Thread::start("log-writer", Box::new(move || writer.run()));
         let thread = Some(thread.map_err(starting)?);
         Ok(Arc::new(Self { shared, thread, read_only: None, has_evidence }))
@@ -317,7 +320,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     /// [contradicted](openraft_adapters::engine::SavedVote::contradicted) is returned as it is.
     #[doc(alias("rolled back", "rollback", "lost writes"))]
     pub fn is_set_back(&self) -> bool {
-        self.handle.shared.mark() == Mark::SetBack
+        self.handle.shared.mark() == Mark::RolledBack
     }
 
     /// Marks the store as [set back](Self::is_set_back), because something that belongs to it has lost
@@ -327,7 +330,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     /// If it could not be written.
     #[doc(alias = "rolled back")]
     pub async fn mark_set_back(&self) -> Result<(), StorageError> {
-        flushed(|io| self.log(0).submit(Work::Mark(Mark::SetBack), Some(io))).await
+        flushed(|io| self.log(0).submit(Work::Mark(Mark::RolledBack), Some(io))).await
     }
 
     /// From now on, it does not matter that votes were lost, or that the store was set back: the directory
@@ -428,7 +431,7 @@ fn random_tags() -> Tags {
 }
 
 /// Reads the log in `dir`, which must have one.
-fn look<C: RaftTypeConfig>(
+fn read_existing<C: RaftTypeConfig>(
     dir: &Path,
     open: fn(&Path) -> Result<Directory, OpenError>,
     options: &LogOptions,
@@ -451,14 +454,14 @@ pub(crate) fn prepare<C: RaftTypeConfig>(
     let shared = Arc::new(SharedLogs {
         queue: Queue::new(),
         groups: Mutex::new(groups),
-        reads: Semaphore::new(READS_AT_ONCE),
+        reads: Semaphore::new(CONCURRENT_READS_MAX),
         counters: Counters::default(),
         share: AtomicU64::new(u64::MAX),
         spare_bytes: AtomicU64::new(0),
         mark: AtomicU8::new(journal.mark as u8),
         damage,
     });
-    let least = turnover::SEGMENT_BYTES_MIN;
-    let sizes = scaled(least)..=scaled(options.segment_bytes.max(least));
-    Ok(Writer { shared, journal, usual: *sizes.start(), sizes, moved: Vec::new(), waits: false })
+    let min_bytes = turnover::SEGMENT_BYTES_MIN;
+    let sizes = scaled(min_bytes)..=scaled(options.segment_bytes.max(min_bytes));
+    Ok(Writer { shared, journal, usual: *sizes.start(), sizes, moved: Vec::new(), waits_on_shortage: false })
 }

@@ -32,12 +32,12 @@ pub(crate) fn retry_for_descriptor<T, E>(
     mut call: impl FnMut() -> Result<T, E>,
     cause: impl Fn(&E) -> Option<&io::Error>,
 ) -> Result<T, E> {
-    let mut told = false;
+    let mut has_logged = false;
     loop {
         let result = call();
         let lack = result.as_ref().err().and_then(&cause).filter(|error| fs::lacks_descriptor(error));
         let Some(error) = lack else { return result };
-        if !std::mem::replace(&mut told, true) {
+        if !std::mem::replace(&mut has_logged, true) {
             tracing::error!(%error, "too many open files: the store is waiting for a file descriptor");
         }
         thread::sleep(SHORTAGE_PAUSE);
@@ -159,7 +159,7 @@ pub(crate) fn copies_on_write(file: &File) -> bool {
 
 /// How many more bytes this user may write to the file system of `file`, if the system tells.
 #[cfg_attr(not(unix), allow(unused_variables))]
-pub(crate) fn room(file: &File) -> Option<u64> {
+pub(crate) fn free_space(file: &File) -> Option<u64> {
     #[cfg(unix)]
     return rustix::fs::fstatvfs(file.real()?)
         .ok()

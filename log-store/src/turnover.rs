@@ -34,7 +34,7 @@ pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// byte frees at least this many.
 const SPARSE: u64 = 16;
 /// How many times the room of the live entries the log may take before entries are copied.
-const ROOM: u64 = 4;
+const SPACE_FACTOR: u64 = 4;
 /// About how many bytes are copied as one record.
 const MOVED_BYTES: usize = 256 << 10;
 
@@ -65,20 +65,22 @@ impl<C: RaftTypeConfig> Writer<C> {
         let (brought, copy_bytes) = shrinking.unzip();
         self.store_points()?;
         // The next file may take long.
-        self.journal.evidence.sync()?;
+        self.journal.high_water_mark.sync()?;
         self.release(false);
         let Plan { known, moved, needed, usual, .. } = self.plan_segment(len, copy_bytes);
         let file = match brought {
             Some(file) if file.len() >= needed => file,
             too_small => {
                 too_small.into_iter().for_each(|file| self.journal.spares.give(file));
-                self.patiently(|writer| {
+                self.retry_on_shortage(|writer| {
                     let file = writer.journal.spares.take(needed, usual);
                     file.map_err(|e| Halt::of("creating the next log file", e))
                 })?
             }
         };
-        self.patiently(|_| file.begin_writing().map_err(|e| Halt::of("opening the next log file", e)))?;
+        self.retry_on_shortage(|_| {
+            file.begin_writing().map_err(|e| Halt::of("opening the next log file", e))
+        })?;
         let mark = self.journal.mark;
         let active = self.journal.begin(file).map_err(|e| Halt::of("starting the next log segment", e))?;
         if mark != Mark::None {
@@ -94,7 +96,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         }
         self.shared.counters.moved_bytes.fetch_add(moved_len as u64, Relaxed);
         self.journal.prepare_spare(usual);
-        self.note_segment_size(usual);
+        self.update_size_metrics(usual);
         Ok(())
     }
 
@@ -130,10 +132,10 @@ impl<C: RaftTypeConfig> Writer<C> {
     }
 
     /// Segments have `bytes` now. Their size doubles as the log grows.
-    pub(crate) fn note_segment_size(&self, bytes: u64) {
+    pub(crate) fn update_size_metrics(&self, bytes: u64) {
         let next = bytes.saturating_mul(2).clamp(*self.sizes.start(), self.largest_segment());
         self.shared.counters.next_file_bytes.store(next, Relaxed);
-        self.note_files();
+        self.update_file_bytes();
     }
 
     /// Writes the points of the active segment to its end, and forgets them.
@@ -167,13 +169,16 @@ impl<C: RaftTypeConfig> Writer<C> {
         new_bytes: u64,
         copy_bytes: Option<u64>,
     ) -> Vec<u64> {
-        let room = self.segment_bytes();
+        let used_bytes = self.segment_bytes();
         // With a mark, no segment is used again.
-        if (copy_bytes.is_none() && room <= ROOM * (total + new_bytes)) || self.journal.mark != Mark::None {
+        if (copy_bytes.is_none() && used_bytes <= SPACE_FACTOR * (total + new_bytes))
+            || self.journal.mark != Mark::None
+        {
             return Vec::new();
         }
         let bytes = |segment: &Segment| live.get(&segment.seed.number).copied().unwrap_or(0);
-        let (mut left, sparse) = copy_bytes.map_or((new_bytes / SPARSE, SPARSE), |bytes| (bytes, ROOM));
+        let (mut left, sparse) =
+            copy_bytes.map_or((new_bytes / SPARSE, SPARSE), |bytes| (bytes, SPACE_FACTOR));
         let mut chosen = Vec::new();
         // The oldest first, because the others may still be purged. Under load, the newest one soon will be.
         for (number, segment) in &self.journal.segments {

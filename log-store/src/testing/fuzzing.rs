@@ -12,9 +12,9 @@ use openraft_adapters::fuzzing::{Cut, Decoder, SERDE_BASE_BYTES, Types};
 use openraft_adapters::{Entry, EntryPayload, EntryRange};
 use parking_lot::Mutex;
 
-use crate::disk::{Disk, EVIDENCE, SegmentFile};
-use crate::evidence::Reach;
+use crate::disk::{Disk, HIGH_WATER_FILES, SegmentFile};
 use crate::group::{Group, Work};
+use crate::high_water_mark::Reach;
 use crate::mark::Mark;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK, Buffer};
@@ -153,7 +153,7 @@ fn written() -> Vec<Vec<u8>> {
         Work::Purge(LogId::new(1, 1, 0)),
         Work::Repair(Box::new(entries(2..3))),
         Work::Append(Box::new(entries(6..8))),
-        Work::Mark(Mark::SetBack),
+        Work::Mark(Mark::RolledBack),
     ];
     let files = Files::with([vec![0; FILE_BYTES as usize], vec![0; FILE_BYTES as usize]]);
     let mut writer = start(files.clone()).expect("an empty log opens");
@@ -238,7 +238,7 @@ impl Files {
 
 impl Disk for Files {
     fn list(&self) -> io::Result<Vec<u64>> {
-        Ok(self.0.lock().keys().copied().filter(|id| !EVIDENCE.contains(id)).collect())
+        Ok(self.0.lock().keys().copied().filter(|id| !HIGH_WATER_FILES.contains(id)).collect())
     }
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
@@ -295,6 +295,6 @@ mod tests {
         let group = |seed: &[u8]| start(sealed(seed).unwrap()).unwrap().shared.groups.lock()[&3].clone();
         assert!(records(&seeds[1]).any(|(head, _)| kind(&head) == Some(Kind::Index)));
         assert_eq!(crate::log::read::<Types>(&group(&seeds[1]), 1..8, u64::MAX, || true).unwrap().len(), 7);
-        assert_eq!(group(&seeds[2]).index.lock().damaged.to_vec(), [Range { start: 0, end: 6 }]);
+        assert_eq!(group(&seeds[2]).index.lock().corrupt.to_vec(), [Range { start: 0, end: 6 }]);
     }
 }

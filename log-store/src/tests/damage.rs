@@ -63,7 +63,7 @@ pub(super) fn damaged_entries(group: &Group<DefaultIds>, model: &Model) -> Resul
             Err(_) => damaged.push(log_id.index),
         }
     }
-    let known: Vec<u64> = group.index.lock().damaged.to_vec().into_iter().flatten().collect();
+    let known: Vec<u64> = group.index.lock().corrupt.to_vec().into_iter().flatten().collect();
     assert_eq!(damaged, known, "what cannot be read must be known to be damaged");
     Ok(damaged)
 }

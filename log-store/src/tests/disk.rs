@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rustix::io::Errno;
 
-use crate::disk::{Disk, EVIDENCE, SegmentFile};
+use crate::disk::{Disk, HIGH_WATER_FILES, SegmentFile};
 use crate::record::HEAD;
 use crate::sectors::BLOCK;
 
@@ -223,7 +223,7 @@ impl MemoryDisk {
     /// The same content, as release 0.2.0 would have left it.
     pub(crate) fn without_evidence(&self) -> Self {
         let copy = self.copy();
-        EVIDENCE.into_iter().for_each(|id| copy.lose(id));
+        HIGH_WATER_FILES.into_iter().for_each(|id| copy.lose(id));
         for id in copy.segment_files().into_keys() {
             copy.change(id, |bytes| {
                 if let Some(last_block) = bytes.len().checked_sub(BLOCK) {
@@ -237,7 +237,7 @@ impl MemoryDisk {
     /// What the files for segments hold.
     pub(crate) fn segment_files(&self) -> BTreeMap<u64, Vec<u8>> {
         let state = self.0.lock();
-        let files = state.files.iter().filter(|(id, _)| !EVIDENCE.contains(id));
+        let files = state.files.iter().filter(|(id, _)| !HIGH_WATER_FILES.contains(id));
         files.map(|(id, content)| (*id, content.bytes.clone())).collect()
     }
 
@@ -259,7 +259,7 @@ impl Disk for MemoryDisk {
             state.created.clear();
             state.removed.clear();
         }
-        Ok(state.files.keys().copied().filter(|id| !EVIDENCE.contains(id)).collect())
+        Ok(state.files.keys().copied().filter(|id| !HIGH_WATER_FILES.contains(id)).collect())
     }
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
@@ -301,7 +301,7 @@ impl Disk for MemoryDisk {
         Ok(())
     }
 
-    fn room_to_overwrite(&self) -> Option<u64> {
+    fn free_space_for_overwrites(&self) -> Option<u64> {
         let mut state = self.0.lock();
         let Some(left) = state.full_answers.checked_sub(1) else { return state.room };
         state.full_answers = left;
@@ -360,7 +360,9 @@ impl SegmentFile for MemoryFile {
 
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         let mut state = self.disk.lock();
-        if let Err(error) = state.fail_if_planned(Call::Write { evidence: EVIDENCE.contains(&self.id) }) {
+        if let Err(error) =
+            state.fail_if_planned(Call::Write { evidence: HIGH_WATER_FILES.contains(&self.id) })
+        {
             // The system takes the blocks for which it has room.
             state.file(self.id)?.write(at as usize, &bytes[..bytes.len() / 2 / BLOCK * BLOCK]);
             return Err(error);
@@ -374,7 +376,7 @@ impl SegmentFile for MemoryFile {
     fn sync(&self) -> io::Result<()> {
         let mut state = self.disk.lock();
         state.step()?;
-        state.fail_if_planned(Call::Sync { evidence: EVIDENCE.contains(&self.id) })?;
+        state.fail_if_planned(Call::Sync { evidence: HIGH_WATER_FILES.contains(&self.id) })?;
         if state.syncs {
             state.file(self.id)?.sync();
         }

@@ -46,7 +46,7 @@ fn start_with(disk: &MemoryDisk, mut tag: u32, options: &LogOptions) -> Result<W
     let mut writer = crate::store::prepare::<DefaultIds>(disk.again(), options, Box::new(tags))
         .map_err(|e| e.to_string())?;
     writer.sizes = 16 << 10..=64 << 10;
-    writer.store_findings().map_err(|e| e.to_string())?;
+    writer.finish_recovery().map_err(|e| e.to_string())?;
     Ok(writer)
 }
 

@@ -11,9 +11,9 @@ use super::damage::{the_group, written};
 use super::disk::{Call, MemoryDisk};
 use super::model::{Model, entries, vote};
 use super::{open, start, start_demanding, write};
-use crate::disk::EVIDENCE;
-use crate::evidence::Reach;
+use crate::disk::HIGH_WATER_FILES;
 use crate::group::Work;
+use crate::high_water_mark::Reach;
 use crate::mark::Mark;
 use crate::record::{HEAD, Seed};
 use crate::sectors::{BLOCK, SECTOR};
@@ -53,7 +53,7 @@ fn appends_sync_no_file_of_the_evidence_and_either_names_all_but_the_newest() {
     append(&mut writer, 0..1);
     disk.fail(OF_A_FILE, u64::MAX, Errno::IO);
     append(&mut writer, 1..20);
-    let named = EVIDENCE.map(|id| {
+    let named = HIGH_WATER_FILES.map(|id| {
         let mut record = [0; HEAD];
         disk.again().open(id).unwrap().read(&mut record, 0).unwrap();
         Reach::decode(&record).unwrap().round
@@ -67,19 +67,19 @@ fn a_file_names_a_vote_durably_before_it_is_acknowledged() {
         let disk = MemoryDisk::new(seed);
         let mut writer = start(&disk, 1).unwrap();
         append(&mut writer, 0..1 + seed % 2);
-        writer.journal.evidence.sync().unwrap();
+        writer.journal.high_water_mark.sync().unwrap();
         let go_back = going_back(&disk);
         let work = [vote(2), Work::Remove, Work::Mark(Mark::LostVotes)].into_iter().nth(seed as usize % 3);
         write(&mut writer, 7, work.unwrap());
         disk.restart();
         go_back();
-        assert_eq!(mark_of(&disk), Mark::SetBack, "seed {seed}");
+        assert_eq!(mark_of(&disk), Mark::RolledBack, "seed {seed}");
     }
 }
 
 #[test]
 fn the_last_block_shows_the_loss_of_a_vote_whose_file_is_lost_too() {
-    for lost in EVIDENCE {
+    for lost in HIGH_WATER_FILES {
         let disk = MemoryDisk::new(7);
         let mut writer = start(&disk, 1).unwrap();
         append(&mut writer, 0..2);
@@ -87,7 +87,7 @@ fn the_last_block_shows_the_loss_of_a_vote_whose_file_is_lost_too() {
         write(&mut writer, 7, vote(2));
         lose_rounds();
         disk.lose(lost);
-        assert_eq!(mark_of(&disk), Mark::SetBack);
+        assert_eq!(mark_of(&disk), Mark::RolledBack);
     }
 }
 
@@ -103,8 +103,8 @@ fn a_segment_without_a_name_in_its_last_block_is_continued_and_gets_one() {
     assert_eq!(mark_of(&disk.copy()), Mark::None);
 
     lose_rounds();
-    EVIDENCE.into_iter().for_each(|id| disk.lose(id));
-    assert_eq!(start(&disk, 3).unwrap().shared.mark(), Mark::SetBack);
+    HIGH_WATER_FILES.into_iter().for_each(|id| disk.lose(id));
+    assert_eq!(start(&disk, 3).unwrap().shared.mark(), Mark::RolledBack);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_name_counts_only_in_the_use_of_the_file_that_has_written_it() {
     append(&mut writer, 0..3);
     let segment = &writer.journal.segments[&1];
     let earlier = Seed { tag: !segment.seed.tag, ..segment.seed };
-    for (seed, mark) in [(earlier, Mark::None), (segment.seed, Mark::SetBack)] {
+    for (seed, mark) in [(earlier, Mark::None), (segment.seed, Mark::RolledBack)] {
         let (copy, name) = (disk.copy(), Reach { segment: 1, round: 4 }.seal(seed));
         let at = segment.file.len() as usize - BLOCK;
         copy.change(segment.file.id(), |bytes| bytes[at..][..HEAD].copy_from_slice(&name));
@@ -155,7 +155,7 @@ fn a_writer_that_waits_for_room_syncs_the_files_first() {
         writer.round(&[(the_group(&writer), Work::Append(Box::new(entries(1, 3..4, bytes))))]).unwrap_err();
         disk.restart();
         go_back();
-        assert_eq!(mark_of(&disk), Mark::SetBack, "seed {seed}");
+        assert_eq!(mark_of(&disk), Mark::RolledBack, "seed {seed}");
     }
 }
 
@@ -168,7 +168,7 @@ fn on_a_full_disk_that_copies_on_write_the_files_wait_for_room_too() {
     disk.fail(OF_A_FILE, u64::MAX, Errno::NOSPC);
     let shared = writer.shared.clone();
     let synced = std::thread::scope(|scope| {
-        let syncing = scope.spawn(|| writer.sync_evidence());
+        let syncing = scope.spawn(|| writer.sync_high_water_mark());
         sleep(Duration::from_millis(100));
         disk.fail(OF_A_FILE, 0, Errno::NOSPC);
         disk.set_room(10 << 20);
@@ -192,7 +192,7 @@ fn a_sync_of_the_files_that_fails_as_room_returns_is_reported() {
     disk.deny_room(1);
     // Only once: a second sync would succeed, although the names are not durable.
     disk.fail(OF_A_FILE, 1, Errno::IO);
-    assert!(!writer.sync_evidence().unwrap_err().is_shortage);
+    assert!(!writer.sync_high_water_mark().unwrap_err().is_shortage);
 }
 
 #[test]
@@ -202,9 +202,11 @@ fn a_segment_that_is_cut_after_a_power_failure_is_set_back() {
     append(&mut writer, 0..30);
     // The power failure keeps none of the unsynced names, so the files name only a round before the cut.
     let synced = Reach { segment: 1, round: 1 }.encode();
-    EVIDENCE.into_iter().for_each(|id| disk.change(id, |bytes| bytes[..HEAD].copy_from_slice(&synced)));
+    HIGH_WATER_FILES
+        .into_iter()
+        .for_each(|id| disk.change(id, |bytes| bytes[..HEAD].copy_from_slice(&synced)));
     disk.set_len(writer.journal.segments[&1].file.id(), BLOCK);
-    assert_eq!(mark_of(&disk), Mark::SetBack);
+    assert_eq!(mark_of(&disk), Mark::RolledBack);
 }
 
 #[tokio::test]
@@ -217,7 +219,7 @@ async fn a_store_that_is_closed_syncs_the_files() {
         drop(store);
         disk.restart();
         go_back();
-        assert_eq!(mark_of(&disk), Mark::SetBack, "seed {seed}");
+        assert_eq!(mark_of(&disk), Mark::RolledBack, "seed {seed}");
     }
 }
 

@@ -83,15 +83,15 @@ fn a_shorter_log_opens_on_a_full_disk_and_stores_its_mark_when_there_is_room() {
         let (_, newest, _) = written(&disk);
         disk.lose(newest);
         disk.fail(call, u64::MAX, Errno::NOSPC);
-        assert_eq!(start(&disk, 2).unwrap().shared.mark(), Mark::SetBack, "{call:?}");
+        assert_eq!(start(&disk, 2).unwrap().shared.mark(), Mark::RolledBack, "{call:?}");
         let mut writer = start(&disk, 3).unwrap();
-        assert_eq!(writer.shared.mark(), Mark::SetBack, "{call:?}");
+        assert_eq!(writer.shared.mark(), Mark::RolledBack, "{call:?}");
         disk.fail(call, 0, Errno::NOSPC);
         write(&mut writer, 7, vote(9));
         let writer = start(&disk.without_evidence(), 4).unwrap();
         assert_eq!(
             (writer.shared.mark(), Model::of(&the_group(&writer)).term),
-            (Mark::SetBack, 9),
+            (Mark::RolledBack, 9),
             "{call:?}"
         );
     }

@@ -12,7 +12,7 @@ use super::damage::{the_group, written};
 use super::disk::MemoryDisk;
 use super::model::{Model, T, entries, vote};
 use super::{group, open, start, start_demanding, write};
-use crate::disk::EVIDENCE;
+use crate::disk::HIGH_WATER_FILES;
 use crate::group::Work;
 use crate::mark::Mark;
 use crate::record::HEAD;
@@ -65,7 +65,7 @@ fn a_log_whose_newest_file_is_lost_is_set_back_for_good_and_keeps_all_its_files(
         let left = disk.segment_files();
         for nth in 0..3 {
             let mut writer = start(&disk, 2 + nth as u32).unwrap();
-            assert_eq!(writer.shared.mark(), Mark::SetBack, "{name}, start {nth}");
+            assert_eq!(writer.shared.mark(), Mark::RolledBack, "{name}, start {nth}");
             write(&mut writer, 7, Work::Remove);
             churn(&mut writer, 20 * nth..20 * nth + 20);
         }
@@ -79,7 +79,7 @@ fn a_log_that_has_lost_all_its_segments_is_set_back() {
     let disk = MemoryDisk::new(2);
     written(&disk);
     disk.segment_files().into_keys().for_each(|id| disk.lose(id));
-    assert_eq!(mark_of(&disk), Mark::SetBack);
+    assert_eq!(mark_of(&disk), Mark::RolledBack);
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn the_first_round_of_a_segment_is_never_ambiguous() {
         }
         disk.restart();
         disk.lose(newest_file(&writer));
-        assert_eq!(mark_of(&disk), Mark::SetBack, "seed {seed}");
+        assert_eq!(mark_of(&disk), Mark::RolledBack, "seed {seed}");
     }
 }
 
@@ -145,7 +145,7 @@ fn without_a_power_failure_the_loss_of_the_newest_round_is_noticed_too() {
     write(&mut writer, 1, vote(2));
     let file = newest_file(&writer);
     disk.change(file, |bytes| bytes.copy_from_slice(&before[&file]));
-    assert_eq!(mark_of(&disk), Mark::SetBack);
+    assert_eq!(mark_of(&disk), Mark::RolledBack);
 }
 
 #[test]
@@ -161,19 +161,19 @@ fn a_start_names_the_round_that_it_has_found_behind_the_evidence() {
     assert_eq!(Model::of(&group(&start(&disk, 2).unwrap(), 1)).term, 2);
     disk.restart();
     disk.change(file, |bytes| bytes.copy_from_slice(&before[&file]));
-    assert_eq!(mark_of(&disk), Mark::SetBack);
+    assert_eq!(mark_of(&disk), Mark::RolledBack);
 }
 
 #[test]
 fn one_file_of_the_evidence_is_enough_and_a_start_writes_the_other_again() {
     for (name, harm) in HARMS {
-        for [first, second] in [EVIDENCE, [EVIDENCE[1], EVIDENCE[0]]] {
+        for [first, second] in [HIGH_WATER_FILES, [HIGH_WATER_FILES[1], HIGH_WATER_FILES[0]]] {
             let disk = MemoryDisk::new(5);
             let (model, newest, _) = written(&disk);
             harm(&disk, first);
             let shorter = disk.copy();
             shorter.lose(newest);
-            assert_eq!(start(&shorter, 2).unwrap().shared.mark(), Mark::SetBack, "{name}");
+            assert_eq!(start(&shorter, 2).unwrap().shared.mark(), Mark::RolledBack, "{name}");
 
             assert_eq!(mark_of(&disk), Mark::None, "{name}");
             harm(&disk, second);
@@ -188,9 +188,9 @@ fn a_log_without_any_evidence_is_set_back_only_if_it_is_known_to_have_had_some()
     for (name, harm) in HARMS {
         let disk = MemoryDisk::new(6);
         written(&disk);
-        EVIDENCE.into_iter().for_each(|id| harm(&disk, id));
+        HIGH_WATER_FILES.into_iter().for_each(|id| harm(&disk, id));
         let old = disk.copy();
-        assert_eq!([mark_of(&disk), mark_of(&disk)], [Mark::SetBack; 2], "{name}");
+        assert_eq!([mark_of(&disk), mark_of(&disk)], [Mark::RolledBack; 2], "{name}");
         assert_eq!([start(&old, 2).unwrap().shared.mark(), mark_of(&old)], [Mark::None; 2], "{name}");
     }
 }
@@ -200,7 +200,7 @@ fn a_power_failure_while_the_mark_is_stored_does_not_take_it_away() {
     let losses: [Harm; 3] = [
         MemoryDisk::lose,
         |disk, id| disk.set_len(id, HEAD),
-        |disk, _| EVIDENCE.into_iter().for_each(|id| disk.lose(id)),
+        |disk, _| HIGH_WATER_FILES.into_iter().for_each(|id| disk.lose(id)),
     ];
     for seed in 0..300 {
         let disk = MemoryDisk::new(seed);
@@ -209,7 +209,7 @@ fn a_power_failure_while_the_mark_is_stored_does_not_take_it_away() {
         disk.power_for(seed / 3 % 20);
         drop(start_demanding(&disk, 2));
         disk.restart();
-        assert_eq!(mark_of(&disk), Mark::SetBack, "seed {seed}");
+        assert_eq!(mark_of(&disk), Mark::RolledBack, "seed {seed}");
     }
 }
 
@@ -264,5 +264,5 @@ async fn the_store_can_be_marked_although_a_group_has_stopped_writing() {
     store.mark_set_back().await.unwrap();
     drop(store);
     disk.restart();
-    assert_eq!(mark_of(&disk), Mark::SetBack);
+    assert_eq!(mark_of(&disk), Mark::RolledBack);
 }

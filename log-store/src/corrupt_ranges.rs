@@ -5,9 +5,9 @@ use std::ops::Range;
 
 /// Ranges that neither overlap nor touch, by their first index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Damaged(BTreeMap<u64, u64>);
+pub(crate) struct CorruptRanges(BTreeMap<u64, u64>);
 
-impl Damaged {
+impl CorruptRanges {
     pub(crate) fn add(&mut self, new: Range<u64>) {
         if new.is_empty() {
             return;
@@ -53,7 +53,7 @@ mod tests {
     fn ranges_hold_what_was_added_and_not_removed_and_never_touch() {
         let mut random = SmallRng::seed_from_u64(1);
         for _ in 0..500 {
-            let (mut ranges, mut twin) = (Damaged::default(), BTreeSet::new());
+            let (mut ranges, mut twin) = (CorruptRanges::default(), BTreeSet::new());
             for _ in 0..20 {
                 let first = random.random_range(0..30);
                 let range = first..first + random.random_range(0..8);

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use openraft_adapters::system::Stopwatch;
 
-use crate::disk::{Disk, EVIDENCE, SegmentFile};
+use crate::disk::{Disk, HIGH_WATER_FILES, SegmentFile};
 use crate::error::{Halt, OpenError};
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK};
@@ -49,12 +49,13 @@ impl Reach {
 
     /// The record for the segment that has `seed`. In another use of its file, it does not count.
     pub(crate) fn seal(self, seed: Seed) -> [u8; HEAD] {
-        let head = Head { len: 0, kind: Kind::Evidence, count: self.round, first: 0, group: self.segment };
+        let head =
+            Head { len: 0, kind: Kind::HighWaterMark, count: self.round, first: 0, group: self.segment };
         head.seal(seed, 0, [])
     }
 
     pub(crate) fn open(seed: Seed, record: &[u8]) -> Option<Self> {
-        let head = Head::open(seed, 0, record).filter(|head| head.kind == Kind::Evidence)?;
+        let head = Head::open(seed, 0, record).filter(|head| head.kind == Kind::HighWaterMark)?;
         Some(Self { segment: head.group, round: head.count })
     }
 }
@@ -91,17 +92,17 @@ impl Slot {
     }
 }
 
-pub(crate) struct Evidence {
+pub(crate) struct HighWaterMark {
     disk: Arc<dyn Disk>,
     slots: [Slot; 2],
     /// The age of the oldest name that is not synced yet.
     unsynced: Option<Stopwatch>,
 }
 
-impl Evidence {
+impl HighWaterMark {
     /// Reads both files, and changes nothing.
     pub(crate) fn read(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
-        let slots = [Slot::read(&*disk, EVIDENCE[0])?, Slot::read(&*disk, EVIDENCE[1])?];
+        let slots = [Slot::read(&*disk, HIGH_WATER_FILES[0])?, Slot::read(&*disk, HIGH_WATER_FILES[1])?];
         Ok(Self { disk, slots, unsynced: None })
     }
 
@@ -111,7 +112,7 @@ impl Evidence {
     }
 
     /// Whether both files are sound, and one of them names `reach`.
-    pub(crate) fn names(&self, reach: Reach) -> bool {
+    pub(crate) fn is_at(&self, reach: Reach) -> bool {
         self.reach() == Some(reach)
             && self.slots.iter().all(|slot| slot.file.is_some() && slot.reach.is_some())
     }
