@@ -5,10 +5,10 @@ use std::time::Duration;
 /// After this many doublings, the pauses grow no further.
 const DOUBLINGS_MAX: u32 = 20;
 
-/// Exponential backoff: pauses that double from a shortest to a longest one.
+/// Exponential backoff: pauses that double from a minimum up to a maximum.
 ///
-/// It only computes. The caller waits, and shortens the pause by a random part if many callers may fail
-/// together.
+/// This type only computes the pauses. The caller does the waiting, and should add jitter if many callers
+/// may fail at the same time.
 ///
 /// ```
 /// use std::time::Duration;
@@ -37,7 +37,7 @@ impl Backoff {
         pause
     }
 
-    /// The next pause is the shortest again, usually because an attempt has succeeded.
+    /// Goes back to the shortest pause, usually because an attempt has succeeded.
     #[inline]
     pub fn reset(&mut self) {
         self.failures = 0;

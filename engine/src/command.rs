@@ -1,4 +1,4 @@
-//! What the engine orders: plain data, which the driver carries out.
+//! The engine's output: commands, which are plain data that the driver executes.
 //!
 //! Commands run on lanes: the log (`SaveVote`, `AppendInputEntries`, `AppendOwnEntry`, `TruncateLog`,
 //! `PurgeLog`, `SaveCommitted`), the state machine (`LeaderCommit`, `FollowerCommit`, `BuildSnapshot`,
@@ -34,7 +34,7 @@ pub enum Command<NID: NodeId, N: Node> {
         promise_cap: Duration,
     },
     /// Log lane: append the entries from `first` to `last` as write `io`. The driver has them: they were just
-    /// proposed, or came with the append just handled. They become part of the log in memory at once, before
+    /// proposed, or came with the append just handled. They become part of the log in memory immediately, before
     /// they are durable.
     AppendInputEntries {
         /// The write's number.
@@ -67,8 +67,8 @@ pub enum Command<NID: NodeId, N: Node> {
         /// The last entry to drop. If the log does not have this entry, drop the whole log.
         upto: LogId<NID>,
     },
-    /// Log lane: save what is committed, so that the next start takes less time. The driver does not report
-    /// this write.
+    /// Log lane: save the commit hint, which speeds up the next start. The driver does not report the
+    /// completion of this write.
     SaveCommitted {
         /// The last entry that is committed, and durable here.
         committed: LogId<NID>,
@@ -80,8 +80,8 @@ pub enum Command<NID: NodeId, N: Node> {
         /// The last entry.
         upto: LogId<NID>,
     },
-    /// State machine lane: apply these entries, and answer the writes that wait for them: this node may have
-    /// proposed them when it led.
+    /// State machine lane: apply these entries, and answer the writes that wait for them. This node may have
+    /// proposed them while it was the leader.
     FollowerCommit {
         /// The first index.
         since: u64,
@@ -128,7 +128,7 @@ pub enum Command<NID: NodeId, N: Node> {
         /// The request.
         request: VoteRequest<NID>,
     },
-    /// Tell `to` to campaign at once.
+    /// Tell `to` to campaign immediately.
     SendTimeoutNow {
         /// The receiver.
         to: NID,
@@ -144,9 +144,9 @@ pub enum Command<NID: NodeId, N: Node> {
         /// The answer.
         reply: Reply<NID>,
     },
-    /// This node no longer leads: the next leader decides about every write that was proposed here at index
-    /// `since` or later. Answer that the outcome is unknown, at once or if nothing is applied at its index
-    /// for some time.
+    /// This node has lost its leadership, so the next leader decides the fate of every write that was proposed
+    /// here at index `since` or later. Answer each that its outcome is unknown, either immediately or once
+    /// nothing has been applied at its index for some time.
     AbandonWrites {
         /// The first index that is not known to be committed.
         since: u64,
@@ -154,8 +154,8 @@ pub enum Command<NID: NodeId, N: Node> {
 }
 
 impl<NID: NodeId, N: Node> Command<NID, N> {
-    /// The number of the log write that this command orders; `None` if it orders no write, or one that is not
-    /// reported.
+    /// The number of the log write that this command requests. `None` if it requests no write, or one whose
+    /// completion is not reported.
     pub fn io(&self) -> Option<u64> {
         match self {
             Command::SaveVote { io, .. }
@@ -186,7 +186,7 @@ pub struct ReplicationTarget<NID: NodeId, N: Node> {
     pub replica: Replica<NID>,
     /// Its address.
     pub node: N,
-    /// The number of this task. All its reports state it.
+    /// Identifies this task in all of its reports.
     pub session: u64,
     /// The last entry of the leader's log when the task starts.
     pub last: Option<LogId<NID>>,
@@ -204,8 +204,8 @@ pub enum Reply<NID: NodeId> {
     TimeoutNow(TimeoutNowReply<NID>),
     /// To [`Engine::change_membership`](crate::Engine::change_membership),
     /// [`Engine::force_membership_change`](crate::Engine::force_membership_change) and
-    /// [`Engine::raise_version`](crate::Engine::raise_version): the committed entry that states the
-    /// membership in which the change has ended; or why nothing was changed, or why the outcome is not known.
+    /// [`Engine::raise_version`](crate::Engine::raise_version): the committed entry that holds the final
+    /// membership, or the reason why nothing was changed or why the outcome is unknown.
     Membership(Result<LogId<NID>, ChangeRefused<NID>>),
     /// To [`Engine::transfer_leader`](crate::Engine::transfer_leader): `Ok` when this node no longer leads,
     /// or why leadership was not handed over.
@@ -218,7 +218,7 @@ pub enum Reply<NID: NodeId> {
     Initialize(Result<(), InitializeError<NID>>),
     /// To [`Engine::read_index`](crate::Engine::read_index) and
     /// [`Engine::read_lease`](crate::Engine::read_lease): the state machine has applied everything up to this
-    /// entry, and so everything that was committed when the read came. Or to
+    /// entry, which includes everything that was committed when the read arrived. Or to
     /// [`Engine::await_applied`](crate::Engine::await_applied): the state machine has applied the entry that
     /// was asked for.
     Read(Result<LogId<NID>, ReadRefused<NID>>),
@@ -278,7 +278,7 @@ pub enum ChangeRefused<NID: NodeId> {
     /// Another change is under way.
     #[error("another membership change is in progress, to voters {}", list(.voters))]
     InProgress {
-        /// The entry that states the membership in force.
+        /// The entry that holds the current membership.
         log_id: LogId<NID>,
         /// The voters after that change.
         voters: BTreeSet<NID>,
@@ -292,7 +292,7 @@ pub enum ChangeRefused<NID: NodeId> {
     Precondition {
         /// The precondition.
         expected: ChangePrecondition<NID>,
-        /// The entry that states the membership in force.
+        /// The entry that holds the current membership.
         membership: Option<LogId<NID>>,
         /// The last entry of the log.
         last_log: Option<LogId<NID>>,
@@ -302,7 +302,7 @@ pub enum ChangeRefused<NID: NodeId> {
     /// The change does not lead to a valid membership.
     #[error(transparent)]
     Invalid(InvalidChange<NID>),
-    /// A node that would become a voter lags behind, so that the cluster would wait for it (thesis 4.2.1).
+    /// A node that would become a voter is lagging, so the cluster would have to wait for it (thesis 4.2.1).
     #[error(
         "node {id} has not caught up (replicated: {}; leader's last entry: {}){}: add it as a learner with \
          automatic promotion, or try again later",
@@ -318,8 +318,8 @@ pub enum ChangeRefused<NID: NodeId> {
         /// Whether it answers.
         reachable: bool,
     },
-    /// Voters do not answer, and without them the changed cluster could commit nothing: no write, and no
-    /// other change either.
+    /// Some voters are not responding. Without them, the cluster could commit nothing after the change: no
+    /// write, and no further membership change.
     #[error(
         "voters {} are not responding, and after this change the cluster would have no quorum without them: \
          start them or remove them from the cluster first, or force the change if you are sure",
@@ -329,7 +329,7 @@ pub enum ChangeRefused<NID: NodeId> {
         /// The voters that did not answer.
         silent: BTreeSet<NID>,
     },
-    /// The cluster cannot have a version that this program does not know.
+    /// The requested version is newer than this binary supports.
     #[error(
         "this binary only supports cluster versions up to {}, not {to}: upgrade all nodes first",
         ClusterVersion::NEWEST
@@ -344,12 +344,12 @@ pub enum ChangeRefused<NID: NodeId> {
     MembersBehind {
         /// The version that was asked for.
         to: ClusterVersion,
-        /// These members, with the newest version that each has shown to understand; `None` if it has shown
-        /// none, or does not answer.
+        /// The members that are behind, each with the newest version that it has reported. `None` if it has
+        /// reported none, or is not responding.
         behind: BTreeMap<NID, Option<ClusterVersion>>,
     },
-    /// This node lost its leadership while the change was under way. The next leader finishes the change if
-    /// its log has the entry with which the change began. Otherwise nothing was changed.
+    /// This node lost its leadership during the change. The next leader finishes the change if its log has
+    /// the change's first entry. Otherwise nothing was changed.
     #[error("leadership was lost after the change started, so its outcome is unknown: check the membership")]
     LeadershipLost,
     /// The change needs a later version of the cluster.
@@ -400,7 +400,7 @@ pub enum ReadRefused<NID: NodeId> {
         /// The leader, if this node knows it.
         leader: Option<NID>,
     },
-    /// Too many reads wait already.
+    /// Too many reads are already waiting.
     Overloaded,
 }
 
@@ -415,8 +415,8 @@ pub enum TransferRefused<NID: NodeId> {
         /// The leader, if this node knows it.
         leader: Option<NID>,
     },
-    /// The node that was asked for is not another voter, or does not answer. If none was asked for: no other
-    /// voter answers.
+    /// The requested target is not another voter, or is not responding. If no target was given, no other
+    /// voter is responding.
     #[error("no transfer target: it must be another voter that is responding")]
     NoTarget,
     /// Another transfer is under way.
@@ -425,7 +425,7 @@ pub enum TransferRefused<NID: NodeId> {
         /// The node that leadership is being handed to.
         to: NID,
     },
-    /// The target did not take over in time. This node still leads, and takes proposals again.
+    /// The target did not take over in time. This node is still the leader, and accepts proposals again.
     #[error("node {to} did not take over in time; this node remains the leader")]
     TimedOut {
         /// The target.

@@ -21,8 +21,8 @@ pub struct EngineConfig<NID> {
     /// the two (paper, 5.2).
     pub election_timeout_max: Duration,
     /// Whether a node asks the others if it would win before it campaigns (pre-vote, thesis 9.6). Default
-    /// true: so a node that was cut off comes back without causing an election. Nodes with and without
-    /// pre-vote work together.
+    /// true, so that a partitioned node can rejoin without causing an election. Nodes with and without
+    /// pre-vote can be mixed.
     pub pre_vote: bool,
     /// How willing this node is to lead, from 0 to 3. Default 3. After its leader is lost, a node with a
     /// priority below 3 waits longer before its first campaign: by the difference of the two election
@@ -36,16 +36,16 @@ pub struct EngineConfig<NID> {
     /// How long commit, the node's disk or its state machine may make no progress while work is waiting.
     /// After that, a leader steps down. A node whose disk or state machine has made no progress for this long
     /// does not campaign. Default 10 s. `None`: there is no limit. Must be more than `election_timeout_max`.
-    /// If a slow disk sometimes pauses for longer, it causes elections. A leader that is elected again, while
-    /// nothing is committed, waits for commit twice as long each time, up to 64 times as long.
+    /// A disk that sometimes pauses for longer causes elections. Each time a leader is re-elected without any
+    /// commit in between, its timeout for commit doubles, up to a factor of 64.
     ///
-    /// Apart from this limit, a leader hands over when a quorum without it has had entries for twice
-    /// `election_timeout_min` that its own disk has not.
+    /// Independently of this limit, a leader transfers its leadership when its own disk has lagged behind a
+    /// quorum of the other nodes for twice `election_timeout_min`.
     pub stall_timeout: Option<Duration>,
     /// Whether [`read_lease`](crate::Engine::read_lease) may serve reads without a round of messages, because
     /// the followers have promised not to elect another leader. Default false, because this relies on clocks.
     /// If a machine is suspended, or a virtual machine is moved, its monotonic clock may stop for that time.
-    /// A leader that then continues would count on promises that have ended, and its reads could miss another
+    /// A leader that then resumes would rely on promises that have expired, and its reads could miss another
     /// leader's writes.
     pub lease_reads: bool,
     /// By how much the rates of two nodes' clocks may differ, in millionths. Default 50,000, which is 5 %:
@@ -64,26 +64,25 @@ pub struct EngineConfig<NID> {
     /// Build a snapshot this long after the first entry that was applied since the last one. So an idle node
     /// builds none. `None`, the default: the time does not matter.
     pub snapshot_interval: Option<Duration>,
-    /// How many of the entries that the snapshot covers stay in the log, for followers that are a little
-    /// behind. Default 5,000.
+    /// How many of the entries that the snapshot covers stay in the log, for followers that lag slightly.
+    /// Default 5,000.
     pub snapshot_keep_entries: u64,
-    /// The greatest total size of these entries, in bytes. If they are larger, fewer of them stay. Default 16
-    /// MiB.
+    /// The maximum total size of these entries, in bytes. If they are larger, fewer are kept. Default 16 MiB.
     pub snapshot_keep_bytes: u64,
     /// How long the leader still replicates to a removed node that does not acknowledge its removal. This is
     /// how the node learns of it. Default 10 s.
     pub removed_node_timeout: Duration,
-    /// How many bytes of the log, about, are kept for a follower that still needs them, in addition to the
-    /// entries that are kept anyway. Nothing is kept for a follower that needs more: it gets the snapshot
+    /// Roughly how many bytes of log are retained for a follower that still needs them, in addition to the
+    /// entries that are kept anyway. Nothing is retained for a follower that needs more: it gets the snapshot
     /// instead. Default 1 GiB.
     pub purge_pin_bytes: u64,
     /// The log keeps no entries for a follower that has not answered for this long. Default 10 min. A new
     /// leader counts from the start of its leadership, because it does not know when the follower answered
     /// last.
     pub purge_pin_absence: Duration,
-    /// How many bytes of entries, about, the engine orders to be applied before the state machine has applied
-    /// the earlier ones. A single entry may be larger. Default 16 MiB. With less, other orders to the state
-    /// machine, such as to install a snapshot, wait for a shorter time.
+    /// Roughly how many bytes of entries may be handed to the state machine and not yet applied. A single entry
+    /// may be larger. Default 16 MiB. A lower value shortens the wait of other state machine commands, such as
+    /// a snapshot installation.
     pub max_unapplied_bytes: u64,
     /// How many reads may wait at the same time, for a quorum's confirmation or for the state machine. More
     /// are refused. Default 65,536.
@@ -123,11 +122,12 @@ impl<NID> EngineConfig<NID> {
         self.windows(ELECTION_PRIORITY_MAX.saturating_sub(self.election_priority))
     }
 
-    /// The same for a node that must come after those of every priority.
+    /// The delay for a node that must campaign after nodes of every priority.
     pub(crate) fn max_campaign_delay(&self) -> Duration {
         self.windows(ELECTION_PRIORITY_MAX + 1)
     }
 
+    /// `count` times the range of the random election timeout.
     fn windows(&self, count: u8) -> Duration {
         self.election_timeout_max.saturating_sub(self.election_timeout_min).saturating_mul(count.into())
     }
@@ -165,7 +165,7 @@ impl<NID> EngineConfig<NID> {
     }
 }
 
-/// Why settings are refused: a cluster would not work with them.
+/// Why a configuration was rejected: a cluster would not work with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {

@@ -1,4 +1,4 @@
-//! The Raft protocol as a value: its methods only compute, and say as [`Command`]s what must be done.
+//! The Raft protocol as a pure state machine: its methods only compute, and return [`Command`]s to execute.
 //!
 //! It has no clock, no runtime, no I/O and no random numbers of its own: time and seed are arguments. The
 //! rest of this library is built on it, and it can be used alone: [`guide::driving`] explains how, and
@@ -8,14 +8,13 @@
 //!
 //! - [`Engine`]: the protocol of one node. [`EngineConfig`]: its settings. [`RestartState`]: what it needs
 //!   from the store when it starts.
-//! - [`Command`], [`Reply`]: what the engine orders, and how it answers calls; all of them in
+//! - [`Command`], [`Reply`]: what the engine asks the driver to do, and how it answers calls; all of them in
 //!   [`guide::commands`].
 //! - Messages: [`VoteRequest`], [`HeartbeatRequest`], [`AppendHeader`], [`SnapshotHeader`],
 //!   [`TimeoutNowRequest`], [`ReadIndexRequest`] and their replies; all of them in [`guide::messages`].
-//! - [`Sender`]: what a leader sends to one follower, and what the answers mean. [`Progress`]: its flow
-//!   control.
-//!   [`ReplicationReport`]: what it tells the engine. [`Backoff`]: the pauses between attempts, here and in the rest of
-//!   the library.
+//! - [`Sender`]: what a leader sends to one follower, and what the replies mean. [`Progress`]: its flow
+//!   control. [`ReplicationReport`]: what it reports to the engine. [`Backoff`]: the pauses between attempts,
+//!   here and in the rest of the library.
 //! - [`MembershipChange`]: what can be changed. One change can lead from any set of voters to any other.
 //! - [`ClusterVersion`]: which additions of newer releases the members may use.
 //! - [`Lineage`]: the leader changes behind a snapshot, which reveal a diverged history.

@@ -15,16 +15,18 @@ const LOG_IDS_MAX: usize = 48;
 
 /// The first and last committed log id of each recent leader.
 ///
-/// A voter that is restored from a volume snapshot can help to elect a leader that lacks committed entries. A replica
-/// that still has those entries notices when the leader's log conflicts with them. But once the leader has purged that
-/// part of its log, it sends a snapshot, whose last log id reveals nothing. The lineage lets the replica find the
-/// conflict anyway, and report [`Misfit::Contradicted`](crate::Misfit::Contradicted) instead of losing the entries.
+/// A voter that is restored from a volume snapshot can help to elect a leader that lacks committed entries. A
+/// replica that still has those entries notices when the leader's log conflicts with them. But once the
+/// leader has purged that part of its log, it sends a snapshot, whose last log id reveals nothing. The
+/// lineage lets the replica find the conflict anyway, and report
+/// [`Misfit::Contradicted`](crate::Misfit::Contradicted) instead of losing the entries.
 ///
-/// It is encoded in [`SnapshotMeta::snapshot_id`], which every store, transport and release preserves. About a dozen
-/// leaders fit. Any subset is safe, because a missing log id can hide a conflict but never invents one.
+/// It is encoded in [`SnapshotMeta::snapshot_id`], which every store, transport and release preserves. About
+/// a dozen leaders fit. Any subset is safe, because a missing log id can hide a conflict but never invents
+/// one.
 ///
-/// A state machine [records](Self::record_entries) what it applies, uses [`snapshot_id`](Self::snapshot_id) for its
-/// snapshots, and starts over from [`Lineage::of`] whenever it restores one.
+/// A state machine [records](Self::record_entries) what it applies, uses [`snapshot_id`](Self::snapshot_id)
+/// for its snapshots, and starts over from [`Lineage::of`] whenever it restores one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage<NID> {
     /// Each one can precede the next in a log.
@@ -64,7 +66,8 @@ impl<NID: NodeId> Lineage<NID> {
             [.., last] if !may_precede(last, &log_id) => {}
             [.., first, last] if first.leader_id == log_id.leader_id => *last = log_id,
             _ => {
-                self.log_ids.drain(..(self.log_ids.len() + 1).saturating_sub(LOG_IDS_MAX));
+                let excess = (self.log_ids.len() + 1).saturating_sub(LOG_IDS_MAX);
+                self.log_ids.drain(..excess);
                 self.log_ids.push(log_id);
             }
         }
@@ -91,10 +94,14 @@ impl<NID: NodeId> Lineage<NID> {
     /// An id for a snapshot that ends with `last`. It holds as much of the lineage as fits into 200 bytes.
     pub fn snapshot_id(&self, last: Option<LogId<NID>>) -> String {
         let Some(last) = last else { return "empty".to_owned() };
-        let (mut id, mut packed, mut later) = (last.to_string(), Packed::default(), last);
-        // Entries of term 0 are the same in every history.
-        for earlier in self.log_ids.iter().rev().filter(|it| it.leader_id.term > 0 && may_precede(it, &last))
-        {
+        let mut id = last.to_string();
+        let mut packed = Packed::default();
+        let mut later = last;
+        for earlier in self.log_ids.iter().rev() {
+            // Entries of term 0 are the same in every history.
+            if earlier.leader_id.term == 0 || !may_precede(earlier, &last) {
+                continue;
+            }
             packed.step_back(&later, earlier);
             later = *earlier;
             let Ok(bytes) = postcard::to_stdvec(&packed) else { break };
@@ -132,7 +139,8 @@ impl<NID: NodeId> Packed<NID> {
             self.nodes.push(leader.node_id);
             self.nodes.len() - 1
         });
-        let (terms, entries) = (later.leader_id.term - leader.term, later.index - earlier.index);
+        let terms = later.leader_id.term - leader.term;
+        let entries = later.index - earlier.index;
         self.steps.push(StepBack { terms, node, entries });
     }
 }
@@ -141,12 +149,16 @@ fn unpack<NID: NodeId>(snapshot_id: &str, last: LogId<NID>) -> Option<Vec<LogId<
     // The steps are relative to `last`, so they mean nothing if the id was copied from another snapshot.
     let encoded = snapshot_id.strip_prefix(&format!("{last}{SEPARATOR}"))?;
     let packed: Packed<NID> = postcard::from_bytes(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?;
-    let (mut log_ids, mut later) = (vec![last], last);
+    let mut log_ids = vec![last];
+    let mut later = last;
     for step in packed.steps.iter().take(LOG_IDS_MAX) {
         let term = later.leader_id.term.checked_sub(step.terms)?;
         let earlier = LogId::new(term, *packed.nodes.get(step.node)?, later.index.checked_sub(step.entries)?);
-        later = may_precede(&earlier, &later).then_some(earlier)?;
+        if !may_precede(&earlier, &later) {
+            return None;
+        }
         log_ids.push(earlier);
+        later = earlier;
     }
     log_ids.reverse();
     Some(log_ids)

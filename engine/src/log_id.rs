@@ -16,8 +16,8 @@ pub struct LeaderId<NID> {
 }
 
 impl<NID: PartialEq> LeaderId<NID> {
-    /// Whether one log can have an entry of this leader before an entry of `later`. Two leaders of one term belong
-    /// to different histories, whatever the order of their node ids.
+    /// Whether one log can have an entry of this leader before an entry of `later`. Two leaders of one term
+    /// belong to different histories, whatever the order of their node ids.
     pub(crate) fn may_precede(&self, later: &Self) -> bool {
         self.term < later.term || self == later
     }
@@ -69,8 +69,8 @@ impl<NID> LogIdOptionExt for Option<LogId<NID>> {
     }
 
     fn next_index(&self) -> u64 {
-        // A peer may send any index, also the greatest number, which has no successor. The engine accepts no
-        // entry with such an index (`NUMBER_MAX`).
+        // A peer may send any index, including `u64::MAX`, which has no successor. The engine rejects entries
+        // with such an index (`NUMBER_MAX`).
         self.as_ref().map_or(0, |id| id.index.saturating_add(1))
     }
 }

@@ -22,7 +22,7 @@ impl<NID: NodeId> LogIds<NID> {
         Self { purged, starts: starts.as_slice().into(), last }
     }
 
-    /// Gives back memory that is not in use.
+    /// Frees unused memory.
     pub(crate) fn shrink(&mut self) {
         self.starts.shrink_to_fit();
     }
@@ -73,10 +73,12 @@ impl<NID: NodeId> LogIds<NID> {
 
     /// Whether no history can have both the committed entry `theirs` and this log up to `committed`.
     pub(crate) fn excludes(&self, committed: Option<LogId<NID>>, theirs: &LogId<NID>) -> bool {
-        committed.is_some_and(|committed| match theirs.index <= committed.index {
-            true => !self.may_have_purged(theirs) && !self.holds(theirs),
-            false => !committed.leader_id.may_precede(&theirs.leader_id),
-        })
+        let Some(committed) = committed else { return false };
+        if theirs.index <= committed.index {
+            !self.may_have_purged(theirs) && !self.holds(theirs)
+        } else {
+            !committed.leader_id.may_precede(&theirs.leader_id)
+        }
     }
 
     /// Whether this log has an entry of another leader in the term of `log_id`, at whatever index. Of the purged
@@ -87,19 +89,21 @@ impl<NID: NodeId> LogIds<NID> {
         leaders.find(|ours| ours.term <= theirs.term).is_some_and(|ours| !ours.may_precede(&theirs))
     }
 
-    /// Of a leader's `count` entries from `first` on, how many this log has, counted from the first without a
-    /// gap. Purged entries count too: they were committed, so every leader's log has them (paper, 5.4.3).
-    /// Only the log id of the last purged one is still known, so the others count if they [can come before
-    /// it](Self::may_have_purged).
+    /// The length of the longest prefix that this log has of a leader's `count` entries from `first` on. Purged
+    /// entries count too: they were committed, so every leader's log has them (paper, 5.4.3). Only the last
+    /// purged log id is still known, so earlier ones count if they [could precede it](Self::may_have_purged).
     pub(crate) fn matching(&self, first: LogId<NID>, count: u64) -> u64 {
         let end = first.index.saturating_add(count);
-        let skipped = self.purged.index().filter(|_| self.may_have_purged(&first));
-        let mut index = skipped.unwrap_or(first.index).min(end);
+        let start = match self.purged {
+            Some(purged) if self.may_have_purged(&first) => purged.index,
+            _ => first.index,
+        };
+        let mut index = start.min(end);
         while index < end && self.holds(&LogId { leader_id: first.leader_id, index }) {
             // The next entries of the same leader match too. Continue where the next leader's entries begin.
             let next = self.starts.partition_point(|start| start.index <= index);
-            let part = self.starts.get(next).map_or(self.last.next_index(), |next| next.index);
-            index = part.min(end);
+            let run_end = self.starts.get(next).map_or(self.last.next_index(), |next| next.index);
+            index = run_end.min(end);
         }
         index - first.index
     }
@@ -161,8 +165,8 @@ impl<NID: NodeId> LogIds<NID> {
             if found.leader_id <= prev.leader_id {
                 return Some(found);
             }
-            let part = self.starts.iter().rfind(|start| start.index <= index)?;
-            index = part.index.checked_sub(1)?;
+            let run_start = self.starts.iter().rfind(|start| start.index <= index)?;
+            index = run_start.index.checked_sub(1)?;
         }
     }
 }

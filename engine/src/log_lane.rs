@@ -1,9 +1,8 @@
 //! `LogLane`: the numbers of the log's writes, and how much of the log each write makes durable.
 //!
-//! Completions are positions: the store only reports that all writes up to number n are durable. For every
-//! write under way, the lane remembers where the log ends when this write is durable. A truncation lowers
-//! this end for the writes before it, so a late completion never confirms entries that were overwritten
-//! meanwhile.
+//! Completions are cumulative: the store only reports that all writes up to number n are durable. For every
+//! pending write, the lane remembers where the log ends once that write is durable. A truncation lowers this
+//! end for all earlier writes, so a late completion never confirms entries that have since been overwritten.
 
 use std::collections::VecDeque;
 

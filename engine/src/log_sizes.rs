@@ -10,15 +10,14 @@ use std::ops::Range;
 /// How many sums are kept at most.
 const SUMS_MAX: usize = 256;
 
-/// Two neighbouring sums become one if their entries together are at most this part of the log's size: a
-/// 64th.
+/// Two neighbouring sums are merged if their entries together are at most `1 / FINENESS` of the log's size.
 const FINENESS: u64 = 64;
 
 /// The approximate sizes of the log's entries.
 ///
-/// At each end of a range, the size may be wrong by the entries between two neighbouring sums. These are the
-/// entries of one append, or a 64th of the greatest size that the log has had. Each truncation between two
-/// sums can add an error of the same size.
+/// At each end of a range, the size may be off by the entries between two neighbouring sums. That is one
+/// append, or a 64th of the largest size that the log has had. Each truncation between two sums can add an
+/// error of the same size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSizes {
     /// The sum at the first index of the log.
@@ -43,7 +42,7 @@ impl LogSizes {
         sizes
     }
 
-    /// Gives back memory that is not in use.
+    /// Frees unused memory.
     pub(crate) fn shrink(&mut self) {
         self.sums.shrink_to_fit();
     }
@@ -116,10 +115,11 @@ impl LogSizes {
         }
     }
 
-    /// Finds the longest end of `range` whose size is at most `bytes`, and returns its first index. If the
+    /// Finds the longest suffix of `range` whose size is at most `bytes`, and returns its first index. If the
     /// last entry alone is larger, returns the end of `range`.
     pub(crate) fn last_bytes(&self, range: Range<u64>, bytes: u64) -> u64 {
-        let (mut low, mut high) = (range.start.min(range.end), range.end);
+        let mut low = range.start.min(range.end);
+        let mut high = range.end;
         if self.total() <= bytes {
             return low;
         }
@@ -135,14 +135,14 @@ impl LogSizes {
         self.before(range.end).saturating_sub(self.before(range.start))
     }
 
-    /// Whether those entries of `range` that the log has have a size of at least `bytes`, about. Every
-    /// applied batch asks this, mostly about a log that is smaller as a whole.
+    /// Whether the part of `range` that the log has takes roughly `bytes` or more. This runs for every applied
+    /// batch, and usually the whole log is smaller than that.
     pub(crate) fn reaches(&self, range: Range<u64>, bytes: u64) -> bool {
         self.total() >= bytes && self.weight(range) >= bytes
     }
 
-    /// The index before which the entries from `from` on have a total size of at most `bytes`, about. `None`
-    /// if all of them together are no larger.
+    /// The end of the longest range that starts at `from` and takes roughly `bytes` at most. `None` if all
+    /// entries fit.
     pub(crate) fn fitting(&self, from: u64, bytes: u64) -> Option<u64> {
         if self.total() <= bytes {
             return None;

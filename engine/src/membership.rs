@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::voter_sets::VoterSets;
 use crate::{ClusterVersion, LeaderId, LogId, Replica, StoreId};
 
-/// A node of the cluster, as the log states it.
+/// A node of the cluster, as recorded in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member<NID, N> {
     /// The only store whose votes and acknowledgements count for this node.
@@ -24,15 +24,15 @@ pub struct Member<NID, N> {
     pub promote: bool,
 }
 
-/// The configuration of a cluster: its voter sets and its nodes, as one log entry states them.
+/// The configuration of a cluster: its voter sets and its nodes, as recorded in one log entry.
 ///
 /// Usually there is one voter set, and the membership is *uniform*. During a change there are two, and it is
 /// *joint* (thesis 4.3): then every decision needs a majority of both. A node that is in no voter set is a
-/// learner: it receives the log, but has no part in decisions. A membership is in force from the moment it is
-/// appended. It also states the [`ClusterVersion`], and whether the token is required. A change of the
-/// members changes neither.
+/// learner: it receives the log, but does not count towards a quorum. A membership takes effect as soon as it
+/// is appended. It also carries the [`ClusterVersion`], and whether the token is required. Changing the members
+/// affects neither.
 ///
-/// Clones share the memory: in each group, several places keep the same membership.
+/// Clones share their memory, because each group keeps the same membership in several places.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "NID: Serialize, N: Serialize",
@@ -63,7 +63,8 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
     /// them.
     pub fn new_initial(nodes: impl IntoIterator<Item = (NID, StoreId, N)>) -> Self {
         let admitted = LogId { leader_id: LeaderId::default(), index: 0 };
-        let (mut members, mut voters) = (BTreeMap::new(), BTreeSet::new());
+        let mut members = BTreeMap::new();
+        let mut voters = BTreeSet::new();
         for (id, store_id, node) in nodes {
             members.insert(id, Member { store_id, admitted, node, promote: false });
             voters.insert(id);
@@ -98,7 +99,9 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
     /// The same members, with another version of the cluster.
     pub fn with_version(mut self, version: ClusterVersion) -> Self {
         Arc::make_mut(&mut self.0).voters.version = version;
-        let (required, app_version) = (self.requires_token(), self.app_version());
+        // An older version may be unable to represent these, so set them again.
+        let required = self.requires_token();
+        let app_version = self.app_version();
         self.with_token_required(required).with_app_version(app_version)
     }
 
@@ -115,16 +118,16 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         self
     }
 
-    /// The same members, which demand the token from each other or do not. Without voters, or in a version
-    /// before [`ClusterVersion::TOKEN`], they do not.
+    /// The same members, with the token required or not. Without voters, or in a version before
+    /// [`ClusterVersion::TOKEN`], it is never required.
     pub fn with_token_required(mut self, required: bool) -> Self {
         let can_state_it = self.version() >= ClusterVersion::TOKEN && !self.is_empty();
         Arc::make_mut(&mut self.0).voters.requires_token = required && can_state_it;
         self
     }
 
-    /// The same members, with all that `other` states of the cluster: its version, that of the application,
-    /// and whether the token is required.
+    /// The same members, with the cluster-wide settings of `other`: the cluster version, the application's
+    /// version, and whether the token is required.
     pub fn with_settings_of(self, other: &Self) -> Self {
         let stated = self.with_version(other.version()).with_token_required(other.requires_token());
         stated.with_app_version(other.app_version())
@@ -136,8 +139,8 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         Self(Arc::new(Members { voters: voters.into(), nodes, remaining: BTreeSet::new() }))
     }
 
-    /// Checks the rules of [`try_new`](Self::try_new), and that this program knows the cluster's version. For
-    /// values that were received or read.
+    /// Checks the rules of [`try_new`](Self::try_new), and that this binary supports the cluster version. Use it
+    /// on values that come from the network or the disk.
     ///
     /// # Errors
     /// The first rule that is broken.
@@ -161,7 +164,7 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         Ok(())
     }
 
-    /// The voter sets: one, or two while a change is under way; none before the cluster is formed.
+    /// The voter sets: usually one, two during a change, and none before bootstrap.
     pub fn voters(&self) -> &[BTreeSet<NID>] {
         &self.0.voters.sets
     }
@@ -171,7 +174,7 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         self.0.voters.version
     }
 
-    /// Whether nodes demand the token from each other. The engine only keeps this; the network acts on it.
+    /// Whether nodes require the token from each other. The engine only stores this, and the network enforces it.
     pub fn requires_token(&self) -> bool {
         self.0.voters.requires_token
     }
@@ -202,14 +205,14 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         self.voters().len() > 1
     }
 
-    /// Whether there is no voter set, because no cluster was formed yet.
+    /// Whether there is no voter set, because the cluster has not been bootstrapped yet.
     pub fn is_empty(&self) -> bool {
         self.voters().is_empty()
     }
 
     /// Whether the leader is to make a learner a voter as soon as it has caught up.
     pub(crate) fn has_learner_to_promote(&self) -> bool {
-        // A leader asks this for every report. Usually all nodes vote, and need not be read.
+        // A leader calls this for every report. Usually all nodes vote, which makes the scan unnecessary.
         let all_vote = self.voters().first().is_some_and(|voters| voters.len() == self.0.nodes.len());
         !all_vote && self.0.nodes.values().any(|member| member.promote)
     }
@@ -246,7 +249,7 @@ impl<NID: Ord + fmt::Display, N> fmt::Display for Membership<NID, N> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidMembership {
-    /// The cluster has a version that this program does not know: a newer release has raised it.
+    /// A newer release has raised the cluster to a version that this binary does not support.
     #[error(
         "the cluster is at version {0}, but this binary only supports versions up to {newest}: run the newer \
          release that the other nodes run",
@@ -267,7 +270,7 @@ pub enum InvalidMembership {
     LeavingVoter,
 }
 
-/// A membership, with the entry that states it. The default value is for a node that is in no cluster: it has
+/// A membership, with the log id of its entry. The default value is for a node that is not in a cluster: it has
 /// no entry, and the membership is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound(
@@ -277,12 +280,12 @@ pub enum InvalidMembership {
 pub struct StoredMembership<NID: Ord, N> {
     /// The log id of the entry.
     pub log_id: Option<LogId<NID>>,
-    /// The membership that it states.
+    /// The membership in that entry.
     pub membership: Membership<NID, N>,
 }
 
 impl<NID: Ord, N> StoredMembership<NID, N> {
-    /// The membership stated by the entry `log_id`.
+    /// The membership in the entry `log_id`.
     pub fn new(log_id: LogId<NID>, membership: Membership<NID, N>) -> Self {
         Self { log_id: Some(log_id), membership }
     }

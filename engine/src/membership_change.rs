@@ -1,5 +1,4 @@
-//! `MembershipChange`: the changes that a caller can ask for, and the memberships that carry them out: the
-//! one with which a change begins, and the one with which it ends.
+//! `MembershipChange`: the changes that a caller can request, and the first and last membership of each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -36,7 +35,7 @@ pub enum MembershipChange<NID: Ord, N> {
     AddLearners(BTreeMap<NID, NewNode<N>>),
     /// Make these members voters. They must have caught up.
     AddVoters(BTreeSet<NID>),
-    /// Make these voters learners. They are not promoted again by themselves.
+    /// Demote these voters to learners. They are not promoted again automatically.
     RemoveVoters(BTreeSet<NID>),
     /// Make exactly these members the voters. All other voters become learners. New voters must have caught
     /// up.
@@ -51,11 +50,11 @@ pub enum MembershipChange<NID: Ord, N> {
     Batch(Vec<MembershipChange<NID, N>>),
 }
 
-/// A condition of a change: if it is not met, nothing is changed. So a caller can make sure that nothing else
-/// has happened since it looked (compare and set).
+/// A precondition of a change. If it is not met, nothing is changed. This lets a caller make sure that nothing
+/// else has happened since it read the membership (compare-and-set).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ChangePrecondition<NID> {
-    /// The membership in force must be the one that this entry states.
+    /// The current membership must be the one in this entry.
     Membership(LogId<NID>),
     /// This must be the last entry of the leader's log.
     LastLog(LogId<NID>),
@@ -112,9 +111,8 @@ where
     NID: Ord + Copy + Default + std::fmt::Display,
     N: Clone + Eq,
 {
-    /// The membership that the entry `log_id` must state to begin `change`. If the voters stay the same, this
-    /// is already the result of the change; otherwise it is the joint membership. `None` if there is nothing
-    /// to change.
+    /// The membership to append at `log_id` in order to start `change`. If the voters stay the same, this is
+    /// already the final membership. Otherwise it is the joint one. `None` if there is nothing to change.
     ///
     /// # Errors
     /// If the change is not valid.

@@ -3,13 +3,13 @@
 //! Every message names the [`Replica`] that sent it. The receiver counts votes and acknowledgements only from
 //! stores that its own membership names.
 //!
-//! All requests but [`ReadIndexRequest`] also state the log id of the entry that admitted the sender's store
-//! (`admitted`, see [`Member::admitted`](crate::Member::admitted)). The receiver's log may still name an
-//! earlier store of the sender. Then the receiver accepts the request only if the sender's store was admitted
+//! All requests but [`ReadIndexRequest`] also carry the log id of the entry that admitted the sender's store
+//! (`admitted`, see [`Member::admitted`](crate::Member::admitted)). The receiver's log may still have an
+//! earlier store for the sender, in which case it accepts the request only if the sender's store was admitted
 //! later.
 //!
-//! A leader's message names the store that it is meant for (`to`). So a node that is not in a cluster yet can
-//! tell that a cluster has admitted its store.
+//! A leader's message is addressed to a store (`to`). That is how a node that is not in a cluster yet can tell
+//! that a cluster has admitted its store.
 //!
 //! The entries of an append are not part of these types. The driver sends them with the header, in a type of
 //! its own.
@@ -38,14 +38,14 @@ pub struct VoteRequest<NID> {
     pub vote: Vote<NID>,
     /// The last entry of the candidate's log.
     pub last_log_id: Option<LogId<NID>>,
-    /// The vote of the leader that wants this campaign: it hands its leadership over to the candidate, or the
-    /// candidate itself led under this vote until now. A voter that follows exactly this vote is released
-    /// from its promise to that leader. `None` for any other campaign.
+    /// The vote of the leader that requested this campaign, either to transfer its leadership to the candidate
+    /// or to get re-elected itself. A voter that follows exactly this vote is released from its promise to that
+    /// leader. `None` for any other campaign.
     pub deposes: Option<Vote<NID>>,
 }
 
-/// The answer to a [`VoteRequest`]. The voter sends a grant only when it is durable, but answers a pre-vote
-/// at once.
+/// The reply to a [`VoteRequest`]. The voter sends a grant only once it is durable, but answers a pre-vote
+/// immediately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VoteReply<NID> {
     /// The voter.
@@ -79,7 +79,7 @@ pub struct HeartbeatRequest<NID> {
     pub to: StoreId,
     /// The leader's committed vote.
     pub vote: Vote<NID>,
-    /// The last entry that is committed, but none after the last one that the follower has acknowledged.
+    /// The last committed entry, capped at the last one that the follower has acknowledged.
     pub committed: Option<LogId<NID>>,
     /// The leader's latest position. A reply under the same vote confirms that the sender still led when it
     /// drew this position.
@@ -118,7 +118,7 @@ pub struct HeartbeatReply<NID> {
     pub promised: Duration,
 }
 
-/// A leader that hands over its leadership tells one follower to campaign at once (thesis 3.10).
+/// A leader that is transferring its leadership tells one follower to campaign immediately (thesis 3.10).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TimeoutNowRequest<NID> {
     /// The leader.
@@ -184,8 +184,7 @@ pub struct AppendReply<NID> {
 /// What a follower did with an append or a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum AppendResult<NID> {
-    /// The follower's durable log is equal to the leader's up to this entry. About later entries, this says
-    /// nothing.
+    /// The follower's durable log equals the leader's up to this entry. This says nothing about later entries.
     Matched(Option<LogId<NID>>),
     /// At the index of the request's `prev_log_id`, the follower has another entry or none.
     Conflict {
@@ -197,8 +196,8 @@ pub enum AppendResult<NID> {
     /// The follower does not follow the sender: the request's vote is less than the reply's vote, or not
     /// comparable to it.
     HigherVote,
-    /// The follower cannot acknowledge entries now: it has no memory for them, it is installing a snapshot,
-    /// or it first has to repair damaged entries. Probe again after a pause.
+    /// The follower cannot acknowledge entries yet: it has no memory for them, is installing a snapshot, or has
+    /// to repair corrupt entries first. Probe again after a pause.
     Busy,
     /// The follower does not accept this message: it is meant for another store, the follower's log
     /// contradicts the sender's store, or the content breaks a rule or contradicts committed entries. A
@@ -215,14 +214,14 @@ pub enum AppendResult<NID> {
 pub struct SnapshotMeta<NID: Ord, N> {
     /// The last entry that was applied to the state in the snapshot.
     pub last_log_id: Option<LogId<NID>>,
-    /// The membership in force at `last_log_id`.
+    /// The effective membership at `last_log_id`.
     pub membership: StoredMembership<NID, N>,
     /// A name for logs and files, unique on the node that built it. It may include a [`Lineage`](crate::Lineage).
     pub snapshot_id: String,
 }
 
 impl<NID: Ord, N> SnapshotMeta<NID, N> {
-    /// The membership, without the entry that stated it.
+    /// The membership, without its log id.
     pub fn members(&self) -> &Membership<NID, N> {
         &self.membership.membership
     }
@@ -270,8 +269,8 @@ pub struct ReadIndexRequest<NID> {
     pub from: Replica<NID>,
 }
 
-/// The answer to a [`ReadIndexRequest`]. The leader names an entry only when a quorum has confirmed that it
-/// still led when the request came.
+/// The reply to a [`ReadIndexRequest`]. The leader returns an entry only after a quorum has confirmed that it
+/// was still the leader when the request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct ReadIndexReply<NID: NodeId> {
@@ -283,8 +282,8 @@ pub struct ReadIndexReply<NID: NodeId> {
 
 /// What the engine reads of a log entry. It never sees the payload.
 ///
-/// One value may stand for a run of entries: they are of one leader, their indexes follow one another, and
-/// none of them states a membership. The engine needs the same time for a long run as for a short one.
+/// One value may stand for a run of entries: they have the same leader and consecutive indexes, and none of
+/// them is a membership. The engine handles a long run as fast as a short one.
 pub trait RaftEntry<NID: Ord + Copy, N> {
     /// The log id of the entry, or of the first one of the run.
     fn log_id(&self) -> LogId<NID>;
@@ -297,7 +296,7 @@ pub trait RaftEntry<NID: Ord + Copy, N> {
     /// The size in memory of all these entries together, in bytes.
     fn size(&self) -> u64;
 
-    /// The membership it states, if it is a membership entry.
+    /// The membership, if this is a membership entry.
     fn membership(&self) -> Option<&Membership<NID, N>>;
 
     /// The log id of the last entry.

@@ -89,13 +89,13 @@ impl fmt::Display for BasicNode {
 pub struct StoreId(pub u128);
 
 impl StoreId {
-    /// The bits that a [marked](Self::marked) id has, and where it has them.
+    /// The bit pattern of a [marked](Self::marked) id, and its position.
     const MARK: u128 = 0x7374_6f72 << 64;
     const MARK_MASK: u128 = 0xffff_ffff << 64;
 
-    /// The id for a new store, from a `random` number. It has a mark that says that its node makes the id of a
-    /// new cluster from the ids of the stores. Release 0.3.0 does not, and the nodes that form a cluster must
-    /// agree on its id. So they do this only if all their stores have the mark.
+    /// The id for a new store, from a `random` number. It carries a mark, which says that its node derives a new
+    /// cluster's id from the store ids. Release 0.3.0 does not, and all nodes must agree on the cluster id during
+    /// bootstrap. So they derive it this way only if all their stores are marked.
     pub fn marked(random: u128) -> Self {
         Self(random & !Self::MARK_MASK | Self::MARK)
     }
@@ -112,10 +112,10 @@ impl fmt::Display for StoreId {
     }
 }
 
-/// The id of a cluster, computed once when the cluster forms: a hash of its name, of the list of nodes that
-/// formed it, and of the ids of their stores. So a cluster that forms again on new directories has another id.
-/// A cluster that was restored or recovered has a random one. Nodes refuse messages with another id, so the two
-/// sides of a split brain do not mix their logs.
+/// The id of a cluster, computed once during bootstrap as a hash of its name, its initial nodes and their store
+/// ids. So a cluster that is bootstrapped again on new directories gets a different id. A restored or recovered
+/// cluster gets a random one. Nodes refuse messages with a different id, so the two sides of a split brain never
+/// mix their logs.
 #[doc(alias = "split brain")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDerive, Deserialize)]
 pub struct ClusterId(pub u128);

@@ -1,13 +1,13 @@
 //! `Promise`: what a heartbeat asks for and what its answer gives, and how one `Duration` in the messages
 //! encodes it.
 //!
-//! The messages of release 0.1.0 have no field for quiescence. So it is stated as a promise that no leader of
-//! that release asks for: [`QUIESCE`] is added to it. A follower of that release shortens it to its usual
-//! promise, and so answers that it does not quiesce.
+//! The messages of release 0.1.0 have no field for quiescence. So it is encoded by adding [`QUIESCE`] to the
+//! promise, which gives a value that no leader of that release asks for. A follower of that release cuts it down
+//! to its usual promise, which means that it declines to quiesce.
 
 use std::time::Duration;
 
-/// The least encoded promise that means quiescence.
+/// The smallest encoded promise that means quiescence.
 const QUIESCE: Duration = Duration::from_secs(1 << 32);
 
 /// A follower's promise not to vote for some time, as a leader asks for it or as the follower gives it.
@@ -15,8 +15,8 @@ const QUIESCE: Duration = Duration::from_secs(1 << 32);
 pub(crate) enum Promise {
     /// Only the promise.
     Plain(Duration),
-    /// In a request: the follower should also quiesce for this time. In an answer: it does so for the time that
-    /// was asked, and promises this one.
+    /// In a request, asks the follower to also quiesce for this long. In a reply, the follower agrees to quiesce
+    /// for the requested time, and this is the length of its promise.
     Quiesce(Duration),
 }
 

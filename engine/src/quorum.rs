@@ -2,7 +2,7 @@
 //!
 //! There is usually one voter set, and there are two while a membership change is under way (thesis 4.3). A
 //! decision needs a majority of *every* set. [`committed`] and [`vote_result`] never panic. An empty set
-//! agrees to everything, and so does a list without sets. The engine never puts an empty set in force.
+//! agrees to everything, and so does an empty list of sets. The engine never activates an empty set.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,8 @@ pub fn committed<NID: Ord, T: Ord + Copy>(
     for set in sets.iter().filter(|set| !set.is_empty()) {
         // This runs for every acknowledgement, so it allocates memory only if a set has more than seven
         // voters.
-        let (mut few, mut many) = ([None; 7], Vec::new());
+        let mut few = [None; 7];
+        let mut many = Vec::new();
         let values = match few.get_mut(..set.len()) {
             Some(few) => few,
             None => {
@@ -62,7 +63,8 @@ pub fn vote_result<NID: Ord>(
 ) -> VoteResult {
     let mut result = VoteResult::Won;
     for set in sets.iter().filter(|set| !set.is_empty()) {
-        let (mut granted, mut refused) = (0, 0);
+        let mut granted = 0;
+        let mut refused = 0;
         for voter in set {
             match answer(voter) {
                 Some(true) => granted += 1,

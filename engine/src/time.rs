@@ -55,7 +55,7 @@ impl fmt::Debug for Timestamp {
     }
 }
 
-/// Writes a time as people say it, for messages: `300 ms`, `2.5 s`, `10 s`, `5 minutes`.
+/// Formats a duration for messages: `300 ms`, `2.5 s`, `10 s`, `5 minutes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HumanTime(pub Duration);
 
@@ -70,7 +70,7 @@ impl fmt::Display for HumanTime {
         let tenths = (ms * 10 + unit / 2) / unit;
         match tenths % 10 {
             0 => write!(f, "{} {name}", tenths / 10),
-            rest => write!(f, "{}.{rest} {name}", tenths / 10),
+            fraction => write!(f, "{}.{fraction} {name}", tenths / 10),
         }
     }
 }

@@ -107,9 +107,9 @@ impl<NID> SavedVote<NID> {
         self.promise_cap == LOST
     }
 
-    /// The vote of a store that was rolled back: it has lost writes which it had acknowledged. The engine
-    /// saves it when a leader shows such a loss, and a store returns it if it notices one itself. The node is
-    /// then quarantined, also after a restart: see [`Misfit::SetBack`](crate::Misfit::SetBack).
+    /// The vote of a store that was rolled back, and has lost writes that it had acknowledged. The engine saves
+    /// it when a leader's message reveals such a loss, and a store returns it if it detects one itself. The node
+    /// is then quarantined, even after a restart: see [`Misfit::SetBack`](crate::Misfit::SetBack).
     #[doc(alias = "rolled back")]
     pub fn set_back(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: ROLLED_BACK }

@@ -1,17 +1,17 @@
-//! `VoterSets`: the voter sets of a membership and what it states of the cluster, in one serialised form.
+//! `VoterSets`: a membership's voter sets and cluster-wide settings, which share one serialized form.
 //!
-//! Release 0.1.0 reads a list of sets, without a version. A field cannot be added: serde formats that do not
-//! describe themselves would not read it. So empty sets after the real ones state the version: none for the
-//! first version, two for the next one, and one more for each version after that.
+//! Release 0.1.0 reads a list of sets, without a version. A field cannot be added, because serde formats that
+//! are not self-describing could not read it. So the version is encoded as empty sets after the real ones: none
+//! for the first version, two for the next, and one more for each version after that.
 //!
-//! Release 0.1.0 refuses such a membership if it comes from a peer. It may also find one in its store, if
-//! nothing there tells it that the store is newer. Then it counts an empty set as one that agrees to
-//! everything, so the quorums stay the same. A single empty set must not be used: release 0.1.0 would take it
-//! for an unfinished change to no voters, and a leader would finish this change.
+//! Release 0.1.0 rejects such a membership from a peer. It may also find one in its own store, if nothing there
+//! marks the store as newer. It then treats an empty set as agreeing to everything, so the quorums stay the
+//! same. A single empty set must never be used: release 0.1.0 would take it for an unfinished change to no
+//! voters, and a leader would complete that change.
 //!
-//! From [`ClusterVersion::TOKEN`] on, an empty set before the real ones states that the token is required.
-//! Release 0.2.0 can still decode such a membership, and refuses it for its version. From
-//! [`ClusterVersion::APP_VERSION`] on, two more stand there for each version of the application.
+//! From [`ClusterVersion::TOKEN`] on, one empty set before the real ones means that the token is required.
+//! Release 0.2.0 can still decode such a membership, and rejects it because of its version. From
+//! [`ClusterVersion::APP_VERSION`] on, each application version adds two more empty sets there.
 
 use std::collections::BTreeSet;
 use std::iter;
@@ -41,8 +41,8 @@ impl<NID: Ord + Serialize> Serialize for VoterSets<NID> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let above = usize::from(self.version.0.saturating_sub(ClusterVersion::FIRST.0));
         let empty = BTreeSet::new();
-        let before =
-            iter::repeat_n(&empty, 2 * usize::from(self.app_version) + usize::from(self.requires_token));
+        let token_sets = if self.requires_token { 1 } else { 0 };
+        let before = iter::repeat_n(&empty, 2 * usize::from(self.app_version) + token_sets);
         let after = iter::repeat_n(&empty, if above > 0 { above + 1 } else { 0 });
         let sets: Vec<_> = before.chain(&self.sets).chain(after).collect();
         sets.serialize(serializer)
@@ -55,7 +55,7 @@ impl<'de, NID: Ord + Deserialize<'de>> Deserialize<'de> for VoterSets<NID> {
         let real = sets.iter().rposition(|set| !set.is_empty()).map_or(0, |last| last + 1);
         let empty = sets.len() - real;
         if empty < 2 {
-            // A single empty set states no version. It stays, so the membership is not valid and is refused.
+            // A single empty set encodes no version. Keep it, so that validation rejects the membership.
             return Ok(sets.into());
         }
         sets.truncate(real);
@@ -66,12 +66,15 @@ impl<'de, NID: Ord + Deserialize<'de>> Deserialize<'de> for VoterSets<NID> {
                 "{empty} empty voter sets do not encode a valid cluster version"
             )));
         };
-        // What a version cannot state stays, so the membership is not valid and is refused.
-        let most = match version {
-            _ if version >= ClusterVersion::APP_VERSION => 2 * usize::from(u16::MAX) + 1,
-            _ => usize::from(version >= ClusterVersion::TOKEN),
+        // Keep any leading empty sets that this version does not allow, so that validation rejects them.
+        let max_leading = if version >= ClusterVersion::APP_VERSION {
+            2 * usize::from(u16::MAX) + 1
+        } else if version >= ClusterVersion::TOKEN {
+            1
+        } else {
+            0
         };
-        let before = sets.iter().take(most).take_while(|set| set.is_empty()).count();
+        let before = sets.iter().take(max_leading).take_while(|set| set.is_empty()).count();
         sets.drain(..before);
         Ok(Self { sets, version, requires_token: before % 2 == 1, app_version: (before / 2) as u16 })
     }

@@ -28,8 +28,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         let asked = Promise::decode(request.promise);
         let promised = self.give_promise(now, asked.time());
-        // The leader names only committed entries that this node has acknowledged. While a snapshot is being
-        // installed, commit does not advance: a later heartbeat repeats the value.
+        // The leader only reports as committed what this node has acknowledged. The commit index does not
+        // advance during a snapshot installation, but a later heartbeat repeats the value.
         if self.state.installing.is_none() {
             self.advance_commit(request.committed.filter(|committed| self.state.log.holds(committed)));
         }
@@ -45,10 +45,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// answers [`Reply::Append`](crate::Reply::Append). A match is answered only when the entries and the
     /// vote are durable.
     ///
-    /// The driver keeps the entries. [`Command::AppendInputEntries`] names those that are accepted. The whole
+    /// The driver keeps the entries, and [`Command::AppendInputEntries`] identifies the accepted ones. The whole
     /// message is refused if its entries do not follow `prev_log_id` without a gap, have a greater leader id
-    /// than the vote, contain an invalid membership, contradict an entry that is committed here, or show a second
-    /// leader of a term of this log.
+    /// than the vote, contain an invalid membership, contradict an entry that is committed here, or reveal a
+    /// second leader in one of this log's terms.
     pub fn handle_append<E: RaftEntry<NID, N>>(
         &mut self,
         now: Timestamp,
@@ -73,8 +73,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             let promised = self.immediate_promise(promised);
             return self.send_append_reply(token, position, AppendResult::Busy, promised);
         }
-        let is_rival = |log_id: LogId<NID>| self.state.log.has_rival_of(&log_id);
-        if header.prev_log_id.is_some_and(is_rival) || entries.clone().any(|run| is_rival(run.log_id())) {
+        let log = &self.state.log;
+        let reveals_second_leader = header.prev_log_id.is_some_and(|prev| log.has_rival_of(&prev))
+            || entries.clone().any(|run| log.has_rival_of(&run.log_id()));
+        if reveals_second_leader {
             self.quarantine_as_contradicted(now);
             return self.refuse_append(token, position, AppendResult::Refused);
         }
@@ -107,10 +109,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.respond_when_durable(io, token, WaitingKind::Append { position, matched, promised });
     }
 
-    /// Refuses an append whose leader has another entry at `index` than the one that is committed here. If
-    /// the leader has committed its entry too, the two logs are of different histories. Otherwise the leader
-    /// may only be outdated: a snapshot that this node has fetched may have been committed under a vote that
-    /// this node has not seen (paper, figure 8).
+    /// Refuses an append whose leader has a different entry at `index` than the one that is committed here. If
+    /// the leader has committed its entry too, the two histories have diverged. Otherwise the leader may just
+    /// be stale: a snapshot that this node fetched may have been committed under a vote that this node has not
+    /// seen (paper, figure 8).
     fn refuse_contradiction(&mut self, now: Timestamp, token: u64, header: &AppendHeader<NID>, index: u64) {
         if index < header.committed.next_index() {
             self.disagree_at(now, index);
@@ -118,8 +120,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.refuse_append(token, header.position, AppendResult::Refused);
     }
 
-    /// The driver has no memory for the entries of an append. The message still counts as one from the
-    /// leader. Answers "busy".
+    /// Handles an append for whose entries the driver has no memory. The message still counts as contact with
+    /// the leader. Answers "busy".
     pub fn handle_append_refused_busy(&mut self, now: Timestamp, token: u64, header: AppendHeader<NID>) {
         self.enter("handle_append_refused_busy");
         let sender = Envelope::of_append(&header);
@@ -137,8 +139,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Whether a leader's message is meant for this store, and comes from a store that this node's membership
     /// allows.
     ///
-    /// A node that is not in a cluster yet accepts the message too, and becomes a member through its entries:
-    /// a leader that names this store has admitted it. A wiped node has a new store, which no leader names.
+    /// A node that is not in a cluster yet also accepts the message, and becomes a member through its entries:
+    /// a leader that addresses this store has admitted it. A wiped node has a new store, which no leader knows.
     pub(super) fn accepts_envelope(&mut self, sender: &Envelope<NID>) -> bool {
         self.check_addressee(sender);
         sender.to == self.config.replica.store_id
@@ -157,12 +159,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         {
             return false;
         }
-        // A snapshot that this node has fetched may show a later leader than its vote knows.
+        // A fetched snapshot can contain entries of a later term than this node's vote.
         if self.state.committed.is_some_and(|committed| vote.term < committed.leader_id.term) {
             return false;
         }
         match vote.partial_cmp(&self.state.vote) {
-            // If this node has begun a pre-vote against this leader, that ends here.
+            // This cancels any pre-vote that this node has started against the leader.
             Some(Ordering::Equal) => self.state.role = Role::Follower,
             Some(Ordering::Greater) => {
                 self.become_follower(now);
@@ -203,11 +205,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         &mut self,
         entries: impl Iterator<Item = E> + Clone,
     ) -> Result<(), u64> {
-        let held = |run: &E| self.state.log.matching(run.log_id(), run.count());
-        let whole = entries.clone().take_while(|run| held(run) == run.count()).count();
+        let held_runs = entries.clone().take_while(|run| self.matching_prefix(run) == run.count());
+        let whole = held_runs.count();
         let mut new = entries.skip(whole);
         let Some(first) = new.next() else { return Ok(()) };
-        let mut skipped = held(&first);
+        let mut skipped = self.matching_prefix(&first);
         let since = first.log_id().index + skipped;
         if since < self.state.log.last().next_index() {
             if since < self.state.committed.next_index() {
@@ -215,14 +217,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             }
             self.truncate(since);
         }
-        let (mut last, mut count, mut bytes) = (first.log_id(), 0, 0u64);
+        let mut last = first.log_id();
+        let mut count = 0;
+        let mut bytes = 0u64;
         for run in std::iter::once(first).chain(new) {
             last = run.last_log_id();
-            let more = run.count() - std::mem::take(&mut skipped);
-            self.state.log.extend(last, more);
-            count += more;
-            // If the log has a part of the run already, assume that all its entries have the same weight.
-            let share = u128::from(run.size()) * u128::from(more) / u128::from(run.count());
+            let added = run.count() - std::mem::take(&mut skipped);
+            self.state.log.extend(last, added);
+            count += added;
+            // If the log already has part of the run, assume that all of its entries have the same size.
+            let share = u128::from(run.size()) * u128::from(added) / u128::from(run.count());
             bytes = bytes.saturating_add(u64::try_from(share).unwrap_or(u64::MAX));
             if let Some(membership) = run.membership() {
                 self.state.memberships.push(StoredMembership::new(last, membership.clone()));
@@ -235,7 +239,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         Ok(())
     }
 
-    /// Drops the log from `since` on, and with it the memberships stated there.
+    /// How many of the first entries of `run` this log already has.
+    fn matching_prefix(&self, run: &impl RaftEntry<NID, N>) -> u64 {
+        self.state.log.matching(run.log_id(), run.count())
+    }
+
+    /// Drops the log from `since` on, including any memberships in that range.
     pub(super) fn truncate(&mut self, since: u64) {
         debug_assert!(matches!(self.state.role, Role::Follower), "only a follower truncates");
         self.state.log.truncate(since);

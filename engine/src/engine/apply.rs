@@ -1,13 +1,12 @@
-//! From commit to the state machine: which entries are committed, and how many of them are ordered to be
-//! applied.
+//! From commit to the state machine: advances the commit index, and hands committed entries over to be applied.
 
 use super::Engine;
 use super::state::Role;
 use crate::{Command, LogId, LogIdOptionExt, Node, NodeId, Timestamp};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Commits the entries up to `upto`, which the log must have, and orders them to be applied. Does nothing
-    /// if they are committed already.
+    /// Commits the entries up to `upto`, which the log must have, and schedules them to be applied. Does nothing
+    /// if they are already committed.
     pub(super) fn advance_commit(&mut self, upto: Option<LogId<NID>>) {
         let Some(upto) = upto.filter(|upto| Some(*upto) > self.state.committed) else { return };
         debug_assert!(self.state.log.holds(&upto), "{upto} is to be committed but is not in the log");
@@ -20,7 +19,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.schedule_apply();
     }
 
-    /// Removes the memberships before the last committed one: no truncation can put them in force again.
+    /// Forgets the memberships before the last committed one, because no truncation can bring them back.
     pub(super) fn settle_memberships(&mut self) {
         let committed = self.state.committed;
         let memberships = &mut self.state.memberships;
@@ -31,8 +30,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         memberships.drain(..settled);
     }
 
-    /// Orders the entries to be applied that are committed and durable here, but only as many as
-    /// [`max_unapplied_bytes`](EngineConfig::max_unapplied_bytes) allows.
+    /// Hands the entries that are committed and locally durable to the state machine, as far as
+    /// [`max_unapplied_bytes`](crate::EngineConfig::max_unapplied_bytes) allows.
     pub(super) fn schedule_apply(&mut self) {
         if self.state.installing.is_some() {
             return;
@@ -61,7 +60,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The driver reports that the state machine has applied everything up to `log_id`.
     ///
     /// # Panics
-    /// If the engine has not ordered `log_id` to be applied.
+    /// If the engine has not asked for `log_id` to be applied.
     pub fn handle_applied(&mut self, now: Timestamp, log_id: LogId<NID>) {
         self.enter("handle_applied");
         if Some(log_id) <= self.state.applied {

@@ -1,7 +1,6 @@
-//! Elections in which the first candidate's log is behind. After a busy leader has failed, this is usual: its
-//! [spare followers](Engine::is_spare) lack the newest entries, and cannot win. Two rules keep this from
-//! making the outage longer, and from overriding the priorities. Both change only when campaigns and
-//! transfers begin.
+//! Elections in which the first candidate's log is behind. This is common after a busy leader fails, because
+//! its [spare followers](Engine::is_spare) lack the newest entries and cannot win. Two rules keep this from
+//! prolonging the outage and from overriding priorities. Both only affect when campaigns and transfers start.
 //!
 //! - In a cluster of three, the voter that refuses such a candidate campaigns without further waiting.
 //! - If that candidate has a higher priority, the new leader hands over to it as soon as it has caught up,
@@ -17,52 +16,61 @@ use crate::{Node, NodeId, Timestamp, VoteReply};
 /// After this many terms without a new entry, this node [skips terms](Engine::skip_terms) to get ahead of a
 /// candidate that is behind.
 const TERMS_WITHOUT_ENTRY: u64 = 4;
-/// More terms than that candidate can begin during one election timeout of another node.
+/// More terms than that candidate can start within one election timeout of another node.
 const TERMS_SKIPPED: u64 = 8;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when `candidate` asks for a vote, and its log is behind this one.
     pub(super) fn on_candidate_behind(&mut self, now: Timestamp, candidate: NID) {
-        let (Role::Follower, Some(heard)) = (&self.state.role, self.timing.heard) else { return };
-        let (voters, both) = (self.state.membership().membership.voters(), [self.id(), candidate]);
-        let (shortest, campaign_delay) =
-            (heard + self.config.election_timeout_min, self.config.campaign_delay());
-        // A later deadline is that of quiescence or of another attempt, or the driver has delayed it.
-        let first_by = heard + self.config.election_timeout_max + campaign_delay;
-        let Some(due) = self.timing.election.as_mut().filter(|due| **due <= first_by) else { return };
-        // With this node's priority, the candidate would still be waiting.
-        if !campaign_delay.is_zero() && now < shortest + campaign_delay {
-            self.timing.preferred = Some((candidate, first_by + self.config.election_timeout_max));
+        if !matches!(self.state.role, Role::Follower) {
+            return;
         }
-        // If the two are a quorum, no third follower can split the votes.
-        if quorum::vote_result(voters, |id| Some(both.contains(id))) == VoteResult::Won {
-            *due = now.max(shortest).min(*due);
+        let Some(heard) = self.timing.heard else { return };
+        let me = self.id();
+        let delay = self.config.campaign_delay();
+        let earliest_timeout = heard + self.config.election_timeout_min;
+        let latest_first_campaign = heard + self.config.election_timeout_max + delay;
+        let Some(deadline) = &mut self.timing.election else { return };
+        // A later deadline belongs to quiescence or to a second attempt, or the driver has postponed it.
+        if *deadline > latest_first_campaign {
+            return;
+        }
+        // If the candidate had this node's priority, it would still be waiting. So its priority is higher.
+        if !delay.is_zero() && now < earliest_timeout + delay {
+            self.timing.preferred =
+                Some((candidate, latest_first_campaign + self.config.election_timeout_max));
+        }
+        // If the two form a quorum, no third follower can split the vote.
+        let voters = self.state.membership().membership.voters();
+        if quorum::vote_result(voters, |id| Some(*id == me || *id == candidate)) == VoteResult::Won {
+            *deadline = now.max(earliest_timeout).min(*deadline);
         }
     }
 
-    /// Called with each answer to a vote request. A candidate without pre-vote raises its term at each
-    /// timeout. If its log is so far behind that it does not know this node as a voter, this node learns each
-    /// term only from a refusal, and would ask for the next one too late, for ever. So its next campaign
-    /// leaves out some terms.
+    /// Called with each vote reply. A candidate without pre-vote raises its term at every timeout. If its log is
+    /// so far behind that it does not know this node as a voter, this node learns each term only from a refusal,
+    /// and would always be too late to ask for the next one. So this node's next campaign skips some terms.
     pub(super) fn skip_terms(&mut self, voter: &VoteReply<NID>) {
-        // A campaign that a leader wants is repeated without a timeout.
-        let is_wanted = matches!(&self.state.role, Role::Candidate(candidate) if candidate.deposes.is_some());
-        let Some(last) = self.state.log.last().filter(|_| !is_wanted) else { return };
-        let campaigns = !voter.vote.committed && voter.vote.node_id == voter.from.node_id;
+        // A campaign that a leader requested is retried without waiting for a timeout.
+        if matches!(&self.state.role, Role::Candidate(candidate) if candidate.deposes.is_some()) {
+            return;
+        }
+        let Some(last) = self.state.log.last() else { return };
+        let is_campaigning = !voter.vote.committed && voter.vote.node_id == voter.from.node_id;
         let has_failed_often = voter.vote.term.saturating_sub(last.leader_id.term) >= TERMS_WITHOUT_ENTRY;
-        if campaigns && has_failed_often && !voter.granted && voter.last_log_id < Some(last) {
+        if is_campaigning && has_failed_often && !voter.granted && voter.last_log_id < Some(last) {
             self.state.seen_term =
                 self.state.seen_term.max((voter.vote.term + TERMS_SKIPPED).min(NUMBER_MAX));
         }
     }
 
-    /// Whether a report of `follower` may make this node hand over to it, because it has a higher priority.
+    /// Whether a report from `follower` may trigger a leadership transfer to it, because its priority is higher.
     pub fn prefers(&self, follower: NID) -> bool {
         self.timing.preferred.is_some_and(|(id, _)| id == follower)
     }
 
-    /// Called after each report of `follower`. Hands over to it if it was preferred in the election of this
-    /// leader, and has the leader's first entry.
+    /// Called after each report from `follower`. Transfers leadership to it if it was the preferred candidate in
+    /// this leader's election, and has this leader's first entry.
     pub(super) fn hand_over_if_preferred(&mut self, now: Timestamp, follower: NID) {
         let Some((_, until)) = self.timing.preferred.filter(|(id, _)| *id == follower) else { return };
         let Role::Leader(leader) = &self.state.role else { return };

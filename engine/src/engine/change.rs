@@ -1,10 +1,9 @@
-//! Membership changes (thesis 4.1 to 4.3). A caller or a promotion begins a change. If the voters change, it
-//! goes through a joint membership, and the node that leads at that time ends it.
+//! Membership changes (thesis 4.1 to 4.3). A change is started by a caller or by an automatic promotion. If the
+//! voters change, it goes through a joint membership, which whoever is the leader by then completes.
 //!
-//! A membership is in force from the moment it is appended. At most one is not committed: a change begins
-//! only if the membership in force is committed and uniform, and the leader appends the uniform one that ends
-//! the change only when the joint one is committed. Before the voters change, they are asked for a sign of
-//! life (`sign_of_life.rs`).
+//! A membership takes effect as soon as it is appended. At most one is uncommitted: a change starts only if the
+//! current membership is committed and uniform, and the leader appends the final uniform one only after the
+//! joint one is committed. Before the voters change, the leader checks that they are alive (`sign_of_life.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,24 +17,23 @@ use crate::{
     TimeoutNowRequest, Timestamp,
 };
 
-/// The membership with which a change begins; `None` if there is nothing to change; or why there is no
-/// change.
+/// The first membership of a change, `None` if there is nothing to change, or the reason for a refusal.
 pub(super) type Planned<NID, N> = Result<Option<Membership<NID, N>>, ChangeRefused<NID>>;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Changes the membership (a conf change), if all preconditions are met. Answers [`Reply::Membership`]
-    /// when the uniform membership at the end of the change is committed, or at once if the change is
-    /// refused. If the membership in force is already as requested, nothing is written. Then the answer comes
-    /// when a quorum has confirmed that this node still leads: another node may have become leader and
-    /// changed the membership, and this node may not know it. The refusal [`InvalidChange::UnknownNode`]
-    /// waits for the same reason.
+    /// when the final uniform membership is committed, or immediately if the change is refused.
     ///
-    /// A change of voters must not stop the service. So the leader first asks the voters for a sign of life.
-    /// The change begins when a majority of each voter set that will be in force has answered. If that takes
-    /// longer than the shortest election timeout, the answer is [`ChangeRefused::VotersSilent`].
+    /// If the membership is already as requested, nothing is written. The answer then waits until a quorum has
+    /// confirmed this leader, because a newer leader may have changed the membership without its knowledge.
+    /// The refusal [`InvalidChange::UnknownNode`] waits for the same reason.
+    ///
+    /// A change of voters must not make the cluster unavailable, so the leader first checks that the voters are
+    /// alive. The change starts once a majority of every voter set involved has responded. If that takes longer
+    /// than the shortest election timeout, the answer is [`ChangeRefused::VotersSilent`].
     ///
     /// The answer does not wait until the membership is applied. If this node loses its leadership after the
-    /// change has begun, the answer is [`ChangeRefused::LeadershipLost`]. The next leader finishes the change
+    /// change has started, the answer is [`ChangeRefused::LeadershipLost`]. The next leader finishes any change
     /// that it finds in its log.
     #[doc(alias("conf change", "joint consensus"))]
     pub fn change_membership(
@@ -55,9 +53,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// As [`change_membership`](Self::change_membership), but the voters are not asked for a sign of life.
-    /// The change needs the same majorities as any other: if the voters do not answer, it stays unfinished,
-    /// and the service stops until they do.
+    /// Like [`change_membership`](Self::change_membership), but does not check that the voters are alive. The
+    /// change needs the same majorities as any other. If the voters do not respond, it stays unfinished, and
+    /// the cluster is unavailable until they do.
     pub fn force_membership_change(
         &mut self,
         now: Timestamp,
@@ -70,14 +68,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_or_refuse(now, token, planned);
     }
 
-    /// Raises the version of the cluster to `to`, with a membership entry that changes nothing else. If `to`
-    /// is `None`, raises it to the newest version that this program and all members understand. `known` has
-    /// the newest version that each other member has shown to understand; a member that is missing there has
-    /// shown none yet.
+    /// Raises the cluster version to `to`, with a membership entry that changes nothing else. If `to` is `None`,
+    /// raises it to the newest version that this binary and all members support. `known` has the newest version
+    /// that each other member has reported. A member that is missing from it has not reported one yet.
     ///
-    /// Answers [`Reply::Membership`] when the entry is committed, or at once if the change is refused: for
-    /// the reasons of [`change_membership`](Self::change_membership), or because a member does not answer or
-    /// does not understand the version. If the cluster already has this version or a newer one, nothing is
+    /// Answers [`Reply::Membership`] when the entry is committed, or immediately if the change is refused: for
+    /// the same reasons as [`change_membership`](Self::change_membership), or because a member is not responding
+    /// or does not support the version. If the cluster already has this version or a newer one, nothing is
     /// written.
     pub fn raise_version(
         &mut self,
@@ -91,10 +88,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_or_refuse(now, token, planned);
     }
 
-    /// Like [`raise_version`](Self::raise_version), for a new cluster whose nodes have all shown that they
-    /// understand `to` when they formed it. These need not answer now. One that has since shown an older
-    /// version still keeps the version down. With `requires_token`, the same entry states that the token is
-    /// required.
+    /// Like [`raise_version`](Self::raise_version), for a new cluster whose nodes all reported support for `to`
+    /// during bootstrap. Those nodes need not be responding, but one that has since reported an older version
+    /// still blocks the change. With `requires_token`, the same entry also makes the token required.
     pub fn raise_agreed_version(
         &mut self,
         now: Timestamp,
@@ -109,8 +105,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_or_refuse(now, token, planned);
     }
 
-    /// States whether nodes demand the cluster's token from each other, with a membership entry that changes
-    /// nothing else. The caller has made sure that all members have it. Answers like
+    /// Sets whether nodes require the cluster's token from each other, with a membership entry that changes
+    /// nothing else. The caller must have checked that all members have the token. Answers like
     /// [`change_membership`](Self::change_membership).
     pub fn set_token_required(
         &mut self,
@@ -124,8 +120,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_or_refuse(now, token, planned);
     }
 
-    /// Raises the version of the application to `to`, unless it is that high already, with a membership entry that
-    /// changes nothing else. The caller has made sure that all members know it. Answers like
+    /// Raises the application's version to `to`, unless it is already that high, with a membership entry that
+    /// changes nothing else. The caller must have checked that all members support it. Answers like
     /// [`change_membership`](Self::change_membership).
     pub fn raise_app_version(
         &mut self,
@@ -143,16 +139,17 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.may_change()?;
         self.check_preconditions(preconditions)?;
         let membership = &self.membership().membership;
-        let (version, needed) = (membership.version(), ClusterVersion::APP_VERSION);
+        let version = membership.version();
+        let needed = ClusterVersion::APP_VERSION;
         if to > 0 && version < needed {
             return Err(ChangeRefused::VersionTooLow { version, needed });
         }
         Ok((membership.app_version() < to).then(|| membership.clone().with_app_version(to)))
     }
 
-    /// Whether the last membership that is known to be committed requires the cluster's token. Those from
-    /// before this node was admitted do not count: a new node that receives them must not refuse its leader
-    /// for what was taken back since.
+    /// Whether the last membership that is known to be committed requires the cluster's token. Memberships from
+    /// before this node's admission do not count: a new node that replays them must not reject its leader over
+    /// a requirement that has since been lifted.
     pub fn requires_token(&self) -> bool {
         let committed = &self.state.memberships[0].membership;
         committed.requires_token() && (committed.knows(&self.config.replica) || self.is_removed())
@@ -166,7 +163,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.may_change()?;
         self.check_preconditions(preconditions)?;
         let membership = &self.membership().membership;
-        let (version, needed) = (membership.version(), ClusterVersion::TOKEN);
+        let version = membership.version();
+        let needed = ClusterVersion::TOKEN;
         if required && version < needed {
             return Err(ChangeRefused::VersionTooLow { version, needed });
         }
@@ -174,8 +172,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             .then(|| membership.clone().with_token_required(required)))
     }
 
-    /// The membership with the raised version; `None` if there is nothing to raise. The nodes of the first
-    /// membership have shown that they understand `agreed`.
+    /// The membership with the raised version, or `None` if there is nothing to raise. `agreed` is the version
+    /// that the founding members reported during bootstrap.
     fn plan_version(
         &self,
         to: Option<ClusterVersion>,
@@ -184,40 +182,60 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     ) -> Planned<NID, N> {
         let leader = self.may_change()?;
         let membership = &self.membership().membership;
-        let others = || membership.nodes().keys().filter(|id| **id != self.id());
-        let answers = |id: &NID| leader.followers.get(id).is_some_and(|follower| follower.reachable);
-        let is_founder =
-            |id: &NID| membership.nodes().get(id).is_some_and(|member| member.admitted.index == 0);
-        let shown = |id: &NID| match agreed {
-            Some(agreed) if is_founder(id) => Some(known.get(id).copied().unwrap_or(agreed)),
-            _ => known.get(id).copied().filter(|_| answers(id)),
-        };
-        let common = others().filter_map(shown).fold(ClusterVersion::NEWEST, ClusterVersion::min);
-        let now = membership.version();
-        let enough = match to {
-            Some(to) => now >= to,
+        let reported = self.reported_versions(leader, known, agreed);
+        let common = reported.values().flatten().copied().fold(ClusterVersion::NEWEST, ClusterVersion::min);
+        let current = membership.version();
+        let is_up_to_date = match to {
+            Some(to) => current >= to,
             None => {
-                now == ClusterVersion::NEWEST || (now >= common && others().all(|id| shown(id).is_some()))
+                current == ClusterVersion::NEWEST
+                    || (current >= common && reported.values().all(Option::is_some))
             }
         };
-        if enough {
+        if is_up_to_date {
             return Ok(None);
         }
-        let to = to.unwrap_or(common.max(now));
+        let to = to.unwrap_or(common.max(current));
         if to > ClusterVersion::NEWEST {
             return Err(ChangeRefused::UnknownVersion { to });
         }
-        let mut behind = BTreeMap::new();
-        behind.extend(others().map(|id| (*id, shown(id))).filter(|(_, shown)| *shown < Some(to)));
+        let mut behind = reported;
+        behind.retain(|_, version| *version < Some(to));
         if !behind.is_empty() {
             return Err(ChangeRefused::MembersBehind { to, behind });
         }
         Ok(Some(membership.clone().with_version(to)))
     }
 
-    /// Appends the membership with which the change of `token` begins, or answers why there is no change. If
+    /// The newest version that each other member supports. `None` if it has reported none or is not responding,
+    /// unless it is a founding member that `agreed` covers.
+    fn reported_versions(
+        &self,
+        leader: &Leader<NID, N>,
+        known: &BTreeMap<NID, ClusterVersion>,
+        agreed: Option<ClusterVersion>,
+    ) -> BTreeMap<NID, Option<ClusterVersion>> {
+        let mut versions = BTreeMap::new();
+        for (id, member) in self.membership().membership.nodes() {
+            if *id == self.id() {
+                continue;
+            }
+            let is_founder = member.admitted.index == 0;
+            let is_reachable = leader.followers.get(id).is_some_and(|follower| follower.reachable);
+            let reported = known.get(id).copied();
+            let version = match agreed {
+                Some(agreed) if is_founder => Some(reported.unwrap_or(agreed)),
+                _ if is_reachable => reported,
+                _ => None,
+            };
+            versions.insert(*id, version);
+        }
+        versions
+    }
+
+    /// Appends the first membership of the change that `token` requested, or answers why there is no change. If
     /// there is nothing to change, or the change names an unknown node, the answer waits until a quorum has
-    /// confirmed that this node leads.
+    /// confirmed this leader.
     pub(super) fn begin_or_refuse(&mut self, now: Timestamp, token: u64, planned: Planned<NID, N>) {
         let membership = match planned {
             Ok(Some(membership)) => membership,
@@ -258,7 +276,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// This node's leadership; an error if it does not lead, or is handing leadership over.
+    /// The leader's state. Fails if this node is not the leader, or is transferring its leadership.
     fn active_leader(&self) -> Result<&Leader<NID, N>, ChangeRefused<NID>> {
         let Role::Leader(leader) = &self.state.role else {
             return Err(ChangeRefused::NotLeader { leader: self.leader() });
@@ -269,9 +287,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// This node's leadership, if a change of the membership may begin. This needs four things: the leader's
-    /// first entry is committed; the membership in force is committed; it is uniform; and no caller's change
-    /// waits for the answers of its voters.
+    /// The leader's state, if a membership change may start. That requires four things: the leader's first entry
+    /// is committed, the current membership is committed, it is uniform, and no caller's change is waiting for
+    /// its voters to respond.
     fn may_change(&self) -> Result<&Leader<NID, N>, ChangeRefused<NID>> {
         let leader = self.active_leader()?;
         if self.state.committed < Some(leader.first_own) {
@@ -295,7 +313,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         &self,
         preconditions: &[ChangePrecondition<NID>],
     ) -> Result<(), ChangeRefused<NID>> {
-        let (membership, last_log) = (self.membership().log_id, self.state.log.last());
+        let membership = self.membership().log_id;
+        let last_log = self.state.log.last();
         let leader = self.state.vote.leader_id();
         let broken = preconditions.iter().find(|expected| match expected {
             ChangePrecondition::Membership(log_id) => membership != Some(*log_id),
@@ -328,10 +347,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         LogId { leader_id: self.state.vote.leader_id(), index: self.state.log.last().next_index() }
     }
 
-    /// Appends a membership. It is in force at once: the leader replicates to its nodes, and its voters
-    /// decide.
+    /// Appends a membership. It takes effect immediately: the leader replicates to its nodes, and its voters
+    /// form the quorum.
     pub(super) fn append_membership(&mut self, now: Timestamp, membership: Membership<NID, N>) {
-        // If voters were asked for the promotion of a learner, that was about the membership before this one.
+        // A pending liveness check for a promotion was based on the previous membership.
         self.take_asked_change();
         let before = self.membership().membership.clone();
         let log_id = self.next_log_id();
@@ -342,8 +361,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.advance_leader_commit(now);
     }
 
-    /// Starts and stops replication tasks after the membership in force has changed from `before`. A node
-    /// with another address or another store gets a new task. All other tasks continue.
+    /// Starts and stops replication tasks after the membership has changed from `before`. A node whose address
+    /// or store has changed gets a new task. All other tasks continue.
     pub(super) fn update_replications(&mut self, now: Timestamp, before: &Membership<NID, N>) {
         let me = self.id();
         let stored = self.membership().clone();
@@ -351,7 +370,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let log_end = last.next_index();
         let mut session = self.state.session;
         self.timing.leader.spare_followers.include_now(now);
-        let (mut start, mut stop) = (Vec::new(), Vec::new());
+        let mut start = Vec::new();
+        let mut stop = Vec::new();
         let Role::Leader(leader) = &mut self.state.role else { return };
         for (id, member) in stored.membership.nodes().iter().filter(|(id, _)| **id != me) {
             let moved = before.nodes().get(id).is_some_and(|known| known.node != member.node);
@@ -363,9 +383,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                     known.session = session;
                     known.leaving = None;
                     if moved {
-                        // The leader finds out again what the log at this address has. What is committed
-                        // stays committed.
-                        (known.matched, known.needed, known.caught_up) = (None, 0, false);
+                        // The leader must probe the log at the new address. What is committed stays committed.
+                        known.matched = None;
+                        known.needed = 0;
+                        known.caught_up = false;
                     }
                 }
                 None => {
@@ -410,6 +431,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         let stated = stored.log_id.expect("a leader's membership is stated by an entry");
         let me = self.id();
+        // A leader that is no longer a voter must hand over.
         let leads_on = stored.membership.is_voter(&me);
         if let Role::Leader(leader) = &mut self.state.role
             && let Some(token) = leader.change.take()
@@ -423,8 +445,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.consider_promotion(now);
     }
 
-    /// A removed leader leads until its removal is committed. Then it tells the voter that has most of the
-    /// log to campaign at once, and steps down.
+    /// A removed leader stays in charge until its removal is committed. Then it tells the most up-to-date voter
+    /// to campaign immediately, and steps down.
     fn leave_to_the_best(&mut self, now: Timestamp) {
         let membership = &self.membership().membership;
         let Role::Leader(leader) = &self.state.role else { return };
@@ -443,8 +465,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.step_down(now, StepDown::Removed);
     }
 
-    /// Ends the replication to removed nodes that know of their removal. The removal must be committed, the
-    /// node must have its entry, and must have confirmed a position that was drawn after that.
+    /// Stops replicating to removed nodes that know of their removal. For that, the removal must be committed,
+    /// and the node must have its entry and have confirmed a position that was drawn afterwards.
     pub(super) fn stop_replicating_to_removed(&mut self, now: Timestamp) {
         let committed = self.state.committed;
         let Role::Leader(leader) = &mut self.state.role else { return };
@@ -452,33 +474,36 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         let mut stop = Vec::new();
-        let mut tell = Vec::new();
+        let mut to_notify = Vec::new();
         leader.followers.retain(|id, follower| {
             let Some(leaving) = &follower.leaving else { return true };
-            let held =
+            let has_removal =
                 follower.matched.next_index() > leaving.stated.index && committed >= Some(leaving.stated);
-            let knows = leaving.position.is_some_and(|position| follower.confirmed >= position);
-            if held && knows {
+            let has_confirmed = leaving.position.is_some_and(|position| follower.confirmed >= position);
+            if has_removal && has_confirmed {
                 stop.push(follower.session);
                 self.timing.leader.leaving.remove(id);
                 return false;
             }
-            if held && leaving.position.is_none() {
-                tell.push(*id);
+            if has_removal && leaving.position.is_none() {
+                to_notify.push(*id);
             }
             true
         });
         if !stop.is_empty() {
             self.push(Command::RebuildReplications { start: Vec::new(), stop });
         }
-        if tell.is_empty() {
+        if to_notify.is_empty() {
             return;
         }
         let position = self.draw_position(now);
         if let Role::Leader(leader) = &mut self.state.role {
-            let leaving = leader.followers.iter_mut().filter(|(id, _)| tell.contains(id));
-            for leaving in leaving.filter_map(|(_, follower)| follower.leaving.as_mut()) {
-                leaving.position = Some(position);
+            for (id, follower) in &mut leader.followers {
+                if to_notify.contains(id)
+                    && let Some(leaving) = &mut follower.leaving
+                {
+                    leaving.position = Some(position);
+                }
             }
         }
         self.push(Command::SendHeartbeat { position });
@@ -513,8 +538,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Whether a learner may become a voter. It must answer, and have the whole log or get new entries fast
-    /// enough (thesis 4.2.1).
+    /// Whether a learner may become a voter. It must be responding, and either have the whole log or keep up
+    /// with new entries (thesis 4.2.1).
     fn is_caught_up(&self, now: Timestamp, id: &NID) -> bool {
         let Role::Leader(leader) = &self.state.role else { return false };
         let Some(follower) = leader.followers.get(id).filter(|follower| follower.reachable) else {
@@ -529,16 +554,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         follower.matched == self.state.log.last() || (follower.caught_up && in_time)
     }
 
-    /// Promotes learners that should become voters by themselves, if they have caught up, no other change is
-    /// under way and the voters answer. The log states which learners these are, so every leader knows.
+    /// Promotes the learners that are marked for automatic promotion, if they have caught up, no other change is
+    /// in progress and the voters respond. The mark is in the log, so every leader knows about it.
     pub(super) fn consider_promotion(&mut self, now: Timestamp) {
         let membership = &self.membership().membership;
         if self.timing.leader.asked.is_some() || !membership.has_learner_to_promote() {
             return;
         }
-        let wishes = membership.nodes().iter().filter(|(_, member)| member.promote);
+        let marked = membership.nodes().iter().filter(|(_, member)| member.promote);
         let ready: BTreeSet<NID> =
-            wishes.filter(|(id, _)| self.is_caught_up(now, id)).map(|(id, _)| *id).collect();
+            marked.filter(|(id, _)| self.is_caught_up(now, id)).map(|(id, _)| *id).collect();
         if ready.is_empty() {
             return;
         }

@@ -1,12 +1,12 @@
 //! The invariants of one node, checked after every call if debug assertions are on.
 //!
-//! Every method that changes the engine begins with [`Engine::enter`]. This checks the state that the call
-//! before has left, and panics with the name of that call if an invariant is broken.
-//! [`Engine::take_commands`] checks it too. Without debug assertions, nothing of this is compiled.
+//! Every method that changes the engine begins with [`Engine::enter`]. It checks the state that the previous
+//! call left behind, and panics with that call's name if an invariant is broken. [`Engine::take_commands`]
+//! runs the same checks. Without debug assertions, none of this is compiled.
 //!
-//! The time for a check does not depend on the length of the log or of the queues. Values that a call may
-//! change are compared with those of the last check. Rules for each follower or each waiting answer are
-//! checked for a few of them at a time, in turn. Only if the followers have changed, all of them are checked.
+//! A check takes the same time however long the log and the queues are. Values that a call may change are
+//! compared with those of the previous check. Followers and waiting replies are checked a few at a time, round
+//! robin. All followers are checked only when the set of followers has changed.
 
 mod leader;
 
@@ -22,14 +22,14 @@ const CHECKED_AT_A_TIME: usize = 8;
 /// What is remembered from one check to the next. Not part of the protocol's state.
 #[derive(Clone, Debug)]
 pub(super) struct Checker<NID> {
-    /// The call whose result the next check looks at.
+    /// The call whose result is checked next.
     call: &'static str,
     seen: Option<LastCheck<NID>>,
     /// How many of the commands that wait to be taken were checked already.
     commands: usize,
-    /// The number of the last write ordered.
+    /// The number of the last write that was emitted.
     io: u64,
-    /// Where the next check of a few at a time begins.
+    /// Where the round-robin checks continue.
     queue_turn: usize,
     follower_turn: Option<NID>,
 }
@@ -51,15 +51,15 @@ struct LastCheck<NID> {
     purged: Option<LogId<NID>>,
     last: Option<LogId<NID>>,
     durable: u64,
-    /// Position, session, greatest term seen, writes ordered, writes flushed.
+    /// Position, session, greatest term seen, writes submitted, writes flushed.
     counters: [u64; 5],
     leads: bool,
     installs: bool,
     followers: SameFollowers<NID>,
 }
 
-/// If these three are unchanged, so are the followers: the entry that states the membership, the number of
-/// the newest session, and the number of followers.
+/// The log id of the membership, the newest session, and the number of followers. If these three are
+/// unchanged, so are the followers.
 type SameFollowers<NID> = (Option<LogId<NID>>, u64, usize);
 
 /// An assertion whose message names the call that broke it.
@@ -71,7 +71,7 @@ macro_rules! holds {
 use holds;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Begins a call: checks the state that the call before has left.
+    /// Begins a call by checking the state that the previous call left behind.
     ///
     /// # Panics
     /// If that call has broken an invariant. The message has the values.
@@ -109,8 +109,8 @@ impl<NID: NodeId> Checker<NID> {
         let followers = match &engine.state.role {
             Role::Leader(leader) => self.check_leader(engine, leader),
             Role::Candidate(candidate) => {
-                let (vote, me) = (engine.state.vote, engine.id());
-                holds!(self.call, !vote.committed && vote.node_id == me, "campaigns under {vote}");
+                let vote = engine.state.vote;
+                holds!(self.call, !vote.committed && vote.node_id == engine.id(), "campaigns under {vote}");
                 let durable = engine.state.lane.flushed() >= engine.state.vote_io;
                 holds!(self.call, durable || !candidate.asked, "asks for a vote that is not durable here");
                 let ordered = candidate.deposes.is_none_or(|deposed| deposed.committed && deposed < vote);
@@ -138,10 +138,11 @@ impl<NID: NodeId> Checker<NID> {
         self.commands = commands.len();
     }
 
-    /// applied <= ordered <= min(committed, durable), and all of it within the log; purged <= snapshot <=
-    /// ordered.
+    /// `applied <= apply_ordered <= min(committed, durable)`, all within the log, and
+    /// `purged <= snapshot <= apply_ordered`.
     fn check_log<N: Node>(&self, engine: &Engine<NID, N>) {
-        let (call, state) = (self.call, &engine.state);
+        let call = self.call;
+        let state = &engine.state;
         let end = state.log.last().next_index();
         let durable = state.lane.durable();
         holds!(
@@ -160,7 +161,8 @@ impl<NID: NodeId> Checker<NID> {
             state.committed
         );
         holds!(call, ordered.next_index() <= durable, "{ordered:?} to be applied, {durable} entries durable");
-        let (purged, snapshot) = (state.log.purged(), state.snapshot);
+        let purged = state.log.purged();
+        let snapshot = state.snapshot;
         holds!(call, purged <= snapshot, "{purged:?} purged, the durable snapshot covers {snapshot:?}");
         holds!(call, snapshot <= ordered, "the snapshot covers {snapshot:?}, to be applied was {ordered:?}");
         holds!(call, state.vote_io <= state.lane.submitted(), "the vote's write was never ordered");
@@ -240,7 +242,8 @@ impl<NID: NodeId> Checker<NID> {
 
     /// Waiting answers and reads must be in order, and must not wait for something that has already happened.
     fn check_queues<N: Node>(&mut self, engine: &Engine<NID, N>) {
-        let (call, state) = (self.call, &engine.state);
+        let call = self.call;
+        let state = &engine.state;
         self.queue_turn += CHECKED_AT_A_TIME;
         let replies = &state.waiting_replies;
         let flushed = state.lane.flushed();
@@ -264,7 +267,8 @@ impl<NID: NodeId> Checker<NID> {
 
     /// Compares with the state before the call.
     fn check_against_last<N: Node>(&self, before: &LastCheck<NID>, engine: &Engine<NID, N>) {
-        let (call, state) = (self.call, &engine.state);
+        let call = self.call;
+        let state = &engine.state;
         let grew = state.vote >= before.vote;
         holds!(call, grew, "the vote went from {} to {}", before.vote, state.vote);
         for (name, then, now) in [
@@ -299,9 +303,10 @@ impl<NID: NodeId> Checker<NID> {
         if before.leads && matches!(state.role, Role::Leader(_)) && before.vote == state.vote {
             // Leader append-only (paper, figure 3).
             holds!(call, before.last <= state.log.last(), "a leader's log fell to {:?}", state.log.last());
-            let own = state.committed.is_some_and(|committed| committed.leader_id == state.vote.leader_id());
-            let by_own = state.committed == before.committed || own;
-            holds!(call, by_own, "{:?} committed by counting an earlier leader's entry", state.committed);
+            let is_own =
+                state.committed.is_some_and(|committed| committed.leader_id == state.vote.leader_id());
+            let is_legal = state.committed == before.committed || is_own;
+            holds!(call, is_legal, "{:?} committed by counting an earlier leader's entry", state.committed);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Takes the place of `check` if debug assertions are off: checks nothing.
+//! Replaces `check` when debug assertions are off, and checks nothing.
 
 use std::marker::PhantomData;
 

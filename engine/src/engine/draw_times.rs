@@ -6,8 +6,7 @@ use crate::Timestamp;
 
 /// How many times are kept at most.
 const KEPT_MAX: usize = 1024;
-/// How many are kept even if every follower has confirmed them. Answers may come in another order than they
-/// were sent.
+/// How many are kept even if every follower has confirmed them, because replies can arrive out of order.
 const KEPT_MIN: usize = 64;
 
 /// Positions with their times, in ascending order. Those that every follower has confirmed are removed. If
@@ -17,8 +16,8 @@ const KEPT_MIN: usize = 64;
 pub(crate) struct DrawTimes(VecDeque<(u64, Timestamp)>);
 
 impl DrawTimes {
-    /// Notes that `position` was drawn at `now`. Every follower has confirmed the positions up to
-    /// `confirmed`. If there are too many times without those, removes every second one of the older half.
+    /// Records that `position` was drawn at `now`. Every follower has confirmed the positions up to `confirmed`.
+    /// If there are still too many times after dropping those, every second one of the older half is dropped.
     pub(crate) fn record(&mut self, position: u64, now: Timestamp, confirmed: u64) {
         while self.0.len() >= KEPT_MIN && self.0[1].0 <= confirmed {
             self.0.pop_front();

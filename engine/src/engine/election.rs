@@ -29,11 +29,10 @@ pub(super) enum VoteAnswer {
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when this node has heard from no leader for an election timeout. Asks the other voters if it
-    /// would win a campaign (pre-vote, thesis 9.6). Campaigns at once if it is the only voter or pre-vote is
+    /// would win a campaign (pre-vote, thesis 9.6). Campaigns immediately if it is the only voter or pre-vote is
     /// off.
     ///
-    /// A pre-vote promises nothing and writes nothing. So a node that cannot win raises no term, neither its
-    /// own nor that of others.
+    /// A pre-vote promises nothing and writes nothing, so a node that cannot win does not raise anybody's term.
     pub(super) fn seek_election(&mut self, now: Timestamp) {
         if !self.config.pre_vote || self.is_lone_voter() {
             return self.campaign(now, None);
@@ -44,17 +43,17 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.send_vote_requests(vote, Round::PreVote, None);
     }
 
-    /// Does now what this node would do after an election timeout. Only the waiting is left out: pre-vote,
-    /// promises and the comparison of logs decide as usual, so a leader that works is not replaced. If this
-    /// node has given a promise to a leader, it campaigns when the promise has ended, unless the leader sends
-    /// another message. Returns whether this node may campaign at all: it is a voter, and does not lead.
+    /// Acts as if the election timeout had expired. Only the wait is skipped: pre-vote, promises and the log
+    /// comparison apply as usual, so a healthy leader is not replaced. If this node has given a promise to a
+    /// leader, it campaigns when the promise expires, unless the leader sends another message first. Returns
+    /// whether this node may campaign at all, that is, whether it is a voter and not the leader.
     pub fn trigger_elect(&mut self, now: Timestamp) -> bool {
         self.enter("trigger_elect");
-        let may = self.is_voter() && !matches!(self.state.role, Role::Leader(_));
-        if may {
+        let may_campaign = self.is_voter() && !self.is_leader();
+        if may_campaign {
             self.seek_election(now);
         }
-        may
+        may_campaign
     }
 
     /// Whether this node has waited long enough for a leader: [`handle_deadline`](Self::handle_deadline)
@@ -63,14 +62,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         !matches!(self.state.role, Role::Leader(_)) && self.timing.election.is_some_and(|due| due <= now)
     }
 
-    /// When this node will want to campaign. Every message of a leader and every vote for another node
-    /// changes it. `None`: it leads, or does not campaign.
+    /// When this node will want to campaign. Every message from a leader and every vote for another node moves
+    /// this deadline. `None` if this node is the leader or may not campaign.
     pub fn election_deadline(&self) -> Option<Timestamp> {
-        self.timing.election.filter(|_| !matches!(self.state.role, Role::Leader(_)))
+        if self.is_leader() { None } else { self.timing.election }
     }
 
-    /// If this node [wants to campaign](Self::wants_to_campaign), it waits for `time` more. Messages change
-    /// its election deadline as usual.
+    /// Postpones the campaign by `time`, if this node [wants to campaign](Self::wants_to_campaign). Messages
+    /// still move its election deadline as usual.
     pub fn delay_election(&mut self, now: Timestamp, time: Duration) {
         self.enter("delay_election");
         if self.wants_to_campaign(now) {
@@ -78,15 +77,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Whether a leader has sent a message since this engine was made.
+    /// Whether this engine has received a message from a leader since it was created.
     pub fn has_heard_a_leader(&self) -> bool {
         self.timing.heard.is_some()
     }
 
-    /// Makes [`leader`](Self::leader) return `None` until a leader sends a message again, so that callers are
-    /// no longer sent to the present one. This node's promise to the leader, its vote and its election
-    /// deadline stay as they are. Returns whether this node knew another node as leader. A leader does not
-    /// forget itself.
+    /// Makes [`leader`](Self::leader) return `None` until a leader sends another message, so that callers are
+    /// not redirected to the current one. This node's promise, vote and election deadline are unaffected.
+    /// Returns whether this node knew another node as the leader. A leader does not forget itself.
     pub fn forget_leader(&mut self) -> bool {
         self.enter("forget_leader");
         let forgets = matches!(self.state.role, Role::Follower) && self.leader().is_some();
@@ -96,9 +94,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Begins an election: this node votes for itself in a new term, and sets a new election deadline.
     ///
-    /// It sends the vote requests only when its vote is durable. Log writes complete in order, so every entry
-    /// that the requests advertise is durable then, too. `deposes` is the vote of the leader that wants this
-    /// campaign, if one does.
+    /// The vote requests are sent only once the vote is durable. Log writes complete in order, so every entry
+    /// that the requests advertise is durable by then too. `deposes` is the vote of the leader that requested
+    /// this campaign, if any.
     pub(super) fn campaign(&mut self, now: Timestamp, deposes: Option<Vote<NID>>) {
         let Some(vote) = self.next_vote(now) else { return };
         self.timing.terms_to_skip = 0;
@@ -121,11 +119,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.update_watches(now);
         if self.stalled(now).is_some() {
-            // With this disk or state machine, it could not work as leader.
+            // A node with a stalled disk or state machine could not work as leader.
             return None;
         }
         if self.lacking().is_some() {
-            // It could neither apply the damaged entry nor send it to others.
+            // It could neither apply the corrupt entry nor send it to others.
             return None;
         }
         if self.state.state_lost {
@@ -133,14 +131,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return None;
         }
         if self.state.installing.is_some() {
-            // The log is about to be replaced by a snapshot, so the request would advertise another last
-            // entry than the log will have.
+            // A snapshot is about to replace the log, so the request would advertise the wrong last entry.
             return None;
         }
         if self.state.lane.flushed() < self.state.vote_io {
-            // The last vote is not durable yet. If a campaign is under way, it sends its requests as soon as
-            // the vote is. Another campaign would only raise the term of the others, for a node whose disk is
-            // faulty.
+            // The last vote is not durable yet. A campaign in progress sends its requests as soon as it is.
+            // Starting another would only let a node with a faulty disk raise everybody's term.
             return None;
         }
         // After a crash, the store may have a leader's snapshot, but not the vote under which it came. So the
@@ -189,43 +185,44 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Grants or refuses a vote. Answers [`Reply::Vote`](crate::Reply::Vote), with a grant only when it is
     /// durable.
     ///
-    /// This node grants its vote if the vote asked for is greater than its own, and the candidate's log is at
-    /// least as complete as its own. So it grants at most one in a term. A node that is in no cluster grants
-    /// none. It refuses a candidate for which its membership names another store, unless the candidate's
-    /// store was admitted later.
+    /// This node grants the vote if it is greater than its own, and the candidate's log is at least as
+    /// up to date as its own. So it grants at most one vote per term. A node that is not in a cluster grants
+    /// none. A candidate is also refused if this node's membership has a different store for it, unless the
+    /// candidate's store was admitted later.
     ///
-    /// A candidate that was removed may be unable to learn this from its own log. The answer tells it so, if
-    /// the committed membership does not contain it and its log does not reach beyond what this node knows to
-    /// be committed. Its log may contain the entry that removes it: perhaps the candidate does not know that
-    /// the entry is committed, and no leader replicates to it any more. If its log reaches further, the
-    /// cluster may need this log (thesis 4.2.2), or it may contain a later admission. Then the request is
-    /// judged as usual.
+    /// A removed candidate may be unable to learn of its removal from its own log: even if it has the entry, it
+    /// may not know that the entry is committed, and no leader replicates to it any more. So the reply reports
+    /// the removal, if the committed membership does not contain the candidate and its log does not extend past
+    /// this node's commit index. If its log is longer, the cluster may need it (thesis 4.2.2), or it may contain
+    /// a later admission, so the request is handled as usual.
     ///
-    /// This node refuses every request, and keeps its vote, while its promise to a leader lasts, or while it
-    /// leads itself and a quorum answers. The exception is a campaign that this leader itself wants. A
-    /// pre-vote is judged in the same way, but changes nothing.
+    /// This node refuses every request, and keeps its vote, while its promise to a leader lasts, or while it is
+    /// the leader and a quorum responds. The exception is a campaign that this very leader requested. A
+    /// pre-vote follows the same rules, but changes nothing.
     pub fn handle_vote_request(&mut self, now: Timestamp, token: u64, request: VoteRequest<NID>) {
         self.enter("handle_vote_request");
         let round = if request.pre_vote { Round::PreVote } else { Round::Vote };
-        let known = self.is_initialized()
+        let may_vote = self.is_initialized()
             && !self.contradicts(&request.from, request.admitted)
             && !self.state.quarantined;
-        let sound = is_plausible(&request.vote)
+        let is_well_formed = is_plausible(&request.vote)
             && !request.vote.committed
             && request.vote.node_id == request.from.node_id
             && request.vote.node_id != self.id();
-        if !known || !sound {
+        if !may_vote || !is_well_formed {
             return self.send_vote_reply(token, round, VoteAnswer::Refused);
         }
         if self.has_removed(&request) {
-            let answer = match self.lacks_admission(request.admitted) {
-                true => VoteAnswer::NeverAdmitted,
-                false => VoteAnswer::Removed,
+            let answer = if self.lacks_admission(request.admitted) {
+                VoteAnswer::NeverAdmitted
+            } else {
+                VoteAnswer::Removed
             };
             return self.send_vote_reply(token, round, answer);
         }
         self.check_non_member_log(now, &request);
-        // A quiescent leader has asked nobody for a while. Its next heartbeat shows whether it still leads.
+        // A quiescent leader has not heard from its followers for a while. Its next heartbeat shows whether it
+        // still has a quorum.
         self.wake(now);
         let bound = self.is_bound(now, request.deposes) || self.refuses_while_quiescent(now, &request);
         let newer = request.vote > self.state.vote;
@@ -285,8 +282,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 _ => self.on_removed(),
             };
         }
-        // A grant states the vote that was granted. The answer to a pre-vote states the voter's own vote,
-        // which has not changed.
+        // A grant carries the vote that was granted. A pre-vote reply carries the voter's own, unchanged vote.
         let granted = reply.granted && (reply.pre_vote || reply.vote.same_candidate(&asked));
         // A voter cannot take back a grant, whatever a later answer says.
         let answer = answers.entry(reply.from.node_id).or_insert(granted);
@@ -303,9 +299,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let voters = self.state.membership().membership.voters();
         match quorum::vote_result(voters, |id| answers.get(id).copied()) {
             VoteResult::Won if pre_vote => self.campaign(now, None),
-            // A voter has a greater vote, and could not follow this node in this term. The others have just
-            // voted, and do not campaign before another timeout. So this node can still be elected in a later
-            // term.
+            // Some voter has a greater vote, and could not follow this node in this term. The others have just
+            // voted and will not campaign before another timeout, so this node can still win a later term.
             VoteResult::Won if deposes.is_some() && self.state.seen_term > self.state.vote.term => {
                 self.campaign(now, deposes);
             }
@@ -315,7 +310,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Replaces this node's vote by a greater one, and orders its write. The caller sets the role.
+    /// Replaces this node's vote with a greater one, and emits the write. The caller sets the role.
     pub(super) fn save_vote(&mut self, vote: Vote<NID>) {
         assert!(
             vote > self.state.vote,
@@ -345,9 +340,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Whether this log contradicts `replica`: it names another store for this node id, and the store of
-    /// `replica` was not admitted later. A node changes its store only if it is removed and added again
-    /// later, and this log may not have these changes yet.
+    /// Whether this log contradicts `replica`: it has a different store for that node id, and the store of
+    /// `replica` was not admitted later. A node changes its store only by being removed and added again, and
+    /// this log may not have those entries yet.
     pub(super) fn contradicts(&self, replica: &Replica<NID>, admitted: Option<LogId<NID>>) -> bool {
         let member = self.membership().membership.nodes().get(&replica.node_id);
         member.is_some_and(|known| known.store_id != replica.store_id && admitted <= Some(known.admitted))
@@ -357,9 +352,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// nothing after the last entry that is known to be committed. So an admission in its log is older than
     /// this membership, or was never committed.
     ///
-    /// The later memberships must not contain it either. After a restart, this node knows only that of its
-    /// snapshot and the last two of its log, so a committed one that has added the candidate may be missing
-    /// between them.
+    /// The later memberships must not contain it either. After a restart, this node knows only its snapshot's
+    /// membership and the last two in its log, so it may be missing a committed one that added the candidate.
     fn has_removed(&self, request: &VoteRequest<NID>) -> bool {
         let memberships = &self.state.memberships;
         let committed = memberships.first().filter(|stored| stored.log_id <= self.state.committed);
@@ -370,9 +364,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         })
     }
 
-    /// A member has answered that this node was removed. This node stops campaigning, which would only
-    /// disturb the others, until a leader sends it a message. The caller has ignored answers to earlier
-    /// requests: since those, this node's log may have grown.
+    /// Called when a member replies that this node was removed. Campaigning would only disturb the others, so
+    /// this node stops until a leader contacts it. The caller ignores replies to earlier requests, because this
+    /// node's log may have grown since those.
     fn on_removed(&mut self) {
         self.state.removed = true;
         self.state.role = Role::Follower;

@@ -6,7 +6,7 @@ use crate::{
 };
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// What every message of this leadership states. Meaningful only while this node leads.
+    /// The fields that every message of this leadership carries. Meaningful only while this node is the leader.
     pub fn leadership(&self) -> Leadership<NID> {
         Leadership {
             from: self.config.replica,
@@ -16,8 +16,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// The head of an append of entries that follow `prev_log_id`, for a follower on store `to`. It carries
-    /// the newest position and asks for the promise.
+    /// The header of an append whose entries follow `prev_log_id`, for a follower on store `to`. It carries the
+    /// newest position and asks for a promise.
     ///
     /// Valid only while this node leads. If your senders run on other tasks than the engine, build the header
     /// from the values that you gave them: the vote must be that of the leadership under which the entries
@@ -26,15 +26,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.leadership().append_header(to, prev_log_id, self.state.committed, self.state.position)
     }
 
-    /// A heartbeat with the newest position, for a follower on store `to` that is known to hold the log up to
-    /// `matched`: it is told of no commitment beyond that. As [`append_header`](Self::append_header)
-    /// otherwise.
+    /// A heartbeat with the newest position, for a follower on store `to` that is known to have the log up to
+    /// `matched`. Its commit index is capped at that entry. The caveats of
+    /// [`append_header`](Self::append_header) apply.
     pub fn heartbeat_request(&self, to: StoreId, matched: Option<LogId<NID>>) -> HeartbeatRequest<NID> {
         self.leadership().heartbeat(to, self.state.committed.min(matched), self.state.position, None)
     }
 
-    /// The head of a snapshot, for a follower on store `to`. As [`append_header`](Self::append_header)
-    /// otherwise.
+    /// The header of a snapshot, for a follower on store `to`. The caveats of
+    /// [`append_header`](Self::append_header) apply.
     pub fn snapshot_header(&self, to: StoreId, meta: SnapshotMeta<NID, N>) -> SnapshotHeader<NID, N> {
         self.leadership().snapshot_header(to, self.state.position, meta)
     }

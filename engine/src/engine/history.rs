@@ -6,11 +6,11 @@
 
 use super::Engine;
 use crate::quorum::{self, VoteResult};
-use crate::{LeaderId, Lineage, LogId, Node, NodeId, SnapshotMeta, Timestamp, VoteRequest};
+use crate::{Lineage, LogId, Node, NodeId, SnapshotMeta, Timestamp, VoteRequest};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Whether `log_id` is certainly not in this node's log, nor among the entries that it has purged. Of those, it
-    /// knows only the current snapshot's [`Lineage`].
+    /// Whether `log_id` is certainly not in this node's log, nor among the entries that it has purged. Of
+    /// those, it knows only the current snapshot's [`Lineage`].
     ///
     /// If a quorum has confirmed this leader since the entry was committed, `true` proves a rollback.
     pub fn lacks(&self, log_id: &LogId<NID>) -> bool {
@@ -41,24 +41,25 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         })
     }
 
-    /// A voter's history lacks this node's committed admission. If the other voters can still elect a leader, that leader
-    /// will quarantine the voter. Otherwise nobody would ever compare the histories, so this node raises the alarm.
+    /// Called when a voter's history lacks this node's committed admission. If the other voters can still elect
+    /// a leader, that leader will quarantine the voter. Otherwise nobody would ever compare the histories, so
+    /// this node raises the alarm.
     pub(super) fn record_forgotten_by(&mut self, now: Timestamp, voter: NID) {
         let others = self.state.forgotten_by.iter().copied().filter(|id| *id != voter);
         self.state.forgotten_by = others.chain([voter]).collect();
-        let answer = |id: &NID| self.state.forgotten_by.contains(id).then_some(false);
-        if quorum::vote_result(self.membership().membership.voters(), answer) == VoteResult::Lost {
+        let voters = self.membership().membership.voters();
+        let result = quorum::vote_result(voters, |id| self.state.forgotten_by.contains(id).then_some(false));
+        if result == VoteResult::Lost {
             self.quarantine_as_contradicted(now);
         }
     }
 
-    /// Steps down if a candidate outside the membership has entries of a later leader. Normally this leader was replaced
-    /// already. After a rollback it was not, and the histories are compared only once the candidate, or a node
-    /// with a still later term, has been elected.
+    /// Steps down if a candidate outside the membership has entries of a later leader. Normally this leader
+    /// was replaced already. After a rollback it was not, and the histories are compared only once the
+    /// candidate, or a node with a still later term, has been elected.
     pub(super) fn check_non_member_log(&mut self, now: Timestamp, request: &VoteRequest<NID>) {
         let Some(LogId { leader_id, .. }) = request.last_log_id else { return };
-        let own = LeaderId { term: self.state.vote.term, node_id: self.state.vote.node_id };
-        let is_later = leader_id > own && leader_id.term < request.vote.term;
+        let is_later = leader_id > self.state.vote.leader_id() && leader_id.term < request.vote.term;
         if is_later && !self.membership().membership.knows(&request.from) {
             self.state.seen_term = self.state.seen_term.max(leader_id.term);
             if self.is_leader() {

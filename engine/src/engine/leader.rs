@@ -11,7 +11,7 @@ use crate::{
     ReplicationReport, ReplicationTarget, Reply, Timestamp, TransferRefused, quorum,
 };
 
-/// Where the log has the entries of one call of [`Engine::propose`].
+/// The log ids that one call of [`Engine::propose`] assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proposed<NID> {
     /// The leader id of all these entries: this node in its term.
@@ -51,7 +51,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Appends `count` proposals to the log, if this node leads. Their sizes
     /// ([`RaftEntry::size`](crate::RaftEntry::size)) add up to `bytes`. The driver keeps the entries
-    /// themselves. The [`Command::AppendInputEntries`] that this call orders names their log ids.
+    /// themselves, and gets their log ids from the [`Command::AppendInputEntries`] that this call emits.
     ///
     /// # Errors
     /// [`NotProposed`]: nothing was appended.
@@ -110,7 +110,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.send_heartbeat(now);
     }
 
-    /// Draws a new position, and notes when.
+    /// Draws a new position, and records the time.
     pub(super) fn draw_position(&mut self, now: Timestamp) -> u64 {
         self.state.position += 1;
         // Spare followers get it with the next entries. Otherwise they would need a heartbeat.
@@ -129,8 +129,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.push(Command::SendHeartbeat { position });
     }
 
-    /// The position for the entries that leave now. Draws a new one if the newest is old. To be called after
-    /// [`propose`](Self::propose): if the followers confirm this position in time, they need no heartbeat.
+    /// Returns the position to send with new entries, and draws a fresh one if the newest is old. Call this
+    /// after [`propose`](Self::propose): followers that confirm the position in time need no heartbeat.
     pub fn refresh_position(&mut self, now: Timestamp) -> u64 {
         self.enter("refresh_position");
         let newest = self.timing.leader.drawn.of(self.state.position).unwrap_or(Timestamp::ZERO);
@@ -142,23 +142,22 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.position
     }
 
-    /// When the next heartbeat is due, if the present one is not needed: callers use this leader, and every
-    /// follower has just confirmed a position that came with entries or for reads. Now and then a heartbeat
+    /// The time to which the heartbeat that is due can be postponed, if any. It can be if the leader is in use,
+    /// and every follower has just confirmed a position that came with entries or reads. An occasional heartbeat
     /// is sent anyway, because only heartbeats carry the state hash.
     fn later_heartbeat(&self, now: Timestamp) -> Option<Timestamp> {
         let Role::Leader(leader) = &self.state.role else { return None };
-        let confirmed_at = |id| self.timing.leader.confirmed_at.get(id).copied();
-        let heard = leader.followers.keys().map(confirmed_at).min().flatten()?;
-        let due = heard + self.config.heartbeat_interval;
-        let in_use = self.quiescence.is_used_since(heard);
-        (in_use
-            && now < due
-            && now.since(self.timing.leader.last_heartbeat) < self.config.election_timeout_max)
-            .then_some(due)
+        let timing = &self.timing.leader;
+        let all_confirmed_at =
+            leader.followers.keys().map(|id| timing.confirmed_at.get(id).copied()).min().flatten()?;
+        let due = all_confirmed_at + self.config.heartbeat_interval;
+        let is_in_use = self.quiescence.is_used_since(all_confirmed_at);
+        let has_recent_heartbeat = now.since(timing.last_heartbeat) < self.config.election_timeout_max;
+        (is_in_use && now < due && has_recent_heartbeat).then_some(due)
     }
 
-    /// Sends a heartbeat now, if this node leads. Returns whether it leads. The regular heartbeats stay at
-    /// their times, unless the leader is quiescent: then they begin again.
+    /// Sends a heartbeat if this node is the leader, and returns whether it is. The regular heartbeats keep
+    /// their schedule. If the leader was quiescent, they resume.
     pub fn trigger_heartbeat(&mut self, now: Timestamp) -> bool {
         self.enter("trigger_heartbeat");
         let leads = matches!(self.state.role, Role::Leader(_));
@@ -195,10 +194,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.send_heartbeat(now);
     }
 
-    /// The latest instant at which a quorum certainly still followed this leader. An answer from a follower
-    /// proves this for the instant at which the leader drew the position that the answer confirms. The result
-    /// is never before the start of this leadership, or the end of its last quiescence: during that, nobody is
-    /// asked.
+    /// The latest instant at which a quorum certainly still followed this leader. A follower's reply proves this
+    /// for the instant at which the leader drew the position that it confirms. The result is never before the
+    /// start of this leadership or the end of its last quiescence, because a quiescent leader polls nobody.
     pub(super) fn quorum_heard_at(&self, now: Timestamp) -> Timestamp {
         let me = self.id();
         let confirmed = &self.timing.leader.confirmed_at;
@@ -210,8 +208,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         .max(self.quiescence.awake_since)
     }
 
-    /// Evaluates a report of a replication task. Ignores it if another task replicates to this follower by
-    /// now.
+    /// Handles a report from a replication task. Ignores it if that task has since been replaced.
     pub fn handle_replication_report(&mut self, now: Timestamp, report: ReplicationReport<NID>) {
         self.enter("handle_replication_report");
         let Role::Leader(leader) = &mut self.state.role else { return };
@@ -225,8 +222,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         {
             return self.on_greater_vote(now, higher);
         }
-        // Count only a match that this log confirms. A follower cannot have entries that the leader did not
-        // send: a peer that claims them is lying.
+        // Only count a match that this log confirms. A follower cannot have entries that the leader never sent,
+        // so a peer that claims them is faulty.
         let matched = report.matched.filter(|matched| self.state.log.holds(matched));
         let catches_up = matched > follower.matched;
         follower.matched = follower.matched.max(matched);
@@ -242,7 +239,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             transfers.insert(target, now);
         }
         if follower.after_snapshot && catches_up {
-            // It has caught up when the usual limit leaves room to spare.
+            // It counts as caught up once its lag is well within the usual retention limit.
             let lag = follower.needed..self.state.applied.next_index().max(follower.needed);
             follower.after_snapshot = self.sizes.weight(lag) > self.config.purge_pin_bytes / 2;
         }
@@ -279,10 +276,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.renew_leadership(now);
     }
 
-    /// The replication tasks that this leader has ordered, for a driver that ended them all while [nothing
-    /// was to be sent](Self::is_at_rest). The old tasks report nothing more, so the sessions stay the same.
-    /// Continue with [`Sender::resume`](crate::Sender::resume) for a follower that answered, and with
-    /// [`Sender::retry`](crate::Sender::retry) for one that did not.
+    /// The replication tasks that this leader needs, for a driver that stopped them all while [there was nothing
+    /// to send](Self::is_at_rest). The old tasks cannot report any more, so the sessions stay the same.
+    /// Continue with [`Sender::resume`](crate::Sender::resume) for a follower that was responding, and with
+    /// [`Sender::retry`](crate::Sender::retry) for one that was not.
     pub fn replications(&self) -> Vec<ReplicationTarget<NID, N>> {
         let Role::Leader(leader) = &self.state.role else { return Vec::new() };
         let nodes = self.membership().membership.nodes();
@@ -292,8 +289,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         followers.collect()
     }
 
-    /// The replication task of `session` has ended without an order. If this node still leads and `target` is
-    /// still a member, it starts a new task.
+    /// Reports that the replication task of `session` has exited without being stopped. If this node is still
+    /// the leader and `target` is still a member, the engine starts a new task.
     pub fn handle_replication_ended(&mut self, target: NID, session: u64) {
         self.enter("handle_replication_ended");
         let last = self.state.log.last();
@@ -333,15 +330,18 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.settle_change(now);
     }
 
-    /// The index before which a quorum has all entries, if this node has those before `own`.
-    pub(super) fn end_on_quorum(&self, leader: &Leader<NID, N>, own: u64) -> Option<u64> {
+    /// The index before which a quorum has all entries, assuming that this node has those before `own_end`.
+    pub(super) fn end_on_quorum(&self, leader: &Leader<NID, N>, own_end: u64) -> Option<u64> {
         let me = self.id();
         quorum::committed(
             self.membership().membership.voters(),
             self.state.log.last().next_index(),
-            |voter_id| match *voter_id == me {
-                true => Some(own),
-                false => leader.followers.get(voter_id).map(|follower| follower.matched.next_index()),
+            |voter_id| {
+                if *voter_id == me {
+                    Some(own_end)
+                } else {
+                    leader.followers.get(voter_id).map(|follower| follower.matched.next_index())
+                }
             },
         )
     }
@@ -359,8 +359,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             self.respond(token, Reply::Membership(Err(ChangeRefused::LeadershipLost)));
         }
         if let Some(Transfer { token: Some(token), timeout_now_sent, .. }) = leader.transfer {
-            // Before it is told to campaign, the target cannot have ended this leadership: the transfer has
-            // failed.
+            // A target that was never told to campaign cannot be what ended this leadership, so in that case
+            // the transfer has failed.
             let result =
                 if timeout_now_sent { Ok(()) } else { Err(TransferRefused::NotLeader { leader: None }) };
             self.respond(token, Reply::Transfer(result));

@@ -1,14 +1,14 @@
 //! The leader's lease: the time for which the followers' promises exclude another leader. With a lease, reads
 //! need no round of messages (thesis 6.4.1).
 //!
-//! A follower's promise begins when it receives the leader's message. The leader counts it from the earlier
-//! time when it drew the position in that message, and subtracts what the clocks may differ in rate. While
-//! the promises of a quorum last, no other node can be elected, so nothing is committed but what this leader
-//! has committed. The leader needs no promise from itself: it grants no votes while it counts on the lease,
-//! and none to another node before it has stepped down.
+//! A follower's promise starts when it receives the leader's message. The leader measures it from the earlier
+//! moment at which it drew that message's position, and subtracts the allowed clock drift. While a quorum's
+//! promises last, no other node can be elected, so only this leader can commit anything. The leader needs no
+//! promise from itself: it grants no votes while it relies on the lease, and steps down before it votes for
+//! another node.
 //!
 //! After the leader has told a node to campaign, it has no lease until the end of the term. That node may
-//! release the others from their promises, at once or much later.
+//! release the others from their promises, immediately or much later.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.config.lease_reads && !leader.released && self.has_promises(now)
     }
 
-    /// Whether the promises of a quorum to this leader last at `now`, as far as it knows them.
+    /// Whether this leader knows of promises from a quorum that are still valid at `now`.
     pub(super) fn has_promises(&self, now: Timestamp) -> bool {
         let me = self.id();
         let forever = Timestamp::from_nanos(u64::MAX);
@@ -51,9 +51,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         );
     }
 
-    /// Notes until when a follower's promise lasts. A later promise never shortens an earlier one.
+    /// Records when a follower's promise expires. A later promise never shortens an earlier one.
     pub(super) fn record_promise(&mut self, from: NID, promised: Promised) {
-        // Believe no longer promise than this leader asks for, and no position that it has not drawn.
+        // Cap the promise at what this leader asks for, and ignore a position that it has not drawn.
         let within = Promise::decode(promised.within).time().min(self.promise_asked());
         if promised.position > self.state.position {
             return;

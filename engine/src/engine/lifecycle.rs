@@ -1,4 +1,4 @@
-//! How an engine starts from what its store has, and how nodes form a cluster.
+//! Starts an engine from its stored state, and bootstraps a cluster.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Creates an engine from what the store has. With an empty [`RestartState`], the node is not in a
     /// cluster yet.
     ///
-    /// Everything in `found` counts as durable. The node starts as a follower, whatever its vote is: a node
-    /// never leads again under a vote that it had before a restart. It grants no votes until every promise
-    /// that it may have given before has ended. If the log does not have the snapshot's last entry, the first
-    /// command drops the log.
+    /// Everything in `found` counts as durable. The node starts as a follower whatever its vote is, and never
+    /// leads again under a vote from before a restart. It grants no votes until any promise that it may have
+    /// given earlier has expired. If the log does not have the snapshot's last entry, the first command drops
+    /// the log.
     ///
     /// # Errors
     /// If the configuration breaks a rule of [`EngineConfig::validate`].
@@ -88,8 +88,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if let Some(snapshot) = found.snapshot {
             engine.restore_snapshot(&snapshot);
         }
-        // This comes before the commit index, which removes earlier memberships: if only one of those names
-        // this node, it still was a member.
+        // Do this before restoring the commit index, which drops earlier memberships. This node was a member
+        // even if only one of those contains it.
         engine.update_was_member();
         if let Some(hint) = found.committed_hint.filter(|hint| engine.state.log.holds(hint)) {
             engine.advance_commit(Some(hint));
@@ -104,7 +104,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         Ok(engine)
     }
 
-    /// Takes over the durable snapshot that the store has.
+    /// Initializes the state from the store's durable snapshot.
     fn restore_snapshot(&mut self, snapshot: &crate::SnapshotMeta<NID, N>) {
         let Some(last) = snapshot.last_log_id else { return };
         self.state.snapshot = Some(last);
@@ -134,12 +134,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Forms a cluster: writes the initial membership, in which every listed node votes, at index 0 under the
-    /// leader id `(0, NodeId::default())`. The driver of every listed node must call this with the same list.
-    /// Then the nodes elect a leader.
+    /// Bootstraps a cluster: writes the initial membership, in which every listed node votes, at index 0
+    /// under the leader id `(0, NodeId::default())`. The driver of every listed node must call this with the
+    /// same list. Then the nodes elect a leader.
     ///
-    /// Answers [`Reply::Initialize`] when the entry is durable. The call can be repeated: if exactly this
-    /// membership is already in force, the engine writes nothing, and the answer is `Ok` too.
+    /// Answers [`Reply::Initialize`] when the entry is durable. The call is idempotent: if the node already has
+    /// exactly this membership, the engine writes nothing and still answers `Ok`.
     pub fn initialize(&mut self, now: Timestamp, token: u64, nodes: InitialNodes<NID, N>) {
         self.enter("initialize");
         let membership =
@@ -152,8 +152,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if *self.membership() == stored {
             return self.respond_when_durable(self.state.lane.submitted(), token, WaitingKind::Initialize);
         }
-        // Only a log shows that this node is in a cluster, a vote does not: the other nodes may have formed
-        // the cluster already, and their leader may have sent a message.
+        // A log proves that this node is in a cluster, but a vote does not: the other nodes may have
+        // bootstrapped already, and their leader may have sent a message.
         if self.state.log.last().is_some() {
             let error =
                 InitializeError::NotAllowed { last_log_id: self.state.log.last(), vote: self.state.vote };

@@ -55,7 +55,7 @@ use crate::{Command, EngineConfig, LogId, LogIdOptionExt, Node, NodeId, StoredMe
 ///
 /// - *Getters* ([`role`](Engine::role), [`vote`](Engine::vote), [`committed`](Engine::committed), …) change
 ///   nothing.
-/// - *Arrivals*, `handle_*`: messages of peers and their replies, completions of I/O, and
+/// - *Events*, `handle_*`: peers' messages and replies, I/O completions, and
 ///   [`handle_deadline`](Engine::handle_deadline).
 /// - *Requests*: [`initialize`](Engine::initialize), [`propose`](Engine::propose),
 ///   [`change_membership`](Engine::change_membership),
@@ -75,7 +75,7 @@ use crate::{Command, EngineConfig, LogId, LogIdOptionExt, Node, NodeId, StoredMe
 /// all of this.
 ///
 /// A call that expects an answer has a token, a number that the caller chooses. The engine answers each token
-/// with exactly one [`Command::Respond`], at once or later, unless the node stops first.
+/// with exactly one [`Command::Respond`], immediately or later, unless the node stops first.
 #[derive(Clone, Debug)]
 pub struct Engine<NID: NodeId, N: Node> {
     config: EngineConfig<NID>,
@@ -93,17 +93,17 @@ pub struct Engine<NID: NodeId, N: Node> {
     checker: check::Checker<NID>,
 }
 
-/// The greatest term and the greatest index. Only a damaged message or a peer that lies has a greater one.
-/// The engine refuses it, so that its sums never overflow. With a new term every nanosecond, it would take
-/// some 290 years to get here.
+/// The greatest term and the greatest index. Only a corrupt message or a faulty peer can exceed it, and the
+/// engine rejects such values so that its arithmetic never overflows. With a new term every nanosecond, it
+/// would take about 290 years to get here.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
-/// Whether a peer's vote can be from an election: these have terms from 1 to `NUMBER_MAX`.
+/// Whether a peer's vote could come from an election, whose terms range from 1 to `NUMBER_MAX`.
 fn is_plausible<NID>(vote: &Vote<NID>) -> bool {
     (1..=NUMBER_MAX).contains(&vote.term)
 }
 
-/// The present role of a node.
+/// The current role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServerState {
     /// Receives the log and does not vote, because it is in no voter set. Also a node that is not in a
@@ -120,7 +120,7 @@ pub enum ServerState {
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// The present role of this node.
+    /// This node's current role.
     pub fn role(&self) -> ServerState {
         match &self.state.role {
             Role::Leader(_) => ServerState::Leader,
@@ -155,12 +155,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Whether this node belongs to a cluster: its log or snapshot states a membership.
+    /// Whether this node belongs to a cluster, that is, whether its log or snapshot contains a membership.
     pub fn is_initialized(&self) -> bool {
         !self.membership().membership.is_empty()
     }
 
-    /// The membership in force, committed or not.
+    /// The effective membership, committed or not.
     pub fn membership(&self) -> &StoredMembership<NID, N> {
         self.state.membership()
     }
@@ -191,7 +191,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.applied
     }
 
-    /// The last entry that was ordered to be applied.
+    /// The last entry that was handed to the state machine to be applied.
     pub fn apply_ordered(&self) -> Option<LogId<NID>> {
         self.state.apply_ordered
     }
@@ -201,8 +201,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.snapshot
     }
 
-    /// The size of the log in bytes, about. It is exact until a truncation or a purge divides a group of
-    /// entries of which only the total size is known. The entries that a restart has found are such a group.
+    /// The approximate size of the log in bytes. It is exact until a truncation or a purge splits a run of
+    /// entries of which only the total size is known, such as the entries found at startup.
     pub fn log_bytes(&self) -> u64 {
         self.sizes.weight(0..u64::MAX)
     }
@@ -228,11 +228,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// The protocol's state without clocks, deadlines and random numbers. The exhaustive search compares and
-    /// hashes it; it lets any deadline come at any time.
+    /// hashes it, and lets any deadline fire at any time.
     ///
-    /// Numbers of which only the order matters are made comparable: log writes are counted from the last
-    /// durable one, and the position of a node that does not lead is left out, because its next positions
-    /// will go to other replication tasks. Engines with equal states behave alike from then on.
+    /// Counters whose absolute value does not matter are normalized. Log writes are counted from the last
+    /// durable one. A non-leader's position is omitted, because its next positions will go to new replication
+    /// tasks. Engines with equal states behave the same from then on.
     pub fn protocol_state(&self) -> impl Clone + Eq + Hash + Debug + use<NID, N> {
         self.state.renumbered()
     }
@@ -257,8 +257,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         !self.commands.is_empty()
     }
 
-    /// As [`take_commands`](Engine::take_commands), but puts the commands into a given vector, so that its
-    /// memory is used again.
+    /// Like [`take_commands`](Engine::take_commands), but reuses the memory of the given vector.
     ///
     /// # Panics
     /// If `commands` is not empty.
@@ -271,7 +270,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         std::mem::swap(&mut self.commands, commands);
     }
 
-    /// Gives back memory that is not in use, for a driver that will not call the engine for a long time.
+    /// Frees unused memory, for a driver that will not call the engine for a long time.
     ///
     /// # Panics
     /// If there are commands that were not taken.
@@ -288,10 +287,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.sizes.shrink();
     }
 
-    /// Does what is due at `now`, and nothing if no deadline has come. A leader sends a heartbeat, or steps
-    /// down if no quorum answers; it also ends transfers, questions to voters and replication to removed
-    /// nodes that took too long, and orders the entries that [spare followers](Engine::replicates_to_all)
-    /// lack. A voter that does not lead begins a pre-vote or a campaign. Any node may order a snapshot.
+    /// Does whatever is due at `now`, if anything. A leader sends a heartbeat, or steps down if no quorum
+    /// responds. It also times out transfers, voter liveness checks and replication to removed nodes, and sends
+    /// [spare followers](Engine::replicates_to_all) the entries that they lack. Any other voter starts a
+    /// pre-vote or a campaign. Any node may request a snapshot.
     pub fn handle_deadline(&mut self, now: Timestamp) {
         self.enter("handle_deadline");
         self.quiesce_or_wake(now);
@@ -315,12 +314,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The driver reports that write `io` of the log lane, and all writes before it, are durable.
     ///
     /// # Panics
-    /// If write `io` was never ordered.
+    /// If write `io` was never emitted.
     pub fn handle_log_flushed(&mut self, now: Timestamp, io: u64) {
         self.enter("handle_log_flushed");
         #[expect(deprecated, reason = "drivers may still rely on it")]
         let unawaited = cfg!(debug_assertions) && !self.awaits_flush();
-        let ordered = self.commands.len();
+        let commands_before = self.commands.len();
         self.state.lane.flushed_through(io);
         self.release_replies();
         match self.state.role {
@@ -331,7 +330,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.schedule_apply();
         self.renew_leadership(now);
         debug_assert!(
-            !unawaited || self.commands.len() == ordered,
+            !unawaited || self.commands.len() == commands_before,
             "`awaits_flush` was false, but the flush of write {io} has ordered commands"
         );
     }
@@ -340,8 +339,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// node is not a member.
     ///
     /// If only an uncommitted membership excludes this node, it is still a member, and may have to lead. Its
-    /// messages must then state this entry: a follower whose log names an earlier store of this node would
-    /// otherwise refuse them.
+    /// messages must then carry this entry, or a follower whose log has an earlier store for this node would
+    /// refuse them.
     pub fn admitted(&self) -> Option<LogId<NID>> {
         let me = &self.config.replica;
         let known = self.state.memberships.iter().rev().find(|stored| stored.membership.knows(me))?;
@@ -352,15 +351,18 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.config.replica.node_id
     }
 
-    /// Whether this node may campaign. It must be a voter, with the store that it runs on, in one of the
-    /// memberships that it knows: in the one in force, or in an earlier one that a truncation can put in
-    /// force again. If only an uncommitted membership excludes a voter, the cluster may need its log (thesis
-    /// 4.2.2). A node that was removed or whose log was rolled back may not campaign.
+    /// Whether this node may campaign. It must be a voter, with its current store, in the effective membership
+    /// or in an earlier one that a truncation could bring back. If only an uncommitted membership excludes a
+    /// voter, the cluster may need its log (thesis 4.2.2). A removed or quarantined node may not campaign.
     fn is_voter(&self) -> bool {
-        let votes = |stored: &StoredMembership<NID, N>| {
-            stored.membership.is_voter(&self.id()) && stored.membership.knows(&self.config.replica)
-        };
-        !self.state.removed && !self.state.quarantined && self.state.memberships.iter().any(votes)
+        !self.state.removed
+            && !self.state.quarantined
+            && self.state.memberships.iter().any(|stored| self.votes_in(stored))
+    }
+
+    /// Whether this node, with its current store, is a voter in `stored`.
+    fn votes_in(&self, stored: &StoredMembership<NID, N>) -> bool {
+        stored.membership.is_voter(&self.id()) && stored.membership.knows(&self.config.replica)
     }
 
     /// Whether this node is the only voter, which is elected without asking anyone.
@@ -368,9 +370,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         matches!(self.membership().membership.voters(), [voters] if voters.len() == 1 && voters.contains(&self.id()))
     }
 
-    /// Whether this node knows that it was removed from its cluster. Either the committed membership does not
-    /// name it with its store, though an earlier one did, or a member has told it. A new node that has not
-    /// yet received the membership which admits it was not removed.
+    /// Whether this node knows that it was removed from its cluster: either the committed membership does not
+    /// contain it with its store although an earlier one did, or a member has reported the removal. A new node
+    /// that has not yet received the membership that admits it does not count as removed.
     pub fn is_removed(&self) -> bool {
         let stored = self.membership();
         let excludes = self.state.was_member

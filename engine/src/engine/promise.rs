@@ -1,17 +1,16 @@
 //! A follower's promise to its leader not to vote for some time, and what releases it.
 //!
-//! Every heartbeat and every append asks for a promise as long as the leader's shortest election timeout. A
-//! follower that acknowledges the message gives it, or a shorter one if the cap that it has saved is less.
-//! From the receipt of the message until the promise ends, the follower grants no vote and no pre-vote, and
-//! does not campaign. So no other node is elected while the promises of a quorum last. The leader counts each
-//! promise from the time when it sent the message, and so knows until when it leads. In the thesis (6.4.1),
-//! the leader relies on the followers' timeouts. Here, the followers state their promises, and keep them
-//! after a restart.
+//! Every heartbeat and every append asks for a promise that lasts the leader's shortest election timeout. A
+//! follower that acknowledges the message gives that promise, limited to its saved cap. From receiving the
+//! message until the promise expires, the follower grants no vote or pre-vote, and does not campaign. So no
+//! other node can be elected while a quorum's promises last. The leader measures each promise from when it sent
+//! the message, and so knows how long it is certain to remain the leader. In the thesis (6.4.1), the leader
+//! relies on the followers' timeouts. Here, followers make their promises explicit and keep them across restarts.
 //!
-//! The cap is saved in one record with the vote under which the promise is given. The follower answers only
-//! when this record is durable. After a restart, a node does not remember its promises, so it grants no votes
-//! for as long as the saved cap. A node whose saved vote is for itself need not wait: it campaigned only when
-//! no promise bound it, and has given none under this vote.
+//! The cap is saved in the same record as the vote under which the promise is given, and the follower replies
+//! only once that record is durable. A restarted node does not remember its promises, so it grants no votes for
+//! the duration of the saved cap. A node whose saved vote is for itself need not wait: it campaigned only when
+//! no promise bound it, and has given none under that vote.
 
 use std::time::Duration;
 
@@ -31,9 +30,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.config.election_timeout_min
     }
 
-    /// Gives the leader that was just accepted the promise that it asks for, but no longer one than the cap.
-    /// The promise begins now, and not when the answer is sent. If the answer is never sent, this node has
-    /// only waited for nothing.
+    /// Gives the leader that was just accepted the promise that it asks for, limited to the cap. The promise
+    /// starts at `now`, not when the reply is sent. If the reply is never sent, the only cost is a needless wait.
     pub(super) fn give_promise(&mut self, now: Timestamp, asked: Duration) -> Duration {
         let within = asked.min(self.state.promise_cap);
         if !within.is_zero() {
@@ -43,8 +41,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         within
     }
 
-    /// The promise that may be stated in an answer which does not wait for the vote to be durable: none if
-    /// the vote, and the cap saved with it, are not durable yet.
+    /// The promise for a reply that is sent without waiting for the disk. It is zero unless the vote, and the
+    /// cap that is saved with it, are already durable.
     pub(super) fn immediate_promise(&self, promised: Duration) -> Duration {
         if self.state.lane.flushed() >= self.state.vote_io { promised } else { Duration::ZERO }
     }
@@ -63,19 +61,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.timing.promise_end = None;
     }
 
-    /// Called at a start. A promise given before may not have ended yet, so this node grants no votes for as
-    /// long as the longest promise that it may have given.
+    /// Called at startup. A promise from before the restart may still be valid, so this node grants no votes for
+    /// the duration of the longest promise that it may have given.
     pub(super) fn begin_quiet_period(&mut self, now: Timestamp) {
-        let (cap, vote) = (self.state.promise_cap, self.state.vote);
-        if !cap.is_zero() && vote.node_id != self.id() {
+        let cap = self.state.promise_cap;
+        if !cap.is_zero() && self.state.vote.node_id != self.id() {
             self.state.promised = true;
             self.timing.promise_end = Some(now + cap);
         }
     }
 
-    /// Whether this node must refuse all vote requests now: it has promised this to a leader, or it leads
-    /// itself and a quorum has answered recently. The exception is a campaign that this leader wants: its
-    /// requests name the leader's vote in `deposes`.
+    /// Whether this node must refuse all vote requests, because it has promised so to a leader, or is itself
+    /// the leader and has heard from a quorum recently. The exception is a campaign that this leader requested,
+    /// whose requests carry the leader's vote in `deposes`.
     pub(super) fn is_bound(&mut self, now: Timestamp, deposes: Option<Vote<NID>>) -> bool {
         let ordered = self.state.vote.committed && deposes == Some(self.state.vote);
         match &self.state.role {

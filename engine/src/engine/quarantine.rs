@@ -1,5 +1,5 @@
-//! Quarantine: a member whose directory is not what its cluster counts on neither votes nor acknowledges.
-//! `Misfit` says why.
+//! Quarantine: a member whose directory is not the one that its cluster relies on neither votes nor
+//! acknowledges. `Misfit` gives the reason.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -9,36 +9,36 @@ use super::append::Envelope;
 use super::state::Role;
 use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, Vote, vote};
 
-/// Why a member is quarantined: its directory is not the one that the cluster counts on. It
-/// grants no vote, acknowledges nothing and does not campaign. Except for [`OtherStore`](Misfit::OtherStore),
-/// this is stored with the vote and survives restarts.
+/// Why a member is quarantined: its directory is not the one that the cluster relies on. It grants no votes,
+/// acknowledges nothing and does not campaign. Except for [`OtherStore`](Misfit::OtherStore), the reason is
+/// stored with the vote and survives restarts.
 ///
-/// The way back: the other members commit the node's removal, and it joins with a new store. Keep the old
-/// directory until the cluster serves without it.
+/// To recover, have the other members commit the node's removal, and let it rejoin with a new store. Keep the
+/// old directory until the cluster is serving without it.
 #[doc(alias("quarantine", "fenced"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Misfit {
     /// This store was rolled back, and has lost writes that it had acknowledged: the directory was restored
-    /// from an older copy, or its log has become shorter. A leader's message or the store itself has shown
-    /// it. Others may have counted on the lost writes.
+    /// from an older copy, or its log has become shorter. Either a leader's message or the store itself
+    /// revealed this. Other nodes may have relied on the lost writes.
     #[doc(alias("rolled back", "lost writes"))]
     SetBack,
-    /// This store has lost its last vote, because its log is damaged. The node may have elected a leader that
-    /// it does not know any more.
+    /// This store has lost its last vote, because its log is corrupt. The node may have helped to elect a leader
+    /// that it has since forgotten.
     LostVote,
-    /// The leader's messages name another store for this node: the directory is of an earlier cluster, or was
-    /// replaced.
+    /// The leader's messages are addressed to a different store: the directory belongs to an earlier cluster, or
+    /// was replaced.
     OtherStore,
-    /// The logs have diverged: a leader has other entries in the place of those that this node knows to be
-    /// committed, or was elected in a term that already had another leader. This node may be the one with the
-    /// true log: do not replace it before its directory was compared with the others.
+    /// The logs have diverged: a leader has different entries where this node has committed ones, or was elected
+    /// in a term that already had another leader. This node may be the one with the correct log, so compare its
+    /// directory with the others before you replace it.
     #[doc(alias("diverged", "split brain"))]
     Contradicted,
 }
 
-/// How many terms a node skips after a restart. The least is more than it is likely to have forgotten. The most keeps
-/// terms far behind the microsecond clock to which a recovery jumps.
+/// How many terms a node skips after a restart. The minimum is more than it is likely to have forgotten. The
+/// maximum keeps terms far below the microsecond clock to which a recovery jumps.
 const SKIPPED_AFTER_RESTART: Range<u64> = 1 << 10..1 << 16;
 
 /// The reason for a quarantine that a stored promise cap stands for.
@@ -55,9 +55,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Why this node is quarantined; `None` if it is not.
     #[doc(alias = "quarantine")]
     pub fn misfit(&self) -> Option<Misfit> {
-        match self.state.quarantined {
-            true => stored_misfit(self.state.promise_cap).or(Some(Misfit::SetBack)),
-            false => self.timing.other_store.then_some(Misfit::OtherStore),
+        if self.state.quarantined {
+            stored_misfit(self.state.promise_cap).or(Some(Misfit::SetBack))
+        } else if self.timing.other_store {
+            Some(Misfit::OtherStore)
+        } else {
+            None
         }
     }
 
@@ -70,8 +73,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.quarantine(now);
     }
 
-    /// The driver reports that a confirmed leader's history [lacks](Self::lacks) an entry that is committed here. This
-    /// node is quarantined as [`Misfit::Contradicted`], and keeps its log.
+    /// The driver reports that a confirmed leader's history [lacks](Self::lacks) an entry that is committed
+    /// here. This node is quarantined as [`Misfit::Contradicted`], and keeps its log.
     pub fn handle_contradiction(&mut self, now: Timestamp) {
         self.enter("handle_contradiction");
         if !self.state.quarantined {
@@ -79,21 +82,23 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Makes this node's next campaign skip some terms. Call it after a restart, with a new `random` number each time.
+    /// Makes this node's next campaign skip some terms. Call it after a restart, with a new `random` number
+    /// each time.
     ///
-    /// A node that was restored from a volume snapshot could otherwise win a term that it has won before. It would
-    /// then give different entries the same log ids, and no comparison of logs could tell the histories apart.
+    /// A node that was restored from a volume snapshot could otherwise win a term that it has won before. It
+    /// would then give different entries the same log ids, and no comparison of logs could tell the histories
+    /// apart.
     pub fn avoid_forgotten_terms(&mut self, random: u64) {
         self.enter("avoid_forgotten_terms");
         let Range { start, end } = SKIPPED_AFTER_RESTART;
         self.timing.terms_to_skip = start + random % (end - start);
     }
 
-    /// While a new leader has not yet ordered [`Command::SaveCommitted`] for its first entry: until when the driver should
-    /// hold proposals back.
+    /// Until when the driver should hold proposals back, if this new leader has not yet emitted
+    /// [`Command::SaveCommitted`] for its first entry.
     ///
-    /// The commit hint then reaches the disk with the first write of the term. If a rolled-back voter later helps to
-    /// erase that term, this node can prove it even after a power failure.
+    /// The commit hint then reaches the disk with the first write of the term. If a rolled-back voter later
+    /// helps to erase that term, this node can prove it even after a power failure.
     pub fn awaits_first_commit_until(&self) -> Option<Timestamp> {
         let Role::Leader(leader) = &self.state.role else { return None };
         (self.state.apply_ordered < Some(leader.first_own))
@@ -130,8 +135,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.quarantine_durably(now, vote::CONTRADICTED);
     }
 
-    /// The vote that this node states in a vote reply. A contradicted node has raised the alarm already, so it does
-    /// not name its leader as elected: that would quarantine every candidate on the other side.
+    /// The vote that this node puts into a vote reply. A contradicted node has already raised the alarm, so it
+    /// does not present its leader as elected. That would quarantine every candidate on the other side.
     pub(super) fn stated_vote(&self) -> Vote<NID> {
         let is_contradicted = self.state.promise_cap == vote::CONTRADICTED;
         Vote { committed: self.state.vote.committed && !is_contradicted, ..self.state.vote }
@@ -152,8 +157,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.become_follower(now);
     }
 
-    /// Notes whether a leader's message is meant for another store of this node. A node that leads has been elected
-    /// with its store, so such a message comes from a duplicate of the cluster. No later one would take it back.
+    /// Records whether a leader's message is addressed to a different store of this node. A leader ignores this:
+    /// it was elected with its store, so the message comes from a split-brain duplicate of the cluster, and no
+    /// later message would clear the flag.
     pub(super) fn check_addressee(&mut self, sender: &Envelope<NID>) {
         self.timing.other_store =
             self.is_initialized() && !self.is_leader() && sender.to != self.config.replica.store_id;

@@ -1,20 +1,20 @@
-//! Quiescence: an idle leader sends heartbeats seldom, and its followers do not campaign meanwhile. So a node can
-//! have thousands of idle groups. The public API and the settings call this "rest".
+//! Quiescence: an idle leader rarely sends heartbeats, and its followers do not campaign meanwhile. This lets a
+//! node host thousands of idle groups. The public API and the settings call it "rest".
 //!
-//! The leader asks for it with a heartbeat, after it has had nothing to do for some time. A follower agrees
-//! if its log is that of the leader, durable and committed. Then it waits for the stated time before it
-//! campaigns, and refuses its vote to all but the leader's own node. When enough followers have agreed, the
-//! next heartbeat comes only after half of this time. It asks again.
+//! Once the leader has been idle for a while, it requests quiescence with a heartbeat. A follower agrees if its
+//! log equals the leader's and is durable and committed. It then waits for the requested time before it
+//! campaigns, and refuses its vote to everyone but the leader's own node. When enough followers have agreed,
+//! the next heartbeat follows only after half of that time, and renews the request.
 //!
-//! **Quiescence only prevents campaigns and votes.** So it cannot make two leaders, and no lease counts on it. It
-//! can only delay an election. These things end it:
+//! **Quiescence only suppresses campaigns and votes.** So it cannot produce two leaders, and no lease relies on
+//! it. At worst it delays an election. It ends when:
 //!
-//! - The leader has something to do, is asked for its vote, or hears from a follower that was away. It then
-//!   sends a heartbeat at once, and the usual ones afterwards. If it [quiesces early](Engine::rest_early), it
-//!   sends new entries without this heartbeat.
-//! - A follower gets any message of a leader that does not ask it to quiesce, votes, or is told to
+//! - The leader has work, is asked for its vote, or hears from a follower that was unreachable. It then sends a
+//!   heartbeat immediately, and resumes the regular ones. If it [quiesces early](Engine::rest_early), it sends
+//!   new entries without that extra heartbeat.
+//! - A follower receives any leader's message that does not request quiescence, votes, or is told to
 //!   [doubt its leader](Engine::doubt_leader).
-//! - The time is over.
+//! - The time expires.
 //!
 //! Request and agreement travel in the messages' field for the promise: see [`Promise`].
 
@@ -29,29 +29,29 @@ use crate::{LogId, LogIdOptionExt, Node, NodeId, Promised, Timestamp, VoteReques
 
 /// The longest quiescence that a follower agrees to.
 const LONGEST: Duration = Duration::from_secs(600);
-/// How long a used leader is idle before it asks to quiesce, in longest election timeouts. A leader that was
-/// not used asks at once.
+/// How long a leader that has served requests must be idle before it asks to quiesce, as a multiple of the
+/// longest election timeout. One that has served none asks immediately.
 const IDLE_TIMEOUTS: u32 = 3;
 
-/// What a leader remembers of its quiescence. It belongs to the timing: quiescence changes only when it
-/// sends heartbeats.
+/// The leader's side of quiescence. This is not protocol state, because it only affects when heartbeats are
+/// sent.
 #[derive(Clone, Debug)]
 pub(crate) struct Quiescence<NID> {
     /// For how long followers are asked to quiesce; `None`: never.
     time: Option<Duration>,
     /// Whether this leadership has taken a proposal or a read since it was last quiescent.
     used: bool,
-    /// Whether it asks to quiesce after one idle heartbeat interval already.
+    /// Whether it asks to quiesce after just one idle heartbeat interval.
     early: bool,
     /// Since when the leader has had nothing to do.
     idle_since: Option<Timestamp>,
-    /// The position of the first heartbeat that asked for the present quiescence.
+    /// The position of the first heartbeat that requested the current quiescence.
     asked: Option<u64>,
     /// The followers that have agreed.
     agreed: BTreeSet<NID>,
-    /// Whether heartbeats are seldom now.
+    /// Whether the regular heartbeats are suspended.
     quiescent: bool,
-    /// When the leader last began to send the usual heartbeats. Before that, nobody was asked for an answer.
+    /// When the regular heartbeats last resumed. Before that, the followers had nothing to reply to.
     pub(crate) awake_since: Timestamp,
 }
 
@@ -78,14 +78,15 @@ impl<NID> Quiescence<NID> {
 
     /// The leader has something to do.
     fn interrupt(&mut self) {
-        (self.idle_since, self.asked) = (None, None);
+        self.idle_since = None;
+        self.asked = None;
     }
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Lets this node, when it leads and has nothing to do, ask its followers to quiesce for `time`, which must
-    /// be longer than the longest election timeout. `None`, the default: it sends its heartbeats always at
-    /// the same interval.
+    /// Lets this node, when it is an idle leader, ask its followers to quiesce for `time`, which must be longer
+    /// than the longest election timeout. With `None`, the default, it always sends heartbeats at the regular
+    /// interval.
     #[doc(alias("quiesce", "hibernate"))]
     pub fn allow_rest(&mut self, time: Option<Duration>) {
         self.enter("allow_rest");
@@ -102,9 +103,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.quiescence.early = early;
     }
 
-    /// The promise that heartbeats ask for now. It may ask to quiesce: see [`allow_rest`](Self::allow_rest).
-    /// Drivers that have a [`Sender`](crate::Sender) for each follower pass it to them with every heartbeat
-    /// that the engine orders.
+    /// The promise that heartbeats currently ask for. It may request quiescence: see
+    /// [`allow_rest`](Self::allow_rest). A driver with a [`Sender`](crate::Sender) for each follower passes it
+    /// on with every heartbeat that the engine emits.
     pub fn heartbeat_promise(&self) -> Duration {
         match (self.quiescence.asked, self.quiescence.time) {
             (Some(_), Some(time)) => Promise::Quiesce(time).encode(),
@@ -112,18 +113,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Whether this node is a quiescent leader: it sends heartbeats seldom.
+    /// Whether this node is a quiescent leader, which rarely sends heartbeats.
     #[doc(alias = "quiescent")]
     pub fn is_resting(&self) -> bool {
         self.quiescence.quiescent
     }
 
-    /// Whether this node is quiescent: nothing happens here before the next deadline, unless a message comes.
-    /// It follows and has agreed to quiesce, or it waits for its first leader. Or it leads and sends
-    /// heartbeats seldom, and every follower that answers has the whole log. Then a driver may end its
-    /// replication tasks, and start them again before it calls the engine next: see
-    /// [`replications`](Self::replications). It should first give them the time to reach
-    /// [followers](Self::followers) that did not answer.
+    /// Whether nothing will happen here before the next deadline, unless a message arrives. That is true of a
+    /// follower that has agreed to quiesce or is waiting for its first leader, and of a quiescent leader whose
+    /// reachable followers all have the whole log.
+    ///
+    /// A driver may then stop its replication tasks, and restart them before it next calls the engine: see
+    /// [`replications`](Self::replications). It should first give them time to reach any
+    /// [followers](Self::followers) that were not responding.
     #[doc(alias = "quiescent")]
     pub fn is_at_rest(&self) -> bool {
         match &self.state.role {
@@ -135,9 +137,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// The leader of this node may have failed, as far as the caller knows, for example because its process
-    /// does not answer. If this node is quiescent, it now waits only the usual time before it campaigns. Returns
-    /// whether it was quiescent.
+    /// Reports that this node's leader may have failed, for example because its process is not responding. A
+    /// quiescent node goes back to the usual election timeout. Returns whether it was quiescent.
     pub fn doubt_leader(&mut self, now: Timestamp) -> bool {
         self.enter("doubt_leader");
         let was_quiescent = std::mem::take(&mut self.state.quiescent);
@@ -148,8 +149,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         was_quiescent
     }
 
-    /// A follower's part: agrees to quiesce if it is `asked` to and has exactly the leader's log, which is
-    /// committed. Returns the answer, with the time that it has `promised`.
+    /// The follower's side: agrees to quiesce if it is `asked` to, and its log equals the leader's and is
+    /// committed. Returns the promise for the reply, which lasts for `promised`.
     pub(super) fn consider_quiescing(
         &mut self,
         now: Timestamp,
@@ -179,12 +180,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// node may campaign: it does so after a restart.
     pub(super) fn refuses_while_quiescent(&mut self, now: Timestamp, request: &VoteRequest<NID>) -> bool {
         self.state.quiescent &= now < self.timing.quiescent_until;
+        // A campaign that the leader has requested is exempt too.
         let ordered = request.deposes == Some(self.state.vote);
         self.state.quiescent && request.from.node_id != self.state.vote.node_id && !ordered
     }
 
-    /// A caller uses this leader. Its idle time begins again now, because the work may be done before the
-    /// next heartbeat looks for it. A quiescent leader wakes only if there is something to send: see
+    /// Records a proposal or a read. The idle time restarts here, because the work may be finished before the
+    /// next heartbeat checks for it. A quiescent leader wakes only if there is something to send: see
     /// `quiesce_or_wake`.
     pub(super) fn record_use(&mut self) {
         self.quiescence.used = true;
@@ -212,9 +214,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_awake(Timestamp::ZERO);
     }
 
-    /// Makes the next heartbeat due at once in two cases. A quiescent leader has work again. Or an unused
-    /// leader has become idle, and can ask to quiesce: after a start, a node has thousands of such groups, and
-    /// they take more memory while they are awake.
+    /// Makes the next heartbeat due immediately if a quiescent leader has work again, or if an unused leader has
+    /// become idle and can ask to quiesce. A freshly started node has thousands of such groups, and they take
+    /// more memory while they are awake.
     pub(super) fn quiesce_or_wake(&mut self, now: Timestamp) {
         if self.quiescence.quiescent {
             if !self.is_idle() {
@@ -243,11 +245,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Called when a heartbeat is due. If the leader was quiescent until now, its followers are asked again, and
-    /// what they answered before is too old to count against this leader.
+    /// Called when a heartbeat is due. If the leader was quiescent, it must ask its followers again, and the age
+    /// of their earlier replies must not count against it in check-quorum.
     pub(super) fn quiescence_is_over(&mut self, now: Timestamp) {
         if std::mem::take(&mut self.quiescence.quiescent) {
-            (self.quiescence.awake_since, self.quiescence.asked) = (now, None);
+            self.quiescence.awake_since = now;
+            self.quiescence.asked = None;
         }
     }
 
@@ -272,32 +275,38 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Notes whether a follower agrees to quiesce, and quiesces if enough of them do.
+    /// Records whether a follower agrees to quiesce, and quiesces once enough of them do.
     pub(super) fn record_quiescence_reply(&mut self, now: Timestamp, from: NID, promised: Option<Promised>) {
-        let (Some(asked), Some(time)) = (self.quiescence.asked, self.quiescence.time) else { return };
-        let agrees = |promised: Promised| matches!(Promise::decode(promised.within), Promise::Quiesce(_));
-        if !promised.is_some_and(|promised| promised.position >= asked && agrees(promised)) {
+        let Some(asked) = self.quiescence.asked else { return };
+        let Some(time) = self.quiescence.time else { return };
+        let Some(promised) = promised else { return };
+        let agrees = matches!(Promise::decode(promised.within), Promise::Quiesce(_));
+        if promised.position < asked || !agrees {
             return;
         }
         self.quiescence.agreed.insert(from);
         if !self.quiescence.quiescent && self.is_idle() && self.enough_are_quiescent() {
-            (self.quiescence.quiescent, self.quiescence.used) = (true, false);
+            self.quiescence.quiescent = true;
+            self.quiescence.used = false;
             self.timing.leader.heartbeat = Some(now + time / 2);
         }
     }
 
-    /// Whether a quorum is quiescent, and all others that answer. One that does not answer campaigns when it is
-    /// back, and is answered.
+    /// Whether a quorum has agreed to quiesce, including every reachable follower. An unreachable one campaigns
+    /// when it returns, which wakes the leader.
     fn enough_are_quiescent(&self) -> bool {
         let Role::Leader(leader) = &self.state.role else { return false };
         let agreed = &self.quiescence.agreed;
-        let others = leader.followers.iter().all(|(id, follower)| !follower.reachable || agreed.contains(id));
-        let (me, voters) = (self.id(), self.membership().membership.voters());
-        others && quorum::vote_result(voters, |id| Some(*id == me || agreed.contains(id))) == VoteResult::Won
+        let all_reachable_agree =
+            leader.followers.iter().all(|(id, follower)| !follower.reachable || agreed.contains(id));
+        let me = self.id();
+        let voters = self.membership().membership.voters();
+        all_reachable_agree
+            && quorum::vote_result(voters, |id| Some(*id == me || agreed.contains(id))) == VoteResult::Won
     }
 
-    /// Whether this leader has nothing to do: nothing waits, nothing is under way, and every follower that
-    /// answers has the whole log.
+    /// Whether this node is an idle leader: nothing is waiting or in progress, and every reachable follower has
+    /// the whole log.
     fn is_idle(&self) -> bool {
         let state = &self.state;
         let Role::Leader(leader) = &state.role else { return false };

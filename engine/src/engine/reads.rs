@@ -10,7 +10,7 @@ use crate::{
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Begins a linearizable read for each token. Answers [`Reply::Read`] when a quorum has confirmed that
-    /// this node still led when the read came, and this node has applied everything that was committed then.
+    /// this node was still the leader when the read arrived, and it has applied everything committed by then.
     ///
     /// The engine draws a new position for the reads. An answer to any message with this position or a later
     /// one confirms it. A read also waits for this leadership's first entry, because before that, a new
@@ -50,8 +50,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Begins reads that wait until this node has applied `log_id`, whatever its role is. A leader has named
-    /// this entry in a [`ReadIndexReply`]. Answers [`Reply::Read`] for each token.
+    /// Starts reads that wait until this node has applied `log_id`, whatever its role is. `log_id` comes from a
+    /// leader's [`ReadIndexReply`]. Answers [`Reply::Read`] for each token.
     ///
     /// The entry is committed, so every later leader has it, and a change of leadership does not matter. If
     /// this node is far behind or was removed, the wait may be long: the callers need a deadline of their
@@ -75,10 +75,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.config.max_waiting_reads.saturating_sub(unconfirmed + confirmed)
     }
 
-    /// Refuses the reads for which there is no place, and returns the others.
+    /// Refuses the reads that exceed `max_waiting_reads`, and returns the others.
     fn admit_reads(&mut self, mut tokens: Vec<u64>) -> Vec<u64> {
-        let places = self.free_read_slots().min(tokens.len());
-        self.refuse_read(Readers::Here(tokens.split_off(places)), ReadRefused::Overloaded);
+        let admitted = self.free_read_slots().min(tokens.len());
+        self.refuse_read(Readers::Here(tokens.split_off(admitted)), ReadRefused::Overloaded);
         tokens
     }
 
@@ -118,7 +118,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Takes the next step for the reads whose position a quorum has confirmed and whose entry is committed.
     pub(super) fn confirm_reads(&mut self) {
         let me = self.id();
-        let (latest, committed) = (self.state.position, self.state.committed);
+        let latest = self.state.position;
+        let committed = self.state.committed;
         let voters = self.state.memberships.last().map_or(&[][..], |stored| stored.membership.voters());
         let Role::Leader(leader) = &mut self.state.role else { return };
         if leader.reads.is_empty() {
@@ -158,8 +159,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         while self.state.confirmed_reads.front().is_some_and(|read| read.log_id.index < end) {
             let ConfirmedRead { log_id, tokens } =
                 self.state.confirmed_reads.pop_front().expect("the queue is not empty");
-            // A peer that is not a leader, or is from another cluster, may have named an entry that was never
-            // committed.
+            // A peer that is not a leader, or belongs to another cluster, may have returned an entry that was
+            // never committed.
             let holds = self.state.log.get(log_id.index).is_none_or(|held| held == log_id);
             let result = if holds { Ok(log_id) } else { Err(ReadRefused::NotLeader { leader: None }) };
             for token in tokens {

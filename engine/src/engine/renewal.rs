@@ -1,13 +1,12 @@
-//! A leader continues in a later term if a follower cannot follow it in the present one.
+//! A leader gets itself re-elected in a later term if a follower cannot follow it in the current one.
 //!
-//! A node that failed elections while others led has a greater vote than the leader. It does not follow a
-//! leader with a lesser vote, so this leadership has to end. Of all nodes, only the leader knows of that
-//! vote. If another node campaigned, its term would not be greater than that vote's term, and its leadership
-//! would have to end for the same reason.
+//! A node that lost elections while another was the leader has a greater vote than that leader, and will not
+//! follow it. So this leadership has to end. Only the leader knows about the greater vote. Any other candidate
+//! would choose a term that does not exceed it, and its leadership would have to end for the same reason.
 //!
-//! So the leader campaigns itself, if a quorum has promised to grant no votes to other nodes: then no other
-//! node can be elected now. Its requests name the vote under which it led. This releases the followers from
-//! their promises to it.
+//! So the leader campaigns itself, provided that a quorum has promised not to vote for others, which means that
+//! nobody else can be elected yet. Its requests carry the vote under which it led, and that releases the
+//! followers from their promises.
 
 use super::Engine;
 use super::state::Role;

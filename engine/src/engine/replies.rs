@@ -1,5 +1,5 @@
-//! Answers to calls and to the requests of peers. One that claims that something is durable waits here for
-//! that write, and becomes a refusal if another vote comes into force first.
+//! Replies to calls and to peers' requests. A reply that claims durability waits here for its write, and turns
+//! into a refusal if this node's vote changes first.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use crate::{
     VoteReply,
 };
 
-/// Why an answer waits no longer.
+/// Why a reply has stopped waiting.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WaitEnd {
     /// Its write is durable.
     Durable,
-    /// Another vote has come into force.
+    /// This node's vote has changed.
     Withdrawn,
 }
 
@@ -26,7 +26,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.push(Command::Respond { token, reply });
     }
 
-    /// Answers when write `io` is durable, or at once if it is durable already.
+    /// Replies when write `io` is durable, or immediately if it already is.
     pub(super) fn respond_when_durable(&mut self, io: u64, token: u64, kind: WaitingKind<NID>) {
         let waiting = WaitingReply { io, token, vote: self.state.vote, kind };
         if io <= self.state.lane.flushed() {
@@ -72,8 +72,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 self.send_heartbeat_reply(token, position, holds.then_some(promised));
             }
             WaitingKind::Append { position, matched, promised } => {
-                // A leader never replaces entries that it has sent. If they are no longer in the log, a peer
-                // has lied.
+                // A leader never replaces entries that it has sent. If they are gone from the log, a peer is
+                // faulty.
                 let intact = matched.is_none_or(|matched| self.matches(&matched));
                 let damaged = self.first_withheld().is_some_and(|first| first < matched.next_index());
                 let result = match (holds, intact) {
@@ -89,12 +89,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                     if holds { promised } else { Duration::ZERO },
                 );
             }
-            WaitingKind::Conflict { position, hint, promised } => match holds {
-                true => {
+            WaitingKind::Conflict { position, hint, promised } => {
+                if holds {
                     self.send_append_reply(token, position, AppendResult::Conflict { hint }, promised);
+                } else {
+                    self.refuse_append(token, position, AppendResult::HigherVote);
                 }
-                false => self.refuse_append(token, position, AppendResult::HigherVote),
-            },
+            }
             WaitingKind::Snapshot { position, matched } => {
                 let result =
                     if holds { AppendResult::Matched(Some(matched)) } else { AppendResult::HigherVote };
@@ -110,7 +111,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             from: self.config.replica,
             vote: self.stated_vote(),
             granted: answer == VoteAnswer::Granted,
-            last_log_id: self.state.log.last().filter(|_| answer != VoteAnswer::NeverAdmitted),
+            last_log_id: if answer == VoteAnswer::NeverAdmitted { None } else { self.state.log.last() },
             removed: matches!(answer, VoteAnswer::Removed | VoteAnswer::NeverAdmitted),
         };
         self.respond(token, Reply::Vote(reply));

@@ -1,12 +1,12 @@
 //! Checks that the voters are alive before a membership change.
 //!
-//! During a change of voters, and after it, other nodes decide than before. If no majority of them runs,
-//! nothing more is committed, and so the change cannot be undone either. Example: one of three nodes is dead,
-//! and an operator removes the other follower by mistake. So the leader asks the voters first, in the same
-//! way as for a linearizable read: it draws a position, and proposes the change when a majority of each voter
-//! set has confirmed it. Learners that are to become voters confirm positions too.
+//! A change of voters also changes who forms the quorum. If no majority of the new voters is running, nothing
+//! more can be committed, so the change cannot even be undone. For example, one of three nodes is dead, and an
+//! operator removes the other follower by mistake. To prevent this, the leader first polls the voters as it
+//! would for a linearizable read: it draws a position, and proposes the change once a majority of each voter
+//! set has confirmed it. Learners that are about to become voters confirm positions too.
 //!
-//! This protects against mistakes, not against failures: a voter can still stop right after its answer.
+//! This protects against mistakes, not against failures: a voter can still crash right after it replies.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ use super::state::{AskedChange, Leader, Role};
 use crate::{ChangePrecondition, ChangeRefused, MembershipChange, Node, NodeId, Reply, Timestamp, quorum};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Asks `voters` for a sign of life: the voter sets that `change` puts in force. This node must be the
-    /// leader. If `token` is set, a caller wants the change; it replaces a promotion that waits for the voters.
+    /// Polls `voters`, the voter sets that `change` would put into effect. This node must be the leader. `token`
+    /// is set if a caller requested the change, which then replaces any promotion that is waiting for the voters.
     pub(super) fn ask_voters(
         &mut self,
         now: Timestamp,
@@ -53,9 +53,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Refuses the change whose voters did not answer in time. If there is no majority of the present voters
-    /// either, another node may lead by now. Then the caller continues to wait, as readers do, until the
-    /// present voters answer or this node steps down.
+    /// Refuses the change whose voters did not respond in time. If the current voters have no responding
+    /// majority either, another node may be the leader by now. The caller then keeps waiting, as a reader would,
+    /// until the current voters respond or this node steps down.
     pub(super) fn expire_asked_change(&mut self, now: Timestamp) {
         if self.timing.leader.asked.is_none_or(|deadline| now < deadline) {
             return;
@@ -63,12 +63,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let me = self.id();
         let Role::Leader(leader) = &self.state.role else { return };
         let Some(asked) = &leader.asked else { return };
-        let present = self.membership().membership.voters();
-        if !silent_voters(present, asked.position, leader, me).is_empty() {
+        let current = self.membership().membership.voters();
+        if !silent_voters(current, asked.position, leader, me).is_empty() {
             self.timing.leader.asked = Some(now + self.config.election_timeout_min);
             return;
         }
-        let (token, silent) = (asked.token, silent_voters(&asked.voters, asked.position, leader, me));
+        let token = asked.token;
+        let silent = silent_voters(&asked.voters, asked.position, leader, me);
         self.take_asked_change();
         if let Some(token) = token {
             self.respond(token, Reply::Membership(Err(ChangeRefused::VotersSilent { silent })));
@@ -85,18 +86,23 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 }
 
-/// The voters that have not confirmed `position`, from each voter set without a majority that has. The leader
-/// `me` counts as confirmed where it is a voter.
+/// The voters that have not confirmed `position`, from every voter set in which no majority has confirmed it.
+/// The leader `me` always counts as confirmed.
 fn silent_voters<NID: NodeId, N: Node>(
     voters: &[BTreeSet<NID>],
     position: u64,
     leader: &Leader<NID, N>,
     me: NID,
 ) -> BTreeSet<NID> {
-    let answered = |id: &NID| {
-        *id == me || leader.followers.get(id).is_some_and(|follower| follower.confirmed >= position)
-    };
-    let lacks_majority =
-        |set: &&BTreeSet<NID>| set.iter().filter(|id| answered(id)).count() < quorum::majority(set.len());
-    voters.iter().filter(lacks_majority).flatten().filter(|id| !answered(id)).copied().collect()
+    let mut silent = BTreeSet::new();
+    for set in voters {
+        let unconfirmed = set.iter().filter(|id| {
+            **id != me && leader.followers.get(*id).is_none_or(|follower| follower.confirmed < position)
+        });
+        let confirmed_count = set.len() - unconfirmed.clone().count();
+        if confirmed_count < quorum::majority(set.len()) {
+            silent.extend(unconfirmed.copied());
+        }
+    }
+    silent
 }

@@ -1,8 +1,9 @@
-//! A leader whose disk hangs or is full gives way. The others commit without it, but it can apply nothing and answer
-//! nobody, and the watchdog waits for the whole stall timeout.
+//! A leader whose disk hangs or is full transfers its leadership. The others can commit without it, but it can
+//! neither apply entries nor answer clients, and the watchdog would only react after the whole stall timeout.
 //!
-//! So it hands over when a quorum without it has had entries for two election timeouts that its own disk has not. If all
-//! disks are slow, there is no such quorum, and the leader stays. A node with such a disk campaigns after all others.
+//! So the leader hands over when its disk has lagged behind a quorum of the other nodes for two election
+//! timeouts. If all disks are slow, there is no such quorum, and the leader stays. A node with a slow disk
+//! campaigns after all others.
 
 use std::time::Duration;
 
@@ -10,17 +11,18 @@ use super::Engine;
 use super::state::Role;
 use crate::{Node, NodeId, Timestamp};
 
-/// A disk counts as sound again when it has not been slow for so many of the longest election timeouts.
+/// A disk counts as healthy again after this many of the longest election timeouts without being slow.
 const HEALTHY_AFTER_TIMEOUTS: u32 = 30;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Whether a quorum without this leader had entries at the last heartbeat that its own disk had not. Then the next
-    /// deadline may begin a transfer, for which the engine should know whom to [avoid](Self::avoid_as_leaders).
+    /// Whether this leader's disk lagged behind a quorum of the other nodes at the last heartbeat. If so, the
+    /// next deadline may start a transfer, for which the engine should know whom to
+    /// [avoid](Self::avoid_as_leaders).
     pub fn is_behind_its_quorum(&self) -> bool {
         self.timing.leader.behind_quorum.is_some()
     }
 
-    /// How long a write may take on a sound disk.
+    /// How long a write may take on a healthy disk.
     fn slow_disk_timeout(&self) -> Duration {
         self.config.election_timeout_min.saturating_mul(2)
     }
@@ -40,15 +42,17 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when a heartbeat is due.
     pub(super) fn transfer_if_disk_lags(&mut self, now: Timestamp) {
         let Role::Leader(leader) = &self.state.role else { return };
-        let (own, others) = (self.state.lane.durable(), self.end_on_quorum(leader, 0).unwrap_or(0));
+        let own_end = self.state.lane.durable();
+        let others_end = self.end_on_quorum(leader, 0).unwrap_or(0);
         let is_transferring = leader.transfer.is_some();
         let behind = &mut self.timing.leader.behind_quorum;
-        // After a transfer that has failed, the leader takes proposals for as long as it had waited.
-        behind.take_if(|(end, _)| own >= *end || is_transferring);
-        if own >= others || is_transferring {
+        // Restart the clock during a transfer, so that after a failed one the leader accepts proposals for a
+        // whole timeout before it tries again.
+        behind.take_if(|(end, _)| own_end >= *end || is_transferring);
+        if own_end >= others_end || is_transferring {
             return;
         }
-        let (_, since) = *behind.get_or_insert((others, now));
+        let (_, since) = *behind.get_or_insert((others_end, now));
         if now.since(since) >= self.slow_disk_timeout()
             && let Some(to) = self.transfer_target(None)
         {

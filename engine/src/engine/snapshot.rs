@@ -16,7 +16,7 @@ fn precedes<NID: NodeId>(earlier: &LogId<NID>, later: &LogId<NID>) -> bool {
     earlier == later || (earlier.index < later.index && earlier.leader_id <= later.leader_id)
 }
 
-/// Whether this can be the description of a snapshot that ends with `last`.
+/// Whether `meta` is a valid description of a snapshot that ends with `last`.
 fn is_valid_meta<NID: NodeId, N: Node>(meta: &SnapshotMeta<NID, N>, last: &LogId<NID>) -> bool {
     meta.members().validate().is_ok()
         && meta.membership.log_id.is_some_and(|stated| precedes(&stated, last))
@@ -25,22 +25,22 @@ fn is_valid_meta<NID: NodeId, N: Node>(meta: &SnapshotMeta<NID, N>, last: &LogId
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Orders a snapshot of what is applied, unless one is being built or nothing was applied since the last
-    /// one. Returns whether it was ordered.
+    /// Requests a snapshot of the applied state, unless one is being built or nothing was applied since the last
+    /// one. Returns whether it was requested.
     pub fn trigger_snapshot(&mut self) -> bool {
         self.enter("trigger_snapshot");
         self.schedule_snapshot()
     }
 
-    /// Orders a snapshot although nothing was applied since the last one, because that one is damaged.
-    /// Returns whether it was ordered.
+    /// Requests a snapshot even if nothing was applied since the last one, because that one is corrupt. Returns
+    /// whether it was requested.
     pub fn replace_snapshot(&mut self) -> bool {
         self.enter("replace_snapshot");
         self.state.applied.is_some() && self.build_snapshot()
     }
 
-    /// Purges the entries that the snapshot covers, also those that would be kept behind it. A leader still
-    /// keeps what its followers need. Returns whether a purge was ordered.
+    /// Purges all entries that the snapshot covers, including those that would normally be kept. A leader still
+    /// retains what its followers need. Returns whether a purge was emitted.
     pub fn trigger_purge(&mut self, now: Timestamp) -> bool {
         self.enter("trigger_purge");
         let Range { start, end: covered } = self.covered();
@@ -52,9 +52,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         purges
     }
 
-    /// Sets whether a leader keeps all entries that follow a snapshot which it sends, until the follower has
-    /// caught up, however many bytes they have. Otherwise a follower whose transfer takes long under heavy
-    /// writes needs the next snapshot at once. Turn this off when the disk becomes full. Default: off.
+    /// Sets whether a leader that sends a snapshot retains all later entries, regardless of their size, until
+    /// the follower has caught up. Otherwise, under heavy writes, a follower whose transfer is slow immediately
+    /// needs another snapshot. Turn this off when the disk fills up. Default: off.
     pub fn keep_for_transfers(&mut self, keeps: bool) {
         self.enter("keep_for_transfers");
         self.state.keeps_for_transfers = keeps;
@@ -64,7 +64,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.applied > self.state.snapshot && self.build_snapshot()
     }
 
-    /// Orders a snapshot, unless one is being built or installed.
+    /// Requests a snapshot, unless one is being built or installed.
     fn build_snapshot(&mut self) -> bool {
         if self.state.building_snapshot || self.state.installing.is_some() {
             return false;
@@ -75,8 +75,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         true
     }
 
-    /// The snapshot that was ordered last is durable, and covers everything up to `last_log_id`. `None`: it
-    /// failed, and the snapshot before it remains.
+    /// Reports that the requested snapshot is durable, and covers everything up to `last_log_id`. `None` means
+    /// that the build failed, and the previous snapshot remains.
     pub fn handle_snapshot_built(&mut self, now: Timestamp, last_log_id: Option<LogId<NID>>) {
         self.enter("handle_snapshot_built");
         self.state.building_snapshot = false;
@@ -89,8 +89,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.consider_purge(now);
     }
 
-    /// Orders a snapshot if enough entries were applied since the last one, or since the last attempt that
-    /// failed.
+    /// Requests a snapshot if enough entries were applied since the last one, or since the last failed attempt.
     pub(super) fn consider_snapshot(&mut self) {
         let begun = self.state.snapshot.next_index().max(self.state.snapshot_failed_at);
         let end = self.state.applied.next_index();
@@ -114,7 +113,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Orders the snapshot whose interval is over.
+    /// Requests a snapshot if `snapshot_interval` has elapsed.
     pub(super) fn snapshot_if_due(&mut self, now: Timestamp) {
         if self.timing.snapshot.is_none_or(|deadline| now < deadline) {
             return;
@@ -126,28 +125,29 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Orders the purge of entries that the durable snapshot covers and that are applied. The newest of them
-    /// stay, and so do those that followers still need. Entries are purged in groups of at least an eighth of
-    /// the number that stays, so that not every applied entry causes a purge.
+    /// Purges entries that are applied and covered by the durable snapshot, except for the newest ones and those
+    /// that followers still need.
     pub(super) fn consider_purge(&mut self, now: Timestamp) {
         let Range { start: begin, end: covered } = self.covered();
-        let bite = (self.config.snapshot_keep_entries / 8).max(1);
         let wanted = covered
             .saturating_sub(self.config.snapshot_keep_entries)
             .max(self.sizes.last_bytes(begin..covered, self.config.snapshot_keep_bytes));
-        // If the entries are large, a few are enough for a purge.
-        let is_worth_it = |end: u64| {
-            end >= begin.saturating_add(bite)
-                || (end > begin && self.sizes.weight(begin..end) > self.config.snapshot_keep_bytes / 8)
-        };
-        if !is_worth_it(wanted) {
+        if !self.is_worth_purging(begin..wanted) {
             return;
         }
         let end = self.pinned(now, wanted);
-        if !is_worth_it(end) {
-            return;
+        if self.is_worth_purging(begin..end) {
+            self.purge_before(end);
         }
-        self.purge_before(end);
+    }
+
+    /// Whether `entries` amount to an eighth of what is kept, by number or by size. Purging in such batches
+    /// avoids a purge for every applied entry.
+    fn is_worth_purging(&self, entries: Range<u64>) -> bool {
+        let min_count = (self.config.snapshot_keep_entries / 8).max(1);
+        let min_bytes = self.config.snapshot_keep_bytes / 8;
+        entries.end >= entries.start.saturating_add(min_count)
+            || (!entries.is_empty() && self.sizes.weight(entries) > min_bytes)
     }
 
     /// The entries of the log that the durable snapshot covers and that are applied.
@@ -161,22 +161,22 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.purge(upto);
     }
 
-    /// Up to which index the entries before `end` may be purged, because no follower needs them. The log
-    /// keeps nothing for a follower that needs more than `purge_pin_bytes` or has not answered for
-    /// `purge_pin_absence`: it gets the snapshot instead. See also
-    /// [`keep_for_transfers`](Self::keep_for_transfers).
+    /// Lowers `end`, the end of a purge, to the first entry that a follower still needs. Nothing is retained for
+    /// a follower that needs more than `purge_pin_bytes` or has been silent for `purge_pin_absence`: it gets the
+    /// snapshot instead. See also [`keep_for_transfers`](Self::keep_for_transfers).
     fn pinned(&self, now: Timestamp, end: u64) -> u64 {
         let Role::Leader(leader) = &self.state.role else { return end };
-        let led = now.since(self.timing.leader.began);
+        let tenure = now.since(self.timing.leader.began);
         let pins = leader.followers.iter().filter(|(id, follower)| {
             // A new leader does not know yet what its followers need, so it purges nothing at first. Most
             // likely, none of them needs much.
-            if follower.needed == 0 && led < self.config.election_timeout_max {
+            if follower.needed == 0 && tenure < self.config.election_timeout_max {
                 return true;
             }
-            let absent = self.timing.leader.confirmed_at.get(id).map_or(led, |at| now.since(*at).min(led));
+            let confirmed_at = self.timing.leader.confirmed_at.get(id);
+            let silence = confirmed_at.map_or(tenure, |at| now.since(*at).min(tenure));
             let is_unlimited = follower.after_snapshot && self.state.keeps_for_transfers;
-            absent < self.config.purge_pin_absence
+            silence < self.config.purge_pin_absence
                 && (is_unlimited || self.sizes.weight(follower.needed..end) <= self.config.purge_pin_bytes)
         });
         pins.map(|(_, follower)| follower.needed).min().unwrap_or(end).min(end)
@@ -191,20 +191,21 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Handles a leader's snapshot that was received completely and is durable. Answers
-    /// [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed, or at once if it is refused: because
-    /// the leader's vote is old, because its description is not valid or contradicts committed entries, or
-    /// because another snapshot is being installed (`Busy`). A snapshot that covers nothing new is not
-    /// installed, and the answer is a match. A former leader's snapshot is installed if this node lacks its last entry, but
-    /// the answer is still `HigherVote`.
+    /// [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed. It is refused immediately if the
+    /// leader's vote is stale, if its metadata is invalid or contradicts committed entries, or if another
+    /// snapshot is being installed (`Busy`).
+    ///
+    /// A snapshot that covers nothing new is not installed, and the answer is a match. A former leader's
+    /// snapshot is installed if this node lacks its last entry, but the answer is still `HigherVote`.
     pub fn handle_install_snapshot(&mut self, now: Timestamp, token: u64, header: SnapshotHeader<NID, N>) {
         self.enter("handle_install_snapshot");
         let position = header.position;
         let Some(last) = header.meta.last_log_id else {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         };
-        let sound = is_valid_meta(&header.meta, &last) && last.leader_id <= header.vote.leader_id();
+        let is_valid = is_valid_meta(&header.meta, &last) && last.leader_id <= header.vote.leader_id();
         let sender = Envelope { from: header.from, admitted: header.admitted, to: header.to };
-        if !sound || !self.accepts_envelope(&sender) {
+        if !is_valid || !self.accepts_envelope(&sender) {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }
         if !self.accept_leader(now, &sender, header.vote) {
@@ -247,8 +248,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Whether to install a snapshot whose sender has been deposed meanwhile, so that its successor need not send
-    /// another. A snapshot holds only committed entries, and every later leader has them (paper, 5.4.3). So whatever this
-    /// node has acknowledged to such a leader is either covered by the snapshot, or stays in the log behind it.
+    /// another. A snapshot holds only committed entries, and every later leader has them (paper, 5.4.3). So
+    /// whatever this node has acknowledged to such a leader is either covered by the snapshot, or stays in
+    /// the log behind it.
     fn keeps_snapshot_of_former_leader(&self, header: &SnapshotHeader<NID, N>, last: &LogId<NID>) -> bool {
         let vote = &header.vote;
         let has_led = vote.committed && vote.node_id == header.from.node_id && vote.node_id != self.id();
@@ -263,26 +265,27 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && !self.contradicts_commit(&header.meta)
     }
 
-    /// Handles a snapshot that the driver has fetched from a member, because the members have purged an entry
-    /// that is [damaged](Self::handle_damage) here, or because the [state is lost](Self::handle_state_lost). It
-    /// was received completely and is durable. No leader is needed, so a majority that has all data can elect
-    /// one afterwards.
+    /// Handles a snapshot that the driver has fetched from a member, because the others have purged an entry
+    /// that is [corrupt](Self::handle_damage) here, or because the [state is lost](Self::handle_state_lost). It
+    /// must be complete and durable. This needs no leader, so a majority that has all the data can elect one
+    /// afterwards.
     ///
-    /// Answers [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed. Refuses it at once if this
-    /// node leads, is quarantined or installs another one, if it mends neither, or if it
-    /// contradicts committed entries.
+    /// Answers [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed. It is refused immediately if
+    /// this node is the leader, is quarantined or is installing another one, if it repairs neither problem, or
+    /// if it contradicts committed entries.
     pub fn handle_fetched_snapshot(&mut self, now: Timestamp, token: u64, meta: SnapshotMeta<NID, N>) {
         self.enter("handle_fetched_snapshot");
-        let replaces_damage = |last: LogId<NID>| is_valid_meta(&meta, &last) && self.is_repaired_by(&last);
-        let is_free = !self.is_leader() && !self.state.quarantined && self.state.installing.is_none();
-        if !is_free || !meta.last_log_id.is_some_and(replaces_damage) || self.contradicts_commit(&meta) {
+        let may_install = !self.is_leader() && !self.state.quarantined && self.state.installing.is_none();
+        let repairs =
+            meta.last_log_id.is_some_and(|last| is_valid_meta(&meta, &last) && self.is_repaired_by(&last));
+        if !may_install || !repairs || self.contradicts_commit(&meta) {
             return self.send_snapshot_reply(token, 0, AppendResult::Refused);
         }
         if self.conflicts_with_lineage(&meta) {
             self.quarantine_as_contradicted(now);
             return self.send_snapshot_reply(token, 0, AppendResult::Refused);
         }
-        // A campaign that began before the damage was found must not succeed while the log is replaced.
+        // A campaign that started before the corruption was found must not succeed while the log is replaced.
         self.become_follower(now);
         let installing = Installing { meta: meta.clone(), token, position: 0, vote: self.state.vote };
         self.state.installing = Some(Box::new(installing));
@@ -290,9 +293,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Whether a snapshot contradicts what is committed here. Every leader's log has all committed entries
-    /// (paper, 5.4.3). So such a snapshot is damaged, from another cluster, or sent by a peer that lies.
+    /// (paper, 5.4.3), so such a snapshot is corrupt, from another cluster, or from a faulty peer.
     fn contradicts_commit(&self, meta: &SnapshotMeta<NID, N>) -> bool {
-        let (Some(last), Some(committed)) = (meta.last_log_id, self.state.committed) else { return false };
+        let Some(last) = meta.last_log_id else { return false };
+        let Some(committed) = self.state.committed else { return false };
         if self.is_of_another_history(&last) {
             return true;
         }
@@ -308,8 +312,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         })
     }
 
-    /// Whether the snapshot's history has a second leader of a term of this log, or lacks entries that are committed
-    /// here although its last log id does not show that.
+    /// Whether the snapshot's history has a second leader of a term of this log, or lacks entries that are
+    /// committed here although its last log id does not show that.
     fn conflicts_with_lineage(&self, meta: &SnapshotMeta<NID, N>) -> bool {
         Lineage::of(meta).log_ids().iter().any(|log_id| {
             self.state.log.has_rival_of(log_id)
@@ -360,7 +364,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.schedule_apply();
     }
 
-    /// Orders the whole log to be dropped, because it does not have `last`, the last entry of a snapshot.
+    /// Drops the whole log, because it does not contain `last`, the last entry of a snapshot.
     pub(super) fn drop_log_for(&mut self, last: LogId<NID>) {
         let begin = self.state.log.purged().next_index();
         if begin < self.state.log.last().next_index() {
@@ -374,8 +378,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.purge(last);
     }
 
-    /// Puts the snapshot's membership in place of all that were stated up to the snapshot's last entry. Later
-    /// ones stay if the log still has their entries.
+    /// Replaces all memberships up to the snapshot's last entry with the snapshot's own. Later ones stay if the
+    /// log still has their entries.
     pub(super) fn take_snapshot_membership(&mut self, stored: &StoredMembership<NID, N>) {
         let covered = self.state.snapshot;
         let held = self.state.log.last();

@@ -1,4 +1,4 @@
-//! Purges that the driver orders because the log that all groups share has outgrown its part of the disk.
+//! Purges that the driver requests because the log that all groups share has outgrown its part of the disk.
 
 use std::time::Duration;
 
@@ -6,19 +6,21 @@ use super::Engine;
 use super::state::Role;
 use crate::{Node, NodeId, Timestamp};
 
-/// A transfer counts as advancing for this long after its last progress, which includes writes and syncs of the installation.
+/// A snapshot transfer counts as advancing for this long after its last progress, which includes the writes and
+/// syncs of the installation.
 const ADVANCING_FOR: Duration = Duration::from_secs(30);
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Purges the entries before index `end` that the snapshot covers, whatever `snapshot_keep_*` and `purge_pin_*` would keep.
+    /// Purges the entries before index `end` that the snapshot covers, overriding `snapshot_keep_*` and
+    /// `purge_pin_*`.
     ///
-    /// With `spares_transfers`, a leader still keeps what follows a snapshot that it is sending, or the follower would
-    /// need the next one at once. Returns whether it has kept entries for that reason.
+    /// With `spares_transfers`, a leader still retains what follows a snapshot that it is sending, or the
+    /// follower would immediately need another. Returns whether it retained entries for that reason.
     pub fn purge_for_space(&mut self, now: Timestamp, end: u64, spares_transfers: bool) -> bool {
         self.enter("purge_for_space");
         let covered = self.covered();
         let wanted = end.min(covered.end);
-        let needed = self.needed_after_transfers(now).filter(|_| spares_transfers);
+        let needed = if spares_transfers { self.needed_after_transfers(now) } else { None };
         let end = needed.map_or(wanted, |needed| needed.min(wanted));
         if end > covered.start {
             self.purge_before(end);

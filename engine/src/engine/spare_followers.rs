@@ -1,9 +1,9 @@
-//! Spare followers: a busy leader sends each batch at once to as many followers as a quorum needs. The others
-//! get several batches in one append, a little later. This saves messages, wake-ups and syncs, and is known
-//! as thrifty replication.
+//! Spare followers: a busy leader sends each batch immediately to only as many followers as a quorum needs. The
+//! others get several batches in one append, slightly later. This saves messages, wake-ups and syncs, and is
+//! known as thrifty replication.
 //!
-//! **It only delays messages,** as any network may. So no rule of the protocol depends on it, and its state
-//! belongs to the timing.
+//! **It only delays messages,** as any network may. So no rule of the protocol depends on it, and its state is
+//! part of `Timing`.
 //!
 //! The *needed* followers are those whose answers made the last commit. Whenever a batch goes to all
 //! followers, a faster one can take their place. If a needed follower stalls, a write waits for at most
@@ -27,14 +27,13 @@ const FULL_APPEND_BYTES: u64 = 128 << 10;
 pub(crate) struct SpareFollowers<NID> {
     /// The followers that are a quorum together with the leader. While this is empty, no follower is spare.
     needed: SmallVec<[NID; 2]>,
-    /// When all followers were last told the end of the log. `None` if they must be told at the next
-    /// opportunity.
+    /// When a batch last went to all followers. `None` if the next one must.
     broadcast_at: Option<Timestamp>,
     /// The size of the proposals since then.
     bytes: u64,
-    /// If the spare followers lack entries: when they get them at the latest.
+    /// The deadline for sending the spare followers what they lack, if they lack anything.
     due: Option<Timestamp>,
-    /// The same, as long as some of these entries are not committed.
+    /// A second deadline, which applies while some of those entries are uncommitted.
     due_uncommitted: Option<Timestamp>,
 }
 
@@ -67,23 +66,24 @@ impl<NID> SpareFollowers<NID> {
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Decides who gets the entries of a [`Command::ReplicateInputEntries`] now. Returns true if all
-    /// followers do, and false if the [spare](Self::is_spare) ones do not. A driver that never calls this
-    /// sends all entries to all followers at once.
+    /// Decides who gets the entries of a [`Command::ReplicateInputEntries`] right away. Returns true for all
+    /// followers, and false for all but the [spare](Self::is_spare) ones. A driver that never calls this sends
+    /// all entries to all followers immediately.
     ///
-    /// A batch goes to all followers if half of `lag` has passed since the last one that did. So a leader
-    /// with few writes leaves nobody out. If followers were left out and no such batch comes, the engine
-    /// orders `ReplicateInputEntries` again when the whole `lag` has passed. If their missing entries are not
-    /// committed after 5 ms, it does so then. Pass zero if all followers get a message anyway.
+    /// A batch goes to all followers if half of `lag` has passed since the last one that did, so a leader with
+    /// few writes skips nobody. If followers were skipped and no such batch follows, the engine emits
+    /// `ReplicateInputEntries` again after the whole `lag`, or after 5 ms if the entries that they lack are
+    /// still uncommitted. Pass zero if all followers get a message anyway.
     pub fn replicates_to_all(&mut self, now: Timestamp, lag: Duration) -> bool {
         self.enter("replicates_to_all");
         let spare = &mut self.timing.leader.spare_followers;
         let may_wait = !spare.needed.is_empty() && spare.bytes < FULL_APPEND_BYTES;
-        let Some(broadcast_at) =
-            spare.broadcast_at.filter(|broadcast_at| may_wait && now.since(*broadcast_at) < lag / 2)
-        else {
-            (spare.broadcast_at, spare.bytes) = (Some(now), 0);
-            (spare.due, spare.due_uncommitted) = (None, None);
+        let recent_broadcast = spare.broadcast_at.filter(|at| may_wait && now.since(*at) < lag / 2);
+        let Some(broadcast_at) = recent_broadcast else {
+            spare.broadcast_at = Some(now);
+            spare.bytes = 0;
+            spare.due = None;
+            spare.due_uncommitted = None;
             return true;
         };
         spare.due.get_or_insert(broadcast_at + lag);
@@ -101,7 +101,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called after each commit. The needed followers stay the same if they all have the committed entries.
     /// Otherwise the leader chooses among those that do.
     pub(super) fn choose_needed_followers(&mut self) {
-        let (me, state, spare) = (self.id(), &self.state, &mut self.timing.leader.spare_followers);
+        let me = self.id();
+        let state = &self.state;
+        let spare = &mut self.timing.leader.spare_followers;
         let Role::Leader(leader) = &state.role else { return };
         if state.committed == state.log.last() {
             spare.due_uncommitted = None;
@@ -114,28 +116,31 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         spare.needed.clear();
-        // During a change of voters, every follower gets all entries at once.
+        // During a change of voters, every follower gets all entries immediately.
         let [voters] = state.membership().membership.voters() else { return };
-        let wanted = quorum::majority(voters.len()) - usize::from(voters.contains(&me));
+        let majority = quorum::majority(voters.len());
+        let wanted = if voters.contains(&me) { majority - 1 } else { majority };
         spare.needed.extend(voters.iter().copied().filter(keeps_up).take(wanted));
         if spare.needed.len() < wanted {
             spare.needed.clear();
         }
     }
 
-    /// Called when `follower` has ceased to answer.
+    /// Called when `follower` has stopped responding.
     pub(super) fn replace_if_needed(&mut self, now: Timestamp, follower: NID) {
         if !self.is_spare(&follower) {
             self.timing.leader.spare_followers.include_now(now);
         }
     }
 
-    /// Orders the entries that the spare followers lack, if they are due.
+    /// Sends the spare followers the entries that they lack, if those are due.
     pub(super) fn replicate_to_spare_if_due(&mut self, now: Timestamp) {
         let spare = &mut self.timing.leader.spare_followers;
         let is_due = spare.deadline().is_some_and(|deadline| deadline <= now);
-        if let Some(last) = self.state.log.last().filter(|_| is_due) {
-            (spare.broadcast_at, spare.due, spare.due_uncommitted) = (None, None, None);
+        if is_due && let Some(last) = self.state.log.last() {
+            spare.broadcast_at = None;
+            spare.due = None;
+            spare.due_uncommitted = None;
             self.push(Command::ReplicateInputEntries { last });
         }
     }

@@ -30,33 +30,33 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     pub(crate) promised: bool,
     /// Whether this follower is quiescent: see `quiescence.rs`. `Timing` has the time at which this ends.
     pub(crate) quiescent: bool,
-    /// The greatest term that this node has seen, or expects of a candidate that is behind. Its next campaign
+    /// The greatest term that this node has seen, or expects a lagging candidate to reach. Its next campaign
     /// uses a greater one.
     pub(crate) seen_term: u64,
     pub(crate) role: Role<NID, N>,
-    /// A member has told this node that it was removed. This node does not campaign until a leader sends it a
-    /// message.
+    /// Whether a member has reported that this node was removed. It then does not campaign until a leader
+    /// contacts it.
     pub(crate) removed: bool,
     /// The voters that have answered, since a leader last sent a message, that they never admitted this node.
     pub(crate) forgotten_by: Box<[NID]>,
-    /// This store is not what the cluster counts on, so the node is quarantined: see `Misfit`.
+    /// Whether this store is not the one that the cluster relies on: see `Misfit`.
     pub(crate) quarantined: bool,
     /// Whether any membership that this node has known since its start names it, with its store.
     pub(crate) was_member: bool,
     pub(crate) log: LogIds<NID>,
     pub(crate) lane: LogLane,
-    /// The first entry whose stored copy is known to be first_corrupt: see `corruption.rs`.
+    /// The first entry whose stored copy is known to be corrupt: see `corruption.rs`.
     pub(crate) first_corrupt: Option<u64>,
     /// Whether the state machine has lost its state: see `corruption.rs`.
     pub(crate) state_lost: bool,
-    /// While it is lost: the members that are known to have one.
+    /// While the state is lost, the members that are known to have it.
     pub(crate) state_holders: Box<[NID]>,
-    /// Whether the log keeps all that followers need after a snapshot.
+    /// Whether the log retains everything that followers need after a snapshot.
     pub(crate) keeps_for_transfers: bool,
-    /// The last committed membership, if it is known, and all later ones. The last one is in force.
+    /// The last committed membership, if it is known, and all later ones. The last one is in effect.
     pub(crate) memberships: Vec<StoredMembership<NID, N>>,
     pub(crate) committed: Option<LogId<NID>>,
-    /// The last entry ordered to be applied: `applied <= apply_ordered <= min(committed, durable)`.
+    /// The last entry handed to the state machine: `applied <= apply_ordered <= min(committed, durable)`.
     pub(crate) apply_ordered: Option<LogId<NID>>,
     pub(crate) applied: Option<LogId<NID>>,
     /// The last entry that the current durable snapshot covers.
@@ -68,8 +68,7 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     /// from there.
     pub(crate) snapshot_failed_at: u64,
     pub(crate) installing: Option<Box<Installing<NID, N>>>,
-    /// Answers that claim that something is durable. Each waits for a write; they are in the order of these
-    /// writes.
+    /// Replies that claim durability, sorted by the write that each is waiting for.
     pub(crate) waiting_replies: VecDeque<WaitingReply<NID>>,
     /// Reads that wait only for the state machine, in the order of their indexes. A quorum or a lease has
     /// confirmed them, here or at the leader that this node asked.
@@ -106,7 +105,7 @@ pub(crate) struct PreCandidate<NID: NodeId> {
 pub(crate) struct Candidate<NID: NodeId> {
     /// Whether the vote requests were sent. They wait until this node's own vote is durable.
     pub(crate) asked: bool,
-    /// The vote of the leader that wants this campaign, see
+    /// The vote of the leader that requested this campaign, see
     /// [`VoteRequest::deposes`](crate::VoteRequest::deposes).
     pub(crate) deposes: Option<Vote<NID>>,
     /// The answers so far.
@@ -119,8 +118,7 @@ pub(crate) struct Leader<NID: NodeId, N: Node> {
     /// reads.
     pub(crate) first_own: LogId<NID>,
     pub(crate) followers: LiteMap<NID, Follower<NID>>,
-    /// A change of voters that begins only when enough of them have given a sign of life. The log has no
-    /// entry of it yet.
+    /// A change of voters that is waiting for enough of them to respond. It is not in the log yet.
     pub(crate) asked: Option<AskedChange<NID, N>>,
     /// The token of the caller that waits for the membership change under way.
     pub(crate) change: Option<u64>,
@@ -141,7 +139,7 @@ pub(crate) struct Leader<NID: NodeId, N: Node> {
 pub(crate) struct AskedChange<NID: NodeId, N: Node> {
     /// The position that they must confirm.
     pub(crate) position: u64,
-    /// The voter sets in force while the change is under way. The last of them remains.
+    /// The voter sets that apply during the change. The last of them remains afterwards.
     pub(crate) voters: Vec<BTreeSet<NID>>,
     /// The token of the caller that waits for it. `None`: no caller has asked; the leader wants to promote a
     /// learner.
@@ -155,8 +153,8 @@ pub(crate) struct AskedChange<NID: NodeId, N: Node> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Transfer<NID> {
     pub(crate) to: NID,
-    /// The token of the caller that waits for it. `None`: no caller has asked; the target has a higher
-    /// priority.
+    /// The token of the caller that waits for it. `None` if the engine started the transfer itself, because the
+    /// target has a higher priority or the leader's disk is slow.
     pub(crate) token: Option<u64>,
     /// Whether the leader has told the target to campaign. It does so when the target has the whole log.
     pub(crate) timeout_now_sent: bool,
@@ -175,7 +173,7 @@ pub(crate) struct Follower<NID> {
     pub(crate) confirmed: u64,
     /// The lowest index that its replication still needs from the log.
     pub(crate) needed: u64,
-    /// Whether it gets a snapshot, or has not caught up since it got one.
+    /// Whether it is receiving a snapshot, or has not caught up since it received one.
     pub(crate) after_snapshot: bool,
     pub(crate) reachable: bool,
     /// Whether its last catch-up round took no longer than the shortest election timeout (thesis 4.2.1).
@@ -188,7 +186,7 @@ pub(crate) struct Follower<NID> {
 /// A follower that is no longer a member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Leaving<NID> {
-    /// The entry that states the membership without this node.
+    /// The membership entry that removes this node.
     pub(crate) stated: LogId<NID>,
     /// Drawn when this entry is committed and the node has it. When the node confirms this position, it knows
     /// of its removal.
@@ -210,11 +208,11 @@ pub(crate) enum Readers<NID> {
     Here(Vec<u64>),
     /// A follower that asked for the read index, by the token of its request.
     Peer(u64),
-    /// A caller whose membership change would change nothing, by its token, and the entry that states the
-    /// membership. Its answer is a linearizable read of the membership.
+    /// The token of a caller whose membership change would change nothing, and the current membership's entry.
+    /// The answer is a linearizable read of the membership.
     Unchanged(u64, LogId<NID>),
-    /// A caller whose membership change names a node that is no member, by its token, and that node. Its
-    /// answer is a linearizable read too: the caller may conclude that the node was removed.
+    /// The token of a caller whose membership change names a non-member, and that node. The answer is a
+    /// linearizable read too, because the caller may conclude that the node was removed.
     UnknownNode(u64, NID),
 }
 
@@ -268,7 +266,7 @@ impl<NID: NodeId, N: Node> State<NID, N> {
         state
     }
 
-    /// The membership in force: the last one stated, committed or not (thesis 4.1).
+    /// The effective membership: the last one appended, committed or not (thesis 4.1).
     pub(crate) fn membership(&self) -> &StoredMembership<NID, N> {
         self.memberships.last().expect("a node that is in no cluster has one too, which is empty")
     }
@@ -292,7 +290,7 @@ pub struct RestartState<NID: NodeId, N: Node> {
     /// The last log id that was saved for [`Command::SaveCommitted`](crate::Command::SaveCommitted). It is
     /// used only if the log has exactly this entry.
     pub committed_hint: Option<LogId<NID>>,
-    /// The total size of the entries in the log, in bytes, about; 0 if the store does not know it.
+    /// The approximate total size of the entries in the log, in bytes. 0 if the store does not know it.
     pub log_bytes: u64,
     /// The last entry that the state machine has applied.
     pub applied: Option<LogId<NID>>,

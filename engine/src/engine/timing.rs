@@ -13,7 +13,7 @@ use crate::{EngineConfig, NodeId, Timestamp};
 #[derive(Clone, Debug)]
 pub(crate) struct Timing<NID> {
     pub(crate) rng: SmallRng,
-    /// The times of the present leadership. The default value while this node does not lead.
+    /// The times of the current leadership. The default value while this node is not the leader.
     pub(crate) leader: LeaderTiming<NID>,
     /// When to campaign.
     pub(crate) election: Option<Timestamp>,
@@ -26,22 +26,23 @@ pub(crate) struct Timing<NID> {
     pub(crate) apply_watch: Watch,
     /// Until when this node's disk counts as slow, so that it campaigns last.
     pub(crate) slow_disk_until: Timestamp,
-    /// The end of what was committed when this node last stepped down because nothing more was, and how often
-    /// it has done so at this commit.
+    /// The end of the committed entries when this node last stepped down over a commit stall, and how often it
+    /// has done so at that index.
     pub(crate) commit_stalls: (u64, u32),
     /// Why the last leadership ended, if this node ended it.
     pub(crate) stepped_down: Option<StepDown>,
-    /// When a leader's message came last.
+    /// When the last message from a leader arrived.
     pub(crate) heard: Option<Timestamp>,
-    /// A node of higher priority that could not be elected because its log was behind, and until when this
-    /// node hands over to it.
+    /// A node of higher priority that could not be elected because its log was behind, and the deadline for
+    /// transferring leadership to it.
     pub(crate) preferred: Option<(NID, Timestamp)>,
     /// When this node's promise, or the quiet period after a restart, ends. There is no timer for it: the
     /// engine checks it when another node asks for a vote, and when this node wants to campaign.
     pub(crate) promise_end: Option<Timestamp>,
     /// When the quiescence of this follower ends.
     pub(crate) quiescent_until: Timestamp,
-    /// Whether the last leader's message was meant for another store of this node, and this one has not led since.
+    /// Whether the last leader's message was meant for another store of this node, and this one has not led
+    /// since.
     pub(crate) other_store: bool,
 }
 
@@ -72,9 +73,9 @@ impl<NID: NodeId> Timing<NID> {
         self.election = Some(now + timeout);
     }
 
-    /// Sets the election deadline after a leader's message or a start. A low priority delays this first
-    /// campaign, but not the later ones: otherwise a node with a high priority that cannot win would always
-    /// campaign first, and so keep a node with a low priority from ever being elected. A slow disk is below every priority.
+    /// Sets the election deadline after a leader's message or at startup. A low priority delays this first
+    /// campaign, but not later ones. Otherwise a high-priority node that cannot win would always campaign first,
+    /// and keep a low-priority node from ever being elected. A slow disk ranks below every priority.
     pub(crate) fn arm_first_election(&mut self, config: &EngineConfig<NID>, now: Timestamp) {
         let delay =
             if now < self.slow_disk_until { config.max_campaign_delay() } else { config.campaign_delay() };
@@ -110,11 +111,12 @@ pub(crate) struct LeaderTiming<NID> {
     pub(crate) transferred_at: LiteMap<NID, Timestamp>,
     /// Until when each follower's promise lasts, by this node's clock.
     pub(crate) promised_until: LiteMap<NID, Timestamp>,
-    /// The present catch-up round of each follower.
+    /// The current catch-up round of each follower.
     pub(crate) catch_up_rounds: LiteMap<NID, CatchUpRound>,
     /// How far commit has come, for the watchdog.
     pub(crate) commit_watch: Watch,
-    /// The end of entries that a quorum without this node has and its own disk lacks, and since when that is known.
+    /// If this node's disk lags behind a quorum of the others: the end of that quorum's entries, and when the
+    /// lag was first seen.
     pub(crate) behind_quorum: Option<(u64, Timestamp)>,
 }
 

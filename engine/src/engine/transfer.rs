@@ -17,21 +17,21 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         matches!(&self.state.role, Role::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// Names the nodes that should not lead, for example because nobody can connect to them. At first there
-    /// are none. This node does not hand over to them for their priority, and
-    /// [`transfer_leader`](Self::transfer_leader) chooses one of them only if no other voter answers. They
-    /// can still be elected, or named as the target.
+    /// Sets the nodes that should not become the leader, for example because nobody can connect to them.
+    /// Initially there are none. This node does not hand over to them because of their priority, and
+    /// [`transfer_leader`](Self::transfer_leader) chooses one only if no other voter responds. They can still be
+    /// elected, or given as an explicit target.
     ///
-    /// It is enough to call this before `transfer_leader`, and before a report of a node that it
+    /// It is enough to call this before `transfer_leader`, and before a report from a node that this one
     /// [`prefers`](Self::prefers).
     pub fn avoid_as_leaders(&mut self, nodes: BTreeSet<NID>) {
         self.enter("avoid_as_leaders");
         self.avoided = nodes;
     }
 
-    /// Hands leadership over to the voter `to`; if it is `None`, to the voter that has most of the log among
-    /// those that answer, [avoided](Self::avoid_as_leaders) ones last. Answers [`Reply::Transfer`]: `Ok` when
-    /// this node no longer leads.
+    /// Transfers leadership to the voter `to`. If it is `None`, the target is the most up-to-date voter that is
+    /// responding, with [avoided](Self::avoid_as_leaders) ones last. Answers [`Reply::Transfer`], with `Ok` once
+    /// this node is no longer the leader.
     ///
     /// The leader waits until the target has the whole log. Then it tells the target to campaign, without a
     /// pre-vote. If this node still leads after the shortest election timeout, it takes proposals again, and
@@ -61,8 +61,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.send_timeout_now_if_ready();
     }
 
-    /// The voter that was asked for, or the one that has most of the log, if possible one that is not
-    /// avoided. It must answer.
+    /// The `wanted` voter, or else the most up-to-date one, preferring those that are not avoided. It must be
+    /// reachable.
     pub(super) fn transfer_target(&self, wanted: Option<NID>) -> Option<NID> {
         let Role::Leader(leader) = &self.state.role else { return None };
         let membership = &self.membership().membership;
@@ -115,9 +115,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// The leader hands its leadership over to this node. This node campaigns at once if it follows exactly
-    /// this leader and its log is as complete as the leader's. Its promise to the leader does not prevent
-    /// this. Answers [`Reply::TimeoutNow`].
+    /// Handles a leader's request to take over. This node campaigns immediately if it follows exactly this
+    /// leader and its log is as up to date as the leader's, despite its promise to that leader. Answers
+    /// [`Reply::TimeoutNow`].
     pub fn handle_timeout_now(&mut self, now: Timestamp, token: u64, request: TimeoutNowRequest<NID>) {
         self.enter("handle_timeout_now");
         let follows = request.vote == self.state.vote
@@ -126,8 +126,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && request.vote.node_id != self.id()
             && !self.contradicts(&request.from, request.admitted)
             && !matches!(self.state.role, Role::Leader(_) | Role::Candidate(_));
-        let whole = self.state.log.last() >= request.last_log_id && !self.cannot_apply();
-        let accepted = follows && self.is_voter() && whole;
+        let is_up_to_date = self.state.log.last() >= request.last_log_id && !self.cannot_apply();
+        let accepted = follows && self.is_voter() && is_up_to_date;
         let reply = TimeoutNowReply { from: self.config.replica, vote: self.state.vote, accepted };
         self.respond(token, Reply::TimeoutNow(reply));
         if accepted {

@@ -7,8 +7,8 @@
 //! early.
 //!
 //! A leader that steps down because nothing is committed lets the other nodes campaign first. If it is
-//! elected again, it waits for commit twice as long: on a slow line, one large message may take longer than
-//! the stall timeout.
+//! re-elected, its timeout for commit doubles: on a slow link, one large message may take longer than the stall
+//! timeout.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub enum Stall {
     Apply,
 }
 
-/// Why a leader has stepped down by itself, and not because of a greater vote.
+/// Why a leader stepped down voluntarily, rather than because of a greater vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepDown {
     /// No quorum has answered for an election timeout: check-quorum (thesis 6.2).
@@ -39,12 +39,12 @@ pub enum StepDown {
     Removed,
 }
 
-/// One of the things that are watched.
+/// Tracks the progress of commit, flush or apply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Watch {
     /// How far it was at the last update.
     reached: u64,
-    /// Since when it has been there although work is waiting; `None`: no work is waiting.
+    /// Since when it has been stuck there with work waiting. `None` if no work is waiting.
     since: Option<Timestamp>,
 }
 
@@ -68,10 +68,10 @@ impl Watch {
 const COMMIT_DOUBLINGS_MAX: u32 = 6;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    pub(super) fn step_down(&mut self, now: Timestamp, why: StepDown) {
-        self.timing.stepped_down = Some(why);
+    pub(super) fn step_down(&mut self, now: Timestamp, reason: StepDown) {
+        self.timing.stepped_down = Some(reason);
         self.become_follower(now);
-        if why == StepDown::Stalled(Stall::Commit) {
+        if reason == StepDown::Stalled(Stall::Commit) {
             self.timing.commit_stalls = (self.state.committed.next_index(), self.commit_stalls() + 1);
             self.timing.election = self.timing.election.map(|at| at + self.config.election_timeout_max);
         }
@@ -92,24 +92,26 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// What has made no progress for [`stall_timeout`](crate::EngineConfig::stall_timeout), as of the last
     /// update.
     ///
-    /// A leader whose copy of an uncommitted entry is damaged waits for commit no longer than an election
-    /// timeout. Perhaps no other node has the entry: then it can neither be repaired nor committed, and only
-    /// another leader can go on.
+    /// A leader whose copy of an uncommitted entry is corrupt waits only one election timeout for commit. If no
+    /// other node has the entry, it can be neither repaired nor committed, and only a new leader can continue.
     pub(super) fn stalled(&self, now: Timestamp) -> Option<Stall> {
-        let stands = |watch: &Watch, limit| watch.is_stalled_for(now, limit);
+        let commit_watch = &self.timing.leader.commit_watch;
         let lacks_uncommitted =
             self.lacking().is_some_and(|index| index >= self.state.committed.next_index());
-        if lacks_uncommitted && stands(&self.timing.leader.commit_watch, self.config.election_timeout_max) {
+        if lacks_uncommitted && commit_watch.is_stalled_for(now, self.config.election_timeout_max) {
             return Some(Stall::Commit);
         }
         let timeout = self.config.stall_timeout?;
-        let for_commit = timeout.saturating_mul(1 << self.commit_stalls().min(COMMIT_DOUBLINGS_MAX));
-        let watched = [
-            (Stall::Flush, &self.timing.flush_watch, timeout),
-            (Stall::Apply, &self.timing.apply_watch, timeout),
-            (Stall::Commit, &self.timing.leader.commit_watch, for_commit),
-        ];
-        watched.into_iter().find(|(_, watch, limit)| stands(watch, *limit)).map(|(stall, ..)| stall)
+        let commit_timeout = timeout.saturating_mul(1 << self.commit_stalls().min(COMMIT_DOUBLINGS_MAX));
+        if self.timing.flush_watch.is_stalled_for(now, timeout) {
+            Some(Stall::Flush)
+        } else if self.timing.apply_watch.is_stalled_for(now, timeout) {
+            Some(Stall::Apply)
+        } else if commit_watch.is_stalled_for(now, commit_timeout) {
+            Some(Stall::Commit)
+        } else {
+            None
+        }
     }
 
     /// The follower of `session` has received or stored more of a snapshot. The next commit may need the
@@ -134,9 +136,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Notes how far everything is that is watched.
+    /// Records the current progress of flush, apply and commit.
     pub(super) fn update_watches(&mut self, now: Timestamp) {
-        let (state, timing) = (&self.state, &mut self.timing);
+        let state = &self.state;
+        let timing = &mut self.timing;
         timing.flush_watch.update(now, state.lane.flushed(), state.lane.submitted());
         timing.apply_watch.update(now, state.applied.next_index(), state.apply_ordered.next_index());
         // Only a leader decides what is committed.

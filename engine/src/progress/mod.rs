@@ -1,5 +1,5 @@
-//! `Progress`: the flow control of one follower. What to send next, what is under way, and what a reply
-//! changes.
+//! `Progress`: the flow control of one follower. It decides what to send next, tracks what is in flight, and
+//! applies replies.
 //!
 //! ```text
 //!            match                     log begins after next
@@ -9,11 +9,11 @@
 //!     |   break           |                        failed: Probe
 //! ```
 //!
-//! In Probe, the leader has one message under way, because it only guesses where the two logs diverge. In
-//! Replicate, it sends ahead as far as the windows allow. Messages travel on an ordered stream: replies come
-//! in the same order, and a break loses all messages from some point on. If a message is not accepted, those
-//! after it cannot be either. The leader still waits for their replies, because they are on the stream, but
-//! ignores them.
+//! In Probe, the leader has one message in flight, because it is only guessing where the two logs diverge. In
+//! Replicate, it pipelines as far as the windows allow. Messages travel on an ordered stream: replies arrive in
+//! the same order, and a broken stream loses all messages from some point on. If a message is rejected, those
+//! after it will be too. The leader still waits for their replies, because they are on the stream, but ignores
+//! them.
 //!
 //! Only the follower's replication task owns this value. It has no I/O, so scenarios and the exhaustive
 //! search can run it together with the engine.
@@ -28,16 +28,15 @@ use std::ops::Range;
 
 use crate::{AppendResult, LogId, LogIdOptionExt, NodeId};
 
-/// How much may be under way to one follower.
+/// How much may be in flight to one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ProgressWindows {
-    /// The limit on the weight of the entries under way, in bytes. Only a single entry heavier than
-    /// `max_append_bytes` may exceed it. A message is sent only if a full one fits, or no entries are under
-    /// way.
+    /// The maximum size of the entries in flight, in bytes. Only a single entry larger than `max_append_bytes`
+    /// may exceed it. A message is sent only if a full one would fit, or if no entries are in flight.
     pub max_inflight_bytes: u64,
-    /// At most this many messages are under way, and one probe more after a conflict. At least one.
+    /// The maximum number of messages in flight, plus one probe after a conflict. At least one.
     pub max_inflight_messages: usize,
-    /// Entries of one message weigh at most this, in bytes, unless it is a single entry.
+    /// The maximum size of the entries in one message, in bytes, unless it has a single entry.
     pub max_append_bytes: u64,
     /// One message carries at most this many entries. At least one.
     pub max_append_entries: u64,
@@ -58,12 +57,11 @@ pub enum Aim {
 /// The state of the replication to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProgressState {
-    /// It looks for the last entry both logs have, one message at a time.
+    /// Searching for the last entry that both logs have, one message at a time.
     Probe(Aim),
-    /// It sends ahead.
+    /// Pipelining appends.
     Replicate,
-    /// The log no longer holds what the follower lacks: it sends a snapshot, and nothing else until that is
-    /// done.
+    /// The entries that the follower lacks are purged. It gets a snapshot, and nothing else until that is done.
     Snapshot {
         /// The lowest index that the leader's log should keep meanwhile.
         needed: u64,
@@ -93,9 +91,9 @@ pub enum ReplyEffect<NID> {
         /// The follower's hint.
         hint: Option<LogId<NID>>,
     },
-    /// The follower takes nothing now. Nothing is sent until [`Progress::resume`].
+    /// The follower is not accepting entries. Nothing is sent until [`Progress::resume`].
     Paused,
-    /// A reply to a message that was already given up. Nothing changed.
+    /// A reply to a message that was already abandoned. Nothing changed.
     Stale,
 }
 
@@ -123,7 +121,7 @@ pub enum UntruthfulReply<NID: NodeId> {
     },
 }
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Inflight<NID> {
     prev: Option<LogId<NID>>,
@@ -134,12 +132,13 @@ struct Inflight<NID> {
     stale: bool,
 }
 
-/// The flow control of one follower: what to send next, what is under way, and what a reply changes.
+/// The flow control of one follower. It decides what to send next, tracks what is in flight, and applies
+/// replies.
 ///
-/// It probes with one message at a time until it knows where the two logs diverge. Then it sends ahead as far
-/// as the windows allow. After a conflict, a pause or a break, it probes again. If the follower needs purged
-/// entries, it sends a snapshot. Messages travel on an ordered stream: replies come in the same order, and a
-/// break loses all messages from some point on.
+/// It probes with one message at a time until it knows where the two logs diverge. Then it pipelines as far as
+/// the windows allow. After a conflict, a pause or a broken stream, it probes again. If the follower needs
+/// purged entries, it sends a snapshot. Messages travel on an ordered stream: replies arrive in the same order,
+/// and a broken stream loses all messages from some point on.
 ///
 /// - getters: [`matched`](Self::matched), [`next`](Self::next), [`state`](Self::state),
 ///   [`needed`](Self::needed), ...
@@ -170,8 +169,7 @@ impl<NID: NodeId> Progress<NID> {
         }
     }
 
-    /// A follower whose durable log is known to equal the leader's up to `matched`, with no message under
-    /// way.
+    /// A follower whose durable log is known to equal the leader's up to `matched`, with nothing in flight.
     pub(crate) fn resume_at(matched: Option<LogId<NID>>, windows: ProgressWindows) -> Self {
         Self { state: ProgressState::Replicate, matched, ..Self::new(matched, windows) }
     }
@@ -186,7 +184,7 @@ impl<NID: NodeId> Progress<NID> {
         self.next
     }
 
-    /// What is being done.
+    /// Whether the leader is probing, replicating or sending a snapshot.
     pub fn state(&self) -> ProgressState {
         self.state
     }
@@ -201,7 +199,7 @@ impl<NID: NodeId> Progress<NID> {
         self.inflight.len()
     }
 
-    /// What the entries under way weigh, in bytes.
+    /// The size of the entries in flight, in bytes.
     pub fn inflight_bytes(&self) -> u64 {
         self.inflight.iter().map(|message| message.bytes).sum()
     }
@@ -228,9 +226,9 @@ impl<NID: NodeId> Progress<NID> {
             ProgressState::Replicate if end <= self.next || !self.window_is_open() => return None,
             ProgressState::Replicate => self.next..end,
         };
-        let most = self.next.saturating_add(self.windows.max_append_entries.max(1));
+        let max_end = self.next.saturating_add(self.windows.max_append_entries.max(1));
         Some(AppendPlan {
-            entries: entries.start..entries.end.min(most),
+            entries: entries.start..entries.end.min(max_end),
             max_bytes: self.windows.max_append_bytes,
             prev_log_id: self.known_prev(),
         })
@@ -263,10 +261,10 @@ impl<NID: NodeId> Progress<NID> {
         }
     }
 
-    /// The reply to the oldest message under way.
+    /// Handles the reply to the oldest message in flight.
     ///
     /// # Errors
-    /// If the reply cannot be true. Then its message is no longer under way, and nothing else has changed.
+    /// If the reply cannot be true. Its message then stops being in flight, and nothing else changes.
     pub fn on_reply(&mut self, result: AppendResult<NID>) -> Result<ReplyEffect<NID>, UntruthfulReply<NID>> {
         let message = self.inflight.pop_front().ok_or(UntruthfulReply::Unsolicited)?;
         if message.stale {
@@ -287,8 +285,7 @@ impl<NID: NodeId> Progress<NID> {
         message: &Inflight<NID>,
         claimed: Option<LogId<NID>>,
     ) -> Result<ReplyEffect<NID>, UntruthfulReply<NID>> {
-        // One flush may cover several messages, so a reply may acknowledge the entries of any message under
-        // way.
+        // One flush may cover several messages, so a reply may acknowledge the entries of any message in flight.
         let sent = self.inflight.iter().rev().find(|later| !later.stale).map_or(message.last, |m| m.last);
         let beyond = UntruthfulReply::MatchedBeyondSent { claimed, sent };
         if claimed.next_index() > sent.next_index() {
@@ -302,13 +299,13 @@ impl<NID: NodeId> Progress<NID> {
         }
         self.raise_matched(claimed);
         if claimed.next_index() < message.last.next_index() {
-            // The follower has accepted only a part, so the later messages leave a gap. If it has accepted
-            // nothing, pause: an immediate retry could loop for ever.
-            let nothing = claimed.next_index() <= message.prev.next_index();
+            // The follower has accepted only part of the message, so the later ones leave a gap. If it has
+            // accepted nothing, pause, because an immediate retry could loop forever.
+            let accepted_nothing = claimed.next_index() <= message.prev.next_index();
             self.give_up_inflight();
             self.probe_again();
-            self.paused = nothing;
-            return Ok(if nothing { ReplyEffect::Paused } else { ReplyEffect::Matched });
+            self.paused = accepted_nothing;
+            return Ok(if accepted_nothing { ReplyEffect::Paused } else { ReplyEffect::Matched });
         }
         self.next = self.next.max(self.matched.next_index());
         if let ProgressState::Probe(_) = self.state {
@@ -340,16 +337,15 @@ impl<NID: NodeId> Progress<NID> {
         Ok(ReplyEffect::Conflict { hint })
     }
 
-    /// After a conflict: the leader's own log says that the entries from index `next` on have greater leader
-    /// ids than the hint, so that the probe may as well begin there. Ignored where it would raise the probe,
-    /// or lower it below what matches.
+    /// Moves the probe back to `next` after a conflict, because the leader's entries from there on have greater
+    /// leader ids than the hint. The probe never moves forward, nor below what is known to match.
     pub fn lower_probe(&mut self, next: u64) {
         if self.state == ProgressState::Probe(Aim::Hint) {
             self.next = self.next.min(next).max(self.matched.next_index());
         }
     }
 
-    /// The stream broke, or a message's deadline passed: nothing under way will be answered.
+    /// The stream broke, or a message timed out. Nothing that is in flight will be answered.
     pub fn on_broken(&mut self) {
         self.inflight.clear();
         self.probe_again();
@@ -398,8 +394,8 @@ impl<NID: NodeId> Progress<NID> {
         self.state = ProgressState::Replicate;
     }
 
-    /// The snapshot was refused, or has no answer. The follower may have installed it all the same, so the
-    /// next probe aims at its end. A probe at the last match would succeed in either case.
+    /// The snapshot was refused or not answered. The follower may have installed it anyway, so the next probe
+    /// aims at its end. A probe at the last match would succeed in either case, and so reveal nothing.
     pub fn on_snapshot_failed(&mut self) {
         if let ProgressState::Snapshot { needed } = self.state {
             self.next = self.next.max(needed);

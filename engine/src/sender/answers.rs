@@ -1,4 +1,4 @@
-//! What answers, lost messages and passed deadlines change.
+//! How a sender handles replies, lost messages and timeouts.
 
 use std::time::Duration;
 
@@ -33,14 +33,14 @@ pub struct Lost {
 }
 
 impl<NID: NodeId> Sender<NID> {
-    /// The `nth` of the unanswered heartbeats was answered; 0 is the oldest. Those before it need no answer
-    /// any more.
+    /// Handles the reply to the `nth` outstanding heartbeat, where 0 is the oldest. Earlier ones no longer need
+    /// a reply.
     ///
     /// # Errors
-    /// If the answer is not believed. Then all unanswered heartbeats count as lost.
+    /// If the reply is rejected. All outstanding heartbeats then count as lost.
     ///
     /// # Panics
-    /// If there are not so many unanswered heartbeats.
+    /// If there is no such outstanding heartbeat.
     pub fn on_heartbeat_reply(
         &mut self,
         now: Timestamp,
@@ -56,8 +56,8 @@ impl<NID: NodeId> Sender<NID> {
         self.timing.heartbeats.drain(..=nth);
         self.timing.heartbeat_pause.clear();
         self.on_reached(now);
-        let own = self.config.leadership.vote;
-        if self.state.report.observe_vote(own, reply.vote) && reply.accepted {
+        let own_vote = self.config.leadership.vote;
+        if self.state.report.observe_vote(own_vote, reply.vote) && reply.accepted {
             self.confirm(position, reply.position, reply.promised);
             if self.state.appends.is_empty() {
                 // The follower answers again, so its appends need not wait for the whole pause.
@@ -80,7 +80,7 @@ impl<NID: NodeId> Sender<NID> {
     /// The oldest unanswered append was answered.
     ///
     /// # Errors
-    /// If the answer is not believed. The stream then counts as broken, as after
+    /// If the reply is rejected. The stream then counts as broken, as after
     /// [`on_broken`](Self::on_broken).
     pub fn on_append_reply(
         &mut self,
@@ -95,9 +95,9 @@ impl<NID: NodeId> Sender<NID> {
         self.timing.appends.pop_front();
         self.timing.last_append_reply = now;
         self.on_reached(now);
-        // Under another vote than this leader's, an answer says nothing about this leader's log.
-        let ours = self.state.report.observe_vote(self.config.leadership.vote, reply.vote);
-        let result = if ours { reply.result } else { AppendResult::HigherVote };
+        // A reply under a different vote says nothing about this leader's log.
+        let is_own_vote = self.state.report.observe_vote(self.config.leadership.vote, reply.vote);
+        let result = if is_own_vote { reply.result } else { AppendResult::HigherVote };
         if !matches!(result, AppendResult::HigherVote | AppendResult::Refused) {
             self.confirm(position, reply.position, reply.promised);
         }
@@ -144,7 +144,7 @@ impl<NID: NodeId> Sender<NID> {
     /// follows after a pause.
     ///
     /// # Errors
-    /// If the answer is not believed. The snapshot then counts as lost.
+    /// If the reply is rejected. The snapshot then counts as lost.
     pub fn on_snapshot_reply(
         &mut self,
         now: Timestamp,
@@ -156,15 +156,15 @@ impl<NID: NodeId> Sender<NID> {
         }
         let SnapshotStep::Sent { last, position } = self.state.snapshot else { return Ok(false) };
         self.on_reached(now);
-        let ours = self.state.report.observe_vote(self.config.leadership.vote, reply.vote);
-        let answers = !matches!(reply.result, AppendResult::HigherVote | AppendResult::Refused);
-        if ours && answers {
+        let is_own_vote = self.state.report.observe_vote(self.config.leadership.vote, reply.vote);
+        let is_refusal = matches!(reply.result, AppendResult::HigherVote | AppendResult::Refused);
+        if is_own_vote && !is_refusal {
             self.confirm(position, reply.position, Duration::ZERO);
         }
         let installed = match reply.result {
-            // A follower that holds more than the snapshot is believed only as far as the snapshot goes.
+            // If the follower reports more than the snapshot, only the snapshot's part counts.
             AppendResult::Matched(matched) => {
-                ours && (matched == last || matched.next_index() > last.next_index())
+                is_own_vote && (matched == last || matched.next_index() > last.next_index())
             }
             _ => false,
         };
@@ -191,15 +191,16 @@ impl<NID: NodeId> Sender<NID> {
         self.pause_after_failure(now);
     }
 
-    /// Ends the pauses that are over, and gives up messages whose answers are late. Returns which.
+    /// Ends the pauses that have elapsed, and times out overdue messages. Returns which messages were lost.
     pub fn expire(&mut self, now: Timestamp) -> Lost {
         self.timing.heartbeat_pause.expire(now);
         if self.timing.data_pause.expire(now) {
             self.state.progress.resume();
         }
-        let is_over = |deadline: Option<Timestamp>| deadline.is_some_and(|at| at <= now);
-        let lost =
-            Lost { heartbeats: is_over(self.heartbeat_lost_at()), appends: is_over(self.append_lost_at()) };
+        let lost = Lost {
+            heartbeats: self.heartbeat_lost_at().is_some_and(|deadline| deadline <= now),
+            appends: self.append_lost_at().is_some_and(|deadline| deadline <= now),
+        };
         if lost.heartbeats {
             self.on_heartbeat_lost(now);
         }
@@ -209,14 +210,15 @@ impl<NID: NodeId> Sender<NID> {
         lost
     }
 
-    /// Ends every pause at once: the follower is tried again.
+    /// Ends every pause immediately, so that the follower is tried again.
     pub fn end_pauses(&mut self) {
         self.timing.heartbeat_pause.end();
         self.resume_data();
     }
 
-    /// A caller waits for the follower: the next heartbeat leaves after the shortest pause at the latest. Its
-    /// answer shortens the pause of the appends. If it fails, the next pause is as long as without this call.
+    /// Sends the next heartbeat after the shortest pause at the latest, because a caller is waiting for this
+    /// follower. A reply also shortens the pause of the appends. After a failure, the backoff continues
+    /// unchanged.
     pub fn retry_soon(&mut self, now: Timestamp) {
         self.timing.heartbeat_pause.shorten(now);
     }
@@ -247,8 +249,7 @@ impl<NID: NodeId> Sender<NID> {
 
     fn on_reached(&mut self, now: Timestamp) {
         self.state.report.reachable = true;
-        // A heartbeat that waits because the one before was lost need not wait as long as for a follower that
-        // is down.
+        // The follower is up, so a heartbeat that is backing off after a lost one need not wait so long.
         self.timing.heartbeat_pause.shorten(now);
     }
 }

@@ -1,4 +1,4 @@
-//! What every message of one leadership states, and the headers that are built from it.
+//! The fields that every message of one leadership carries, and the headers that are built from them.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::{
     Vote,
 };
 
-/// What a leader states in every message. It does not change while the leader leads.
+/// The fields that a leader puts into every message. They do not change during its leadership.
 #[derive(Clone, Copy, Debug)]
 pub struct Leadership<NID> {
     /// The leader itself.

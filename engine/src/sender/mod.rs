@@ -1,11 +1,11 @@
 //! `Sender`: what a leader sends to one follower, and what the answers mean.
 //!
 //! A replication task owns one `Sender` for each follower and does the I/O: it reads the log, sends messages
-//! and waits for answers. `Sender` makes every decision. It knows what the follower has been told, what it
-//! has confirmed and promised, which messages have no answer yet, and when a message counts as lost.
+//! and waits for replies. `Sender` makes every decision. It knows what the follower has been sent, what it has
+//! confirmed and promised, which messages are outstanding, and when a message counts as lost.
 //!
-//! Messages travel on three ways that do not wait for one another: heartbeats, the ordered stream of appends,
-//! and snapshots. [`Progress`] controls the stream of appends.
+//! Messages travel on three independent channels: heartbeats, the ordered stream of appends, and snapshots.
+//! [`Progress`] controls the stream of appends.
 
 mod answers;
 mod leadership;
@@ -34,7 +34,7 @@ use report::{greater_index, lesser_index};
 /// The settings of a [`Sender`].
 #[derive(Clone, Copy, Debug)]
 pub struct SenderConfig<NID> {
-    /// What every message states about the leader.
+    /// The leader's fields in every message.
     pub leadership: Leadership<NID>,
     /// The follower.
     pub target: Replica<NID>,
@@ -43,7 +43,7 @@ pub struct SenderConfig<NID> {
     /// The last entry of the leader's log when it was elected. Most followers have it, so the first probe
     /// starts there.
     pub last: Option<LogId<NID>>,
-    /// How much may be on its way to the follower.
+    /// How much may be in flight to the follower.
     pub windows: ProgressWindows,
     /// When messages are sent again.
     pub pace: Pace,
@@ -75,8 +75,8 @@ pub struct LeaderNews<NID> {
     pub committed: Option<LogId<NID>>,
     /// The newest position. A heartbeat carries it if no append does.
     pub position: u64,
-    /// Whether a heartbeat must carry it even if an append does. A heartbeat's answer waits neither for data
-    /// on the line nor for the follower's disk.
+    /// Whether a heartbeat must carry it even if an append does. The reply to a heartbeat waits neither for data
+    /// on the connection nor for the follower's disk.
     pub heartbeat: bool,
     /// The leader's newest state hash, for heartbeats.
     pub state_hash: Option<StateHash>,
@@ -130,14 +130,14 @@ struct SenderState<NID> {
     heartbeats: VecDeque<u64>,
     /// The positions of the unanswered appends, as [`Progress`] counts them.
     appends: VecDeque<u64>,
-    /// The log is being read for a message that begins at this index, or for where to probe.
+    /// Set while the log is being read: the first index of the message, or the upper bound of a probe search.
     reading: Option<u64>,
-    /// After a conflict: the leader id up to which the logs may agree, until the log was asked where to
-    /// probe.
+    /// After a conflict, the greatest leader id at which the logs may agree. Cleared when the search for the
+    /// next probe starts.
     probe_limit: Option<Option<LeaderId<NID>>>,
     snapshot: SnapshotStep<NID>,
-    /// The greatest committed entry that a message has told the follower of. `None` if that was a heartbeat
-    /// that may be lost. Lost appends do not matter: the probe after them states the commit again.
+    /// The greatest committed entry that was sent to the follower. Reset when a heartbeat is lost. Lost appends
+    /// do not matter, because the probe that follows them carries the commit index again.
     commit_sent: Option<LogId<NID>>,
     /// The greatest position that any message carried.
     position_sent: u64,
@@ -168,7 +168,7 @@ struct Timing {
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     at: Timestamp,
-    /// How long the data may take on the line, beyond the timeout.
+    /// How long the data may take to transmit, in addition to the timeout.
     may_take: Duration,
 }
 
@@ -193,7 +193,7 @@ pub struct Sender<NID> {
 impl<NID: NodeId> Sender<NID> {
     /// A sender to a follower of which nothing is known.
     pub fn new(config: SenderConfig<NID>) -> Self {
-        let pause = || Pause::new(config.pace.backoff_min, config.pace.backoff_max);
+        let pause = Pause::new(config.pace.backoff_min, config.pace.backoff_max);
         Self {
             state: SenderState {
                 progress: Progress::new(config.last, config.windows),
@@ -218,8 +218,8 @@ impl<NID: NodeId> Sender<NID> {
                 heartbeats: VecDeque::new(),
                 appends: VecDeque::new(),
                 last_append_reply: Timestamp::ZERO,
-                heartbeat_pause: pause(),
-                data_pause: pause(),
+                heartbeat_pause: pause.clone(),
+                data_pause: pause,
                 rng: SmallRng::seed_from_u64(config.seed),
             },
             config,
@@ -256,7 +256,8 @@ impl<NID: NodeId> Sender<NID> {
         ReplicationReport { matched: progress.matched(), needed: progress.needed(), ..self.state.report }
     }
 
-    /// What a search compares: everything except times. Of a pause it counts only whether it lasts.
+    /// The state that an exhaustive search compares: everything except times. Of a pause, it includes only
+    /// whether one is active.
     pub fn protocol_state(&self) -> impl Eq + Hash + '_ {
         (&self.state, self.timing.heartbeat_pause.is_waiting(), self.is_paused())
     }
@@ -271,8 +272,7 @@ impl<NID: NodeId> Sender<NID> {
         self.is_paused() || self.timing.heartbeat_pause.is_waiting()
     }
 
-    /// Whether the log is being read. If not, the result of a read that was begun earlier is of no use any
-    /// more.
+    /// Whether the sender is waiting for a log read. If not, the result of any earlier read is obsolete.
     pub fn is_reading(&self) -> bool {
         self.state.reading.is_some()
     }
@@ -316,27 +316,30 @@ impl<NID: NodeId> Sender<NID> {
     fn next_data(&mut self) -> Option<Next<NID>> {
         let state = &mut self.state;
         if let Some(limit) = state.probe_limit.take() {
-            let (low, high) = (state.progress.matched().next_index(), state.progress.next());
+            let low = state.progress.matched().next_index();
+            let high = state.progress.next();
             state.reading = Some(high);
             return Some(Next::FindProbe { low, high, limit });
         }
         if let ProgressState::Snapshot { .. } = state.progress.state() {
-            let starts = state.snapshot == SnapshotStep::None;
-            state.snapshot = if starts { SnapshotStep::Choosing } else { state.snapshot };
-            return starts.then_some(Next::Snapshot);
+            if state.snapshot != SnapshotStep::None {
+                return None;
+            }
+            state.snapshot = SnapshotStep::Choosing;
+            return Some(Next::Snapshot);
         }
         let plan = state.progress.next_send(state.leader.last.next_index())?;
         state.reading = Some(plan.entries.start);
         Some(Next::Read(plan))
     }
 
-    /// What a heartbeat states as committed: only entries that the follower is known to have.
+    /// The commit index for a heartbeat, capped at what the follower is known to have.
     fn committed_on_follower(&self) -> Option<LogId<NID>> {
         lesser_index(self.state.progress.matched(), self.state.leader.committed)
     }
 
-    /// Whether there is a position that no message carried yet, or a commit that the follower does not know
-    /// of and no append will tell.
+    /// Whether there is a position that no message has carried yet, or a commit that the follower does not know
+    /// about and that no append is going to carry.
     fn has_news_for_heartbeat(&self) -> bool {
         let state = &self.state;
         state.leader.position > state.position_sent
@@ -346,10 +349,10 @@ impl<NID: NodeId> Sender<NID> {
                 && self.committed_on_follower().next_index() > state.commit_sent.next_index())
     }
 
-    /// A heartbeat waits while a pause lasts, while too many are unanswered, and for a short time after the
-    /// one before. What asks for it is not forgotten, and the heartbeat that leaves later carries the newest
-    /// position. So reads that come at short intervals share a heartbeat, and none of them waits for the
-    /// answer to an earlier one.
+    /// A heartbeat is held back during a pause, while too many are outstanding, and briefly after the previous
+    /// one. The request for it is remembered, and the heartbeat that is eventually sent carries the newest
+    /// position. So reads in quick succession share a heartbeat, and none of them waits for the reply to an
+    /// earlier one.
     fn heartbeat_may_leave(&self, now: Timestamp) -> bool {
         !self.timing.heartbeat_pause.is_waiting()
             && self.state.heartbeats.len() < self.config.pace.max_heartbeats.max(1)
@@ -373,8 +376,8 @@ impl<NID: NodeId> Sender<NID> {
         leadership.heartbeat(self.config.target.store_id, committed, position, state_hash)
     }
 
-    /// The header of the append that [`Next::Read`] asked for. Its entries follow `prev` and end with `last`,
-    /// or are none if both are equal; they weigh `bytes`, and may take `may_take` on the line.
+    /// The header of the append that [`Next::Read`] asked for. Its entries follow `prev` and end with `last`, so
+    /// there are none if the two are equal. They take `bytes`, and may need `may_take` to transmit.
     ///
     /// # Panics
     /// If `prev` is not the entry before those that were asked for.
@@ -403,17 +406,17 @@ impl<NID: NodeId> Sender<NID> {
         self.state.progress.lower_probe(next);
     }
 
-    /// The leader's log begins at `first`, after the entries to be read. Returns whether that was news: if
-    /// not, the log lacks an entry that it should have, and a pause begins.
+    /// Reports that the leader's log starts at `first`, past the entries to be read. Returns whether that
+    /// explains the failed read. If not, the log lacks an entry that it should have, and a pause starts.
     pub fn on_compacted(&mut self, now: Timestamp, first: u64) -> bool {
         self.state.reading = None;
-        let news = first > self.state.progress.next();
-        if news {
+        let is_purged = first > self.state.progress.next();
+        if is_purged {
             self.state.progress.on_compacted(first);
         } else {
             self.pause_after_failure(now);
         }
-        news
+        is_purged
     }
 
     /// The log could not be read. It is read again after a pause.
@@ -439,7 +442,8 @@ impl<NID: NodeId> Sender<NID> {
         meta: SnapshotMeta<NID, N>,
     ) -> Result<SnapshotHeader<NID, N>, SnapshotTooOld> {
         let last = meta.last_log_id;
-        let (ends, needed) = (last.next_index(), self.state.progress.needed());
+        let ends = last.next_index();
+        let needed = self.state.progress.needed();
         if ends < needed {
             self.on_snapshot_failed(now);
             return Err(SnapshotTooOld { ends, needed });
@@ -453,14 +457,15 @@ impl<NID: NodeId> Sender<NID> {
 
     /// The next time at which [`expire`](Self::expire) and [`next`](Self::next) have something to do.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let waits = self.state.leader.heartbeat || self.has_news_for_heartbeat();
-        let room = self.state.heartbeats.len() < self.config.pace.max_heartbeats.max(1);
+        let wants_heartbeat = self.state.leader.heartbeat || self.has_news_for_heartbeat();
+        let has_capacity = self.state.heartbeats.len() < self.config.pace.max_heartbeats.max(1);
+        let waits_only_for_gap = wants_heartbeat && has_capacity && !self.timing.heartbeat_pause.is_waiting();
         Timestamp::earliest([
             self.timing.heartbeat_pause.until(),
             self.timing.data_pause.until(),
             self.heartbeat_lost_at(),
             self.append_lost_at(),
-            self.heartbeat_gap_ends().filter(|_| waits && room && !self.timing.heartbeat_pause.is_waiting()),
+            if waits_only_for_gap { self.heartbeat_gap_ends() } else { None },
         ])
     }
 
@@ -468,8 +473,8 @@ impl<NID: NodeId> Sender<NID> {
         self.timing.heartbeats.front().map(|at| *at + self.config.pace.timeout)
     }
 
-    /// Counted from the last answer on the stream, if that is later than the sending: behind a full window on
-    /// a slow line, a message may wait longer than the timeout.
+    /// The timeout runs from the last reply on the stream, if that came after the append was sent. Behind a full
+    /// window on a slow link, a message can be queued for longer than the timeout.
     fn append_lost_at(&self) -> Option<Timestamp> {
         let oldest = self.timing.appends.front()?;
         Some(oldest.at.max(self.timing.last_append_reply) + self.config.pace.timeout + oldest.may_take)

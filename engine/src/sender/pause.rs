@@ -7,8 +7,8 @@ use rand::rngs::SmallRng;
 
 use crate::{Backoff, Timestamp};
 
-/// Pauses that double from `min` up to `max`. Each is shortened by a random part of up to its half, so that
-/// the tasks of many groups do not retry at the same moment.
+/// Pauses that double from `min` up to `max`. Each is randomly shortened by up to half, so that the tasks of
+/// many groups do not retry at the same moment.
 #[derive(Clone, Debug)]
 pub(super) struct Pause {
     backoff: Backoff,
@@ -49,7 +49,8 @@ impl Pause {
         self.until.get_or_insert(now + self.backoff.shortest());
     }
 
-    /// The follower has answered elsewhere: a pause under way ends after the shortest time.
+    /// Cuts the current pause down to the shortest one, for example because the follower has replied on another
+    /// channel.
     pub(super) fn shorten(&mut self, now: Timestamp) {
         self.until = self.until.map(|until| until.min(now + self.backoff.shortest()));
     }
@@ -60,7 +61,7 @@ impl Pause {
         self.until = None;
     }
 
-    /// Ends a pause early. The next one is as long as if it had ended by itself.
+    /// Ends the current pause early, without resetting the backoff.
     pub(super) fn end(&mut self) {
         self.until = None;
     }

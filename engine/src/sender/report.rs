@@ -52,16 +52,17 @@ impl<NID: NodeId> ReplicationReport<NID> {
         }
     }
 
-    /// What `progress` tells of the follower `target`, which answers. For drivers without a
+    /// The report for a reachable follower `target` with this `progress`. For drivers without a
     /// [`Sender`](crate::Sender).
     pub fn new<N: Node>(target: &ReplicationTarget<NID, N>, progress: &Progress<NID>) -> Self {
-        let (matched, needed) = (progress.matched(), progress.needed());
+        let matched = progress.matched();
+        let needed = progress.needed();
         Self { matched, needed, ..Self::empty(target.session, target.replica) }
     }
 
-    /// With what an answer says besides, to a message that went out under the vote `own`: if the follower
-    /// answered under that very vote, it confirms the position of the message and promises; if under a
-    /// greater one, this leader is deposed. For drivers without a [`Sender`](crate::Sender).
+    /// Adds the information from a reply to a message that was sent under the vote `own`. A reply under that
+    /// same vote confirms the message's position and gives a promise. One under a greater vote deposes this
+    /// leader. For drivers without a [`Sender`](crate::Sender).
     #[must_use]
     pub fn answered(self, own: Vote<NID>, vote: Vote<NID>, position: u64, promised: Duration) -> Self {
         let mut answered = self;
@@ -71,24 +72,24 @@ impl<NID: NodeId> ReplicationReport<NID> {
         answered
     }
 
-    /// Whether an answer was given under the leader's vote `own`. A greater vote is reported.
-    pub(super) fn observe_vote(&mut self, own: Vote<NID>, vote: Vote<NID>) -> bool {
-        if vote > own {
+    /// Returns whether a reply's `vote` is the leader's own. Records it in the report if it is greater.
+    pub(super) fn observe_vote(&mut self, own_vote: Vote<NID>, vote: Vote<NID>) -> bool {
+        if vote > own_vote {
             self.higher_vote = greater_vote(self.higher_vote, Some(vote));
         }
-        vote == own
+        vote == own_vote
     }
 
-    /// The follower has answered a message that carried `position`, and promised to vote for nobody else
-    /// `within`.
+    /// Records that the follower has replied to a message with `position`, and has promised not to vote for
+    /// anyone else for the duration `within`.
     pub(super) fn confirm(&mut self, position: u64, within: Duration) {
         self.confirmed = self.confirmed.max(position);
         let promised = (!within.is_zero()).then_some(Promised { position, within });
         self.promised = later_promise(self.promised, promised);
     }
 
-    /// Merges a newer report into one that the engine has not seen yet: the greatest of what only grows, and
-    /// the newer of the rest. A report of another session or store replaces this one.
+    /// Merges a newer report into one that the engine has not seen yet. Monotonic fields keep the greater value,
+    /// and the others take the newer one. A report from another session or store replaces this one.
     pub fn join(&mut self, newer: Self) {
         if newer.session != self.session || newer.target != self.target {
             *self = newer;
@@ -119,7 +120,7 @@ fn later_promise(a: Option<Promised>, b: Option<Promised>) -> Option<Promised> {
     [a, b].into_iter().flatten().max_by_key(|promised| promised.position)
 }
 
-/// The greater vote. Of two that cannot be compared the first: each of them says that the leader is deposed.
+/// The greater vote, or the first if they are incomparable. Either one means that the leader is deposed.
 fn greater_vote<NID: NodeId>(a: Option<Vote<NID>>, b: Option<Vote<NID>>) -> Option<Vote<NID>> {
     match (a, b) {
         (Some(old), Some(new)) if new > old => b,

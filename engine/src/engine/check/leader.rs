@@ -6,20 +6,27 @@ use crate::engine::state::{Follower, Leader};
 use crate::{Membership, Node, NodeId, StoreId};
 
 impl<NID: NodeId> Checker<NID> {
-    /// Checks a leader. Returns the values by which the next check knows whether the followers have changed.
+    /// Checks a leader. Returns the values that tell the next check whether the followers have changed.
     pub(super) fn check_leader<N: Node>(
         &mut self,
         engine: &Engine<NID, N>,
         leader: &Leader<NID, N>,
     ) -> SameFollowers<NID> {
-        let (call, state, me) = (self.call, &engine.state, engine.id());
+        let call = self.call;
+        let state = &engine.state;
+        let me = engine.id();
         let vote = state.vote;
         holds!(call, vote.committed && vote.node_id == me, "leads under {vote}");
-        let own = vote.leader_id();
-        holds!(call, leader.first_own.leader_id == own, "the first entry of {vote} is {}", leader.first_own);
+        let leader_id = vote.leader_id();
+        holds!(
+            call,
+            leader.first_own.leader_id == leader_id,
+            "the first entry of {vote} is {}",
+            leader.first_own
+        );
         let last = state.log.last();
-        let ends_own = last.is_some_and(|last| last.leader_id == own);
-        holds!(call, ends_own, "the log of the leader {vote} ends with {last:?}");
+        let ends_with_own_entry = last.is_some_and(|last| last.leader_id == leader_id);
+        holds!(call, ends_with_own_entry, "the log of the leader {vote} ends with {last:?}");
         let reads = &leader.reads;
         let turn = self.queue_turn;
         holds!(
@@ -38,11 +45,14 @@ impl<NID: NodeId> Checker<NID> {
                 holds!(call, leader.followers.contains_key(id), "node {id} has no replication task");
             }
         }
-        let asked = if changed { usize::MAX } else { CHECKED_AT_A_TIME };
-        let turn = std::mem::take(&mut self.follower_turn).filter(|_| !changed);
+        let last_checked = self.follower_turn.take();
         let followers = leader.followers.as_slice();
-        let next = turn.map_or(0, |turn| followers.partition_point(|(id, _)| *id <= turn));
-        for (id, follower) in followers[next..].iter().take(asked) {
+        let start = match last_checked {
+            Some(last_checked) if !changed => followers.partition_point(|(id, _)| *id <= last_checked),
+            _ => 0,
+        };
+        let count = if changed { usize::MAX } else { CHECKED_AT_A_TIME };
+        for (id, follower) in followers[start..].iter().take(count) {
             self.check_follower(
                 engine,
                 *id,
@@ -64,15 +74,22 @@ impl<NID: NodeId> Checker<NID> {
         follower: &Follower<NID>,
         store: Option<StoreId>,
     ) {
-        let (call, state) = (self.call, &engine.state);
+        let call = self.call;
+        let state = &engine.state;
         let matched = follower.matched;
         let held = matched.is_none_or(|matched| engine.matches(&matched));
         holds!(call, held, "node {id} matches up to {matched:?}, which is not in the log");
         let drawn = follower.confirmed <= state.position && follower.session <= state.session;
         holds!(call, drawn, "node {id} has a position or session that does not exist yet: {follower:?}");
-        let store = store.filter(|_| follower.leaving.is_none());
-        let member = follower.leaving.is_some() || store == Some(follower.store_id);
-        holds!(call, member, "replicates to node {id} on {}, a member on {store:?}", follower.store_id);
+        if follower.leaving.is_none() {
+            let is_member = store == Some(follower.store_id);
+            holds!(
+                call,
+                is_member,
+                "replicates to node {id} on {}, a member on {store:?}",
+                follower.store_id
+            );
+        }
         let votes = state.membership().membership.is_voter(&id);
         holds!(call, follower.leaving.is_none() || !votes, "node {id} was removed, but is a voter");
     }
@@ -81,7 +98,8 @@ impl<NID: NodeId> Checker<NID> {
     /// Ongaro, "bug in single-server membership changes", 2015). The quorums of each new membership must
     /// overlap with those of the one before.
     fn check_changes<N: Node>(&self, engine: &Engine<NID, N>, leader: &Leader<NID, N>) {
-        let (call, state) = (self.call, &engine.state);
+        let call = self.call;
+        let state = &engine.state;
         let waits = leader.asked.is_none() || leader.change.is_none();
         holds!(call, waits, "asks voters about a change while another is under way: {:?}", leader.asked);
         let [.., before, now] = &state.memberships[..] else { return };
