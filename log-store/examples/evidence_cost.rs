@@ -1,4 +1,4 @@
-//! What it costs to notice a log that became shorter: rounds a second on raw files, in four ways, by turns.
+//! Measures what it costs to detect a shortened log: rounds per second on raw files, for four strategies in turn.
 //!
 //! `cargo run --release -p openraft-log-store --features benchmarks --example evidence_cost -- DIRECTORY`
 
@@ -23,10 +23,10 @@ enum Way {
     Unnoticed,
     /// Each round begins a block.
     OwnBlocks,
-    /// A file of the evidence is written and synced after each round. The log store does this for a vote.
+    /// A high-water mark file is written and synced after each round. The log store does this for a vote.
     InFile,
-    /// Each round is named in the segment's last block too, and the files are synced every 80 ms. The log store
-    /// does this for other rounds.
+    /// Each round is also recorded in the segment's last block, and the files are synced every 80 ms. The log
+    /// store does this for all other rounds.
     InSegment,
 }
 
@@ -35,19 +35,21 @@ fn main() -> io::Result<()> {
     let dir = dir.join(format!("evidence-cost-{}", std::process::id()));
     fs::create_dir_all(&dir)?;
     let segment = filled(&dir.join("segment"), SEGMENT)?;
-    let evidence = [filled(&dir.join("0"), BLOCK)?, filled(&dir.join("1"), BLOCK)?];
+    let mark_files = [filled(&dir.join("0"), BLOCK)?, filled(&dir.join("1"), BLOCK)?];
     let ways = [Way::Unnoticed, Way::OwnBlocks, Way::InFile, Way::InSegment];
     for bytes in [256, 16 << 10] {
         let mut rates = ways.map(|_| Vec::new());
         for _ in 0..TURNS {
             for (way, rates) in ways.iter().zip(&mut rates) {
-                rates.push(rounds_a_second(*way, bytes, &segment, &evidence)?);
+                rates.push(rounds_a_second(*way, bytes, &segment, &mark_files)?);
             }
         }
         for (way, mut rates) in ways.into_iter().zip(rates) {
             rates.sort_unstable();
-            let (least, median, most) = (rates[0], rates[TURNS / 2], rates[TURNS - 1]);
-            println!("rounds of {bytes} bytes, {way:?}: {median} a second ({least} to {most})");
+            let min = rates[0];
+            let median = rates[TURNS / 2];
+            let max = rates[TURNS - 1];
+            println!("rounds of {bytes} bytes, {way:?}: {median} a second ({min} to {max})");
         }
     }
     fs::remove_dir_all(&dir)
@@ -60,16 +62,20 @@ fn filled(path: &Path, bytes: u64) -> io::Result<File> {
     Ok(file)
 }
 
-fn rounds_a_second(way: Way, bytes: u64, segment: &File, evidence: &[File; 2]) -> io::Result<u64> {
+fn rounds_a_second(way: Way, bytes: u64, segment: &File, mark_files: &[File; 2]) -> io::Result<u64> {
     let content = vec![7; (bytes + 2 * BLOCK) as usize];
-    let (began, mut rounds, mut at) = (Instant::now(), 0, 0);
+    let began = Instant::now();
+    let mut rounds = 0;
+    let mut at = 0;
     let mut synced = began;
     while began.elapsed() < TURN {
-        let (from, to) = (at / BLOCK * BLOCK, (at + bytes).next_multiple_of(BLOCK));
+        let from = at / BLOCK * BLOCK;
+        let to = (at + bytes).next_multiple_of(BLOCK);
         segment.write_at(&content[..(to - from) as usize], from)?;
         segment.sync_data()?;
         at = if way == Way::OwnBlocks { to } else { at + bytes } % (SEGMENT / 2);
-        let (file, block) = (&evidence[rounds % 2], &content[..BLOCK as usize]);
+        let file = &mark_files[rounds % 2];
+        let block = &content[..BLOCK as usize];
         match way {
             Way::Unnoticed | Way::OwnBlocks => {}
             Way::InFile => {
@@ -80,7 +86,7 @@ fn rounds_a_second(way: Way, bytes: u64, segment: &File, evidence: &[File; 2]) -
                 file.write_at(block, 0)?;
                 segment.write_at(block, SEGMENT - BLOCK)?;
                 if synced.elapsed() >= SYNCED_AFTER {
-                    evidence.iter().try_for_each(File::sync_data)?;
+                    mark_files.iter().try_for_each(File::sync_data)?;
                     synced = Instant::now();
                 }
             }

@@ -40,7 +40,9 @@ async fn main() {
     assert_eq!(state.last_log_id.map(|last| last.index + 1), Some(count));
     println!("opened in {:.2} s, {} MB of memory", began.elapsed().as_secs_f64(), resident_mb());
 
-    let (began, reader, mut next) = (Instant::now(), log.reader(), 0);
+    let began = Instant::now();
+    let reader = log.reader();
+    let mut next = 0;
     while next < count {
         next = reader
             .read(next..count, 1 << 20)
@@ -56,10 +58,12 @@ async fn main() {
 }
 
 fn entries(first: u64) -> EntryRange<T> {
-    let data = |index: u64| EntryPayload::Normal(vec![index as u8; ENTRY_BYTES as usize]);
-    EntryRange::from_entries(
-        (first..first + BATCH).map(|index| Entry::new(LogId::new(1, 1, index), data(index))).collect(),
-    )
+    EntryRange::from_entries((first..first + BATCH).map(entry).collect())
+}
+
+fn entry(index: u64) -> Entry<T> {
+    let payload = EntryPayload::Normal(vec![index as u8; ENTRY_BYTES as usize]);
+    Entry::new(LogId::new(1, 1, index), payload)
 }
 
 /// The memory that this process has now, as Linux counts it.

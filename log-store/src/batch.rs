@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use crate::outline::Run;
 
-/// What the writer needs of an [`EntryRange`]. The entries are encoded when it asks, on its own thread.
+/// What the writer needs from an [`EntryRange`]. The entries are encoded on demand, on the writer's thread.
 pub(crate) trait Batch<C: RaftTypeConfig>: Debug + Send + Sync {
     fn weight(&self) -> u64;
 
@@ -43,7 +43,8 @@ impl<C: RaftTypeConfig> Batch<IdsOf<C>> for EntryRange<C> {
     fn runs(&self) -> SmallVec<[Run<IdsOf<C>>; 1]> {
         let mut runs = SmallVec::new();
         for run in EntryRange::runs(self) {
-            let (log_id, membership) = (run.log_id(), run.membership().cloned());
+            let log_id = run.log_id();
+            let membership = run.membership().cloned();
             runs.push(Run { log_id, count: run.count(), size: run.size(), membership });
         }
         runs

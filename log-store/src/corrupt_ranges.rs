@@ -1,9 +1,9 @@
-//! The indexes of entries that are known to be damaged (corrupt).
+//! The indexes of the entries that are known to be corrupt.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Ranges that neither overlap nor touch, by their first index.
+/// Maps the start of each range to its end. The ranges neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CorruptRanges(BTreeMap<u64, u64>);
 
@@ -14,9 +14,11 @@ impl CorruptRanges {
         }
         let touching = self.0.range(..=new.end).rev().take_while(|(_, end)| **end >= new.start);
         let touching: Vec<(u64, u64)> = touching.map(|(first, end)| (*first, *end)).collect();
-        let (mut first, mut end) = (new.start, new.end);
+        let mut first = new.start;
+        let mut end = new.end;
         for (old_first, old_end) in touching {
-            (first, end) = (first.min(old_first), end.max(old_end));
+            first = first.min(old_first);
+            end = end.max(old_end);
             self.0.remove(&old_first);
         }
         self.0.insert(first, end);
@@ -30,8 +32,12 @@ impl CorruptRanges {
         let overlapping: Vec<(u64, u64)> = overlapping.map(|(first, end)| (*first, *end)).collect();
         for (first, end) in overlapping {
             self.0.remove(&first);
-            let rest = [(first, gone.start.min(end)), (gone.end.max(first), end)];
-            self.0.extend(rest.into_iter().filter(|(first, end)| first < end));
+            if first < gone.start {
+                self.0.insert(first, gone.start);
+            }
+            if gone.end < end {
+                self.0.insert(gone.end, end);
+            }
         }
     }
 

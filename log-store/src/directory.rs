@@ -19,15 +19,15 @@ use crate::system::{
 
 const LOCK_FILE: &str = "lock";
 const EXTENSION: &str = "segment";
-/// A file that is made ahead of time is synced after so many bytes. A round waits behind all that the device
-/// has been given.
+/// A preallocated file is synced after every slice of this size, because a round has to wait behind whatever is
+/// already queued on the device.
 const SLICE_BYTES: u64 = 256 << 10;
 
 /// A directory that no other process changes.
 pub(crate) struct Directory {
     dir: PathBuf,
-    /// The system releases the lock when this is dropped, or the process ends. `None` if the directory is
-    /// only read, and has no such file.
+    /// The OS releases the lock when this is dropped or the process exits. `None` if the directory was opened
+    /// read-only and has no lock file.
     lock: Option<File>,
     is_read_only: bool,
     copies_on_write: bool,
@@ -43,7 +43,7 @@ impl Directory {
         let path = dir.join(LOCK_FILE);
         let lock = match File::private(&path, Open::Existing) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // This comes first, so that it is repeated after a kill.
+                // Sync before creating the lock file, so that the sync is retried if the process is killed.
                 sync_path(dir).map_err(failed("syncing", dir))?;
                 File::private(&path, Open::Any).inspect(|_| inherit_owner(&path))
             }
@@ -52,8 +52,13 @@ impl Directory {
         let lock = lock.map_err(failed("opening the lock file in", dir))?;
         check_lock(lock.try_lock(LockKind::Exclusive), dir)?;
         let copies_on_write = copies_on_write(&lock);
-        let (dir, segments) = (dir.to_owned(), Arc::default());
-        Ok(Self { dir, lock: Some(lock), is_read_only: false, copies_on_write, segments })
+        Ok(Self {
+            dir: dir.to_owned(),
+            lock: Some(lock),
+            is_read_only: false,
+            copies_on_write,
+            segments: Arc::default(),
+        })
     }
 
     /// Opens `dir` for reading. Others may read it at the same time.
@@ -66,11 +71,16 @@ impl Directory {
         if let Some(lock) = &lock {
             check_lock(lock.try_lock(LockKind::Shared), dir)?;
         }
-        let (dir, segments) = (dir.to_owned(), Arc::default());
-        Ok(Self { dir, lock, is_read_only: true, copies_on_write: false, segments })
+        Ok(Self {
+            dir: dir.to_owned(),
+            lock,
+            is_read_only: true,
+            copies_on_write: false,
+            segments: Arc::default(),
+        })
     }
 
-    /// Wraps the newly opened `file`. The evidence files are written in every round, so they always stay open.
+    /// Wraps the newly opened `file`. The high-water mark files are written in every round, so they stay open.
     fn wrap(&self, id: u64, len: u64, file: File) -> Arc<dyn SegmentFile> {
         let files = if HIGH_WATER_FILES.contains(&id) { Arc::default() } else { self.segments.clone() };
         Arc::new(DirectoryFile { id, len, file: files.add(id, file, self.path(id), self.mode()) })
@@ -93,7 +103,7 @@ impl Directory {
     }
 
     fn path(&self, id: u64) -> PathBuf {
-        self.dir.join(match HIGH_WATER_FILES.iter().position(|high_water_mark| *high_water_mark == id) {
+        self.dir.join(match HIGH_WATER_FILES.iter().position(|other| *other == id) {
             Some(slot) => format!("evidence-{slot}"),
             None => format!("{id:08}.{EXTENSION}"),
         })
@@ -155,7 +165,7 @@ impl Disk for Directory {
     }
 
     fn free_space_for_overwrites(&self) -> Option<u64> {
-        self.lock.as_ref().filter(|_| self.copies_on_write).and_then(free_space)
+        if self.copies_on_write { self.lock.as_ref().and_then(free_space) } else { None }
     }
 
     fn name(&self, id: u64) -> String {
@@ -163,15 +173,15 @@ impl Disk for Directory {
     }
 }
 
-/// Writes zeros. A file with a length but without written blocks would have to get them later, at each sync.
+/// Writes zeros. In a sparse file, every later sync would have to allocate blocks.
 fn fill(file: &mut File, bytes: u64, is_awaited: &dyn Fn() -> bool) -> io::Result<()> {
-    // Small, because the allocator keeps this memory for the thread that makes the files.
+    // Keep this small, because the allocator holds on to it for the thread that creates the files.
     let zeros = vec![0; 64 << 10];
     let mut left = bytes;
     while left > 0 {
-        let now = left.min(zeros.len() as u64);
-        file.write_all(&zeros[..now as usize])?;
-        left -= now;
+        let chunk = left.min(zeros.len() as u64);
+        file.write_all(&zeros[..chunk as usize])?;
+        left -= chunk;
         if left > 0 && (bytes - left).is_multiple_of(scaled(SLICE_BYTES)) && !is_awaited() {
             file.sync_data()?;
         }
@@ -206,7 +216,7 @@ impl SegmentFile for DirectoryFile {
     }
 
     fn stop_reading_ahead(&self) {
-        // If this fails, more blocks count as damaged than need to.
+        // If this fails, more blocks count as corrupt than necessary.
         let _ = self.file.open().and_then(|file| cache_single_pages(&file));
     }
 

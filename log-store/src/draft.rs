@@ -14,7 +14,7 @@ pub(crate) fn encode_to<W: Extend<u8>>(out: W, value: &impl Serialize) -> W {
     postcard::to_extend(value, out).expect("writing to memory does not fail for a type that serialises")
 }
 
-/// A record before it has a place.
+/// A record that has no position in a segment yet.
 pub(crate) struct Draft<B> {
     pub(crate) kind: Kind,
     pub(crate) group: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Draft<B> {
     pub(crate) count: u32,
     /// The parts of the body. If there are none, `repeated` is the body.
     pub(crate) parts: SmallVec<[B; 1]>,
-    /// What a start needs of the body. The round's outline repeats it.
+    /// The part of the body that recovery needs. The round's outline holds a second copy of it.
     pub(crate) repeated: SmallBytes,
 }
 
@@ -32,13 +32,14 @@ impl<B: AsRef<[u8]>> Draft<B> {
         Self { kind, group, first, count, parts: SmallVec::new(), repeated: body }
     }
 
-    /// A record whose body a start does not need.
+    /// A record whose body recovery does not need.
     pub(crate) fn plain(kind: Kind, group: u64, first: u64, count: u32, body: B) -> Self {
         Self { kind, group, first, count, parts: [body].into(), repeated: SmallBytes::new() }
     }
 
     pub(crate) fn body(&self) -> impl Iterator<Item = &[u8]> {
-        self.parts.iter().map(AsRef::as_ref).chain(self.parts.is_empty().then_some(&self.repeated[..]))
+        let whole_body = if self.parts.is_empty() { Some(&self.repeated[..]) } else { None };
+        self.parts.iter().map(AsRef::as_ref).chain(whole_body)
     }
 
     /// The length of the record.
@@ -46,7 +47,7 @@ impl<B: AsRef<[u8]>> Draft<B> {
         HEAD + self.body().map(<[u8]>::len).sum::<usize>()
     }
 
-    /// The most that the record takes, with its share of the round's outline.
+    /// An upper bound on the record's length, including its share of the round's outline.
     pub(crate) fn len_with_outline(&self) -> usize {
         self.len() + ITEM + self.repeated.len()
     }

@@ -2,43 +2,37 @@
 
 use std::ops::Range;
 
+use openraft_adapters::codec::decode_value;
+
 use crate::error::{Damage, ReadFailure};
-use crate::extents::{Location, Points, nearest};
+use crate::extents::{Location, Point, Points, nearest};
 use crate::record::{HEAD, Kind};
 use crate::segment::Window;
 
-/// How much is read at first. Most reads want a few entries only.
+/// The size of the first read. Most callers only want a few entries.
 const FIRST_READ: usize = 8 << 10;
 
-/// Appends the encoded entries from `next` on to `out`: to before `end` or the end of `place`, but not many
-/// more than `max_bytes`, and only to before a damaged one. Returns the index after the last one. That is at
-/// least `next + 1`.
+/// Appends the encoded entries from `next` on to `out`. Stops at `end`, at the end of `location`, soon after
+/// `max_bytes`, or before a corrupt entry, whichever comes first. Returns the index after the last entry, which
+/// is at least `next + 1`.
 ///
 /// # Errors
-/// [`ReadFailure::Lost`] if the entry `next` is damaged.
+/// [`ReadFailure::Lost`] if the entry `next` is corrupt.
 pub(crate) fn read(
     group: u64,
-    place: &Location,
+    location: &Location,
     mut next: u64,
     end: u64,
     max_bytes: usize,
     out: &mut Vec<u8>,
 ) -> Result<u64, ReadFailure> {
-    let segment = &*place.segment;
-    let missing = |at| segment.corruption_at(at, format!("entry {next} of group {group} is missing"));
-    let (point, known) = match &place.points {
-        Points::Here(points) => (points.first().copied(), place.end),
-        Points::Stored(at) => {
-            let (head, body) = segment.record(*at)?;
-            let points = postcard_points(&body).filter(|_| head.kind == Kind::Index && head.group == group);
-            let found = nearest(&points.ok_or_else(|| missing(*at))?, next, place.end);
-            found.map_or((None, 0), |(point, end)| (Some(point), end))
-        }
-    };
-    let (mut at, end) = (point.ok_or_else(|| missing(0))?.at, end.min(known));
+    let segment = &*location.segment;
+    let (point, located_end) = starting_point(group, location, next)?;
+    let end = end.min(located_end);
+    let mut at = point.at;
     let mut window = Window::new(segment, FIRST_READ);
     let start = out.len();
-    // The first record that is damaged, if the present one was searched for behind it.
+    // The first corrupt record that was skipped since the last entry was read.
     let mut damage = None;
     while next < end && out.len() - start < max_bytes {
         let Some((head, body)) = window.record(at)? else {
@@ -60,13 +54,16 @@ pub(crate) fn read(
         let holds_entries = head.group == group && matches!(head.kind, Kind::Entries | Kind::Moved);
         if holds_entries && (head.first..until).contains(&next) {
             let until = until.min(end);
-            let wanted = cut(body, next - head.first, until - next);
-            out.extend_from_slice(wanted.ok_or_else(|| {
-                segment.corruption_at(at, "a record has fewer entries than its header states")
-            })?);
-            (next, damage) = (until, None);
+            let Some(wanted) = slice_entries(body, next - head.first, until - next) else {
+                return Err(segment
+                    .corruption_at(at, "a record has fewer entries than its header states")
+                    .into());
+            };
+            out.extend_from_slice(wanted);
+            next = until;
+            damage = None;
         } else if holds_entries && damage.is_some() && head.first > next {
-            // The entries before this record were in the damaged one.
+            // The entries before this record were in the corrupt one.
             return lost(next..head.first.min(end), damage, out.len() > start);
         }
         at += (HEAD + body.len()) as u64;
@@ -74,7 +71,28 @@ pub(crate) fn read(
     if damage.is_some() { lost(next..end, damage, out.len() > start) } else { Ok(next) }
 }
 
-/// The result of a read that ends before damaged entries. Those before them are returned first.
+/// The point from which to scan for entry `index`, and the end of the entries that the scan can find.
+fn starting_point(group: u64, location: &Location, index: u64) -> Result<(Point, u64), ReadFailure> {
+    let found = match &location.points {
+        Points::Here(points) => points.first().map(|point| (*point, location.end)),
+        Points::Stored(at) => {
+            let (head, body) = location.segment.record(*at)?;
+            match decode_value::<Vec<Point>>(&body) {
+                Ok(points) if head.kind == Kind::Index && head.group == group => {
+                    nearest(&points, index, location.end)
+                }
+                _ => return Err(missing_entry(location, *at, group, index)),
+            }
+        }
+    };
+    found.ok_or_else(|| missing_entry(location, 0, group, index))
+}
+
+fn missing_entry(location: &Location, at: u64, group: u64, index: u64) -> ReadFailure {
+    location.segment.corruption_at(at, format!("entry {index} of group {group} is missing")).into()
+}
+
+/// The result of a read that has reached corrupt entries. It fails only if it has read nothing before them.
 fn lost(entries: Range<u64>, damage: Option<Damage>, has_read: bool) -> Result<u64, ReadFailure> {
     match damage {
         Some(damage) if !has_read => Err(ReadFailure::Lost { entries, damage }),
@@ -82,20 +100,18 @@ fn lost(entries: Range<u64>, damage: Option<Damage>, has_read: bool) -> Result<u
     }
 }
 
-fn postcard_points(body: &[u8]) -> Option<Vec<crate::extents::Point>> {
-    openraft_adapters::codec::decode_value(body).ok()
+/// The `take` encoded entries that follow the first `skip`.
+fn slice_entries(body: &[u8], skip: u64, take: u64) -> Option<&[u8]> {
+    let remaining = body.get(encoded_len(body, skip)?..)?;
+    remaining.get(..encoded_len(remaining, take)?)
 }
 
-/// `take` encoded entries after the first `skip`. Each begins with its length.
-fn cut(body: &[u8], skip: u64, take: u64) -> Option<&[u8]> {
-    let after = |from: &'_ [u8], count: u64| -> Option<usize> {
-        let mut at = 0;
-        for _ in 0..count {
-            let len = from.get(at..)?.first_chunk::<4>()?;
-            at += 4 + u32::from_le_bytes(*len) as usize;
-        }
-        Some(at)
-    };
-    let rest = body.get(after(body, skip)?..)?;
-    rest.get(..after(rest, take)?)
+/// How many bytes the first `count` encoded entries take. Each begins with its length.
+fn encoded_len(entries: &[u8], count: u64) -> Option<usize> {
+    let mut offset = 0;
+    for _ in 0..count {
+        let len = entries.get(offset..)?.first_chunk::<4>()?;
+        offset += 4 + u32::from_le_bytes(*len) as usize;
+    }
+    Some(offset)
 }

@@ -1,4 +1,4 @@
-//! Why a log could not be opened, read or written, and the place of damage (corruption).
+//! Why a log could not be opened, read or written, and where it is corrupt.
 
 use std::io;
 use std::ops::Range;
@@ -9,14 +9,14 @@ use openraft_adapters::codec::CodecError;
 
 use crate::system::{is_full, is_shortage};
 
-/// Data that is missing from a file, or damaged.
+/// Data in a file that is missing or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file} is corrupt at byte {at}: {what}")]
 #[doc(alias("corrupt", "corruption"))]
 pub struct Damage {
     /// The file.
     pub file: String,
-    /// The byte in the file.
+    /// The byte offset in the file.
     pub at: u64,
     /// What is wrong there.
     pub what: String,
@@ -33,13 +33,13 @@ pub enum OpenError {
         /// The directory.
         dir: PathBuf,
     },
-    /// There is no log, and the options do not allow to create one.
+    /// There is no log, and the options do not allow creating one.
     #[error("{} contains no log: it was never created, or has been lost", dir.display())]
     Missing {
         /// The directory.
         dir: PathBuf,
     },
-    /// A call of the operating system failed.
+    /// A system call failed.
     #[error("the log cannot be opened: {action}: {source}")]
     Io {
         /// What failed, with the file.
@@ -47,23 +47,23 @@ pub enum OpenError {
         /// The error of the operating system.
         source: std::io::Error,
     },
-    /// The log does not hold what was written to it, and more than an unfinished write is missing.
+    /// The log is corrupt, beyond what an interrupted write can explain.
     #[error("{0}. Remove this node from the cluster, move its directory aside, and add the node again")]
     #[doc(alias("corrupt", "corruption"))]
     Damaged(#[from] Damage),
-    /// Entries are whole, but this version does not understand them.
+    /// Some entries are intact, but this version cannot decode them.
     #[error("{file} holds entries of group {group} at byte {at} that cannot be decoded: {source}")]
     Undecodable {
         /// The file.
         file: String,
-        /// The byte in the file.
+        /// The byte offset in the file.
         at: u64,
         /// The group.
         group: u64,
-        /// What the decoder says.
+        /// The decoder's error.
         source: CodecError,
     },
-    /// The log has lost writes, so its evidence must stay.
+    /// The log has lost writes, so its high-water mark files must not be removed.
     #[error(
         "the log in {} has lost writes, which an earlier release might not detect: remove this node from the \
          cluster, move its directory aside, and add the node again",
@@ -95,13 +95,13 @@ impl OpenError {
     }
 }
 
-/// Why the writer cannot go on.
+/// Why the writer cannot continue.
 #[derive(Debug, thiserror::Error)]
 #[error("{action}: {source}")]
 pub(crate) struct Halt {
     action: String,
     source: io::Error,
-    /// Room or a descriptor was short, and the same step may be tried again.
+    /// The step ran out of disk space or file descriptors, and may be retried.
     pub(crate) is_shortage: bool,
 }
 
@@ -111,8 +111,8 @@ impl Halt {
         Self { action: action.into(), is_shortage: is_shortage(&source), source }
     }
 
-    /// A sync has failed. It is never tried again, whatever the cause: the system may have dropped the
-    /// writes, and would report success the next time.
+    /// A sync has failed. It is never retried, whatever the cause: the OS may have dropped the writes, and would
+    /// report success the next time.
     pub(crate) fn of_sync(file: &str, source: io::Error) -> Self {
         Self { action: format!("writing to {file}"), source, is_shortage: false }
     }

@@ -42,7 +42,7 @@ pub(crate) struct Extent {
     points: Points,
 }
 
-/// An extent as a record holds it, with the number of its segment.
+/// The stored form of an extent, which refers to its segment by number.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StoredExtent {
     pub(crate) segment: u64,
@@ -52,7 +52,7 @@ pub(crate) struct StoredExtent {
     points: Points,
 }
 
-/// Entries in a segment, and where to begin to look for them.
+/// Entries in a segment, and where to start scanning for them.
 pub(crate) struct Location {
     pub(crate) segment: Arc<Segment>,
     pub(crate) points: Points,
@@ -73,8 +73,8 @@ pub(crate) struct Written<'a> {
 #[derive(Default)]
 pub(crate) struct Extents {
     parts: VecDeque<Extent>,
-    /// Entries were truncated. Their records are still in the segment, so the next record needs a point of
-    /// its own.
+    /// Whether entries were just truncated. Their records are still in the segment, so the next record needs a
+    /// point of its own.
     cut: bool,
 }
 
@@ -87,6 +87,7 @@ enum AddPoint {
 }
 
 impl Extent {
+    /// Whether `written` can be added to the end of this extent.
     fn holds(&self, written: &Written<'_>) -> bool {
         Arc::ptr_eq(&self.segment, written.segment)
             && self.end == written.first
@@ -105,7 +106,8 @@ impl Extent {
 
     /// Returns how many points this added.
     fn extend(&mut self, written: &Written<'_>, point: AddPoint) -> u64 {
-        (self.end, self.bytes) = (written.end, self.bytes + written.bytes);
+        self.end = written.end;
+        self.bytes += written.bytes;
         if let Points::Here(points) = &mut self.points
             && points
                 .last()
@@ -118,23 +120,44 @@ impl Extent {
     }
 
     /// Where to look for the entry `index` of this extent.
-    pub(crate) fn place(&self, index: u64) -> Location {
-        let (mut points, mut end) = (self.points.clone(), self.end);
+    pub(crate) fn locate(&self, index: u64) -> Location {
+        let mut points = self.points.clone();
+        let mut end = self.end;
         if let Points::Here(all) = &mut points
             && let Some((point, next)) = nearest(all, index, end)
         {
-            (*all, end) = (vec![point], next);
+            *all = vec![point];
+            end = next;
         }
         Location { segment: self.segment.clone(), points, end }
     }
 
-    /// Keeps only the entries from `first` to before `end`.
+    /// Keeps only the entries in `first..end`.
     fn keep(&mut self, first: u64, end: u64) {
         let share = u128::from(self.bytes) * u128::from(end - first) / u128::from(self.end - self.first);
-        (self.first, self.end, self.bytes) = (first, end, share as u64);
+        self.first = first;
+        self.end = end;
+        self.bytes = share as u64;
         if let Points::Here(points) = &mut self.points {
             points.retain(|point| point.first < end);
         }
+    }
+
+    fn to_stored(&self) -> StoredExtent {
+        StoredExtent {
+            segment: self.segment.seed.number,
+            first: self.first,
+            end: self.end,
+            bytes: self.bytes,
+            points: self.points.clone(),
+        }
+    }
+}
+
+impl StoredExtent {
+    fn into_extent(self, segment: Arc<Segment>) -> Extent {
+        let Self { first, end, bytes, points, .. } = self;
+        Extent { segment, first, end, bytes, points }
     }
 }
 
@@ -149,8 +172,7 @@ impl Extents {
         1
     }
 
-    /// Entries of the log were written again: they were copied, or repaired. Returns how many points this
-    /// added.
+    /// Records that existing entries were rewritten, by a copy or a repair. Returns how many points this added.
     pub(crate) fn moved(&mut self, written: &Written<'_>) -> u64 {
         let from = self.parts.partition_point(|part| part.end <= written.first);
         let to = self.parts.partition_point(|part| part.first < written.end);
@@ -179,7 +201,7 @@ impl Extents {
         }
     }
 
-    /// The log ends before `since` now.
+    /// Drops the entries from `since` on.
     pub(crate) fn truncate(&mut self, since: u64) {
         while self.parts.back().is_some_and(|last| last.first >= since) {
             self.parts.pop_back();
@@ -190,7 +212,7 @@ impl Extents {
         self.cut = true;
     }
 
-    /// The log begins with `first` now.
+    /// Drops the entries before `first`.
     pub(crate) fn purge(&mut self, first: u64) {
         while self.parts.front().is_some_and(|part| part.end <= first) {
             self.parts.pop_front();
@@ -203,7 +225,7 @@ impl Extents {
     /// Where to look for the entry `index`.
     pub(crate) fn find(&self, index: u64) -> Option<Location> {
         let at = self.parts.partition_point(|part| part.end <= index);
-        Some(self.parts.get(at).filter(|part| part.first <= index)?.place(index))
+        Some(self.parts.get(at).filter(|part| part.first <= index)?.locate(index))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Extent> {
@@ -212,16 +234,19 @@ impl Extents {
 
     /// The points that are to be written to the end of their segment, with the first index of their extent.
     pub(crate) fn to_store(&self, segment: &Arc<Segment>) -> Vec<(u64, Vec<Point>)> {
-        let here = |part: &Extent| match &part.points {
-            Points::Here(points) if points.len() > POINTS_KEPT && Arc::ptr_eq(&part.segment, segment) => {
-                Some((part.first, points.clone()))
+        let mut to_store = Vec::new();
+        for part in &self.parts {
+            if let Points::Here(points) = &part.points
+                && points.len() > POINTS_KEPT
+                && Arc::ptr_eq(&part.segment, segment)
+            {
+                to_store.push((part.first, points.clone()));
             }
-            _ => None,
-        };
-        self.parts.iter().filter_map(here).collect()
+        }
+        to_store
     }
 
-    /// The points of the extent that begins with `first` are now in the record at this position.
+    /// Drops from memory the points of the extent that starts at `first`, which are stored in the record at `at`.
     pub(crate) fn stored(&mut self, first: u64, at: u64) {
         if let Some(part) = self.parts.iter_mut().find(|part| part.first == first) {
             part.points = Points::Stored(at);
@@ -229,14 +254,7 @@ impl Extents {
     }
 
     pub(crate) fn to_record(&self) -> Vec<StoredExtent> {
-        let stored = |part: &Extent| StoredExtent {
-            segment: part.segment.seed.number,
-            first: part.first,
-            end: part.end,
-            bytes: part.bytes,
-            points: part.points.clone(),
-        };
-        self.parts.iter().map(stored).collect()
+        self.parts.iter().map(Extent::to_stored).collect()
     }
 
     /// The extents of a log that ends before `next`.
@@ -246,25 +264,22 @@ impl Extents {
     pub(crate) fn from_record(
         record: Vec<StoredExtent>,
         next: u64,
-        mut segment: impl FnMut(u64) -> Arc<Segment>,
+        mut find_segment: impl FnMut(u64) -> Arc<Segment>,
     ) -> Result<Self, String> {
         let bounds = record.iter().flat_map(|stored| [stored.first, stored.end]).chain([next]);
         if !bounds.is_sorted() || record.iter().any(|stored| stored.first == stored.end) {
             return Err("a group's entry locations are out of order".to_owned());
         }
-        let part = |stored: StoredExtent| Extent {
-            segment: segment(stored.segment),
-            first: stored.first,
-            end: stored.end,
-            bytes: stored.bytes,
-            points: stored.points,
-        };
-        Ok(Self { parts: record.into_iter().map(part).collect(), cut: true })
+        let parts = record.into_iter().map(|stored| {
+            let segment = find_segment(stored.segment);
+            stored.into_extent(segment)
+        });
+        Ok(Self { parts: parts.collect(), cut: true })
     }
 }
 
-/// The last point that is not behind `index`, and the end of the entries that are found from there: the next
-/// point's first entry, or `end`.
+/// The last point at or before `index`, and the end of the entries that it leads to: the next point's first
+/// entry, or `end`.
 pub(crate) fn nearest(points: &[Point], index: u64, end: u64) -> Option<(Point, u64)> {
     let next = points.partition_point(|point| point.first <= index);
     let point = points[..next].last()?;

@@ -1,4 +1,4 @@
-//! A group of the store: its state, and where its entries lie.
+//! A group in the store: its state, and the locations of its entries.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_adapters::{LogIdOf, RaftTypeConfig, SavedVoteOf, StorageError};
 use parking_lot::Mutex;
+use serde::Serialize;
 
 use crate::batch::Batch;
 use crate::corrupt_ranges::CorruptRanges;
@@ -15,28 +16,28 @@ use crate::mark::Mark;
 use crate::record::Kind;
 use crate::state::GroupState;
 
-/// Only the writer changes a group. Readers look at `index`.
+/// Only the writer changes a group. Readers use `index`.
 pub(crate) struct Group<C: RaftTypeConfig> {
     pub(crate) id: u64,
     pub(crate) state: Mutex<GroupState<C>>,
     pub(crate) index: Mutex<Index<C>>,
-    /// The number of the last write that was submitted, as the queue counts those of all groups.
+    /// The sequence number of this group's last submitted write. The queue numbers the writes of all groups.
     pub(crate) submitted: AtomicU64,
-    /// Why nothing more is written to this log: a write was refused, and later ones may rest on it.
+    /// Why this log accepts no more writes: one was refused, and later ones may depend on it.
     refused: Mutex<Option<StorageError>>,
 }
 
-/// What readers need: it changes when a write can be read, which is after the state has changed.
+/// The readers' view of a group. It is updated after the state, once a write can be read.
 pub(crate) struct Index<C: RaftTypeConfig> {
     pub(crate) purged: Option<LogIdOf<C>>,
     /// The index after the last entry.
     pub(crate) next: u64,
     pub(crate) extents: Extents,
-    /// The entries whose stored copies are known to be damaged.
+    /// The entries whose stored copies are known to be corrupt.
     pub(crate) corrupt: CorruptRanges,
-    /// The number of truncations. If it changes during a read, the reader begins again.
+    /// The number of truncations. If it changes during a read, the reader starts over.
     pub(crate) truncations: u64,
-    /// How often entries have got another place. If it changes during a read, a failure says nothing about them.
+    /// How often entries were relocated. If it changes during a read, a failure does not prove corruption.
     pub(crate) moves: u64,
 }
 
@@ -48,11 +49,11 @@ pub(crate) enum Work<C: RaftTypeConfig> {
     Purge(LogIdOf<C>),
     /// A commit hint. It is written with the next write of another kind, or alone if none comes soon.
     Committed(LogIdOf<C>),
-    /// Entries that the log has already, but whose stored copies are damaged.
+    /// Entries that the log already has, but whose stored copies are corrupt.
     Repair(Box<dyn Batch<C>>),
     /// Replaces the mark of the whole store.
     Mark(Mark),
-    /// Frees the unused space of the whole store, by copying up to so many bytes of entries.
+    /// Frees unused space in the whole store, by copying up to this many bytes of entries.
     Shrink(u64),
     /// Removes everything, the vote included.
     Remove,
@@ -67,41 +68,54 @@ impl<C: RaftTypeConfig> Work<C> {
         }
     }
 
-    /// Whether this changes the vote, or what the node may do with it. Such a write waits for the files of the
-    /// evidence.
+    /// Whether this changes the vote, or what the node may do with it. Such a write waits until the high-water
+    /// mark files are synced.
     pub(crate) fn concerns_vote(&self) -> bool {
         matches!(self, Work::Vote(_) | Work::Mark(_) | Work::Remove)
     }
 
+    /// Whether segments may become free for recycling after this write.
+    pub(crate) fn may_free_segments(&self) -> bool {
+        matches!(self, Work::Purge(_) | Work::Truncate(_) | Work::Remove | Work::Mark(_) | Work::Shrink(_))
+    }
+
     /// The record of this write to the log of `group`, or `None` if there is nothing to write.
     pub(crate) fn draft(&self, group: u64) -> Option<Draft<&[u8]>> {
-        let small = |kind, first, body| Some(Draft::repeated(kind, group, first, 0, body));
         match self {
-            Work::Vote(vote) => small(Kind::Vote, 0, encode_to(SmallBytes::new(), vote)),
-            Work::Truncate(since) => small(Kind::Truncate, *since, SmallBytes::new()),
-            Work::Purge(upto) => small(Kind::Purge, upto.index, encode_to(SmallBytes::new(), upto)),
+            Work::Vote(vote) => Some(Draft::repeated(Kind::Vote, group, 0, 0, encode_small(vote))),
+            Work::Truncate(since) => {
+                Some(Draft::repeated(Kind::Truncate, group, *since, 0, SmallBytes::new()))
+            }
+            Work::Purge(upto) => Some(Draft::repeated(Kind::Purge, group, upto.index, 0, encode_small(upto))),
             Work::Committed(committed) => {
-                small(Kind::Committed, committed.index, encode_to(SmallBytes::new(), committed))
+                Some(Draft::repeated(Kind::Committed, group, committed.index, 0, encode_small(committed)))
             }
             Work::Mark(mark) => Some(mark.draft()),
             Work::Shrink(_) => None,
-            Work::Remove => small(Kind::Remove, 0, SmallBytes::new()),
-            Work::Append(entries) | Work::Repair(entries) => {
-                let (kind, repeated) = match self {
-                    Work::Append(_) => (Kind::Entries, encode_to(SmallBytes::new(), &&entries.runs()[..])),
-                    _ => (Kind::Moved, SmallBytes::new()),
-                };
-                entries.indexes().map(|indexes| Draft {
-                    kind,
-                    group,
-                    first: indexes.start,
-                    count: (indexes.end - indexes.start) as u32,
-                    parts: entries.encoded(),
-                    repeated,
-                })
+            Work::Remove => Some(Draft::repeated(Kind::Remove, group, 0, 0, SmallBytes::new())),
+            Work::Append(entries) => {
+                let runs = encode_small(&&entries.runs()[..]);
+                entries_draft(Kind::Entries, group, &**entries, runs)
             }
+            Work::Repair(entries) => entries_draft(Kind::Moved, group, &**entries, SmallBytes::new()),
         }
     }
+}
+
+fn encode_small(value: &impl Serialize) -> SmallBytes {
+    encode_to(SmallBytes::new(), value)
+}
+
+/// The record for `entries`, or `None` if there are none. `repeated` goes into the round's outline.
+fn entries_draft<C: RaftTypeConfig>(
+    kind: Kind,
+    group: u64,
+    entries: &dyn Batch<C>,
+    repeated: SmallBytes,
+) -> Option<Draft<&[u8]>> {
+    let indexes = entries.indexes()?;
+    let count = (indexes.end - indexes.start) as u32;
+    Some(Draft { kind, group, first: indexes.start, count, parts: entries.encoded(), repeated })
 }
 
 impl<C: RaftTypeConfig> Group<C> {
@@ -110,7 +124,8 @@ impl<C: RaftTypeConfig> Group<C> {
     }
 
     pub(crate) fn with(id: u64, state: GroupState<C>, extents: Extents) -> Arc<Self> {
-        let (purged, next) = (state.purged(), state.bounds().1);
+        let purged = state.purged();
+        let next = state.end_index();
         Arc::new(Self {
             id,
             state: Mutex::new(state),
@@ -141,15 +156,12 @@ impl<C: RaftTypeConfig> Group<C> {
         changed
     }
 
-    /// Changes the state as `work` does. Returns whether it must be written.
+    /// Applies `work` to the state. Returns whether it needs to be written.
     ///
     /// # Errors
     /// If the log cannot be changed in this way.
     pub(crate) fn change(&self, work: &Work<C>) -> Result<bool, StorageError> {
         let mut state = self.state.lock();
-        let refused = |what: String, reason: String| {
-            StorageError::message(format!("{what} in the log of group {}", self.id), reason)
-        };
         match work {
             Work::Mark(_) | Work::Shrink(_) => {}
             Work::Vote(vote) => state.save_vote(*vote),
@@ -157,20 +169,21 @@ impl<C: RaftTypeConfig> Group<C> {
             Work::Append(entries) => {
                 state
                     .append(entries.runs())
-                    .map_err(|reason| refused(format!("appending {entries:?}"), reason))?;
+                    .map_err(|reason| self.refusal(format!("appending {entries:?}"), reason))?;
             }
             Work::Truncate(since) => {
                 let truncated = state.truncate(*since);
-                return truncated.map_err(|reason| refused(format!("truncating at index {since}"), reason));
+                return truncated
+                    .map_err(|reason| self.refusal(format!("truncating at index {since}"), reason));
             }
             Work::Purge(upto) => return Ok(state.purge(*upto)),
             Work::Repair(entries) => {
                 // A purge may have overtaken the repair.
-                let first = state.bounds().0;
+                let first = state.first_index();
                 let mut kept = entries.log_ids().into_iter().filter(|id| id.index >= first);
                 if let Some(other) = kept.find(|id| state.log_id_at(id.index) != Some(*id)) {
                     let reason = format!("the log has {:?} instead of {other}", state.log_id_at(other.index));
-                    return Err(refused(format!("repairing {entries:?}"), reason));
+                    return Err(self.refusal(format!("repairing {entries:?}"), reason));
                 }
                 return Ok(entries.indexes().is_some_and(|indexes| indexes.end > first));
             }
@@ -178,16 +191,20 @@ impl<C: RaftTypeConfig> Group<C> {
         }
         Ok(true)
     }
+
+    fn refusal(&self, action: String, reason: String) -> StorageError {
+        StorageError::message(format!("{action} in the log of group {}", self.id), reason)
+    }
 }
 
 impl<C: RaftTypeConfig> Index<C> {
-    /// Shows readers entries that were appended. Returns how many points this added.
+    /// Makes appended entries visible to readers. Returns how many points this added.
     pub(crate) fn append(&mut self, written: &Written<'_>) -> u64 {
         self.next = written.end;
         self.extents.append(written)
     }
 
-    /// Shows readers entries that were written again. Returns how many points this added.
+    /// Points readers to the new location of rewritten entries. Returns how many points this added.
     pub(crate) fn moved(&mut self, written: &Written<'_>) -> u64 {
         self.corrupt.remove(written.first..written.end);
         self.moves += 1;
@@ -196,7 +213,7 @@ impl<C: RaftTypeConfig> Index<C> {
         points
     }
 
-    /// Shows readers what `work` did, once its record was written. Returns how many points this added.
+    /// Makes `work` visible to readers, once its record is written. Returns how many points this added.
     pub(crate) fn publish(&mut self, work: &Work<C>, written: &Written<'_>) -> u64 {
         match work {
             Work::Append(_) => return self.append(written),
@@ -213,7 +230,9 @@ impl<C: RaftTypeConfig> Index<C> {
                 self.corrupt.remove(0..self.purged.next_index());
             }
             Work::Remove => {
-                (self.purged, self.next, self.extents) = (None, 0, Extents::default());
+                self.purged = None;
+                self.next = 0;
+                self.extents = Extents::default();
                 self.corrupt = CorruptRanges::default();
                 self.truncations += 1;
             }

@@ -1,16 +1,16 @@
-//! The evidence of how far the log has reached: its durable high-water mark. By it, a start notices that the
-//! log has become shorter.
+//! The durable high-water mark: a record of the log's last round, which lets recovery detect that the log has
+//! become shorter. The public API and the file names call it "evidence".
 //!
 //! The end of a log does not show whether it is complete: a segment whose last rounds are lost looks like one
-//! that was never written further. So the last round is named in two places: in the
-//! [last block](crate::segment::Segment::write_last_block) of its segment, and in two small files, in
-//! turn. A start makes a lost file again.
+//! that was never written any further. So the last round is recorded in two places: in the
+//! [last block](crate::segment::Segment::write_last_block) of its segment, and alternately in two small files.
+//! A lost file is recreated at startup.
 //!
-//! - A round is named only *after* its sync. So the evidence is never ahead of a sound log, whenever the
-//!   power fails.
-//! - The sync of the next round makes the name in the segment durable. So at most the newest acknowledged
-//!   round is not named.
-//! - The files show a loss that takes that block too. They are synced before a vote is acknowledged, and
+//! - A round is recorded only *after* its sync. So the high-water mark is never ahead of an intact log, no
+//!   matter when the power fails.
+//! - The sync of the next round makes the record in the segment durable. So at most the newest acknowledged
+//!   round is unrecorded.
+//! - The files reveal a loss that includes that block. They are synced before a vote is acknowledged, and
 //!   otherwise after [`SYNCED_AFTER`].
 
 use std::io;
@@ -24,11 +24,11 @@ use crate::error::{Halt, OpenError};
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK};
 
-/// How long a name waits for the sync of its file. It is to be durable within 100 ms, and a round may be under
-/// way when this time is over.
+/// How long a write to one of the files may stay unsynced. It should be durable within 100 ms, and a round may
+/// be in progress when this time expires.
 const SYNCED_AFTER: Duration = Duration::from_millis(80);
 
-/// The last round of a log. The default is that of a log without any.
+/// How far a log reaches: its last round. The default is for a log without any rounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Reach {
     /// The number of the segment.
@@ -47,7 +47,7 @@ impl Reach {
         Self::open(Seed::default(), record)
     }
 
-    /// The record for the segment that has `seed`. In another use of its file, it does not count.
+    /// The record for the segment that has `seed`. It becomes invalid when the file is recycled.
     pub(crate) fn seal(self, seed: Seed) -> [u8; HEAD] {
         let head =
             Head { len: 0, kind: Kind::HighWaterMark, count: self.round, first: 0, group: self.segment };
@@ -65,7 +65,7 @@ struct Slot {
     id: u64,
     /// `None` if it is missing, has the wrong length, or cannot be read.
     file: Option<Arc<dyn SegmentFile>>,
-    /// What it says, unless it is damaged.
+    /// The round that it records, unless it is corrupt.
     reach: Option<Reach>,
     /// Whether it was written since its last sync.
     is_unsynced: bool,
@@ -73,16 +73,16 @@ struct Slot {
 
 impl Slot {
     fn read(disk: &dyn Disk, id: u64) -> Result<Self, OpenError> {
-        let failed = |e| OpenError::io(format!("reading {}", disk.name(id)), e);
         let file = match disk.open(id) {
+            Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(Self { id, file: None, reach: None, is_unsynced: false });
             }
-            opened => opened.map_err(failed)?,
+            Err(error) => return Err(read_failed(disk, id, error)),
         };
         let mut record = [0; HEAD];
         let is_readable = file.len() >= HEAD as u64
-            && sectors::read_around(&*file, &mut record, 0).map_err(failed)?.is_empty();
+            && sectors::read_around(&*file, &mut record, 0).map_err(|e| read_failed(disk, id, e))?.is_empty();
         let reach = Reach::decode(&record);
         if reach.is_none() {
             tracing::warn!(file = disk.name(id), "one of the log's two high-water mark files is corrupt");
@@ -92,10 +92,18 @@ impl Slot {
     }
 }
 
+fn read_failed(disk: &dyn Disk, id: u64, error: io::Error) -> OpenError {
+    OpenError::io(format!("reading {}", disk.name(id)), error)
+}
+
+fn write_failed(disk: &dyn Disk, id: u64, error: io::Error) -> Halt {
+    Halt::of(format!("writing to {}", disk.name(id)), error)
+}
+
 pub(crate) struct HighWaterMark {
     disk: Arc<dyn Disk>,
     slots: [Slot; 2],
-    /// The age of the oldest name that is not synced yet.
+    /// The age of the oldest write that is not synced yet.
     unsynced: Option<Stopwatch>,
 }
 
@@ -106,27 +114,27 @@ impl HighWaterMark {
         Ok(Self { disk, slots, unsynced: None })
     }
 
-    /// The last round that is known to have been synced. `None` if both files are missing or damaged.
+    /// The last round that is known to have been synced. `None` if both files are missing or corrupt.
     pub(crate) fn reach(&self) -> Option<Reach> {
         self.slots[0].reach.max(self.slots[1].reach)
     }
 
-    /// Whether both files are sound, and one of them names `reach`.
+    /// Whether both files are intact, and the newer one records `reach`.
     pub(crate) fn is_at(&self, reach: Reach) -> bool {
         self.reach() == Some(reach)
             && self.slots.iter().all(|slot| slot.file.is_some() && slot.reach.is_some())
     }
 
-    /// Names `reach`, which must be durable, in the file that is further behind. The name is durable after
+    /// Records `reach`, which must be durable, in the file that is further behind. The record is durable after
     /// [`sync`](Self::sync).
     pub(crate) fn advance(&mut self, reach: Reach) -> Result<(), Halt> {
         self.write(self.behind(), reach)
     }
 
-    /// Names `reach`, which must be durable, in both files, and syncs them.
+    /// Records `reach`, which must be durable, in both files, and syncs them.
     pub(crate) fn settle(&mut self, reach: Reach) -> Result<(), Halt> {
-        // The file that says more may have to be replaced, and until the other one is durable it is the only
-        // evidence.
+        // The newer file goes last. It may have to be recreated, and until the other one is durable it holds the
+        // only copy of the high-water mark.
         let behind = self.behind();
         for slot in [behind, 1 - behind] {
             self.write(slot, reach)?;
@@ -144,39 +152,43 @@ impl HighWaterMark {
         self.unsynced.is_none()
     }
 
+    /// The slot with the older record, or the first one if they are equal.
     fn behind(&self) -> usize {
-        usize::from(self.slots[1].reach < self.slots[0].reach)
+        if self.slots[1].reach < self.slots[0].reach { 1 } else { 0 }
     }
 
     fn write(&mut self, slot: usize, reach: Reach) -> Result<(), Halt> {
-        let (disk, slot) = (&*self.disk, &mut self.slots[slot]);
-        let failed = |e| Halt::of(format!("writing to {}", disk.name(slot.id)), e);
+        let disk = &*self.disk;
+        let slot = &mut self.slots[slot];
         let file = match &slot.file {
             Some(file) => file.clone(),
-            None => {
-                remove(disk, slot.id).and_then(|()| disk.create(slot.id, BLOCK as u64)).map_err(failed)?
-            }
+            None => remove(disk, slot.id)
+                .and_then(|()| disk.create(slot.id, BLOCK as u64))
+                .map_err(|e| write_failed(disk, slot.id, e))?,
         };
         slot.file = Some(file.clone());
         // A whole block, so that the system need not read it first.
         let mut block = [0; BLOCK];
         block[..HEAD].copy_from_slice(&reach.encode());
-        file.write(&block, 0).map_err(failed)?;
-        (slot.reach, slot.is_unsynced) = (Some(reach), true);
+        file.write(&block, 0).map_err(|e| write_failed(disk, slot.id, e))?;
+        slot.reach = Some(reach);
+        slot.is_unsynced = true;
         self.unsynced.get_or_insert_with(Stopwatch::start);
         Ok(())
     }
 
-    /// Makes the names durable, the newest first. A name lies in one sector, so a power failure leaves each file
-    /// with its old one or its new one.
+    /// Syncs both files, the newer one first. A record fits in one sector, so a power failure leaves each file
+    /// with either its old record or its new one.
     pub(crate) fn sync(&mut self) -> Result<(), Halt> {
         self.unsynced = None;
         let behind = self.behind();
-        for slot in [1 - behind, behind] {
-            if let Slot { id, file: Some(file), is_unsynced: is_unsynced @ true, .. } = &mut self.slots[slot]
+        for index in [1 - behind, behind] {
+            let slot = &mut self.slots[index];
+            if slot.is_unsynced
+                && let Some(file) = &slot.file
             {
-                *is_unsynced = false;
-                file.sync().map_err(|e| Halt::of_sync(&self.disk.name(*id), e))?;
+                slot.is_unsynced = false;
+                file.sync().map_err(|e| Halt::of_sync(&self.disk.name(slot.id), e))?;
             }
         }
         Ok(())

@@ -23,9 +23,8 @@ use crate::system::{blocking, retry_for_descriptor};
 /// The durable log of one group, returned by [`LogStore::log`](crate::LogStore::log). The store stays open as
 /// long as this value exists.
 ///
-/// A truncation of purged entries, and an append that would leave a gap, are refused. This ends all writing
-/// to this log until the store is opened again, or the log is removed. The logs of other groups are not
-/// affected.
+/// A truncation of purged entries, or an append that would leave a gap, is refused. After that, this log accepts
+/// no more writes until the store is reopened or the log is removed. Other groups are not affected.
 #[doc(alias("WAL", "write-ahead log"))]
 pub struct GroupLog<C: RaftTypeConfig> {
     handle: Arc<OpenStore<IdsOf<C>>>,
@@ -51,7 +50,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
             return;
         }
         if let Work::Mark(Mark::RolledBack) = work {
-            // The other groups must not wait for the disk to learn of it.
+            // The other groups must learn of this without waiting for the disk.
             self.handle.shared.publish_mark(Mark::RolledBack);
         }
         self.handle.shared.queue.submit(Submission { group: self.group.clone(), work, flushed });
@@ -81,7 +80,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
 
     fn save_vote(&self, mut vote: SavedVoteOf<C>, flushed: IoFlushed) {
         if vote.is_set_back() {
-            // The mark belongs to the store: it holds for all groups, and a recovery takes it from all.
+            // The mark belongs to the store: it applies to all groups, and a disaster recovery clears it for all.
             self.submit(Work::Mark(Mark::RolledBack), None);
             vote = vote.vote.into();
         }
@@ -143,28 +142,32 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
         self.handle.shared.queue.wait_until_visible(&self.group).await?;
         // The semaphore is never closed.
         let _permit = self.handle.shared.reads.acquire().await;
-        // The thread must not wait for a file descriptor after this future is gone, or it would block the runtime's shutdown.
+        // The thread must not wait for a file descriptor after this future is dropped, or it would block the
+        // runtime's shutdown.
         let alive = Arc::new(());
-        let (group, caller) = (self.group.clone(), Arc::downgrade(&alive));
+        let group = self.group.clone();
+        let caller = Arc::downgrade(&alive);
         blocking(move || read::<C>(&group, indexes, max_bytes, || caller.strong_count() > 0)).await?
     }
 }
 
-/// The most bytes that are decoded at once.
+/// The maximum number of bytes that are decoded in one piece.
 const DECODED_BYTES: u64 = 1 << 20;
 
-/// If the process has no file descriptor left, this waits for one for as long as the result `is_wanted`.
+/// If the process is out of file descriptors, this waits for one as long as the result `is_wanted`.
 pub(crate) fn read<C: RaftTypeConfig>(
     group: &Group<IdsOf<C>>,
     indexes: Range<u64>,
     max_bytes: u64,
     is_wanted: impl Fn() -> bool,
 ) -> Result<EntryRange<C>, ReadError> {
-    let (mut run, mut next, mut weight, mut truncations) = (EntryRange::<C>::empty(), indexes.start, 0, None);
+    let mut run = EntryRange::<C>::empty();
+    let mut next = indexes.start;
+    let mut weight = 0;
+    let mut truncations = None;
     while next < indexes.end && weight <= max_bytes {
         let wanted = next..indexes.end;
-        let action = || reading(group.id, &wanted);
-        let (place, moves) = {
+        let (location, moves) = {
             let index = group.index.lock();
             if truncations.replace(index.truncations).is_some_and(|before| before != index.truncations) {
                 // What was read so far may have been replaced.
@@ -176,18 +179,20 @@ pub(crate) fn read<C: RaftTypeConfig>(
             }
             if indexes.end > index.next {
                 let reason = format!("the log only contains entries {first}..{}", index.next);
-                return Err(StorageError::message(action(), reason).into());
+                return Err(StorageError::message(reading(group.id, &wanted), reason).into());
             }
-            let place = index.extents.find(next);
-            (place.ok_or_else(|| StorageError::message(action(), "they are missing"))?, index.moves)
+            let Some(location) = index.extents.find(next) else {
+                return Err(StorageError::message(reading(group.id, &wanted), "they are missing").into());
+            };
+            (location, index.moves)
         };
-        let entries = match read_at(group.id, &place, next..indexes.end, max_bytes - weight, &is_wanted) {
+        let entries = match read_at(group.id, &location, next..indexes.end, max_bytes - weight, &is_wanted) {
             Ok(entries) => entries,
-            Err((lost, error)) => {
+            Err(FailedRead { corrupt, error }) => {
                 let mut index = group.index.lock();
-                let is_there = moves == index.moves && next >= index.purged.next_index();
-                if truncations == Some(index.truncations) && is_there {
-                    index.corrupt.add(lost);
+                let is_in_place = moves == index.moves && next >= index.purged.next_index();
+                if truncations == Some(index.truncations) && is_in_place {
+                    index.corrupt.add(corrupt);
                     return Err(error.into());
                 }
                 // The entries were replaced, repaired or purged meanwhile.
@@ -205,41 +210,52 @@ fn reading(group: u64, indexes: &Range<u64>) -> String {
     format!("reading entries {}..{} of group {group}", indexes.start, indexes.end)
 }
 
-/// Reads the entry `indexes.start` and those after it that are found from `place` on.
-///
-/// # Errors
-/// With the entries that are damaged, if any are.
+struct FailedRead {
+    /// The entries that turned out to be corrupt. Empty if the read failed for another reason.
+    corrupt: Range<u64>,
+    error: StorageError,
+}
+
+impl From<StorageError> for FailedRead {
+    fn from(error: StorageError) -> Self {
+        Self { corrupt: 0..0, error }
+    }
+}
+
+/// Reads the entry `indexes.start`, and those after it that `location` leads to.
 fn read_at<C: RaftTypeConfig>(
     group: u64,
-    place: &Location,
+    location: &Location,
     indexes: Range<u64>,
     max_bytes: u64,
     is_wanted: &dyn Fn() -> bool,
-) -> Result<EntryRange<C>, (Range<u64>, StorageError)> {
-    let action = || reading(group, &indexes);
-    let (mut bytes, wanted) = (Vec::new(), max_bytes.clamp(1, DECODED_BYTES) as usize);
-    let attempt = || {
-        bytes.clear();
-        entries::read(group, place, indexes.start, indexes.end, wanted, &mut bytes)
-    };
-    let read = retry_for_descriptor(attempt, |failure| match failure {
-        ReadFailure::Io { source, .. } => Some(source).filter(|_| is_wanted()),
-        _ => None,
-    });
+) -> Result<EntryRange<C>, FailedRead> {
+    let mut bytes = Vec::new();
+    let max_bytes = max_bytes.clamp(1, DECODED_BYTES) as usize;
+    let read = retry_for_descriptor(
+        || {
+            bytes.clear();
+            entries::read(group, location, indexes.start, indexes.end, max_bytes, &mut bytes)
+        },
+        |failure| match failure {
+            ReadFailure::Io { source, .. } if is_wanted() => Some(source),
+            _ => None,
+        },
+    );
     let end = read.map_err(|failure| {
-        let lost = match &failure {
+        let corrupt = match &failure {
             ReadFailure::Lost { entries, .. } => entries.clone(),
-            ReadFailure::Corrupt(_) => indexes.start..place.end.min(indexes.end),
+            ReadFailure::Corrupt(_) => indexes.start..location.end.min(indexes.end),
             ReadFailure::Io { .. } => 0..0,
         };
-        (lost, StorageError::new(action(), &failure))
+        FailedRead { corrupt, error: StorageError::new(reading(group, &indexes), &failure) }
     })?;
-    let undecodable = |error| (0..0, error);
     let batch = EntryBatch::<C>::decode(bytes.into());
-    let batch = batch.map_err(|e| undecodable(StorageError::new(action(), &e)))?;
+    let batch = batch.map_err(|e| StorageError::new(reading(group, &indexes), &e))?;
     let entries = EntryRange::from_batch(batch);
-    if (entries.first_index(), entries.end_index()) != (Some(indexes.start), Some(end)) {
-        return Err(undecodable(StorageError::message(action(), format!("found {entries:?} instead"))));
+    if entries.first_index() != Some(indexes.start) || entries.end_index() != Some(end) {
+        let reason = format!("found {entries:?} instead");
+        return Err(StorageError::message(reading(group, &indexes), reason).into());
     }
     Ok(entries)
 }

@@ -1,24 +1,28 @@
-//! `Mark`: what a store remembers of writes that it has lost. Such a store is set back (rolled back).
+//! `Mark`: how a store remembers that it has lost writes.
 
 use crate::draft::{Draft, SmallBytes};
 use crate::record::{Head, Kind};
 
-/// What a store has lost. A mark holds for all groups. Every later segment begins with it, until a recovery
-/// takes it away.
+/// What a store has lost. A mark applies to all groups. Every later segment begins with it, until a disaster
+/// recovery clears it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mark {
     #[default]
     None,
-    /// A round is damaged beyond its outline. It may have held votes, and may have been acknowledged.
+    /// A round and its outline are both corrupt. It may have held votes, and may have been acknowledged.
     LostVotes,
-    /// Writes are lost that were acknowledged, or nothing shows any more that none is.
+    /// Acknowledged writes are lost, or there is no way left to prove that they are not.
     RolledBack,
 }
 
 impl Mark {
-    /// Its record. Release 0.2.0 ignores `first`, so it takes both marks for lost votes.
+    /// The record for this mark. Release 0.2.0 ignores `first`, so it reads both marks as lost votes.
     pub(crate) fn draft<'a>(self) -> Draft<&'a [u8]> {
-        let (first, count) = (u64::from(self == Self::RolledBack), u32::from(self != Self::None));
+        let (count, first) = match self {
+            Self::None => (0, 0),
+            Self::LostVotes => (1, 0),
+            Self::RolledBack => (1, 1),
+        };
         Draft::repeated(Kind::Mark, 0, first, count, SmallBytes::new())
     }
 

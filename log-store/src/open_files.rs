@@ -1,4 +1,5 @@
-//! Keeps only the recently used segment files open, so that a log of any length needs a fixed number of descriptors.
+//! Keeps only the recently used segment files open, so that a log of any length needs a fixed number of
+//! descriptors.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,7 +9,8 @@ use std::sync::Arc;
 use openraft_adapters::system::fs::{File, Open, lacks_descriptor};
 use parking_lot::Mutex;
 
-/// How many files stay open. A file that is being read or written is never closed, so reads can briefly add to this.
+/// How many files stay open. A file that is being read or written is never closed, so reads can briefly add
+/// to this.
 const OPEN_MAX: usize = 12;
 
 #[derive(Default)]
@@ -18,7 +20,8 @@ pub(crate) struct OpenFiles(Mutex<State>);
 struct State {
     /// By file number, least recently used first.
     files: VecDeque<(u64, Arc<File>)>,
-    /// The file that the writer uses. A sync must go through the descriptor that took the writes, or it could miss their error.
+    /// The file that the writer uses. A sync must go through the descriptor that took the writes, or it could
+    /// miss their error.
     pinned: Option<Arc<File>>,
 }
 
@@ -58,7 +61,9 @@ impl Drop for LazyFile {
     fn drop(&mut self) {
         let mut state = self.files.0.lock();
         let closed = state.touch(self.id).and_then(|_| state.files.pop_back());
-        let unpinned = closed.as_ref().and_then(|(_, file)| state.pinned.take_if(|it| Arc::ptr_eq(it, file)));
+        let unpinned =
+            closed.as_ref().and_then(|(_, file)| state.pinned.take_if(|pinned| Arc::ptr_eq(pinned, file)));
+        // Closing can block, so it happens outside the lock.
         drop(state);
         drop((closed, unpinned));
     }
@@ -74,7 +79,8 @@ impl OpenFiles {
     /// Adds a file that was just opened, unless another thread was faster.
     fn insert(&self, id: u64, file: File) -> Arc<File> {
         self.close_idle(OPEN_MAX - 1);
-        let (file, mut state) = (Arc::new(file), self.0.lock());
+        let file = Arc::new(file);
+        let mut state = self.0.lock();
         state.touch(id).unwrap_or_else(|| {
             state.files.push_back((id, file.clone()));
             file.clone()
@@ -91,7 +97,8 @@ impl OpenFiles {
 
     /// Closes the least recently used idle files until at most `keep` are open. Returns whether it closed any.
     fn close_idle(&self, keep: usize) -> bool {
-        let (mut state, mut closed) = (self.0.lock(), Vec::new());
+        let mut state = self.0.lock();
+        let mut closed = Vec::new();
         while state.files.len() > keep
             && let Some(at) = state.files.iter().position(|(_, file)| Arc::strong_count(file) == 1)
         {

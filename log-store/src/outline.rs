@@ -1,8 +1,8 @@
-//! Outlines: the last record of each round repeats all that a start needs of the others.
+//! Outlines: the last record of each round duplicates everything that recovery needs from the others.
 //!
-//! So if a record of the newest segment is damaged (corrupt), the start still knows every vote, every truncation, and
-//! the log ids and memberships of all entries. Only the proposals in the damaged record are lost, and other
-//! nodes have them.
+//! So if a record in the newest segment is corrupt, recovery still knows every vote, every truncation, and the
+//! log ids and memberships of all entries. Only the proposals in the corrupt record are lost, and other nodes
+//! have them.
 
 use openraft_adapters::codec::decode_value;
 use openraft_adapters::engine::RaftEntry;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::draft::{Draft, SmallBytes, encode_to};
 use crate::record::{HEAD, Head, Kind};
 
-/// A record of the round.
+/// The summary of one record of the round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Item<B = Vec<u8>> {
     kind: u32,
@@ -24,7 +24,7 @@ pub(crate) struct Item<B = Vec<u8>> {
     pub(crate) body: B,
 }
 
-/// Entries of one leader, or one with a membership.
+/// Consecutive entries of one leader, or a single membership entry.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct Run<C: RaftTypeConfig> {
@@ -52,10 +52,10 @@ impl<C: RaftTypeConfig> RaftEntry<C::NodeId, C::Node> for Run<C> {
     }
 }
 
-/// The most bytes that an item takes besides its body.
+/// The maximum size of an item without its body.
 pub(crate) const ITEM: usize = 40;
 
-/// The outline of the round that is being put together.
+/// The outline of the round that is being assembled.
 #[derive(Default)]
 pub(crate) struct Outline {
     count: u32,

@@ -1,4 +1,4 @@
-//! The writes that wait for the writer.
+//! The queue of writes that are waiting for the writer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,11 +11,12 @@ use tokio::sync::oneshot;
 
 use crate::group::{Group, Work};
 
-/// The most bytes in one round, unless a single write is larger. It limits how long the first write waits for
-/// the last.
+/// The maximum size of a round, unless a single write is larger. It limits how long the first write has to wait
+/// for the last.
 const ROUND_BYTES: u64 = 4 << 20;
-/// How long a commit hint waits for a write to share a round with. After that it gets a round of its own, because a
-/// replica can only detect that a rolled-back majority has lost an entry if it knows that the entry was committed.
+/// How long a commit hint waits for a write to share a round with. After that it gets a round of its own,
+/// because a replica can only detect that a rolled-back majority has lost an entry if it knows that the entry
+/// was committed.
 const HINT_DELAY: Duration = Duration::from_millis(80);
 
 pub(crate) struct Submission<C: RaftTypeConfig> {
@@ -26,7 +27,7 @@ pub(crate) struct Submission<C: RaftTypeConfig> {
 
 struct QueueState<C: RaftTypeConfig> {
     items: Vec<Submission<C>>,
-    /// How many writes were queued, not counting committed log ids, and how many of them readers see.
+    /// How many writes were queued, not counting commit hints, and how many of those are visible to readers.
     queued: u64,
     visible: u64,
     /// Waiting readers, each with the number of writes that it must see.
@@ -37,6 +38,14 @@ struct QueueState<C: RaftTypeConfig> {
     sleeps_indefinitely: bool,
     failed: Option<StorageError>,
     closed: bool,
+}
+
+impl<C: RaftTypeConfig> QueueState<C> {
+    /// Returns whether the writer should keep sleeping, and records that for [`Queue::submit`].
+    fn keep_sleeping(&mut self) -> bool {
+        self.sleeps = self.visible == self.queued && !self.closed;
+        self.sleeps
+    }
 }
 
 pub(crate) struct Queue<C: RaftTypeConfig> {
@@ -98,8 +107,9 @@ impl<C: RaftTypeConfig> Queue<C> {
     /// Takes the writes of the next round. Waits while there are none. Returns `None` once the queue is
     /// closed and empty.
     ///
-    /// If the writer has other work that is `due_in` some time, it gets an empty list when that time is over,
-    /// and before the end. Commit hints are returned without a write only after that, once they have waited for one.
+    /// If the writer has other work that is `due_in` some time, it gets an empty list when that time expires, or
+    /// when the queue closes. Commit hints are returned on their own only once no such work is due, and they
+    /// have waited in vain for a write to accompany.
     pub(crate) fn take(&self, due_in: Option<Duration>) -> Option<Vec<Submission<C>>> {
         if due_in == Some(Duration::ZERO) {
             return Some(Vec::new());
@@ -109,11 +119,7 @@ impl<C: RaftTypeConfig> Queue<C> {
             state.sleeps_indefinitely = true;
             self.work.wait(&mut state);
         }
-        let is_idle = |state: &mut QueueState<C>| {
-            state.sleeps = state.visible == state.queued && !state.closed;
-            state.sleeps
-        };
-        self.work.wait_while_for(&mut state, is_idle, due_in.unwrap_or(HINT_DELAY));
+        self.work.wait_while_for(&mut state, QueueState::keep_sleeping, due_in.unwrap_or(HINT_DELAY));
         state.sleeps = false;
         if state.items.is_empty() || (due_in.is_some() && state.visible == state.queued) {
             return due_in.map(|_| Vec::new());
@@ -124,19 +130,16 @@ impl<C: RaftTypeConfig> Queue<C> {
             bytes <= ROUND_BYTES
         });
         // A round includes the first write that is not a hint, however large it is.
-        let first = state
-            .items
-            .iter()
-            .position(|item| !matches!(item.work, Work::Committed(_)))
-            .map_or(0, |at| at + 1);
-        let count = fits.count().max(first);
+        let first_write = state.items.iter().position(|item| !matches!(item.work, Work::Committed(_)));
+        let min_count = first_write.map_or(0, |position| position + 1);
+        let count = fits.count().max(min_count);
         if count == state.items.len() {
             return Some(std::mem::take(&mut state.items));
         }
         Some(state.items.drain(..count).collect())
     }
 
-    /// Readers see `count` more writes.
+    /// Records that `count` more writes are visible, and wakes the readers that were waiting for them.
     pub(crate) fn publish(&self, count: u64) {
         let mut state = self.lock();
         state.visible += count;
@@ -166,11 +169,12 @@ impl<C: RaftTypeConfig> Queue<C> {
             state.waiting.push((wanted, tx));
             rx
         };
-        let closed = || StorageError::message("reading the log", "the store was closed");
-        rx.await.map_err(|_| self.failure().unwrap_or_else(closed))
+        rx.await.map_err(|_| {
+            self.failure().unwrap_or_else(|| StorageError::message("reading the log", "the store was closed"))
+        })
     }
 
-    /// Waits for `pause`. Returns `false` at once if the queue is closed.
+    /// Waits for `pause`. Returns `false` immediately if the queue is closed.
     pub(crate) fn pause(&self, pause: Duration) -> bool {
         let mut state = self.lock();
         self.work.wait_while_for(&mut state, |state| !state.closed, pause);
@@ -181,7 +185,7 @@ impl<C: RaftTypeConfig> Queue<C> {
         self.lock().failed.clone()
     }
 
-    /// All writes that wait, and all later ones, fail with `cause`. Returns those that wait.
+    /// Makes all later writes fail with `cause`. Returns the queued ones, which the caller must fail.
     pub(crate) fn fail(&self, cause: &StorageError) -> Vec<Submission<C>> {
         let mut state = self.lock();
         state.failed.get_or_insert_with(|| cause.clone());

@@ -1,5 +1,5 @@
-//! What the writer needs before a round: room, evidence (a high-water mark) that names the last round, and a
-//! segment. If room or descriptors are short, it waits.
+//! What the writer needs before a round: free space, an up-to-date high-water mark, and a segment. If it is out
+//! of disk space or file descriptors, it waits.
 //!
 //! Waiting is safe as long as no sync has failed: nothing is lost, and nothing is acknowledged meanwhile.
 
@@ -11,8 +11,8 @@ use crate::error::Halt;
 use crate::system::SHORTAGE_PAUSE;
 use crate::writer::Writer;
 
-/// What a file system that copies on write must have free besides the round: for the evidence, and for its
-/// own records.
+/// The free space that a copy-on-write file system needs in addition to the round, for the high-water mark and
+/// for its own metadata.
 const HEADROOM_BYTES: u64 = 1 << 20;
 
 impl<C: RaftTypeConfig> Writer<C> {
@@ -22,7 +22,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         self.retry_on_shortage(Self::catch_up)?;
         if !self.journal.active.as_ref().is_some_and(|active| active.has_space_for(len)) {
             self.next_segment(len, None)?;
-            // A new file may have taken the room.
+            // A new file may have used up the free space.
             self.retry_on_shortage(|writer| writer.check_free_space(len))?;
         }
         Ok(())
@@ -35,9 +35,9 @@ impl<C: RaftTypeConfig> Writer<C> {
             && self.check_free_space(len).is_ok()
     }
 
-    /// Ends a start: stores the mark that it has found, or brings the evidence up to the end of the log. If
-    /// something is short, the first round does this instead, so that the store opens on a full disk. From
-    /// now on, the writer waits.
+    /// The last step of opening the store. Persists any mark that recovery has set, or else brings the high-water
+    /// mark up to the end of the log. On a shortage this is left to the first round, so that the store can open
+    /// on a full disk. After this call, the writer waits out shortages.
     pub(crate) fn finish_recovery(&mut self) -> Result<(), Halt> {
         self.journal.release();
         let stored = if self.journal.has_new_mark { self.begin_segment() } else { self.catch_up() };
@@ -65,10 +65,10 @@ impl<C: RaftTypeConfig> Writer<C> {
         self.sync(true)
     }
 
-    /// Lets the evidence name the last round, which a start may have found before it was named. Others rely
-    /// on this round from now on.
+    /// Advances the high-water mark to the last round, which recovery may have found unrecorded. Other nodes are
+    /// about to rely on that round.
     fn catch_up(&mut self) -> Result<(), Halt> {
-        // Until a new mark is durable, the evidence is what shows the loss to the next start.
+        // Until a new mark is durable, only the old high-water mark can reveal the loss after another restart.
         if self.journal.has_new_mark || self.journal.high_water_mark.is_at(self.journal.reach) {
             return Ok(());
         }
@@ -76,8 +76,8 @@ impl<C: RaftTypeConfig> Writer<C> {
         self.journal.high_water_mark.settle(self.journal.reach)
     }
 
-    /// A file system that copies on write may find out only in the sync that it has no room. That would end
-    /// the store.
+    /// Fails if the disk is too full for `len` bytes. A copy-on-write file system may not notice that until the
+    /// sync, and a failed sync stops the store for good.
     pub(crate) fn check_free_space(&self, len: usize) -> Result<(), Halt> {
         let needed = len as u64 + HEADROOM_BYTES;
         match self.journal.disk.free_space_for_overwrites() {
@@ -90,8 +90,8 @@ impl<C: RaftTypeConfig> Writer<C> {
         }
     }
 
-    /// Waits before the next attempt, and returns whether the store is still open. The evidence does not wait
-    /// so long, unless its own sync may lack room.
+    /// Waits before the next attempt, and returns whether the store is still open. The high-water mark cannot
+    /// wait that long, so it is synced first, unless that sync might run out of space too.
     fn pause(&mut self) -> Result<bool, Halt> {
         if self.check_free_space(0).is_ok() {
             self.journal.high_water_mark.sync()?;
@@ -99,7 +99,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         Ok(self.shared.queue.pause(SHORTAGE_PAUSE))
     }
 
-    /// Repeats `attempt` while it fails for a shortage, until the store is closed.
+    /// Retries `attempt` for as long as it fails because of a shortage, or until the store is closed.
     pub(crate) fn retry_on_shortage<T>(
         &mut self,
         mut attempt: impl FnMut(&mut Self) -> Result<T, Halt>,
@@ -108,19 +108,9 @@ impl<C: RaftTypeConfig> Writer<C> {
         loop {
             match attempt(self) {
                 Err(halt) if halt.is_shortage && self.waits_on_shortage && self.pause()? => {
-                    if std::mem::replace(&mut has_waited, true) {
-                        continue;
-                    }
-                    if halt.is_full() {
-                        tracing::error!(
-                            cause = %halt,
-                            "the disk is full: log writes are paused until you free some space"
-                        );
-                    } else {
-                        tracing::error!(
-                            cause = %halt,
-                            "too many open files: log writes are paused until a file descriptor is available"
-                        );
+                    if !has_waited {
+                        has_waited = true;
+                        log_shortage(&halt);
                     }
                 }
                 result => {
@@ -133,5 +123,16 @@ impl<C: RaftTypeConfig> Writer<C> {
                 }
             }
         }
+    }
+}
+
+fn log_shortage(halt: &Halt) {
+    if halt.is_full() {
+        tracing::error!(cause = %halt, "the disk is full: log writes are paused until you free some space");
+    } else {
+        tracing::error!(
+            cause = %halt,
+            "too many open files: log writes are paused until a file descriptor is available"
+        );
     }
 }

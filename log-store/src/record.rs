@@ -24,13 +24,13 @@ pub(crate) enum Kind {
     Segment = 1,
     /// The first record of a round: `count` is its ordinal, `first` the length of the records that follow.
     Round = 2,
-    /// All that is known of a group when a segment begins. The first `count` bytes are its state, the others
-    /// say where its entries lie.
+    /// Everything that is known about a group when a segment begins. The first `count` bytes are its state, and
+    /// the remainder holds the locations of its entries.
     Group = 3,
     /// `count` encoded entries from the index `first` on.
     Entries = 4,
-    /// Entries that were copied from an old segment. They change where entries lie, and not what the log
-    /// holds.
+    /// Entries that were copied from an old segment, or repaired. This changes their location, but not the
+    /// contents of the log.
     Moved = 5,
     /// A vote.
     Vote = 6,
@@ -40,18 +40,19 @@ pub(crate) enum Kind {
     Purge = 8,
     /// A log id that is committed.
     Committed = 9,
-    /// Where entries of the group lie in this segment: the last records of a segment that is full.
+    /// The locations of the group's entries in this segment. These records end a full segment.
     Index = 10,
     /// The group's log is removed: it holds nothing, not even a vote.
     Remove = 11,
-    /// The last record of a round: all that a start needs of its other records, once more. `first` is the
-    /// round's ordinal.
+    /// The last record of a round: a second copy of everything that recovery needs from its other records.
+    /// `first` is the round's ordinal.
     Outline = 12,
-    /// A [`Mark`](crate::mark::Mark): with a `count` of 1, the store may have lost votes, and if `first` is 1
-    /// too, it was set back. Each later segment begins with this record, until one with a `count` of 0 takes
-    /// the mark away.
+    /// A [`Mark`](crate::mark::Mark). With a `count` of 1, the store may have lost votes, and if `first` is also
+    /// 1, it was rolled back. Each later segment begins with this record, until one with a `count` of 0 clears
+    /// the mark.
     Mark = 13,
-    /// Only in a file of the evidence, or in a segment's last block: the round `count` of the segment `group` was synced.
+    /// Round `count` of segment `group` was synced. Occurs only in a high-water mark file, or in a segment's last
+    /// block.
     HighWaterMark = 14,
 }
 
@@ -115,29 +116,39 @@ impl Head {
         bytes
     }
 
-    /// The length of the body that a head states, whether the record is whole or not.
+    /// The length of the body according to `head`, without verifying the checksum.
     pub(crate) fn stated_len(head: &[u8; HEAD]) -> usize {
-        u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize
+        u32_at(head, 0) as usize
     }
 
-    /// The head of the record at the position `at`, if the record is whole.
+    /// The head of the record at the position `at`, if the record is intact.
     pub(crate) fn open(seed: Seed, at: u64, record: &[u8]) -> Option<Self> {
         let (head, body) = record.split_first_chunk::<HEAD>()?;
-        let sum = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
+        let sum = u32_at(head, 4);
         if Self::stated_len(head) != body.len() || sum != checksum(seed, at, head, [body]) {
             return None;
         }
         Self::unchecked(head)
     }
 
-    /// What a head states, whether the record is whole or not. `None` if this version does not know its kind.
+    /// Decodes a head without verifying the checksum. `None` if this version does not know its kind.
     pub(crate) fn unchecked(head: &[u8; HEAD]) -> Option<Self> {
-        let word =
-            |from: usize| u32::from_le_bytes([head[from], head[from + 1], head[from + 2], head[from + 3]]);
-        let long = |from: usize| u64::from(word(from)) | u64::from(word(from + 4)) << 32;
-        let kind = Kind::from_number(word(8))?;
-        Some(Self { len: word(0), kind, count: word(12), first: long(16), group: long(24) })
+        Some(Self {
+            len: u32_at(head, 0),
+            kind: Kind::from_number(u32_at(head, 8))?,
+            count: u32_at(head, 12),
+            first: u64_at(head, 16),
+            group: u64_at(head, 24),
+        })
     }
+}
+
+fn u32_at(head: &[u8; HEAD], offset: usize) -> u32 {
+    u32::from_le_bytes([head[offset], head[offset + 1], head[offset + 2], head[offset + 3]])
+}
+
+fn u64_at(head: &[u8; HEAD], offset: usize) -> u64 {
+    u64::from(u32_at(head, offset)) | u64::from(u32_at(head, offset + 4)) << 32
 }
 
 fn checksum<'a>(seed: Seed, at: u64, head: &[u8; HEAD], body: impl IntoIterator<Item = &'a [u8]>) -> u32 {

@@ -1,5 +1,5 @@
-//! A start: finds the newest segment, reads all that it knows of the groups, and carries out its writes
-//! again. Then it compares the end of the log with the evidence (its high-water mark). It changes no file.
+//! Recovery at startup: finds the newest segment, reads the groups' states from it, and replays its writes. Then
+//! it compares the end of the log with the high-water mark. It changes no file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,14 +22,14 @@ use crate::spares::Spares;
 pub(crate) type Groups<C> = LiteMap<u64, Arc<Group<C>>>;
 pub(crate) type Tags = Box<dyn FnMut() -> io::Result<u32> + Send>;
 
-/// A log, as a start has found it.
+/// A log as recovery has found it.
 pub(crate) struct Opened<C: RaftTypeConfig> {
     pub(crate) groups: Groups<C>,
     pub(crate) journal: Journal,
     pub(crate) damage: Vec<Damage>,
 }
 
-/// Opens the log in `disk`. `tag` draws random numbers.
+/// Opens the log in `disk`. `tag` generates random numbers.
 pub(crate) fn open<C: RaftTypeConfig>(
     disk: Arc<dyn Disk>,
     demand_evidence: bool,
@@ -54,15 +54,16 @@ pub(crate) fn open<C: RaftTypeConfig>(
     let mut log = Opened { groups: Groups::new(), journal, damage: Vec::new() };
     let mut segments = log.identify(ids)?;
     // A number is never used twice, even if its segment is lost.
-    let named = log.journal.high_water_mark.reach().unwrap_or_default().segment;
-    log.journal.next_number = segments.last().map_or(0, |last| last.seed.number).max(named).saturating_add(1);
+    let recorded = log.journal.high_water_mark.reach().unwrap_or_default().segment;
+    log.journal.next_number =
+        segments.last().map_or(0, |last| last.seed.number).max(recorded).saturating_add(1);
     while let Some(newest) = segments.pop() {
         if log.replay(&newest, &segments)? {
             segments.push(newest);
             break;
         }
-        // A power failure came before the segment was begun, or its beginning is lost. The one before it is
-        // the newest.
+        // The power failed before the segment's first round was durable, or that round is lost. So the previous
+        // segment is the newest.
         if newest.is_intact() {
             log.journal.unused.push(newest.file.clone());
         } else {
@@ -73,7 +74,7 @@ pub(crate) fn open<C: RaftTypeConfig>(
     log.compare_with_high_water_mark(demand_evidence);
     log.mark_missing_entries();
     if log.journal.has_new_mark {
-        // What is left behind the end of the log is not written over.
+        // Do not overwrite whatever is left beyond the end of the log.
         log.journal.active = None;
     }
     Ok(log)
@@ -82,7 +83,8 @@ pub(crate) fn open<C: RaftTypeConfig>(
 impl<C: RaftTypeConfig> Opened<C> {
     /// The segments in these files, from the oldest to the newest.
     fn identify(&mut self, ids: Vec<u64>) -> Result<Vec<Arc<Segment>>, OpenError> {
-        let (journal, mut segments) = (&mut self.journal, Vec::new());
+        let journal = &mut self.journal;
+        let mut segments = Vec::new();
         for id in ids {
             let name = journal.disk.name(id);
             let file = journal.disk.open(id).map_err(|e| OpenError::io(format!("opening {name}"), e))?;
@@ -94,7 +96,7 @@ impl<C: RaftTypeConfig> Opened<C> {
                     let what = "the segment header is unreadable".to_owned();
                     let damage = Damage { file: name, at: 0, what };
                     if journal.high_water_mark.reach().is_none() {
-                        // Nothing tells whether it is the newest one.
+                        // There is no way to tell whether this is the newest segment.
                         return Err(damage.into());
                     }
                     tracing::error!(%damage, "ignoring a log file and leaving it untouched");
@@ -110,27 +112,30 @@ impl<C: RaftTypeConfig> Opened<C> {
         Ok(segments)
     }
 
-    /// Carries out the rounds of `segment`. Returns whether it has any.
+    /// Replays the rounds of `segment`. Returns whether it has any.
     fn replay(&mut self, segment: &Arc<Segment>, older: &[Arc<Segment>]) -> Result<bool, OpenError> {
         let mut replay = Replay::new(segment.clone(), older);
         let mut rounds = Rounds::new(segment);
-        let (names, mut is_whole) =
-            ([self.journal.high_water_mark.reach(), segment.read_high_water_mark()?], true);
+        let high_water_marks = [self.journal.high_water_mark.reach(), segment.read_high_water_mark()?];
+        let mut is_whole = true;
         let end = loop {
             while rounds.next(|found| replay.record(found))? {}
             let next = Reach { segment: segment.seed.number, round: rounds.ordinal + 1 };
-            let is_named =
-                names.into_iter().flatten().any(|named| named.segment == next.segment && named >= next);
+            let is_named = high_water_marks
+                .into_iter()
+                .flatten()
+                .any(|named| named.segment == next.segment && named >= next);
             let damage = match rounds.end(is_named)? {
                 End::Corrupt(damage) => damage,
                 end => break end,
             };
             is_whole = false;
             let Some(records) = rounds.outline()? else {
-                // Without its first round, the whole segment is lost. A cut has taken the name in its last
-                // block, and the files may be many rounds behind.
-                let is_cut = segment.truncation().is_some() && self.journal.high_water_mark.reach().is_some();
-                let is_shorter = is_named || rounds.ordinal == 0 || is_cut;
+                // Without its first round, the whole segment is lost. A truncated file has lost the high-water
+                // mark in its last block, and the separate files may be many rounds behind.
+                let is_truncated =
+                    segment.truncation().is_some() && self.journal.high_water_mark.reach().is_some();
+                let is_shorter = is_named || rounds.ordinal == 0 || is_truncated;
                 self.mark(if is_shorter { Mark::RolledBack } else { Mark::LostVotes }, damage);
                 break End::Torn;
             };
@@ -157,7 +162,7 @@ impl<C: RaftTypeConfig> Opened<C> {
         Ok(true)
     }
 
-    /// Notices whole segments that are lost. [`replay`](Self::replay) has noticed the lost end of one.
+    /// Detects the loss of whole segments. [`replay`](Self::replay) has already checked for the lost end of one.
     fn compare_with_high_water_mark(&mut self, is_demanded: bool) {
         let Journal { disk, high_water_mark, reach, newest, .. } = &self.journal;
         let (file, what) = match high_water_mark.reach() {
@@ -176,19 +181,21 @@ impl<C: RaftTypeConfig> Opened<C> {
         self.mark(Mark::RolledBack, Damage { file, at: 0, what });
     }
 
-    /// The start has found that writes are lost.
+    /// Records that writes are lost.
     fn mark(&mut self, mark: Mark, damage: Damage) {
         tracing::error!(%damage, "part of the log is lost, possibly including votes");
         self.damage.push(damage);
-        (self.journal.mark, self.journal.has_new_mark) = (self.journal.mark.max(mark), true);
+        self.journal.mark = self.journal.mark.max(mark);
+        self.journal.has_new_mark = true;
     }
 
-    /// Entries whose segment is gone are damaged.
+    /// Marks the entries whose segment is missing as corrupt.
     fn mark_missing_entries(&self) {
         for group in self.groups.values() {
             let index = &mut *group.index.lock();
             for part in index.extents.iter().filter(|part| part.segment.file.len() == 0) {
-                let (entries, file) = (part.first..part.end, &part.segment.name);
+                let entries = part.first..part.end;
+                let file = &part.segment.name;
                 tracing::error!(group = group.id, ?entries, "log entries are missing: they were in {file}");
                 index.corrupt.add(entries);
             }

@@ -1,4 +1,4 @@
-//! Carries out the records of a segment again, in memory.
+//! Replays the records of a segment in memory.
 
 use std::io;
 use std::sync::Arc;
@@ -38,7 +38,8 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
         let damaged = |what: String| OpenError::from(self.segment.corruption_at(at, what));
         let group = self.groups.get(&head.group).cloned();
         let group = group.unwrap_or_else(|| Group::new(head.group));
-        let (first, end) = (head.first, head.first.saturating_add(head.count.into()));
+        let first = head.first;
+        let end = first.saturating_add(head.count.into());
         let written = Written { segment: &self.segment, at, first, end, bytes: (HEAD + body.len()) as u64 };
         let work = match head.kind {
             Kind::Segment | Kind::Round | Kind::Index | Kind::Outline | Kind::HighWaterMark => return Ok(()),
@@ -52,7 +53,7 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
                 return Ok(());
             }
             Kind::Moved => {
-                if first == end || end > group.state.lock().bounds().1 {
+                if first == end || end > group.state.lock().end_index() {
                     return Err(damaged("a record rewrites entries that are not in the log".to_owned()));
                 }
                 self.points += group.index.lock().moved(&written);
@@ -75,23 +76,27 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
         Ok(())
     }
 
-    /// A record that the outline of its round repeats.
+    /// Replays a record from its copy in the round's outline.
     pub(crate) fn repeated(
         &mut self,
         RepeatedRecord { at, item, is_whole }: &RepeatedRecord,
     ) -> Result<(), OpenError> {
         let at = *at;
-        let damaged = |what: String| OpenError::from(self.segment.corruption_at(at, what));
-        let head = item
-            .head()
-            .ok_or_else(|| damaged("a write batch's summary refers to an unknown record".to_owned()))?;
+        let Some(head) = item.head() else {
+            return Err(self
+                .segment
+                .corruption_at(at, "a write batch's summary refers to an unknown record")
+                .into());
+        };
+        let first = head.first;
+        let end = first.saturating_add(head.count.into());
         let holds_entries = matches!(head.kind, Kind::Entries | Kind::Moved);
         if head.kind == Kind::Entries {
-            let runs = item.runs::<C>().map_err(damaged)?;
+            let runs = item.runs::<C>().map_err(|what| self.segment.corruption_at(at, what))?;
             let group = self.groups.entry(head.group).or_insert_with(|| Group::new(head.group));
-            let (first, end) = (head.first, head.first.saturating_add(head.count.into()));
             let written = Written { segment: &self.segment, at, first, end, bytes: item.record_len() };
-            self.points += append(group, runs, &written).map_err(damaged)?;
+            self.points +=
+                append(group, runs, &written).map_err(|what| self.segment.corruption_at(at, what))?;
         } else {
             self.record(FoundRecord { at, head, body: &item.body })?;
         }
@@ -99,14 +104,13 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
             && holds_entries
             && let Some(group) = self.groups.get(&head.group)
         {
-            let entries = head.first..head.first.saturating_add(head.count.into());
-            group.index.lock().corrupt.add(entries);
+            group.index.lock().corrupt.add(first..end);
         }
         Ok(())
     }
 
-    /// The entries in a record, without their proposals: those of purged entries may be of a type that the
-    /// application does not know any more.
+    /// Decodes the entries of a record without their proposals, because purged entries may have proposals of a
+    /// type that the application can no longer decode.
     fn heads(&self, at: u64, head: Head, body: &[u8]) -> Result<Vec<EntryHead<C>>, OpenError> {
         let heads: Result<Vec<_>, _> = entry_heads(body).collect();
         heads.map_err(|source| OpenError::Undecodable {
@@ -117,18 +121,23 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
         })
     }
 
-    /// What the segment's beginning says of a group: its state in the first `len` bytes, then its extents.
+    /// Decodes a group record from the start of the segment: the state in the first `len` bytes, then the
+    /// extents.
     fn group(&self, id: u64, len: usize, body: &[u8]) -> Result<Arc<Group<C>>, String> {
         let (state, extents) =
             body.split_at_checked(len).ok_or("a group's state is longer than its record")?;
         let extents: Vec<StoredExtent> = decode_value(extents)?;
-        let segment = |number: u64| {
-            let found = self.older.binary_search_by_key(&number, |segment| segment.seed.number);
-            found.map_or_else(|_| Arc::new(missing(number)), |at| self.older[at].clone())
-        };
         let state: GroupState<C> = decode_value(state)?;
-        let extents = Extents::from_record(extents, state.bounds().1, segment)?;
+        let extents = Extents::from_record(extents, state.end_index(), |number| self.older_segment(number))?;
         Ok(Group::with(id, state, extents))
+    }
+
+    /// The earlier segment with this number, or a placeholder if it is gone.
+    fn older_segment(&self, number: u64) -> Arc<Segment> {
+        match self.older.binary_search_by_key(&number, |segment| segment.seed.number) {
+            Ok(index) => self.older[index].clone(),
+            Err(_) => Arc::new(missing(number)),
+        }
     }
 }
 
@@ -139,9 +148,10 @@ fn append<C: RaftTypeConfig>(
     written: &Written<'_>,
 ) -> Result<u64, String> {
     let mut state = group.state.lock();
-    let first = state.bounds().1;
+    let first = state.end_index();
     state.append(entries)?;
-    let (stated, found) = (written.first..written.end, first..state.bounds().1);
+    let stated = written.first..written.end;
+    let found = first..state.end_index();
     if stated != found || found.is_empty() {
         return Err(format!("the record for entries {stated:?} contains {found:?}"));
     }

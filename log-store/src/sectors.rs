@@ -1,14 +1,12 @@
-//! Sectors with stamps, by which a start tells a round that never reached the device from one that was
-//! damaged there: a torn write from corruption.
+//! Sector stamps, which let recovery tell a torn write, which never fully reached the device, from corruption.
 //!
-//! A device writes sectors of 512 bytes or more as a whole, but after a power failure any subset of the
-//! sectors of an unsynced write may be there. So the last eight bytes of each sector are a *stamp*: the
-//! ordinal of the round that wrote the sector last, and a checksum of this ordinal, the place of the sector
-//! and the tag of the file's present use. What an earlier use of the file left behind has another tag, so its
-//! stamps do not count.
+//! A device writes sectors of 512 bytes or more atomically, but after a power failure any subset of the sectors
+//! of an unsynced write may be there. So the last eight bytes of each sector are a *stamp*: the ordinal of the
+//! round that last wrote the sector, and a checksum over that ordinal, the sector's number and the tag of the
+//! file's current use. Stamps that are left over from an earlier use have a different tag, so they are invalid.
 //!
-//! The other 504 bytes of each sector are the *payload*. Everything else in this crate counts positions in
-//! the payload alone, as if the stamps were not there.
+//! The other 504 bytes of each sector are the *payload*. The rest of this crate counts positions in the payload
+//! alone, as if the stamps were not there.
 
 use std::io;
 
@@ -22,8 +20,8 @@ pub(crate) const PAYLOAD: usize = SECTOR - STAMP;
 /// Writes begin and end at multiples of this, so that the system need not read a page before it changes it.
 pub(crate) const BLOCK: usize = 4096;
 
-/// Where the payload byte `at` lies in the file.
-fn place(at: u64) -> u64 {
+/// The file offset of the payload byte `at`.
+fn file_offset(at: u64) -> u64 {
     at / PAYLOAD as u64 * SECTOR as u64 + at % PAYLOAD as u64
 }
 
@@ -53,7 +51,7 @@ fn stamp(tag: u32, sector: u64, ordinal: u32) -> [u8; STAMP] {
     stamp
 }
 
-/// What a sector says of the round that wrote it last.
+/// Which round last wrote a sector, according to its stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stamp {
     Round(u32),
@@ -73,11 +71,11 @@ fn stamp_of(tag: u32, sector: u64, bytes: &[u8]) -> Stamp {
     }
 }
 
-/// Fills `bytes` from the place `at` on, with zeros for the blocks that cannot be read. Returns the numbers
-/// of these blocks.
+/// Fills `bytes` from offset `at`, with zeros for the blocks that cannot be read. Returns the numbers of those
+/// blocks.
 ///
 /// # Errors
-/// If a read fails for another reason than damage.
+/// If a read fails for any reason other than corruption.
 pub(crate) fn read_around(file: &dyn SegmentFile, bytes: &mut [u8], mut at: u64) -> io::Result<Vec<u64>> {
     match file.read(bytes, at) {
         Err(error) if is_unreadable(&error) => {}
@@ -99,7 +97,7 @@ pub(crate) fn read_around(file: &dyn SegmentFile, bytes: &mut [u8], mut at: u64)
     Ok(unreadable)
 }
 
-/// The payload from `at` on, `len` bytes. `read` fills a buffer from a place in the file.
+/// Reads `len` bytes of payload from `at` on. `read` fills a buffer from a file offset.
 pub(crate) fn payload(
     at: u64,
     len: usize,
@@ -108,7 +106,8 @@ pub(crate) fn payload(
     if len == 0 {
         return Ok(Vec::new());
     }
-    let (from, to) = (place(at), place(at + len as u64 - 1) + 1);
+    let from = file_offset(at);
+    let to = file_offset(at + len as u64 - 1) + 1;
     let mut bytes = vec![0; (to - from) as usize];
     read(&mut bytes, from)?;
     // Moves the payload of each sector to the end of the one before it.
@@ -117,7 +116,8 @@ pub(crate) fn payload(
     while end < len {
         let part = PAYLOAD.min(len - end);
         bytes.copy_within(next..next + part, end);
-        (end, next) = (end + part, next + SECTOR);
+        end += part;
+        next += SECTOR;
     }
     bytes.truncate(len);
     Ok(bytes)
@@ -133,7 +133,8 @@ pub(crate) fn stamps(
     mut each: impl FnMut(Stamp),
 ) -> io::Result<()> {
     const SECTORS_PER_READ: u64 = 2048;
-    let (mut sector, end) = (from / PAYLOAD as u64, to.div_ceil(PAYLOAD as u64));
+    let mut sector = from / PAYLOAD as u64;
+    let end = to.div_ceil(PAYLOAD as u64);
     let mut bytes = Vec::new();
     while sector < end {
         let count = SECTORS_PER_READ.min(end - sector);
@@ -148,7 +149,7 @@ pub(crate) fn stamps(
     Ok(())
 }
 
-/// What is about to be written to a file, from a block's beginning on.
+/// Data that is about to be written to a file, starting at a block boundary.
 pub(crate) struct Buffer {
     tag: u32,
     /// The bytes for the file, stamps included.
@@ -162,9 +163,9 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
-    /// For a file whose payload ends at `at`: reads what its last block holds, because this is written again.
+    /// Continues a file whose payload ends at `at`. Reads its last block, because the next write rewrites it.
     pub(crate) fn resume(file: &dyn SegmentFile, tag: u32, at: u64) -> io::Result<Self> {
-        let end = place(at);
+        let end = file_offset(at);
         let base = end / BLOCK as u64 * BLOCK as u64;
         let mut bytes = vec![0; (end - base) as usize];
         file.read(&mut bytes, base)?;
@@ -185,25 +186,25 @@ impl Buffer {
     pub(crate) fn put(&mut self, mut payload: &[u8]) {
         while !payload.is_empty() {
             let free_space = PAYLOAD - (self.at % PAYLOAD as u64) as usize;
-            let (now, later) = payload.split_at(free_space.min(payload.len()));
-            self.bytes.extend_from_slice(now);
-            self.at += now.len() as u64;
-            if now.len() == free_space {
+            let (chunk, remainder) = payload.split_at(free_space.min(payload.len()));
+            self.bytes.extend_from_slice(chunk);
+            self.at += chunk.len() as u64;
+            if chunk.len() == free_space {
                 self.bytes.extend_from_slice(&[0; STAMP]);
             }
-            payload = later;
+            payload = remainder;
         }
     }
 
     /// Replaces payload that was put and not written yet.
     pub(crate) fn replace(&mut self, at: u64, payload: &[u8]) {
         for (byte, at) in payload.iter().zip(at..) {
-            self.bytes[(place(at) - self.base) as usize] = *byte;
+            self.bytes[(file_offset(at) - self.base) as usize] = *byte;
         }
     }
 
-    /// Writes all that was put as the round `ordinal`. It is durable once the file was synced. After an
-    /// error, the same call may be made again.
+    /// Writes the buffered payload as round `ordinal`. It is durable once the file is synced. The call can be
+    /// retried after an error.
     pub(crate) fn write(&mut self, file: &dyn SegmentFile, ordinal: u32) -> io::Result<()> {
         let len = self.bytes.len();
         self.bytes.resize(len.next_multiple_of(BLOCK), 0);
@@ -212,7 +213,7 @@ impl Buffer {
             self.bytes[end - STAMP..end].copy_from_slice(&stamp(self.tag, sector, ordinal));
         }
         file.write(&self.bytes, self.base).inspect_err(|_| self.bytes.truncate(len))?;
-        // The last block is written again with the next round, if it has room left.
+        // If the last block is not full, the next round rewrites it.
         let whole = len / BLOCK * BLOCK;
         self.bytes.copy_within(whole..len, 0);
         self.bytes.truncate(len - whole);
@@ -225,8 +226,8 @@ impl Buffer {
     }
 }
 
-/// Where the payload byte `at` lies in the file, for messages.
+/// The file offset of the payload byte `at`, for messages.
 pub(crate) fn byte_in_file(at: u64) -> u64 {
-    // A damaged record may state any position.
-    place(at.min(u64::MAX / 2))
+    // A corrupt record may contain any position.
+    file_offset(at.min(u64::MAX / 2))
 }

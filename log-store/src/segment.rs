@@ -22,41 +22,43 @@ pub(crate) struct Segment {
     pub(crate) file: Arc<dyn SegmentFile>,
     /// The file's name, for messages.
     pub(crate) name: String,
-    /// The length that the file had, if it is shorter now.
+    /// The file's original length, if it has been truncated.
     truncated_from: Option<u64>,
     has_unreadable_blocks: AtomicBool,
 }
 
-/// What a file holds, by its headers.
+/// What a file holds, according to its headers.
 pub(crate) enum FileUse {
     /// It was never used, or not from its beginning.
     None,
     /// Its creation was interrupted, so it holds nothing.
     Unfinished,
-    /// No header is found, and a place of one cannot be read.
+    /// No header was found, and a block that might hold one is unreadable.
     Unknown,
     Segment(Segment),
 }
 
-/// Whether a file of this length may have been made for a segment.
+/// Whether this is a valid length for a segment file.
 fn is_whole(bytes: u64) -> bool {
     bytes >= 2 * BLOCK as u64 && bytes.is_multiple_of(BLOCK as u64)
 }
 
 impl Segment {
-    /// A segment of the present format.
+    /// A segment in the current format.
     pub(crate) fn new(seed: Seed, file: Arc<dyn SegmentFile>, name: String) -> Self {
         Self { seed, format: FORMAT, file, name, truncated_from: None, has_unreadable_blocks: false.into() }
     }
 
-    /// What `file` is used for at present.
+    /// Determines what `file` currently holds.
     ///
     /// # Errors
-    /// If a read fails for another reason than damage, or a newer version wrote it.
+    /// If a read fails for any reason other than corruption, or a newer version wrote the file.
     pub(crate) fn identify(file: &Arc<dyn SegmentFile>, name: &str) -> Result<FileUse, OpenError> {
         let whole = is_whole(file.len());
-        let (mut newest, mut unreadable) = (None::<Head>, false);
-        for at in [0].into_iter().chain(whole.then(|| Self::copy_at(file.len()))) {
+        let mut newest = None::<Head>;
+        let mut unreadable = false;
+        let header_offsets: &[u64] = if whole { &[0, Self::copy_at(file.len())] } else { &[0] };
+        for &at in header_offsets {
             let mut bytes = [0; HEAD];
             if at + HEAD as u64 > file.len() {
                 continue;
@@ -64,7 +66,7 @@ impl Segment {
             let read = sectors::read_around(&**file, &mut bytes, at);
             unreadable |= !read.map_err(|e| OpenError::io(format!("reading {name}"), e))?.is_empty();
             let found = Head::open(Seed::default(), at, &bytes).filter(|head| head.kind == Kind::Segment);
-            // If one of the two was lost, an earlier use of the file may still have its own there.
+            // If the write of one header was lost, a header from an earlier use of the file may still be there.
             newest = newest.into_iter().chain(found).max_by_key(|head| head.group);
         }
         let head = match newest {
@@ -87,7 +89,7 @@ impl Segment {
         }))
     }
 
-    /// The damage, if the file has lost its end.
+    /// Describes the corruption, if the file has been truncated.
     pub(crate) fn truncation(&self) -> Option<Damage> {
         let what = format!("the file is truncated there, and used to have {} bytes", self.truncated_from?);
         Some(Damage { file: self.name.clone(), at: self.file.len(), what })
@@ -100,8 +102,8 @@ impl Segment {
             && !self.has_unreadable_blocks.load(Relaxed)
     }
 
-    /// As [`sectors::read_around`]. Records in blocks that cannot be read then have wrong checksums, as other
-    /// damaged ones.
+    /// Like [`sectors::read_around`]. Records in unreadable blocks then fail their checksums, like any other
+    /// corrupt record.
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<Vec<u64>> {
         let unreadable = sectors::read_around(&*self.file, bytes, at)?;
         if let Some(block) = unreadable.first()
@@ -117,18 +119,18 @@ impl Segment {
         Ok(unreadable)
     }
 
-    /// The stamps of all sectors from the payload byte `from` on. One that is unknown stands for all that
-    /// were cut off.
+    /// Passes the stamps of all sectors from the payload byte `from` on to `each`. If the file was truncated, a
+    /// single unknown stamp stands for all the missing sectors.
     pub(crate) fn stamps(&self, from: u64, mut each: impl FnMut(Stamp)) -> Result<(), ReadFailure> {
-        let read = |bytes: &mut [u8], at| self.read(bytes, at);
-        sectors::stamps(self.seed.tag, from, self.capacity(), read, &mut each).map_err(|e| self.failed(e))?;
+        sectors::stamps(self.seed.tag, from, self.capacity(), |bytes, at| self.read(bytes, at), &mut each)
+            .map_err(|e| self.failed(e))?;
         if self.truncated_from.is_some_and(|bytes| sectors::capacity(bytes) > self.capacity()) {
             each(Stamp::Unknown);
         }
         Ok(())
     }
 
-    /// Where the copy of the header lies in a file of `bytes`: in the last sector.
+    /// The offset of the header copy in a file of `bytes`, which is the last sector.
     fn copy_at(bytes: u64) -> u64 {
         bytes - SECTOR as u64
     }
@@ -140,9 +142,9 @@ impl Segment {
         head.seal(Seed::default(), at, [])
     }
 
-    /// Writes the block that no round reaches. Its first sector names the round `synced`, which must be
-    /// durable. Its last one has the copy of the header, by which a start knows the segment if the file's first
-    /// sector is damaged.
+    /// Writes the last block, which no round reaches. Its first sector records the round `synced`, which must be
+    /// durable, as the high-water mark. Its last sector has the copy of the header, which identifies the segment
+    /// if the file's first sector is corrupt.
     pub(crate) fn write_last_block(&self, synced: Option<u32>) -> io::Result<()> {
         let mut block = [0; BLOCK];
         if let Some(round) = synced {
@@ -152,7 +154,7 @@ impl Segment {
         self.file.write(&block, self.file.len() - BLOCK as u64)
     }
 
-    /// The round that the last block names. `None` if it names none yet, or is damaged or cut off.
+    /// The high-water mark in the last block. `None` if there is none yet, or the block is corrupt or missing.
     pub(crate) fn read_high_water_mark(&self) -> Result<Option<Reach>, ReadFailure> {
         if self.truncated_from.is_some() || !is_whole(self.file.len()) {
             return Ok(None);
@@ -179,8 +181,8 @@ impl Segment {
     /// Reads the record at `at`, which must be there.
     pub(crate) fn record(&self, at: u64) -> Result<(Head, Vec<u8>), ReadFailure> {
         let mut window = Window::new(self, HEAD);
-        let missing = || self.corruption_at(at, "a record has a bad checksum");
-        let (head, body) = window.record(at)?.ok_or_else(missing)?;
+        let (head, body) =
+            window.record(at)?.ok_or_else(|| self.corruption_at(at, "a record has a bad checksum"))?;
         Ok((head, body.to_vec()))
     }
 }
@@ -190,15 +192,15 @@ pub(crate) struct Window<'a> {
     pub(crate) segment: &'a Segment,
     start: u64,
     bytes: Vec<u8>,
-    /// How much is read at once. Grows while the reading goes on.
+    /// The size of the next read. It doubles with every read.
     read_ahead: usize,
 }
 
-/// The most that is read at once, if no single record is larger.
+/// The maximum size of a read, unless a single record is larger.
 const READ_AHEAD_MAX: usize = 1 << 20;
 
 impl<'a> Window<'a> {
-    /// Begins with reading `read_ahead` bytes.
+    /// The first read takes `read_ahead` bytes.
     pub(crate) fn new(segment: &'a Segment, read_ahead: usize) -> Self {
         Self { segment, start: 0, bytes: Vec::new(), read_ahead }
     }
@@ -221,8 +223,8 @@ impl<'a> Window<'a> {
         Ok(Some(&self.bytes[from..from + len]))
     }
 
-    /// Searches for the first whole record from `at` on whose head, as it stands there, is `wanted`. Returns
-    /// its position.
+    /// Searches from `at` on for the first intact record of one of these `kinds` whose raw head is `wanted`.
+    /// Returns its position.
     pub(crate) fn find(
         &mut self,
         mut at: u64,
@@ -240,7 +242,7 @@ impl<'a> Window<'a> {
         Ok(None)
     }
 
-    /// The record at `at` and its body, or `None` if there is no whole one.
+    /// The record at `at` and its body, or `None` if there is no intact one.
     pub(crate) fn record(&mut self, at: u64) -> Result<Option<(Head, &[u8])>, ReadFailure> {
         let seed = self.segment.seed;
         let Some(head) = self.bytes(at, HEAD)?.and_then(|bytes| bytes.first_chunk::<HEAD>()) else {

@@ -1,5 +1,5 @@
-//! Preallocated files that are ready to become segments. A thread of its own fills new ones with zeros, so that
-//! the writer seldom waits for this.
+//! Preallocated files that are ready to become segments. A background thread fills new ones with zeros, so that
+//! the writer rarely has to wait for that.
 
 use std::io;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl SparesState {
 
     fn trim(&mut self) {
         while self.files.len() > SPARES_MIN && self.bytes() > self.limit_bytes {
-            // The larger ones serve longer.
+            // Keep the larger ones, because they last longer.
             let smallest = (0..self.files.len()).min_by_key(|at| self.files[*at].len()).unwrap_or(0);
             self.unwanted.push(self.files.swap_remove(smallest).id());
         }
@@ -55,7 +55,7 @@ pub(crate) struct Spares {
 }
 
 impl Spares {
-    /// `next_id` must be greater than the number of every file there is.
+    /// `next_id` must be greater than the number of every existing file.
     pub(crate) fn new(disk: Arc<dyn Disk>, next_id: u64) -> Self {
         let state = SparesState {
             files: Vec::new(),
@@ -70,15 +70,15 @@ impl Spares {
         Self { disk, state: Arc::new((Mutex::new(state), Condvar::default())), thread: None }
     }
 
-    /// Starts the thread. Without it, files are made when they are taken.
+    /// Starts the background thread. Without it, files are created on demand.
     pub(crate) fn start(&mut self) -> io::Result<()> {
-        let (disk, state) = (self.disk.clone(), self.state.clone());
-        let run = move || make_files(&*disk, &state);
-        self.thread = Some(Thread::start("log-spares", Box::new(run))?);
+        let disk = self.disk.clone();
+        let state = self.state.clone();
+        self.thread = Some(Thread::start("log-spares", Box::new(move || make_files(&*disk, &state)))?);
         Ok(())
     }
 
-    /// Asks the thread for a file of `bytes`, unless the spare files have as much together.
+    /// Asks the thread for a file of `bytes`, unless the spare files already add up to that much.
     pub(crate) fn prepare(&self, bytes: u64) {
         let (state, changed) = &*self.state;
         let mut state = state.lock();
@@ -123,7 +123,7 @@ impl Spares {
         self.remove_unwanted(state);
     }
 
-    /// Keeps files of up to `bytes` in all from now on.
+    /// Limits the total size of the spare files to `bytes`.
     pub(crate) fn limit_to(&self, bytes: u64) {
         let mut state = self.state.0.lock();
         state.limit_bytes = bytes;
@@ -144,7 +144,7 @@ impl Spares {
         }
     }
 
-    /// The lengths of all files, including one that is ordered.
+    /// The total size of the spare files, including any that are requested or being created.
     pub(crate) fn bytes(&self) -> u64 {
         let state = self.state.0.lock();
         state.bytes() + state.wanted.unwrap_or(0) + state.making.unwrap_or(0)
@@ -199,7 +199,8 @@ fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<SparesState>, Condvar)
             state.is_awaited || state.closed
         });
         state = shared.lock();
-        (state.making, state.is_awaited) = (None, false);
+        state.making = None;
+        state.is_awaited = false;
         match made {
             Ok(file) => state.keep(file),
             // The writer will try again itself, and report it if that fails as well.

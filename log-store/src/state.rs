@@ -1,4 +1,4 @@
-//! What a start must know of a group besides its entries, and how each write changes it.
+//! What recovery needs to know about a group besides its entries, and how each write changes it.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::packed::Packed;
 
-/// The state of a group's log. Each segment begins with that of every group.
+/// The state of a group's log. Each segment begins with the states of all groups.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct GroupState<C: RaftTypeConfig> {
@@ -17,7 +17,7 @@ pub(crate) struct GroupState<C: RaftTypeConfig> {
     /// The last entry, or `purged` if there is none after it.
     last: Option<LogIdOf<C>>,
     committed: Option<LogIdOf<C>>,
-    /// About what the entries weigh. A truncation or a purge reduces it in proportion to the number of
+    /// The approximate size of the entries. A truncation or a purge reduces it in proportion to the number of
     /// entries, so that they need not be read.
     weight: u64,
     /// The first entry of each leader id in the log.
@@ -44,7 +44,17 @@ impl<C: RaftTypeConfig> Default for GroupState<C> {
 impl<C: RaftTypeConfig> GroupState<C> {
     /// The index of the first entry that is not purged, and the index after the last entry.
     pub(crate) fn bounds(&self) -> (u64, u64) {
-        (self.purged.next_index(), self.last.next_index())
+        (self.first_index(), self.end_index())
+    }
+
+    /// The index of the first entry that is not purged.
+    pub(crate) fn first_index(&self) -> u64 {
+        self.purged.next_index()
+    }
+
+    /// The index after the last entry.
+    pub(crate) fn end_index(&self) -> u64 {
+        self.last.next_index()
     }
 
     pub(crate) fn purged(&self) -> Option<LogIdOf<C>> {
@@ -82,7 +92,8 @@ impl<C: RaftTypeConfig> GroupState<C> {
         entries: impl IntoIterator<Item = impl RaftEntry<C::NodeId, C::Node>>,
     ) -> Result<(), String> {
         for run in entries {
-            let (log_id, next) = (run.log_id(), self.last.next_index());
+            let log_id = run.log_id();
+            let next = self.end_index();
             if log_id.index != next {
                 return Err(format!("the next entry must have index {next}"));
             }
@@ -149,7 +160,8 @@ impl<C: RaftTypeConfig> GroupState<C> {
             }
         } else {
             self.starts.clear();
-            (self.last, self.weight) = (Some(upto), 0);
+            self.last = Some(upto);
+            self.weight = 0;
         }
         self.purged = Some(upto);
         true
@@ -160,32 +172,29 @@ impl<C: RaftTypeConfig> GroupState<C> {
         self.weight = (u128::from(self.weight) * u128::from(kept) / u128::from((end - first).max(1))) as u64;
     }
 
-    /// The last membership that was stated, purged or not.
+    /// The last membership that was appended, even if it has been purged.
     pub(crate) fn last_membership(&self) -> Option<StoredMembershipOf<C>> {
         let (log_id, membership) = self.memberships.back()?;
         Some(StoredMembershipOf::<C>::new(*log_id, membership.unpack().ok()?))
     }
 
     /// # Errors
-    /// If the application's type for nodes cannot read what it has written.
+    /// If the application's node type cannot decode what it has encoded.
     #[inline(never)]
     pub(crate) fn to_log_state(&self) -> Result<LogState<C>, String> {
-        let stated = |(log_id, membership): &(LogIdOf<C>, Packed<MembershipOf<C>>)| {
-            membership.unpack().map(|membership| StoredMembershipOf::<C>::new(*log_id, membership))
-        };
-        let first = self.bounds().0;
+        let first = self.first_index();
         let in_log: Vec<_> = self.memberships.iter().filter(|(log_id, _)| log_id.index >= first).collect();
+        let last_two = &in_log[in_log.len().saturating_sub(2)..];
+        let mut memberships = Vec::new();
+        for (log_id, membership) in last_two {
+            memberships.push(StoredMembershipOf::<C>::new(*log_id, membership.unpack()?));
+        }
         Ok(LogState {
             vote: self.vote,
             purged: self.purged,
             last_log_id: self.last,
             leader_starts: self.starts.iter().copied().collect(),
-            memberships: in_log
-                .iter()
-                .skip(in_log.len().saturating_sub(2))
-                .copied()
-                .map(stated)
-                .collect::<Result<_, _>>()?,
+            memberships,
             committed: self.committed,
             log_bytes: self.weight,
         })

@@ -26,26 +26,27 @@ use crate::state::GroupState;
 use crate::writer::Writer;
 use crate::{high_water_mark, turnover};
 
-/// How many reads of entries are under way at the same time. After a start, thousands of groups read their
-/// logs, and each read takes a thread and memory.
+/// The maximum number of concurrent reads of entries. After a restart, thousands of groups read their logs, and
+/// each read takes a thread and memory.
 const CONCURRENT_READS_MAX: usize = 16;
 
-/// A shorter log never counts as old: to copy it to a new segment costs less than a snapshot.
+/// A smaller log never counts as old, because copying it to a new segment is cheaper than a snapshot.
 const OLD_LOG_BYTES_MIN: u64 = 16 << 10;
 
 /// How a log store is opened. All values may change between one start and the next.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LogOptions {
-    /// The most bytes of a new segment file. Default 64 MiB, at least 1 MiB. Segments are smaller while the
-    /// log is short, and larger if a single write or the state of all groups needs it.
+    /// The maximum size of a new segment file. Default 64 MiB, at least 1 MiB. Segments are smaller while the log
+    /// is short, and larger if a single write or the state of all groups needs it.
     #[doc(alias = "WAL segment size")]
     pub segment_bytes: u64,
     /// Whether a log that is missing is created. Default true.
     pub create_if_missing: bool,
-    /// Whether a log is [set back](LogStore::is_set_back) if the evidence of its end is missing. Default
-    /// false, because release 0.2.0 wrote none. Set it once [`LogStore::has_evidence`] was true for the
-    /// directory: otherwise a log that loses its end together with the evidence passes for a sound one.
+    /// Whether a log counts as [rolled back](LogStore::is_set_back) if its high-water mark ("evidence") is
+    /// missing. Default false, because release 0.2.0 did not write one. Set it once
+    /// [`LogStore::has_evidence`] has been true for the directory. Otherwise a log that loses both its end
+    /// and its high-water mark looks intact.
     #[doc(alias = "high-water mark")]
     pub demand_evidence: bool,
 }
@@ -60,27 +61,28 @@ impl Default for LogOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogMetrics {
-    /// Rounds of the writer. Each writes and syncs a segment once. One with a vote also syncs the evidence.
+    /// Rounds of the writer. Each writes and syncs a segment once. A round with a vote also syncs the high-water
+    /// mark.
     #[doc(alias("fsync", "group commit"))]
     pub rounds: u64,
     /// Bytes of all records in these rounds.
     pub bytes: u64,
-    /// Bytes of live entries that were copied out of old segments, so that these could be used again.
+    /// Bytes of live entries that were copied out of old segments, so that those could be recycled.
     #[doc(alias = "compaction")]
     pub moved_bytes: u64,
     /// The longest time that a sync took.
     #[doc(alias = "fsync")]
     pub longest_sync: Duration,
-    /// About how long the next new file of the log will be, at most, in bytes.
+    /// An approximate upper bound on the size of the log's next new file, in bytes.
     pub next_file_bytes: u64,
-    /// The size of the log's files now, including those that are ready for new entries, in bytes.
+    /// The current size of the log's files, including preallocated ones, in bytes.
     pub file_bytes: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) rounds: AtomicU64,
-    /// The number of the round that the writer carries out, from 1 on, or 0 between rounds.
+    /// The number of the round in progress, counted from 1, or 0 between rounds.
     pub(crate) unfinished: AtomicU64,
     pub(crate) bytes: AtomicU64,
     pub(crate) moved_bytes: AtomicU64,
@@ -94,7 +96,7 @@ pub(crate) struct Counters {
 pub(crate) struct SharedLogs<C: RaftTypeConfig> {
     pub(crate) queue: Queue<C>,
     pub(crate) groups: Mutex<Groups<C>>,
-    /// Has a permit for each of [`CONCURRENT_READS_MAX`].
+    /// Limits reads to [`CONCURRENT_READS_MAX`].
     pub(crate) reads: Semaphore,
     pub(crate) counters: Counters,
     /// See [`LogStore::fit_into`].
@@ -103,7 +105,7 @@ pub(crate) struct SharedLogs<C: RaftTypeConfig> {
     pub(crate) spare_bytes: AtomicU64,
     /// The store's [`Mark`], as a number.
     mark: AtomicU8,
-    /// What the start has found.
+    /// The corruption that recovery has found.
     damage: Vec<Damage>,
 }
 
@@ -117,7 +119,7 @@ impl<C: RaftTypeConfig> SharedLogs<C> {
     }
 }
 
-/// What a store that is only read has in the place of a writer.
+/// What a read-only store has instead of a writer.
 pub(crate) struct ReadOnly {
     /// The error of every write.
     pub(crate) refusal: StorageError,
@@ -125,7 +127,7 @@ pub(crate) struct ReadOnly {
     _disk: Arc<dyn Disk>,
 }
 
-/// Keeps the store open. When the last one is dropped, the writer carries out what waits, and ends.
+/// Keeps the store open. When the last handle is dropped, the writer finishes the queued writes and exits.
 pub(crate) struct OpenStore<C: RaftTypeConfig> {
     pub(crate) shared: Arc<SharedLogs<C>>,
     thread: Option<Thread>,
@@ -200,16 +202,14 @@ impl<C: RaftTypeConfig> OpenStore<C> {
 
     /// Starts the threads.
     pub(crate) fn start(mut writer: Writer<C>) -> Result<Arc<Self>, OpenError> {
-        let starting = |e| OpenError::io("starting the log's threads", e);
-        writer.journal.spares.start().map_err(starting)?;
+        writer.journal.spares.start().map_err(thread_start_failed)?;
         writer.journal.prepare_spare(*writer.sizes.start());
-        writer.update_size_metrics(
-            writer.journal.active.as_ref().map_or(0, |active| active.segment.file.len()),
-        );
-        let (shared, has_evidence) =
-            (writer.shared.clone(), writer.journal.high_water_mark.reach().is_some());
+        let active_bytes = writer.journal.active.as_ref().map_or(0, |active| active.segment.file.len());
+        writer.update_size_metrics(active_bytes);
+        let shared = writer.shared.clone();
+        let has_evidence = writer.journal.high_water_mark.reach().is_some();
         let thread = Thread::start("log-writer", Box::new(move || writer.run()));
-        let thread = Some(thread.map_err(starting)?);
+        let thread = Some(thread.map_err(thread_start_failed)?);
         Ok(Arc::new(Self { shared, thread, read_only: None, has_evidence }))
     }
 
@@ -221,12 +221,16 @@ impl<C: RaftTypeConfig> OpenStore<C> {
     #[inline(never)]
     fn old_logs(&self) -> BTreeMap<u64, u64> {
         let groups: Vec<_> = self.shared.groups.lock().values().cloned().collect();
-        let (mut logs, mut newest) = (Vec::new(), 0);
+        let mut logs = Vec::new();
+        let mut newest = 0;
         for group in groups {
-            let (mut oldest, mut bytes) = (u64::MAX, 0);
+            let mut oldest = u64::MAX;
+            let mut bytes = 0;
             for part in group.index.lock().extents.iter() {
                 let segment = part.segment.seed.number;
-                (oldest, newest, bytes) = (oldest.min(segment), newest.max(segment), bytes + part.bytes);
+                oldest = oldest.min(segment);
+                newest = newest.max(segment);
+                bytes += part.bytes;
             }
             if bytes >= scaled(OLD_LOG_BYTES_MIN) {
                 logs.push((group.id, oldest, bytes));
@@ -252,11 +256,11 @@ impl<C: RaftTypeConfig> fmt::Debug for LogStore<C> {
 }
 
 impl<C: RaftTypeConfig> LogStore<C> {
-    /// Opens the log in the directory `dir`. Blocks while it reads the newest segment. A log that has lost
-    /// writes opens too, and [says so](Self::is_set_back). So does a log on a full disk.
+    /// Opens the log in the directory `dir`. Blocks while it reads the newest segment. This succeeds even on a
+    /// full disk, and for a log that has lost writes, which then [says so](Self::is_set_back).
     ///
     /// # Errors
-    /// If the directory is in use, cannot be read, or does not hold what was written to it.
+    /// If the directory is in use, cannot be read, or is corrupt.
     pub fn open(dir: &Path, options: LogOptions) -> Result<Self, OpenError> {
         OpenStore::open(dir, options).map(|handle| Self { handle })
     }
@@ -271,9 +275,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         OpenStore::open_read_only(dir, options).map(|handle| Self { handle })
     }
 
-    /// Removes the files of the evidence from `dir`, which must not be open. Release 0.2.0 can then write to
-    /// the directory. That is durable when this returns. Stop
-    /// [demanding](LogOptions::demand_evidence) the evidence first.
+    /// Durably removes the high-water mark files ("evidence") from `dir`, which must not be open. Release 0.2.0
+    /// can then write to the directory. Turn off [`demand_evidence`](LogOptions::demand_evidence) first.
     ///
     /// # Errors
     /// As [`open`](Self::open), and if there is no log, or it [has lost writes](Self::has_lost_votes).
@@ -296,8 +299,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         LogStore { handle: self.handle.clone() }
     }
 
-    /// Removes the log of a group with its vote. Completes when this is durable. No core may use the log any
-    /// more. The group is then empty, as one that was never written to.
+    /// Removes a group's log and its vote. Completes when this is durable. No core may still be using the log.
+    /// Afterwards the group is empty, as if it had never been written to.
     ///
     /// # Errors
     /// If it could not be written.
@@ -306,24 +309,26 @@ impl<C: RaftTypeConfig> LogStore<C> {
         flushed(|io| log.submit(Work::Remove, Some(io))).await
     }
 
-    /// Whether a part of the log is lost that may have held votes. The logs then return their votes as
-    /// [lost](openraft_adapters::engine::SavedVote::lost), and their nodes take no part in their clusters.
-    /// Also true while the store is [set back](Self::is_set_back).
+    /// Whether a part of the log that may have held votes is lost. The logs then return their votes as
+    /// [lost](openraft_adapters::engine::SavedVote::lost), and their replicas are quarantined. Also true while
+    /// the store is [rolled back](Self::is_set_back).
     pub fn has_lost_votes(&self) -> bool {
         self.handle.shared.mark() != Mark::None
     }
 
-    /// Whether the store has lost writes that it had acknowledged: a start has found the log shorter than it
-    /// was, a group has saved a vote that is [set back](openraft_adapters::engine::SavedVote::set_back), or
-    /// somebody has [said so](Self::mark_set_back). All logs then return their votes as set back, also after
-    /// a restart, and no file is removed or used again. Only a vote that is
-    /// [contradicted](openraft_adapters::engine::SavedVote::contradicted) is returned as it is.
+    /// Whether the store was rolled back ("set back"), and has lost writes that it had acknowledged. That is
+    /// so if the log was found to be shorter at startup, if a group has saved a
+    /// [rolled-back](openraft_adapters::engine::SavedVote::set_back) vote, or after
+    /// [`mark_set_back`](Self::mark_set_back).
+    ///
+    /// All logs then return their votes as rolled back, even after a restart, and no file is removed or recycled.
+    /// Only a [contradicted](openraft_adapters::engine::SavedVote::contradicted) vote is returned unchanged.
     #[doc(alias("rolled back", "rollback", "lost writes"))]
     pub fn is_set_back(&self) -> bool {
         self.handle.shared.mark() == Mark::RolledBack
     }
 
-    /// Marks the store as [set back](Self::is_set_back), because something that belongs to it has lost
+    /// Marks the store as [rolled back](Self::is_set_back), because something that belongs to it has lost
     /// writes. Completes when this is durable.
     ///
     /// # Errors
@@ -333,8 +338,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         flushed(|io| self.log(0).submit(Work::Mark(Mark::RolledBack), Some(io))).await
     }
 
-    /// From now on, it does not matter that votes were lost, or that the store was set back: the directory
-    /// belongs to a new cluster, in which this node has not voted yet. Completes when this is durable.
+    /// Forgets that votes were lost or that the store was rolled back. Use this when the directory joins a new
+    /// cluster, in which this node has not voted yet. Completes when this is durable.
     ///
     /// # Errors
     /// If it could not be written.
@@ -342,15 +347,16 @@ impl<C: RaftTypeConfig> LogStore<C> {
         flushed(|io| self.log(0).submit(Work::Mark(Mark::None), Some(io))).await
     }
 
-    /// The damage that was found when the store was opened. That reads the newest segment and the headers of
-    /// the others: damaged entries in those are found when they are read.
+    /// The corruption that was found when the store was opened. Opening reads only the newest segment and the
+    /// headers of the others, so corrupt entries in older segments are not found until they are read.
     #[doc(alias("corrupt", "corruption"))]
     pub fn damage(&self) -> &[Damage] {
         &self.handle.shared.damage
     }
 
-    /// Whether the directory had durable evidence of the log's end once it was open. [`open`](Self::open)
-    /// writes it, so this is false only for a directory without any that is on a full disk, or is only read.
+    /// Whether the directory had a durable high-water mark ("evidence") once it was open. [`open`](Self::open)
+    /// writes one, so this is false only if there was none before, and the disk is full or the store is
+    /// read-only.
     #[doc(alias = "high-water mark")]
     pub fn has_evidence(&self) -> bool {
         self.handle.has_evidence
@@ -362,22 +368,23 @@ impl<C: RaftTypeConfig> LogStore<C> {
         groups.values().filter(|group| !group.state.lock().is_new()).map(|group| group.id).collect()
     }
 
-    /// The groups that have entries in a segment before the last two, each with about how many bytes its log
-    /// has. When they purge these entries, old segments can be used again. Logs of less than 16 KiB are left
-    /// out.
+    /// The groups that have entries in a segment before the last two, each with the approximate size of its log
+    /// in bytes. Once they purge those entries, old segments can be recycled. Logs under 16 KiB are left out.
     #[doc(alias = "compaction")]
     pub fn old_logs(&self) -> BTreeMap<u64, u64> {
         self.handle.old_logs()
     }
 
-    /// Sizes new segments for a log of about `bytes` in all: they get at most an eighth of that, and larger files are
-    /// no longer recycled. To stay within it, the groups must purge their [oldest entries](Self::oldest_entries).
+    /// Sizes new segments for a log of about `bytes` in all: they get at most an eighth of that, and larger
+    /// files are no longer recycled. To stay within it, the groups must purge their [oldest
+    /// entries](Self::oldest_entries).
     pub fn fit_into(&self, bytes: u64) {
         self.handle.shared.share.store(bytes, Relaxed);
     }
 
-    /// Keeps up to `bytes` of purged segments for reuse, which saves filling new files with zeros. A good value is what the
-    /// log grows by between two purges. By default two files are kept, and [`shrink`](Self::shrink) goes back to that.
+    /// Keeps up to `bytes` of purged segments for reuse, which saves filling new files with zeros. A good
+    /// value is what the log grows by between two purges. By default two files are kept, and
+    /// [`shrink`](Self::shrink) goes back to that.
     pub fn keep_spares(&self, bytes: u64) {
         self.handle.shared.spare_bytes.store(bytes, Relaxed);
     }
@@ -389,7 +396,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
     }
 
     /// Returns unused space to the file system, in the background. It removes large spare files, and copies up to
-    /// `copy_bytes` of entries out of segments that are mostly unused. Its new file has at most four times that size, and it never waits for free space.
+    /// `copy_bytes` of entries out of segments that are mostly unused. Its new file has at most four times that
+    /// size, and it never waits for free space.
     #[doc(alias = "compaction")]
     pub fn shrink(&self, copy_bytes: u64) {
         self.log(0).submit(Work::Shrink(copy_bytes), None);
@@ -408,22 +416,28 @@ impl<C: RaftTypeConfig> LogStore<C> {
         }
     }
 
-    /// How long each sync has taken: of a round, or of the evidence between two. The store goes on counting in it.
+    /// The durations of all syncs, both of rounds and of the high-water mark between rounds. The store keeps
+    /// updating the returned value.
     #[doc(alias = "fsync")]
     pub fn sync_times(&self) -> Arc<openraft_adapters::Durations> {
         self.handle.shared.counters.syncs.clone()
     }
 
-    /// The number of the round that is being written, waits for room, or has failed. A sync of the evidence
-    /// between two rounds has a number too. While it stays the same, no write of any group becomes durable.
+    /// The number of the round that is being written, is waiting for free space, or has failed. A sync of the
+    /// high-water mark between rounds gets a number too. While the number stays the same, no write of any group
+    /// becomes durable.
     pub fn unfinished_round(&self) -> Option<u64> {
         Some(self.handle.shared.counters.unfinished.load(Relaxed)).filter(|number| *number > 0)
     }
 
-    /// Why the store has stopped writing, if it has. Only opening it again helps.
+    /// Why the store has stopped writing, if it has. The only remedy is to reopen it.
     pub fn failure(&self) -> Option<StorageError> {
         self.handle.shared.queue.failure()
     }
+}
+
+fn thread_start_failed(error: std::io::Error) -> OpenError {
+    OpenError::io("starting the log's threads", error)
 }
 
 fn random_tags() -> Tags {
@@ -436,12 +450,14 @@ fn read_existing<C: RaftTypeConfig>(
     open: fn(&Path) -> Result<Directory, OpenError>,
     options: &LogOptions,
 ) -> Result<Writer<C>, OpenError> {
-    let missing = || OpenError::Missing { dir: dir.to_owned() };
     if !fs::exists(dir) {
-        return Err(missing());
+        return Err(OpenError::Missing { dir: dir.to_owned() });
     }
     let writer = prepare(Arc::new(open(dir)?), options, random_tags())?;
-    if writer.journal.is_empty() { Err(missing()) } else { Ok(writer) }
+    if writer.journal.is_empty() {
+        return Err(OpenError::Missing { dir: dir.to_owned() });
+    }
+    Ok(writer)
 }
 
 /// Reads the log. This starts no thread, and changes no file.

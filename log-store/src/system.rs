@@ -1,4 +1,4 @@
-//! What a store on disk needs of the operating system. `openraft-storage-sled` uses it too. Not a public
+//! What an on-disk store needs from the operating system. `openraft-storage-sled` uses it too. Not a public
 //! interface.
 
 use std::io;
@@ -18,8 +18,8 @@ use tokio::runtime::Handle;
 /// The pause before a call is retried that found no free space, inode or file descriptor.
 pub const SHORTAGE_PAUSE: Duration = Duration::from_millis(500);
 
-/// Repeats `open` for as long as the process or the system has no file descriptor left. Connections give
-/// theirs back, at the latest when the node shuts down.
+/// Retries `open` for as long as the process or the system is out of file descriptors. Connections release
+/// theirs eventually, at the latest when the node shuts down.
 ///
 /// # Errors
 /// Any other error of `open`.
@@ -27,7 +27,7 @@ pub fn with_descriptor<T>(open: impl FnMut() -> io::Result<T>) -> io::Result<T> 
     retry_for_descriptor(open, |error| Some(error))
 }
 
-/// Repeats `call` for as long as the `cause` of its error is the lack of a file descriptor.
+/// Retries `call` for as long as the `cause` of its error is a lack of file descriptors.
 pub(crate) fn retry_for_descriptor<T, E>(
     mut call: impl FnMut() -> Result<T, E>,
     cause: impl Fn(&E) -> Option<&io::Error>,
@@ -37,15 +37,15 @@ pub(crate) fn retry_for_descriptor<T, E>(
         let result = call();
         let lack = result.as_ref().err().and_then(&cause).filter(|error| fs::lacks_descriptor(error));
         let Some(error) = lack else { return result };
-        if !std::mem::replace(&mut has_logged, true) {
+        if !has_logged {
+            has_logged = true;
             tracing::error!(%error, "too many open files: the store is waiting for a file descriptor");
         }
         thread::sleep(SHORTAGE_PAUSE);
     }
 }
 
-/// Runs a read of a disk, which may block, on a thread for such work. Without a tokio runtime, runs it on
-/// this thread.
+/// Runs a disk read on the runtime's blocking pool, or on the current thread if there is no tokio runtime.
 ///
 /// # Errors
 /// If the thread panicked, or the runtime is shut down.
@@ -55,8 +55,9 @@ pub async fn blocking<T: Send + 'static>(
     if Handle::try_current().is_err() {
         return Ok(read());
     }
-    let ended = |e| StorageError::message("reading from the store", format!("the reader thread exited: {e}"));
-    thread::spawn_blocking(read).await.map_err(ended)
+    thread::spawn_blocking(read).await.map_err(|e| {
+        StorageError::message("reading from the store", format!("the reader thread exited: {e}"))
+    })
 }
 
 /// Creates `dir`, which only its owner may enter, and makes its name durable. Missing parents get the usual
@@ -65,8 +66,8 @@ pub async fn blocking<T: Send + 'static>(
 /// # Errors
 /// If the system cannot create or sync it.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !fs::exists(path);
-    let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
+    let missing: Vec<&Path> =
+        dir.ancestors().take_while(|path| !path.as_os_str().is_empty() && !fs::exists(path)).collect();
     if let Some(parent) = dir.parent() {
         fs::create_dir_all(parent, 0o777)?;
     }
@@ -77,22 +78,26 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     missing.iter().skip(1).try_for_each(|parent| sync_name(parent))
 }
 
-/// Makes the name of the directory `dir` durable, and those of its parents in the same file system. If `mkdir` or a process
-/// that was killed has created one of them, a power failure could otherwise take it away with all that is stored in it.
+/// Makes the name of the directory `dir` durable, and those of its parents in the same file system. If `mkdir` or
+/// a killed process created one of them, a power failure could otherwise remove it with all of its contents.
 ///
 /// # Errors
-/// If the device fails. A parent that this user or this file system cannot sync is left out.
+/// If the device fails. A parent that this user or this file system cannot sync is skipped.
 pub fn sync_path(dir: &Path) -> io::Result<()> {
+    ignore_unsupported(fs::canonicalize(dir).and_then(|dir| {
+        let device = device_of(&dir);
+        let mut parents = dir.ancestors().skip(1).take_while(|parent| device_of(parent) == device);
+        parents.try_for_each(|parent| ignore_unsupported(sync_dir(parent)))
+    }))
+}
+
+/// Treats a sync that this user or this file system cannot perform as a success.
+fn ignore_unsupported(synced: io::Result<()>) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
-    let if_possible = |synced: io::Result<()>| match synced.as_ref().map_err(io::Error::kind) {
+    match synced.as_ref().map_err(io::Error::kind) {
         Err(InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported) => Ok(()),
         _ => synced,
-    };
-    if_possible(fs::canonicalize(dir).and_then(|dir| {
-        let own = device_of(&dir);
-        let mut parents = dir.ancestors().skip(1).take_while(|parent| device_of(parent) == own);
-        parents.try_for_each(|parent| if_possible(sync_dir(parent)))
-    }))
+    }
 }
 
 #[cfg_attr(not(unix), allow(unused_variables))]
@@ -109,7 +114,7 @@ fn sync_name(dir: &Path) -> io::Result<()> {
     let dir = fs::canonicalize(dir)?;
     let Some(parent) = dir.parent() else { return Ok(()) };
     match sync_dir(parent) {
-        // A user may be allowed to create a directory, and not to list its parent.
+        // A user may be allowed to create a directory, but not to list its parent.
         #[cfg(target_os = "linux")]
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             Ok(rustix::fs::syncfs(std::fs::File::open(&dir)?)?)
@@ -119,13 +124,13 @@ fn sync_name(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether the error of a read says that the data is damaged: the device cannot read it, or the file system
-/// has found a wrong checksum.
+/// Whether a read error means that the data is corrupt: the device cannot read it, or the file system has found
+/// a bad checksum.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     #[cfg(unix)]
     return match Errno::from_io_error(error) {
-        // Linux has these for errors of the medium, of a device's integrity data, and of a file system's
-        // records.
+        // Linux reports these for errors in the medium, in a device's integrity data, and in a file system's
+        // metadata.
         #[cfg(target_os = "linux")]
         Some(Errno::NODATA | Errno::ILSEQ | Errno::UCLEAN) => true,
         errno => matches!(errno, Some(Errno::IO | Errno::BADMSG)),
@@ -141,8 +146,8 @@ pub(crate) fn unreadable() -> io::Error {
     io::Error::from_raw_os_error(if cfg!(unix) { 5 } else { 23 })
 }
 
-/// Whether the file system of `file` needs new blocks for every write, also over data that exists. XFS needs
-/// them only for files that were cloned, and says so before it takes the write.
+/// Whether the file system of `file` needs new blocks for every write, even to overwrite data. XFS needs them
+/// only for cloned files, and reports a shortage before it accepts the write.
 pub(crate) fn copies_on_write(file: &File) -> bool {
     #[cfg(target_os = "linux")]
     {
@@ -152,12 +157,12 @@ pub(crate) fn copies_on_write(file: &File) -> bool {
         let found = file.real().and_then(|file| rustix::fs::fstatfs(file).ok());
         found.is_some_and(|found| matches!(found.f_type as u32, BTRFS | ZFS | BCACHEFS))
     }
-    // APFS is the only file system that a Mac starts from.
+    // APFS is the only file system that a Mac can boot from.
     #[cfg(not(target_os = "linux"))]
     return cfg!(target_os = "macos") && file.real().is_some();
 }
 
-/// How many more bytes this user may write to the file system of `file`, if the system tells.
+/// How many more bytes this user may write to the file system of `file`, if the OS reports that.
 #[cfg_attr(not(unix), allow(unused_variables))]
 pub(crate) fn free_space(file: &File) -> Option<u64> {
     #[cfg(unix)]
@@ -172,9 +177,8 @@ pub(crate) fn free_space(file: &File) -> Option<u64> {
 ///
 /// If the device fails to write a page, Linux reports this once, and then treats the cached page as written.
 /// The page can still be read, and a later sync succeeds without writing it (Rebello et al., "Can
-/// Applications Recover from fsync Failures?", USENIX ATC 2020). So a node that is started again could read
-/// data that the next power failure removes. To prevent this, a start calls this for each file before it
-/// reads it.
+/// Applications Recover from fsync Failures?", USENIX ATC 2020). So a restarted node could read data that the
+/// next power failure removes. To prevent that, recovery calls this for each file before reading it.
 ///
 /// # Errors
 /// If the device fails to write the changed pages of the file.
@@ -196,8 +200,8 @@ pub fn drop_cached(file: &File) -> io::Result<()> {
     file.drop_cached()
 }
 
-/// Makes the system read and cache `file` page by page. Linux reads ahead in larger units, and one damaged
-/// block makes its whole unit unreadable for as long as this is cached.
+/// Makes the OS read and cache `file` page by page. Linux reads ahead in larger units, and one bad block makes
+/// its whole unit unreadable for as long as that is cached.
 pub(crate) fn cache_single_pages(file: &File) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     if let Some(file) = file.real() {

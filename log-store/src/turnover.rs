@@ -1,12 +1,11 @@
-//! The change from a full segment to the next one (log rotation).
+//! Log rotation: the switch from a full segment to the next one.
 //!
-//! The full segment ends with the points of its entries, and the next one begins with all that a start needs
-//! of every group. So a start reads only the newest segment, and every older one is needed for its live
-//! entries alone.
+//! The full segment ends with the points of its entries, and the next one begins with everything that recovery
+//! needs to know about every group. So recovery reads only the newest segment, and older ones are needed only
+//! for their live entries.
 //!
-//! A group that writes seldom could keep an old segment for a few entries. So these are copied to the new
-//! segment, if they take less than a [`SPARSE`]th of their own, and if the log takes much more room than its
-//! live entries.
+//! A group that rarely writes could pin an old segment with a few entries. So those are copied to the new segment
+//! if they take less than a [`SPARSE`]th of the old one, and the log takes much more space than its live entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +24,6 @@ use crate::mark::Mark;
 use crate::outline::ITEM;
 use crate::record::{HEAD, Kind};
 use crate::sectors;
-use crate::segment::Segment;
 use crate::writer::{Moved, Writer};
 
 /// The smallest segment.
@@ -33,7 +31,7 @@ pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// Live entries are copied out of a segment if its size is more than this many times theirs. So each copied
 /// byte frees at least this many.
 const SPARSE: u64 = 16;
-/// How many times the room of the live entries the log may take before entries are copied.
+/// Entries are copied once the log takes more than this many times the space of its live entries.
 const SPACE_FACTOR: u64 = 4;
 /// About how many bytes are copied as one record.
 const MOVED_BYTES: usize = 256 << 10;
@@ -43,35 +41,39 @@ type Copied<C> = (Arc<Group<C>>, Draft<Vec<u8>>);
 
 /// The next segment, before it has a file.
 pub(crate) struct Plan<C: RaftTypeConfig> {
-    known: Vec<Draft<Vec<u8>>>,
+    /// The states of all groups.
+    group_records: Vec<Draft<Vec<u8>>>,
     moved: Vec<Copied<C>>,
-    /// The least size of its file.
+    /// The minimum size of its file.
     pub(crate) needed: u64,
+    /// The preferred size of its file.
     pub(crate) usual: u64,
     /// The size of the segments from which all entries are moved.
     pub(crate) freed: u64,
 }
 
 impl<C: RaftTypeConfig> Writer<C> {
-    /// Begins a segment that has room for records of `len` bytes. They are written together with its first
-    /// records.
+    /// Starts a segment with enough space for records of `len` bytes. Those are written in the same round as the
+    /// segment's first records.
     ///
-    /// A store that is `shrinking` brings a file, and says how many bytes to copy out of mostly unused segments.
+    /// With `shrinking`, the caller supplies the file, and how many bytes to copy out of mostly unused segments.
     pub(crate) fn next_segment(
         &mut self,
         len: usize,
         shrinking: Option<(Arc<dyn SegmentFile>, u64)>,
     ) -> Result<(), Halt> {
-        let (brought, copy_bytes) = shrinking.unzip();
+        let (supplied_file, copy_bytes) = shrinking.unzip();
         self.store_points()?;
-        // The next file may take long.
+        // Creating the next file may take a long time.
         self.journal.high_water_mark.sync()?;
         self.release(false);
-        let Plan { known, moved, needed, usual, .. } = self.plan_segment(len, copy_bytes);
-        let file = match brought {
+        let Plan { group_records, moved, needed, usual, .. } = self.plan_segment(len, copy_bytes);
+        let file = match supplied_file {
             Some(file) if file.len() >= needed => file,
             too_small => {
-                too_small.into_iter().for_each(|file| self.journal.spares.give(file));
+                if let Some(file) = too_small {
+                    self.journal.spares.give(file);
+                }
                 self.retry_on_shortage(|writer| {
                     let file = writer.journal.spares.take(needed, usual);
                     file.map_err(|e| Halt::of("creating the next log file", e))
@@ -86,12 +88,13 @@ impl<C: RaftTypeConfig> Writer<C> {
         if mark != Mark::None {
             active.put(&mark.draft());
         }
-        for draft in &known {
+        for draft in &group_records {
             active.put(draft);
         }
         let moved_len: usize = moved.iter().map(|(_, draft)| draft.len()).sum();
         for (group, draft) in moved {
-            let (at, end) = (active.put(&draft), draft.first + u64::from(draft.count));
+            let at = active.put(&draft);
+            let end = draft.first + u64::from(draft.count);
             self.moved.push(Moved { group, at, first: draft.first, end, bytes: draft.len() as u64 });
         }
         self.shared.counters.moved_bytes.fetch_add(moved_len as u64, Relaxed);
@@ -104,11 +107,11 @@ impl<C: RaftTypeConfig> Writer<C> {
     pub(crate) fn plan_segment(&mut self, len: usize, copy_bytes: Option<u64>) -> Plan<C> {
         let groups: Vec<_> = {
             let mut groups = self.shared.groups.lock();
-            // Groups that were removed and have no handle any more.
+            // Forget the groups that were removed and have no handle left.
             groups.retain(|_, group| Arc::strong_count(group) > 1 || !group.state.lock().is_new());
             groups.values().cloned().collect()
         };
-        let known: Vec<_> = groups.iter().filter_map(|group| group_record(group)).collect();
+        let group_records: Vec<_> = groups.iter().filter_map(|group| group_record(group)).collect();
         let mut live = BTreeMap::new();
         for group in &groups {
             for part in group.index.lock().extents.iter() {
@@ -116,22 +119,22 @@ impl<C: RaftTypeConfig> Writer<C> {
             }
         }
         let total: u64 = live.values().sum();
-        let known_len: usize = known.iter().map(Draft::len_with_outline).sum();
+        let groups_len: usize = group_records.iter().map(Draft::len_with_outline).sum();
         let usual = (total / 4).next_power_of_two().clamp(*self.sizes.start(), self.largest_segment());
-        // What the segment begins with must stay a small part of it.
-        let usual = usual.max(sectors::file_bytes(4 * known_len as u64));
+        // The group records must stay a small part of the segment.
+        let usual = usual.max(sectors::file_bytes(4 * groups_len as u64));
         self.usual = usual;
         let chosen = self.sparse(&live, total, usual, copy_bytes);
         let (moved, emptied) = copy_out_of(&groups, chosen);
 
         let moved_len: usize = moved.iter().map(|(_, draft)| draft.len()).sum();
         let items = ITEM * moved.len();
-        let payload = 2 * (known_len + moved_len + items + len + 4 * HEAD) as u64;
+        let payload = 2 * (groups_len + moved_len + items + len + 4 * HEAD) as u64;
         let freed = emptied.iter().map(|number| self.journal.segments[number].file.len()).sum();
-        Plan { known, moved, needed: sectors::file_bytes(payload), usual, freed }
+        Plan { group_records, moved, needed: sectors::file_bytes(payload), usual, freed }
     }
 
-    /// Segments have `bytes` now. Their size doubles as the log grows.
+    /// Updates the size metrics, given that segments currently have `bytes`. Their size doubles as the log grows.
     pub(crate) fn update_size_metrics(&self, bytes: u64) {
         let next = bytes.saturating_mul(2).clamp(*self.sizes.start(), self.largest_segment());
         self.shared.counters.next_file_bytes.store(next, Relaxed);
@@ -161,7 +164,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         Ok(())
     }
 
-    /// The segments that hold so few live entries that these are to be copied.
+    /// The segments that hold so few live entries that those should be copied out.
     fn sparse(
         &self,
         live: &BTreeMap<u64, u64>,
@@ -170,22 +173,23 @@ impl<C: RaftTypeConfig> Writer<C> {
         copy_bytes: Option<u64>,
     ) -> Vec<u64> {
         let used_bytes = self.segment_bytes();
-        // With a mark, no segment is used again.
+        // While the store has a mark, no segment is recycled.
         if (copy_bytes.is_none() && used_bytes <= SPACE_FACTOR * (total + new_bytes))
             || self.journal.mark != Mark::None
         {
             return Vec::new();
         }
-        let bytes = |segment: &Segment| live.get(&segment.seed.number).copied().unwrap_or(0);
-        let (mut left, sparse) =
-            copy_bytes.map_or((new_bytes / SPARSE, SPARSE), |bytes| (bytes, SPACE_FACTOR));
+        let (mut budget, sparse_factor) = match copy_bytes {
+            Some(copy_bytes) => (copy_bytes, SPACE_FACTOR),
+            None => (new_bytes / SPARSE, SPARSE),
+        };
         let mut chosen = Vec::new();
         // The oldest first, because the others may still be purged. Under load, the newest one soon will be.
         for (number, segment) in &self.journal.segments {
-            let bytes = bytes(segment);
+            let bytes = live.get(&segment.seed.number).copied().unwrap_or(0);
             let is_old = copy_bytes.is_some() || Some(*number) != self.journal.newest;
-            if is_old && bytes < segment.file.len() / sparse && bytes <= left {
-                left -= bytes;
+            if is_old && bytes < segment.file.len() / sparse_factor && bytes <= budget {
+                budget -= bytes;
                 chosen.push(*number);
             }
         }
@@ -193,10 +197,14 @@ impl<C: RaftTypeConfig> Writer<C> {
     }
 }
 
-/// The live entries of the `chosen` segments, as records, and the segments of which nothing is left.
+/// Returns the live entries of the `chosen` segments as records, and the segments that this empties.
 fn copy_out_of<C: RaftTypeConfig>(groups: &[Arc<Group<C>>], chosen: Vec<u64>) -> (Vec<Copied<C>>, Vec<u64>) {
-    let (mut moved, mut emptied) = (Vec::new(), chosen.clone());
-    for group in groups.iter().filter(|_| !chosen.is_empty()) {
+    if chosen.is_empty() {
+        return (Vec::new(), Vec::new());
+    }
+    let mut moved = Vec::new();
+    let mut emptied = chosen.clone();
+    for group in groups {
         let parts: Vec<Extent> = group.index.lock().extents.iter().cloned().collect();
         for part in parts.iter().filter(|part| chosen.contains(&part.segment.seed.number)) {
             match copy(group, part) {
@@ -214,17 +222,19 @@ fn copy_out_of<C: RaftTypeConfig>(groups: &[Arc<Group<C>>], chosen: Vec<u64>) ->
 
 /// Records with the entries of `part`.
 fn copy<C: RaftTypeConfig>(group: &Group<C>, part: &Extent) -> Result<Vec<Draft<Vec<u8>>>, ReadFailure> {
-    let (mut copied, mut next) = (Vec::new(), part.first);
+    let mut copied = Vec::new();
+    let mut next = part.first;
     while next < part.end {
-        let (first, mut body) = (next, Vec::new());
-        next = entries::read(group.id, &part.place(next), next, part.end, MOVED_BYTES, &mut body)?;
+        let first = next;
+        let mut body = Vec::new();
+        next = entries::read(group.id, &part.locate(next), next, part.end, MOVED_BYTES, &mut body)?;
         let count = (next - first) as u32;
         copied.push(Draft::plain(Kind::Moved, group.id, first, count, body));
     }
     Ok(copied)
 }
 
-/// All that a start must know of a group, unless nothing was ever written to it.
+/// The record with everything that recovery needs to know about a group. `None` if it was never written to.
 fn group_record<C: RaftTypeConfig>(group: &Group<C>) -> Option<Draft<Vec<u8>>> {
     let state = group.state.lock();
     if state.is_new() {

@@ -67,7 +67,7 @@ const LOG_EVIDENCE: Decoder = Decoder {
     memory_per_byte: 0,
 };
 
-/// A start on one file. It takes what is left of a damaged one, so any input may be accepted.
+/// Recovery from one file. It salvages what it can from a corrupt one, so any input may be accepted.
 const LOG_FILE: Decoder = Decoder {
     // Reads arbitrary bytes as a segment, and then all its entries.
     // Limits: no read beyond the file; no entry is skipped.
@@ -80,8 +80,8 @@ const LOG_FILE: Decoder = Decoder {
     memory_per_byte: 100,
 };
 
-/// A start on records that have correct checksums and stamps, and any content: headers, rounds, outlines,
-/// states of groups, places of entries.
+/// Recovery from records with correct checksums and stamps, but arbitrary content: headers, rounds, outlines,
+/// group states and entry locations.
 const LOG_ROUNDS: Decoder = Decoder {
     // Reads a segment with correct checksums, and then all its entries.
     // Limits: entries follow the last one, in the stated number; positions ascend and lie within the log.
@@ -91,7 +91,7 @@ const LOG_ROUNDS: Decoder = Decoder {
         let segments: Vec<_> = written().iter().map(|file| unsealed(file)).collect();
         let mut seeds = vec![segments[0].clone(), segments.concat()];
         for segment in segments {
-            // All records of entries are damaged, so their outlines are read.
+            // Corrupt all records of entries, so that their outlines are read.
             let damaged = records(&segment).flat_map(|(mut head, body)| {
                 head[CHECKSUM.start] = u8::from(kind(&head) == Some(Kind::Entries));
                 [&head[..], body].concat()
@@ -118,7 +118,7 @@ fn read_all(files: Arc<Files>) -> Result<(), String> {
         let (first, end) = group.state.lock().bounds();
         let parts: Vec<_> = group.index.lock().extents.iter().map(|part| part.first..part.end).collect();
         for indexes in parts.into_iter().chain(std::iter::once(first..end)) {
-            // Damaged entries are an error here, and no reason to refuse the log.
+            // Corrupt entries make the read fail, but are no reason to reject the log.
             if let Ok(entries) = crate::log::read::<Types>(group, indexes.clone(), u64::MAX, || true) {
                 assert!(entries.iter().map(|entry| entry.log_id.index).eq(indexes), "a read skips nothing");
             }
