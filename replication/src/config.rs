@@ -1,5 +1,4 @@
-//! What the core gives to a follower's task when it starts it: limits, and what the task works with. Also the
-//! task's handle.
+//! The limits and dependencies that the core passes to a follower's task, and the task's handle.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,25 +15,25 @@ use crate::{LeaderUpdate, ReplicationUpdate, Slot, SnapshotProvider, TailReader}
 /// Limits of one follower's task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicationConfig {
-    /// The most bytes of entries that are sent and not yet answered; see [`ProgressWindows`]. A higher limit
-    /// keeps a long connection busy, and takes more memory for each follower. 4 MiB by default.
+    /// The maximum size of the entries in flight; see [`ProgressWindows`]. A higher limit keeps a high-latency
+    /// link busy, but takes more memory for each follower. 4 MiB by default.
     pub max_inflight_bytes: u64,
-    /// The most appends that are sent and not yet answered. 64 by default.
+    /// The maximum number of appends in flight. 64 by default.
     pub max_inflight_messages: usize,
-    /// The most bytes of entries in one append. A single entry may be larger. 512 KiB by default.
+    /// The maximum size of the entries in one append. A single entry may be larger. 512 KiB by default.
     pub max_append_bytes: u64,
-    /// The most entries in one append. 4,096 by default.
+    /// The maximum number of entries in one append. 4,096 by default.
     pub max_append_entries: u64,
-    /// A heartbeat counts as lost after this time without an answer. An append does so, too, but the time
-    /// begins again with every answer on its stream, and is longer by the time that the data takes on the
-    /// slowest supported line ([`LOWEST_RATE`](openraft_adapters::LOWEST_RATE)). 1 s by default.
+    /// A heartbeat counts as lost after this long without a reply. So does an append, but its timer restarts with
+    /// every reply on its stream, and is extended by the time that its data takes on the slowest supported link
+    /// ([`LOWEST_RATE`](openraft_adapters::LOWEST_RATE)). 1 s by default.
     pub rpc_timeout: Duration,
     /// The first pause after a failure, and the pause after a follower answered that it is busy. 20 ms by
     /// default.
     pub backoff_min: Duration,
-    /// The longest pause between two attempts to reach a follower that does not answer. The pause doubles
-    /// until then. If it is longer than the election timeout, a follower that returns may campaign before the
-    /// leader reaches it. 500 ms by default.
+    /// The longest pause between two attempts to reach an unresponsive follower. Pauses double up to this limit.
+    /// If it is longer than the election timeout, a follower that returns may campaign before the leader reaches
+    /// it. 500 ms by default.
     pub backoff_max: Duration,
     /// How long a snapshot transfer may make no progress: for each chunk, and for the answer to the last one.
     /// 10 s by default.
@@ -59,8 +58,8 @@ impl Default for ReplicationConfig {
 /// The shortest time between two heartbeats while one is unanswered. Reads that come within this time share a
 /// heartbeat. A read waits at most this long in addition to its own round trip.
 const HEARTBEAT_GAP: Duration = Duration::from_millis(1);
-/// The most unanswered heartbeats. With this limit, no heartbeat is delayed unless a round trip takes more
-/// than this many milliseconds.
+/// The maximum number of outstanding heartbeats. It only delays a heartbeat if a round trip takes more than this
+/// many milliseconds.
 const MAX_HEARTBEATS: usize = 64;
 
 impl ReplicationConfig {
@@ -87,12 +86,11 @@ impl ReplicationConfig {
 /// Called when a report is put into an empty outbox, to wake the core.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// Everything that a follower's task works with.
+/// Everything that a follower's task depends on.
 pub struct ReplicationContext<C: RaftTypeConfig> {
     /// The follower.
     pub target: ReplicaOf<C>,
-    /// Identifies this task. Every report contains it. While the core runs, it never uses it twice for the
-    /// same follower.
+    /// Identifies this task in every report. A running core never reuses a session for the same follower.
     pub session: u64,
     /// The leader itself.
     pub me: ReplicaOf<C>,
@@ -105,7 +103,7 @@ pub struct ReplicationContext<C: RaftTypeConfig> {
     /// The last entry of the leader's log at its election. The task begins to probe there, because most
     /// followers have it.
     pub last: Option<LogIdOf<C>>,
-    /// The clock, and what starts tasks.
+    /// The clock and the task spawner.
     pub env: Env,
     /// The network to the follower.
     pub network: Arc<dyn RaftNetwork<C>>,
@@ -170,19 +168,19 @@ impl<C: RaftTypeConfig> ReplicationHandle<C> {
         self.session
     }
 
-    /// From the next update on, heartbeats ask for this promise: see `Engine::heartbeat_promise`. Before the
-    /// first call, they ask for that of the [context](ReplicationContext::promise).
+    /// Sets the promise that heartbeats ask for from the next update on: see `Engine::heartbeat_promise`. The
+    /// initial value comes from the [context](ReplicationContext::promise).
     pub fn ask_promise(&self, promise: Duration) {
         self.signals.ask_promise(promise);
     }
 
-    /// Makes the task send a snapshot with the next update, although the follower has acknowledged these
-    /// entries. It has lost one of them, and the log does not have it any more.
+    /// Makes the task send a snapshot after the next update, even though the follower has acknowledged the
+    /// entries that it covers. The follower has lost one of them, and the leader has purged it.
     pub fn send_snapshot(&self) {
         self.signals.snapshot_wanted.store(true, Ordering::Relaxed);
     }
 
-    /// With the next update, the task shortens its own pause and that of its network, if the follower is silent.
+    /// If the follower is unreachable, cuts the backoff of the task and of its network short at the next update.
     pub fn retry_soon(&self) {
         self.signals.retry_wanted.store(true, Ordering::Relaxed);
     }
@@ -192,7 +190,7 @@ impl<C: RaftTypeConfig> ReplicationHandle<C> {
         self.inbox.put(update);
     }
 
-    /// Tells the task to end. Returns at once. The task sends nothing after it has received this.
+    /// Tells the task to exit, and returns immediately. The task sends nothing once it has received this.
     pub fn stop(&self) {
         self.inbox.put(LeaderUpdate::stop(self.session));
     }

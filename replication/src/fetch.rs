@@ -42,7 +42,7 @@ pub(crate) enum FetchError {
     NotOurs(String),
 }
 
-/// Where entries are read. None of them may have a leader id greater than `leader_id`.
+/// The source of entries. None of them may have a leader id greater than `leader_id`.
 pub(crate) struct LogSource<C: RaftTypeConfig> {
     pub(crate) tail: Arc<dyn TailReader<C>>,
     pub(crate) log: Arc<dyn RaftLogReader<C>>,
@@ -166,11 +166,12 @@ impl<C: RaftTypeConfig> LogSource<C> {
     }
 
     /// Checks that these are the planned entries, that they follow `prev`, and that no leader id is greater
-    /// than ours. When this node no longer leads, a later leader may replace entries while this task still
-    /// reads.
+    /// than ours. Once this node has lost its leadership, a later leader may replace entries while this task is
+    /// still reading them.
     fn judge(&self, load: &Load<C>, plan: &AppendPlan<C::NodeId>) -> Result<(), FetchError> {
         let not_ours = |what: &str| {
-            let (first, last) = (load.entries.first_log_id(), load.entries.last_log_id());
+            let first = load.entries.first_log_id();
+            let last = load.entries.last_log_id();
             Err(FetchError::NotOurs(format!(
                 "{what}: {first:?} to {last:?} after {:?}, under leader id {}, for indexes {:?}",
                 load.prev, self.leader_id, plan.entries

@@ -6,10 +6,10 @@
 //! - [`LeaderUpdate`], [`ReplicationUpdate`]: the messages between the core and a task.
 //! - [`TailReader`], [`SnapshotProvider`]: give the task the entries and the snapshot that it sends.
 //! - [`start_replication`]: starts the task, `line_rate_loop`. `fetch` reads its entries, `sending` and
-//!   `replies` connect the engine's sender with the network, `signals` has what it is told without being
-//!   woken, and `task_log` what it logs. `outage` decides when a silent follower is logged.
-//! - [`ReplicationConfig`], [`ReplicationContext`], [`ReplicationHandle`]: a task's limits, what it works
-//!   with, and its handle.
+//!   `replies` connect the engine's sender to the network, `signals` has the flags that it polls without being
+//!   woken, and `task_log` has its log events. `outage` decides when an unreachable follower is logged.
+//! - [`ReplicationConfig`], [`ReplicationContext`], [`ReplicationHandle`]: a task's limits, its dependencies and
+//!   its handle.
 
 mod config;
 mod fetch;

@@ -1,10 +1,10 @@
-//! `line_rate_loop`: the task that replicates to one follower. The engine's [`Sender`] decides what to send
-//! and what an answer means. This task waits, reads and sends. This file has its state and its main loop;
-//! `sending` carries out what the sender asks for, and `replies` passes the results to the sender.
+//! `line_rate_loop`: the task that replicates to one follower. The engine's [`Sender`] decides what to send and
+//! what a reply means, and this task does the waiting, reading and sending. This file has its state and its main
+//! loop. `sending` executes what the sender asks for, and `replies` passes the results back to it.
 //!
-//! In each turn, the task waits for the first event, takes the others that are ready, reads the clock once,
-//! checks the deadlines, reports to the core, and sends. Log reads, heartbeats and snapshots take time. They
-//! are futures that the task polls together, so that none of them delays a heartbeat.
+//! In each turn, the task waits for one event, reads the clock once, handles all events that are ready, checks
+//! the deadlines, reports to the core, and sends. Log reads, heartbeats and snapshots take time, so the task
+//! polls them concurrently, and none of them delays a heartbeat.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -27,8 +27,7 @@ use crate::signals::{Signals, take_flag};
 use crate::task_log::TaskLog;
 use crate::{LeaderUpdate, ReplicationContext, ReplicationHandle, ReplicationUpdate};
 
-/// The task takes at most this many events in one turn. So a busy stream does not delay sending and
-/// reporting.
+/// The maximum number of events in one turn, so that a busy stream does not delay sending and reporting.
 const MAX_EVENTS_PER_TURN: usize = 64;
 /// How long a task that has panicked waits before the core starts another.
 const PANIC_PAUSE: Duration = Duration::from_millis(200);
@@ -38,15 +37,15 @@ pub fn spawn_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> R
     start_replication(context, Follower::Unknown, None)
 }
 
-/// Starts a task again for a follower that has the whole log up to [`last`](ReplicationContext::last) and
-/// knows that it is committed. An earlier task of the same session has found this out, and has ended, and
-/// none of its messages is still under way.
+/// Restarts the task for a follower that has the whole log up to [`last`](ReplicationContext::last) and knows
+/// that it is committed. An earlier task of the same session must have established this, and must have exited
+/// with no message in flight.
 pub fn resume_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> ReplicationHandle<C> {
     start_replication(context, Follower::CaughtUp, None)
 }
 
-/// Starts a task again for a follower that did not answer an earlier task of the same session, which has
-/// ended.
+/// Restarts the task for a follower that did not respond to an earlier task of the same session. That task must
+/// have exited.
 pub fn retry_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> ReplicationHandle<C> {
     start_replication(context, Follower::Silent, None)
 }
@@ -63,8 +62,8 @@ pub enum Follower {
     Silent,
 }
 
-/// Starts the task of one follower. Each line that it logs names the `group`, if there is one. The other ways to
-/// start a task are short for this one.
+/// Starts the task of one follower. Its log events include the `group`, if there is one. The other functions that
+/// start a task are shorthands for this one.
 pub fn start_replication<C: RaftTypeConfig>(
     context: ReplicationContext<C>,
     follower: Follower,
@@ -75,10 +74,11 @@ pub fn start_replication<C: RaftTypeConfig>(
         Follower::CaughtUp => Sender::resume(context.sender()),
         Follower::Silent => Sender::retry(context.sender()),
     };
-    let (session, inbox) = (context.session, context.inbox.clone());
+    let session = context.session;
+    let inbox = context.inbox.clone();
     let env = context.env.clone();
     let signals = Arc::new(Signals::new(context.promise));
-    // In a box, because the task's future would hold the whole value several times.
+    // Boxed, because the task's future would otherwise hold several copies of the state.
     let state = Box::new(LineRate::new(context, group, sender, signals.clone()));
     let task = env.spawn("replication", line_rate_loop(state));
     ReplicationHandle::new(session, inbox, signals, task)
@@ -91,8 +91,12 @@ pub fn start_replication<C: RaftTypeConfig>(
 /// The core then starts another one.
 async fn line_rate_loop<C: RaftTypeConfig>(mut state: Box<LineRate<C>>) {
     let context = &state.ctx;
-    let (env, outbox, wake) = (context.env.clone(), context.outbox.clone(), context.wake.clone());
-    let (session, target, group) = (context.session, context.target, state.group);
+    let env = context.env.clone();
+    let outbox = context.outbox.clone();
+    let wake = context.wake.clone();
+    let session = context.session;
+    let target = context.target;
+    let group = state.group;
     let task = AssertUnwindSafe(async move { state.run().await });
     if let Err(panic) = task.catch_unwind().await {
         TaskLog { session, target: &target, group }.panicked(&*panic);
@@ -120,25 +124,26 @@ pub(crate) struct LineRate<C: RaftTypeConfig> {
     pub(crate) snapshot: Option<BoxFuture<'static, SnapshotStep<C>>>,
     /// Whether the last read of the log store failed.
     pub(crate) read_failed: bool,
-    /// Whether to tell the core that the log store has failed again. It is told once.
+    /// Whether the next report must say that the log store has failed again. Cleared once it is reported.
     pub(crate) unreadable: bool,
-    /// Whether the log says that the follower does not answer.
+    /// Whether the follower has been logged as unreachable.
     pub(crate) outage: Outage,
     reported: ReplicationUpdate<C::NodeId>,
     alarm: Alarm,
     /// The time of the last turn. Set only until the next poll.
     turned_at: Option<Timestamp>,
-    /// The task ends after this turn: the core has stopped it, or the log has entries that it may not send.
+    /// Whether the task exits after this turn, because the core has stopped it or the log has entries that it
+    /// must not send.
     pub(crate) ended: bool,
-    /// The task ends without being stopped. The core must know.
+    /// Whether the task is exiting without having been stopped, which the core needs to know.
     pub(crate) gave_up: bool,
 }
 
-/// The future answer to a heartbeat.
+/// The pending reply to a heartbeat.
 pub(crate) type HeartbeatAnswer<C> =
     BoxFuture<'static, Result<HeartbeatReply<<C as RaftTypeConfig>::NodeId>, NetworkError>>;
 
-/// A step of a snapshot transfer that is complete.
+/// A completed step of a snapshot transfer.
 pub(crate) enum SnapshotStep<C: RaftTypeConfig> {
     /// The follower accepts a snapshot, and this is the newest one.
     Chosen(Result<Option<Snapshot<C>>, StorageError>, SendSnapshot<C>),
@@ -203,12 +208,12 @@ impl<C: RaftTypeConfig> LineRate<C> {
     /// Waits for the first event of a turn, and takes the others that are ready. Returns the time of the
     /// turn.
     fn poll_events(&mut self, context: &mut Context<'_>) -> Poll<Timestamp> {
-        // At the first poll after a turn, its time is still exact. At later polls, the clock is read.
+        // The last turn's time is still accurate at the first poll after it. Later polls read the clock.
         let turned_at = self.turned_at.take();
-        // Lets other tasks run now and then.
-        let busy = ready!(coop::poll_proceed(context));
+        // Yield to other tasks when the cooperative budget is used up.
+        let budget = ready!(coop::poll_proceed(context));
         let first = ready!(self.poll_event(context, turned_at));
-        busy.made_progress();
+        budget.made_progress();
         let now = self.ctx.env.now();
         self.on_event(first, now);
         for _ in 1..MAX_EVENTS_PER_TURN {
@@ -238,7 +243,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
         self.turned_at = Some(now);
     }
 
-    /// The next event. `now` is the time, if the task was not woken since it was read.
+    /// Polls for the next event. `now` is the current time, if the task has not yielded since reading the clock.
     fn poll_event(&mut self, context: &mut Context<'_>, now: Option<Timestamp>) -> Poll<Event<C>> {
         if let Poll::Ready(update) = self.ctx.inbox.poll_recv(context) {
             return Poll::Ready(Event::Update(update));
@@ -248,7 +253,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
                 return Poll::Ready(Event::Heartbeat(nth, reply));
             }
         }
-        if let Some(stream) = self.stream.as_mut().filter(|_| self.sender.appends_under_way() > 0)
+        if self.sender.appends_under_way() > 0
+            && let Some(stream) = &mut self.stream
             && let Poll::Ready(reply) = stream.poll_recv(context)
         {
             return Poll::Ready(Event::Append(reply));
@@ -313,7 +319,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
     }
 
     fn on_timeout(&mut self, traffic: Traffic) {
-        let (target, after) = (self.ctx.target.to_string(), self.ctx.config.rpc_timeout);
+        let target = self.ctx.target.to_string();
+        let after = self.ctx.config.rpc_timeout;
         self.on_unreachable(traffic, &NetworkError::Timeout { target, after });
     }
 
@@ -324,7 +331,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
         }
     }
 
-    /// Tells the core what has changed.
+    /// Reports to the core, if anything has changed.
     fn put_report(&mut self) {
         let update = ReplicationUpdate {
             report: self.sender.report(),

@@ -1,10 +1,10 @@
-//! `Outage`: when to log that a follower does not answer, and that it answers again.
+//! `Outage`: decides when to log that a follower has stopped responding, and when it is back.
 //!
-//! Heartbeats and data have connections of their own, and one may work without the other. A node that shuts down
-//! still answers heartbeats on its open connection, and accepts no new one for entries. That is one outage, however
-//! often the two kinds of messages take turns.
+//! Heartbeats and data use separate connections, and one may work without the other. A node that is shutting down
+//! still answers heartbeats on its open connection, but accepts no new one for entries. That is a single outage,
+//! however often the two kinds of messages alternate.
 
-/// What has failed, or was answered.
+/// The kind of message that failed or was answered.
 #[derive(Clone, Copy)]
 pub(crate) enum Traffic {
     Heartbeats,
@@ -12,8 +12,8 @@ pub(crate) enum Traffic {
     Data,
 }
 
-/// For each kind of [`Traffic`], whether its last message failed. The sender repeats what has failed, so each kind
-/// gets an answer once the follower is back.
+/// For each kind of [`Traffic`], whether its last message failed. The sender retries failed messages, so each
+/// kind gets a reply once the follower is back.
 pub(crate) struct Outage([bool; 2]);
 
 impl Outage {

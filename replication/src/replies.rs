@@ -14,16 +14,16 @@ impl<C: RaftTypeConfig> LineRate<C> {
         reply: Result<HeartbeatReply<C::NodeId>, NetworkError>,
         now: Timestamp,
     ) {
-        let believed = match reply {
+        let result = match reply {
             Ok(reply) => {
-                self.sender.on_heartbeat_reply(now, nth, &reply).map_err(|error| self.ignored(error))
+                self.sender.on_heartbeat_reply(now, nth, &reply).map_err(|error| self.reject_reply(error))
             }
             Err(error) => {
                 self.sender.on_heartbeat_lost(now);
                 Err(error)
             }
         };
-        match believed {
+        match result {
             Ok(()) => {
                 self.heartbeats.drain(..=nth);
                 self.on_reached(Traffic::Heartbeats);
@@ -48,7 +48,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
             Ok(()) => self.on_reached(Traffic::Data),
             Err(error) => {
                 self.stream = None;
-                let error = self.ignored(error);
+                let error = self.reject_reply(error);
                 self.on_unreachable(Traffic::Data, &error);
             }
         }
@@ -62,8 +62,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
     }
 
     pub(crate) fn on_fetched(&mut self, fetched: Result<Fetched<C>, FetchError>, now: Timestamp) {
-        // A log read may take long. Messages from the core are handled first, because they may end the
-        // session, or ask for a snapshot.
+        // A log read may take a long time. Handle messages from the core first, because they may end the session
+        // or ask for a snapshot.
         if let Some(update) = self.ctx.inbox.take() {
             self.on_update(update);
             if self.ended || !self.sender.is_reading() {
@@ -81,13 +81,14 @@ impl<C: RaftTypeConfig> LineRate<C> {
             }
             Err(FetchError::Storage(error)) => {
                 self.task_log().read_failed(&error);
-                // A single failure may be temporary. The core is told after the second one in a row.
+                // A single failure may be transient, so only report the second one in a row.
                 self.unreadable = failed_before;
                 self.sender.on_read_failed(now);
             }
             Err(error @ FetchError::NotOurs(_)) => {
                 self.task_log().foreign_entries(&self.ctx.vote, &error);
-                (self.gave_up, self.ended) = (true, true);
+                self.gave_up = true;
+                self.ended = true;
             }
         }
     }
@@ -105,7 +106,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
                     if installed { Ok(()) } else { Err(format!("the follower answered {:?}", reply.result)) }
                 }
                 Err(error) => {
-                    let error = self.ignored(error);
+                    let error = self.reject_reply(error);
                     self.on_unreachable(Traffic::Data, &error);
                     Err(error.to_string())
                 }
@@ -121,8 +122,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
         }
     }
 
-    /// The error for an answer that the sender rejects.
-    fn ignored(&self, error: Disbelieved<C::NodeId>) -> NetworkError {
+    /// Turns a reply that the sender has rejected into a network error, and logs it if it is impossible.
+    fn reject_reply(&self, error: Disbelieved<C::NodeId>) -> NetworkError {
         match error {
             Disbelieved::OtherReplica { .. } => {
                 NetworkError::Refused { target: self.ctx.target.to_string(), reason: error.to_string() }

@@ -1,4 +1,4 @@
-//! Carries out what the sender decides: sends heartbeats, appends and snapshots.
+//! Executes the sender's decisions: sends heartbeats, appends and snapshots.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -42,27 +42,30 @@ impl<C: RaftTypeConfig> LineRate<C> {
     }
 
     fn send_heartbeat(&mut self, request: HeartbeatRequest<C::NodeId>) {
-        let (network, within) = (self.ctx.network.clone(), self.ctx.config.rpc_timeout);
-        self.heartbeats.push_back(Box::pin(async move { network.heartbeat(request, within).await }));
+        let network = self.ctx.network.clone();
+        let timeout = self.ctx.config.rpc_timeout;
+        self.heartbeats.push_back(Box::pin(async move { network.heartbeat(request, timeout).await }));
     }
 
     pub(crate) fn send_append(&mut self, load: Load<C>, now: Timestamp) {
-        let (last, bytes) = (load.last(), load.entries.weight());
+        let last = load.last();
+        let bytes = load.entries.weight();
         let header = self.sender.append(now, load.prev, last, bytes, transfer_time(bytes));
-        let (network, within) = (&self.ctx.network, self.ctx.config.rpc_timeout);
-        let stream = self.stream.get_or_insert_with(|| network.clone().append_stream(within));
+        let timeout = self.ctx.config.rpc_timeout;
+        let stream = self.stream.get_or_insert_with(|| self.ctx.network.clone().append_stream(timeout));
         if let Err(error) = stream.send(AppendEntriesRequest { header, entries: load.entries }) {
             self.on_broken(&error, now);
         }
     }
 
-    /// Asks whether the follower accepts a snapshot, and chooses the snapshot only then. So it is the newest
-    /// one, and is not kept open while the follower is busy.
+    /// Asks whether the follower accepts a snapshot, and only then picks one. That way it gets the newest
+    /// snapshot, and none is held open while the follower is busy.
     fn offer_snapshot(&mut self) {
-        let (network, within) = (self.ctx.network.clone(), self.ctx.config.snapshot_timeout);
+        let network = self.ctx.network.clone();
+        let timeout = self.ctx.config.snapshot_timeout;
         let snapshots = self.ctx.snapshots.clone();
         self.snapshot = Some(Box::pin(async move {
-            match network.offer_snapshot(within).await {
+            match network.offer_snapshot(timeout).await {
                 Ok(send) => SnapshotStep::Chosen(snapshots.current().await, send),
                 Err(error) => SnapshotStep::Answered(Err(error)),
             }
@@ -84,8 +87,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
     }
 }
 
-/// The content of a snapshot. It notes each read, because the network reads the next piece only after it has
-/// sent those before.
+/// Wraps a snapshot's content, and reports each read as progress. The network reads the next chunk only after it
+/// has sent the previous ones.
 struct ReportingSource {
     source: Box<dyn SnapshotSource>,
     signals: Arc<Signals>,

@@ -1,4 +1,5 @@
-//! `Signals`: what others tell a follower's task without waking it. The task reads them in its next turn.
+//! `Signals`: values that are passed to a follower's task without waking it. The task reads them in its next
+//! turn.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ pub(crate) struct Signals {
     promise: AtomicU64,
     /// Whether to send a snapshot although the log has all entries that the follower needs.
     pub(crate) snapshot_wanted: AtomicBool,
-    /// Whether to try the follower soon if it is silent.
+    /// Whether to retry soon if the follower is unreachable.
     pub(crate) retry_wanted: AtomicBool,
     /// Whether the connection has taken, or the follower has stored, more of the snapshot since the last report.
     pub(crate) snapshot_taken: AtomicBool,
@@ -35,7 +36,7 @@ impl Signals {
     }
 }
 
-/// Clears a flag, and returns whether it was set. It seldom is, and reading costs much less than swapping.
+/// Clears a flag, and returns whether it was set. It rarely is, and a load is much cheaper than a swap.
 #[inline]
 pub(crate) fn take_flag(flag: &AtomicBool) -> bool {
     flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)

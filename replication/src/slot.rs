@@ -38,8 +38,8 @@ impl<T: Join> Slot<T> {
         Self::default()
     }
 
-    /// Writes `value`, or merges it into the value that was not taken yet. Returns whether the slot was
-    /// empty. If it was, a reader that waits elsewhere than in [`recv`](Slot::recv) must be woken.
+    /// Writes `value`, or merges it into the value that was not taken yet. Returns whether the slot was empty. If
+    /// it was, the caller must wake any reader that is not waiting in [`recv`](Slot::recv).
     pub fn put(&self, value: T) -> bool {
         let mut state = self.0.lock();
         if let Some(older) = state.value.as_mut() {

@@ -1,12 +1,12 @@
-//! `TaskLog`: what a follower's task tells an operator. It is not generic, so the code for logging is
-//! compiled once and not in each application.
+//! `TaskLog`: the log events of a follower's task. It is not generic, so the logging code is compiled once rather
+//! than in each application.
 
 use std::any::Any;
 use std::fmt::{Debug, Display};
 
 use openraft_adapters::{NetworkError, StorageError, panic_text};
 
-/// Writes the lines of one task, each with its session, its follower and its group.
+/// Emits the events of one task, each with its session, follower and group.
 pub(crate) struct TaskLog<'a> {
     pub(crate) session: u64,
     pub(crate) target: &'a dyn Display,

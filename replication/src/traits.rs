@@ -10,13 +10,13 @@ use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig, Snapshot, StorageEr
 ///
 /// Both functions are called often, so they must not block.
 pub trait TailReader<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// Returns the entries from `indexes.start` on, before `indexes.end`: as many as fit into `max_bytes`,
-    /// and at least one. Returns `None` if the first of them is not in memory. The task then reads it from
-    /// the log store. `indexes` is never empty.
+    /// Returns a prefix of the entries in `indexes`: as many as fit into `max_bytes`, and at least one. Returns
+    /// `None` if the first of them is not in memory, in which case the task reads it from the log store.
+    /// `indexes` is never empty.
     fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Option<EntryRange<C>>;
 
-    /// The log id of the entry at `index`, if it is in memory. The ids of all entries in the tail must be,
-    /// and that of the last purged entry, because a snapshot may end there.
+    /// The log id of the entry at `index`, if it is in memory. This must succeed for every entry in the tail, and
+    /// for the last purged entry, because a snapshot may end there.
     fn log_id_at(&self, index: u64) -> Option<LogIdOf<C>>;
 }
 

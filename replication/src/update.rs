@@ -17,11 +17,11 @@ pub struct LeaderUpdate<C: RaftTypeConfig> {
     pub last: Option<LogIdOf<C>>,
     /// The last committed entry.
     pub committed: Option<LogIdOf<C>>,
-    /// The position that the next messages contain. If no append is about to be sent, the task sends a
-    /// heartbeat with it at once.
+    /// The position that the next messages carry. If no append is about to be sent, the task sends it in a
+    /// heartbeat immediately.
     pub position: u64,
-    /// Whether to send a heartbeat with `position` at once, even if an append contains it too. Its answer
-    /// waits neither for entries on the connection nor for the follower's disk.
+    /// Whether to send a heartbeat with `position` immediately, even if an append carries it too. The reply to a
+    /// heartbeat waits neither for entries on the connection nor for the follower's disk.
     pub heartbeat: bool,
     /// The leader's latest state hash; heartbeats carry it.
     pub state_hash: Option<StateHash>,
@@ -67,13 +67,14 @@ impl<C: RaftTypeConfig> Join for LeaderUpdate<C> {
 pub struct ReplicationUpdate<NID> {
     /// The part for the engine. Its fields can be used directly on this type.
     pub report: ReplicationReport<NID>,
-    /// The leader's own log store has failed repeatedly to return entries that this follower needs. So
-    /// another voter should lead. This is reported once for each failure.
+    /// The leader's own log store has repeatedly failed to return entries that this follower needs, so another
+    /// voter should take over. This is reported once for each failure.
     pub unreadable: bool,
     /// More of a snapshot was sent since the last report.
     pub snapshot_moves: bool,
-    /// The task has ended by itself, because the log has entries that it may not send under its vote. This
-    /// happens when this node no longer leads. If it still leads, it starts another session.
+    /// The task has exited on its own, because it panicked or because the log has entries that it must not send
+    /// under its vote. The latter happens after this node has lost its leadership. If it is still the leader, it
+    /// starts another session.
     pub ended: bool,
 }
 
