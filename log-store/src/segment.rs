@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::disk::SegmentFile;
 use crate::error::{Damage, OpenError, ReadFailure};
-use crate::evidence::Reach;
+use crate::high_water_mark::Reach;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK, SECTOR, Stamp};
 
@@ -22,41 +22,43 @@ pub(crate) struct Segment {
     pub(crate) file: Arc<dyn SegmentFile>,
     /// The file's name, for messages.
     pub(crate) name: String,
-    /// The length that the file had, if it is shorter now.
-    cut_from: Option<u64>,
+    /// The file's original length, if it has been truncated.
+    truncated_from: Option<u64>,
     has_unreadable_blocks: AtomicBool,
 }
 
-/// What a file holds, by its headers.
+/// What a file holds, according to its headers.
 pub(crate) enum FileUse {
     /// It was never used, or not from its beginning.
     None,
     /// Its creation was interrupted, so it holds nothing.
     Unfinished,
-    /// No header is found, and a place of one cannot be read.
+    /// No header was found, and a block that might hold one is unreadable.
     Unknown,
     Segment(Segment),
 }
 
-/// Whether a file of this length may have been made for a segment.
+/// Whether this is a valid length for a segment file.
 fn is_whole(bytes: u64) -> bool {
     bytes >= 2 * BLOCK as u64 && bytes.is_multiple_of(BLOCK as u64)
 }
 
 impl Segment {
-    /// A segment of the present format.
+    /// A segment in the current format.
     pub(crate) fn new(seed: Seed, file: Arc<dyn SegmentFile>, name: String) -> Self {
-        Self { seed, format: FORMAT, file, name, cut_from: None, has_unreadable_blocks: false.into() }
+        Self { seed, format: FORMAT, file, name, truncated_from: None, has_unreadable_blocks: false.into() }
     }
 
-    /// What `file` is used for at present.
+    /// Determines what `file` currently holds.
     ///
     /// # Errors
-    /// If a read fails for another reason than damage, or a newer version wrote it.
+    /// If a read fails for any reason other than corruption, or a newer version wrote the file.
     pub(crate) fn identify(file: &Arc<dyn SegmentFile>, name: &str) -> Result<FileUse, OpenError> {
         let whole = is_whole(file.len());
-        let (mut newest, mut unreadable) = (None::<Head>, false);
-        for at in [0].into_iter().chain(whole.then(|| Self::copy_at(file.len()))) {
+        let mut newest = None::<Head>;
+        let mut unreadable = false;
+        let header_offsets: &[u64] = if whole { &[0, Self::copy_at(file.len())] } else { &[0] };
+        for &at in header_offsets {
             let mut bytes = [0; HEAD];
             if at + HEAD as u64 > file.len() {
                 continue;
@@ -64,7 +66,7 @@ impl Segment {
             let read = sectors::read_around(&**file, &mut bytes, at);
             unreadable |= !read.map_err(|e| OpenError::io(format!("reading {name}"), e))?.is_empty();
             let found = Head::open(Seed::default(), at, &bytes).filter(|head| head.kind == Kind::Segment);
-            // If one of the two was lost, an earlier use of the file may still have its own there.
+            // If the write of one header was lost, a header from an earlier use of the file may still be there.
             newest = newest.into_iter().chain(found).max_by_key(|head| head.group);
         }
         let head = match newest {
@@ -81,25 +83,27 @@ impl Segment {
             format: head.count,
             // A file that is longer has lost nothing. Builds before 0.2.0 could write the last round past its
             // end.
-            cut_from: (bytes > file.len()).then_some(bytes),
+            truncated_from: (bytes > file.len()).then_some(bytes),
             has_unreadable_blocks: unreadable.into(),
             ..Self::new(Seed { number: head.group, tag: head.first as u32 }, file.clone(), name.to_owned())
         }))
     }
 
-    /// The damage, if the file has lost its end.
-    pub(crate) fn cut(&self) -> Option<Damage> {
-        let what = format!("the file is truncated there, and used to have {} bytes", self.cut_from?);
+    /// Describes the corruption, if the file has been truncated.
+    pub(crate) fn truncation(&self) -> Option<Damage> {
+        let what = format!("the file is truncated there, and used to have {} bytes", self.truncated_from?);
         Some(Damage { file: self.name.clone(), at: self.file.len(), what })
     }
 
     /// Whether the file may be written to: it has its length, and no read has failed.
-    pub(crate) fn is_sound(&self) -> bool {
-        self.cut_from.is_none() && is_whole(self.file.len()) && !self.has_unreadable_blocks.load(Relaxed)
+    pub(crate) fn is_intact(&self) -> bool {
+        self.truncated_from.is_none()
+            && is_whole(self.file.len())
+            && !self.has_unreadable_blocks.load(Relaxed)
     }
 
-    /// As [`sectors::read_around`]. Records in blocks that cannot be read then have wrong checksums, as other
-    /// damaged ones.
+    /// Like [`sectors::read_around`]. Records in unreadable blocks then fail their checksums, like any other
+    /// corrupt record.
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<Vec<u64>> {
         let unreadable = sectors::read_around(&*self.file, bytes, at)?;
         if let Some(block) = unreadable.first()
@@ -115,18 +119,18 @@ impl Segment {
         Ok(unreadable)
     }
 
-    /// The stamps of all sectors from the payload byte `from` on. One that is unknown stands for all that
-    /// were cut off.
+    /// Passes the stamps of all sectors from the payload byte `from` on to `each`. If the file was truncated, a
+    /// single unknown stamp stands for all the missing sectors.
     pub(crate) fn stamps(&self, from: u64, mut each: impl FnMut(Stamp)) -> Result<(), ReadFailure> {
-        let read = |bytes: &mut [u8], at| self.read(bytes, at);
-        sectors::stamps(self.seed.tag, from, self.capacity(), read, &mut each).map_err(|e| self.failed(e))?;
-        if self.cut_from.is_some_and(|bytes| sectors::capacity(bytes) > self.capacity()) {
+        sectors::stamps(self.seed.tag, from, self.capacity(), |bytes, at| self.read(bytes, at), &mut each)
+            .map_err(|e| self.failed(e))?;
+        if self.truncated_from.is_some_and(|bytes| sectors::capacity(bytes) > self.capacity()) {
             each(Stamp::Unknown);
         }
         Ok(())
     }
 
-    /// Where the copy of the header lies in a file of `bytes`: in the last sector.
+    /// The offset of the header copy in a file of `bytes`, which is the last sector.
     fn copy_at(bytes: u64) -> u64 {
         bytes - SECTOR as u64
     }
@@ -138,9 +142,9 @@ impl Segment {
         head.seal(Seed::default(), at, [])
     }
 
-    /// Writes the block that no round reaches. Its first sector names the round `synced`, which must be
-    /// durable. Its last one has the copy of the header, by which a start knows the segment if the file's first
-    /// sector is damaged.
+    /// Writes the last block, which no round reaches. Its first sector records the round `synced`, which must be
+    /// durable, as the high-water mark. Its last sector has the copy of the header, which identifies the segment
+    /// if the file's first sector is corrupt.
     pub(crate) fn write_last_block(&self, synced: Option<u32>) -> io::Result<()> {
         let mut block = [0; BLOCK];
         if let Some(round) = synced {
@@ -150,9 +154,9 @@ impl Segment {
         self.file.write(&block, self.file.len() - BLOCK as u64)
     }
 
-    /// The round that the last block names. `None` if it names none yet, or is damaged or cut off.
-    pub(crate) fn named_round(&self) -> Result<Option<Reach>, ReadFailure> {
-        if self.cut_from.is_some() || !is_whole(self.file.len()) {
+    /// The high-water mark in the last block. `None` if there is none yet, or the block is corrupt or missing.
+    pub(crate) fn read_high_water_mark(&self) -> Result<Option<Reach>, ReadFailure> {
+        if self.truncated_from.is_some() || !is_whole(self.file.len()) {
             return Ok(None);
         }
         let mut record = [0; HEAD];
@@ -163,10 +167,10 @@ impl Segment {
     /// How much payload the file holds.
     pub(crate) fn capacity(&self) -> u64 {
         let len = self.file.len();
-        sectors::capacity(self.cut_from.unwrap_or(len)).min(sectors::payload_within(len))
+        sectors::capacity(self.truncated_from.unwrap_or(len)).min(sectors::payload_within(len))
     }
 
-    pub(crate) fn damaged(&self, at: u64, what: impl Into<String>) -> Damage {
+    pub(crate) fn corruption_at(&self, at: u64, what: impl Into<String>) -> Damage {
         Damage { file: self.name.clone(), at: sectors::byte_in_file(at), what: what.into() }
     }
 
@@ -177,8 +181,8 @@ impl Segment {
     /// Reads the record at `at`, which must be there.
     pub(crate) fn record(&self, at: u64) -> Result<(Head, Vec<u8>), ReadFailure> {
         let mut window = Window::new(self, HEAD);
-        let missing = || self.damaged(at, "a record has a bad checksum");
-        let (head, body) = window.record(at)?.ok_or_else(missing)?;
+        let (head, body) =
+            window.record(at)?.ok_or_else(|| self.corruption_at(at, "a record has a bad checksum"))?;
         Ok((head, body.to_vec()))
     }
 }
@@ -188,17 +192,17 @@ pub(crate) struct Window<'a> {
     pub(crate) segment: &'a Segment,
     start: u64,
     bytes: Vec<u8>,
-    /// How much is read at once. Grows while the reading goes on.
-    at_once: usize,
+    /// The size of the next read. It doubles with every read.
+    read_ahead: usize,
 }
 
-/// The most that is read at once, if no single record is larger.
-const AT_ONCE_MAX: usize = 1 << 20;
+/// The maximum size of a read, unless a single record is larger.
+const READ_AHEAD_MAX: usize = 1 << 20;
 
 impl<'a> Window<'a> {
-    /// Begins with reading `at_once` bytes.
-    pub(crate) fn new(segment: &'a Segment, at_once: usize) -> Self {
-        Self { segment, start: 0, bytes: Vec::new(), at_once }
+    /// The first read takes `read_ahead` bytes.
+    pub(crate) fn new(segment: &'a Segment, read_ahead: usize) -> Self {
+        Self { segment, start: 0, bytes: Vec::new(), read_ahead }
     }
 
     /// `len` bytes from `at` on, or `None` if the segment is not that long.
@@ -209,18 +213,18 @@ impl<'a> Window<'a> {
         }
         let held = self.start..self.start + self.bytes.len() as u64;
         if at < held.start || at + len as u64 > held.end {
-            let wanted = (len.max(self.at_once) as u64).min(left) as usize;
+            let wanted = (len.max(self.read_ahead) as u64).min(left) as usize;
             let read = sectors::payload(at, wanted, |bytes, at| self.segment.read(bytes, at));
             self.bytes = read.map_err(|e| self.segment.failed(e))?;
             self.start = at;
-            self.at_once = (self.at_once * 2).clamp(SECTOR, AT_ONCE_MAX);
+            self.read_ahead = (self.read_ahead * 2).clamp(SECTOR, READ_AHEAD_MAX);
         }
         let from = (at - self.start) as usize;
         Ok(Some(&self.bytes[from..from + len]))
     }
 
-    /// Searches for the first whole record from `at` on whose head, as it stands there, is `wanted`. Returns
-    /// its position.
+    /// Searches from `at` on for the first intact record of one of these `kinds` whose raw head is `wanted`.
+    /// Returns its position.
     pub(crate) fn find(
         &mut self,
         mut at: u64,
@@ -238,7 +242,7 @@ impl<'a> Window<'a> {
         Ok(None)
     }
 
-    /// The record at `at` and its body, or `None` if there is no whole one.
+    /// The record at `at` and its body, or `None` if there is no intact one.
     pub(crate) fn record(&mut self, at: u64) -> Result<Option<(Head, &[u8])>, ReadFailure> {
         let seed = self.segment.seed;
         let Some(head) = self.bytes(at, HEAD)?.and_then(|bytes| bytes.first_chunk::<HEAD>()) else {

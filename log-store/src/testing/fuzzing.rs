@@ -12,9 +12,9 @@ use openraft_adapters::fuzzing::{Cut, Decoder, SERDE_BASE_BYTES, Types};
 use openraft_adapters::{Entry, EntryPayload, EntryRange};
 use parking_lot::Mutex;
 
-use crate::disk::{Disk, EVIDENCE, SegmentFile};
-use crate::evidence::Reach;
+use crate::disk::{Disk, HIGH_WATER_FILES, SegmentFile};
 use crate::group::{Group, Work};
+use crate::high_water_mark::Reach;
 use crate::mark::Mark;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK, Buffer};
@@ -67,7 +67,7 @@ const LOG_EVIDENCE: Decoder = Decoder {
     memory_per_byte: 0,
 };
 
-/// A start on one file. It takes what is left of a damaged one, so any input may be accepted.
+/// Recovery from one file. It salvages what it can from a corrupt one, so any input may be accepted.
 const LOG_FILE: Decoder = Decoder {
     // Reads arbitrary bytes as a segment, and then all its entries.
     // Limits: no read beyond the file; no entry is skipped.
@@ -80,8 +80,8 @@ const LOG_FILE: Decoder = Decoder {
     memory_per_byte: 100,
 };
 
-/// A start on records that have correct checksums and stamps, and any content: headers, rounds, outlines,
-/// states of groups, places of entries.
+/// Recovery from records with correct checksums and stamps, but arbitrary content: headers, rounds, outlines,
+/// group states and entry locations.
 const LOG_ROUNDS: Decoder = Decoder {
     // Reads a segment with correct checksums, and then all its entries.
     // Limits: entries follow the last one, in the stated number; positions ascend and lie within the log.
@@ -91,7 +91,7 @@ const LOG_ROUNDS: Decoder = Decoder {
         let segments: Vec<_> = written().iter().map(|file| unsealed(file)).collect();
         let mut seeds = vec![segments[0].clone(), segments.concat()];
         for segment in segments {
-            // All records of entries are damaged, so their outlines are read.
+            // Corrupt all records of entries, so that their outlines are read.
             let damaged = records(&segment).flat_map(|(mut head, body)| {
                 head[CHECKSUM.start] = u8::from(kind(&head) == Some(Kind::Entries));
                 [&head[..], body].concat()
@@ -118,7 +118,7 @@ fn read_all(files: Arc<Files>) -> Result<(), String> {
         let (first, end) = group.state.lock().bounds();
         let parts: Vec<_> = group.index.lock().extents.iter().map(|part| part.first..part.end).collect();
         for indexes in parts.into_iter().chain(std::iter::once(first..end)) {
-            // Damaged entries are an error here, and no reason to refuse the log.
+            // Corrupt entries make the read fail, but are no reason to reject the log.
             if let Ok(entries) = crate::log::read::<Types>(group, indexes.clone(), u64::MAX, || true) {
                 assert!(entries.iter().map(|entry| entry.log_id.index).eq(indexes), "a read skips nothing");
             }
@@ -153,7 +153,7 @@ fn written() -> Vec<Vec<u8>> {
         Work::Purge(LogId::new(1, 1, 0)),
         Work::Repair(Box::new(entries(2..3))),
         Work::Append(Box::new(entries(6..8))),
-        Work::Mark(Mark::SetBack),
+        Work::Mark(Mark::RolledBack),
     ];
     let files = Files::with([vec![0; FILE_BYTES as usize], vec![0; FILE_BYTES as usize]]);
     let mut writer = start(files.clone()).expect("an empty log opens");
@@ -238,7 +238,7 @@ impl Files {
 
 impl Disk for Files {
     fn list(&self) -> io::Result<Vec<u64>> {
-        Ok(self.0.lock().keys().copied().filter(|id| !EVIDENCE.contains(id)).collect())
+        Ok(self.0.lock().keys().copied().filter(|id| !HIGH_WATER_FILES.contains(id)).collect())
     }
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
@@ -295,6 +295,6 @@ mod tests {
         let group = |seed: &[u8]| start(sealed(seed).unwrap()).unwrap().shared.groups.lock()[&3].clone();
         assert!(records(&seeds[1]).any(|(head, _)| kind(&head) == Some(Kind::Index)));
         assert_eq!(crate::log::read::<Types>(&group(&seeds[1]), 1..8, u64::MAX, || true).unwrap().len(), 7);
-        assert_eq!(group(&seeds[2]).index.lock().damaged.to_vec(), [Range { start: 0, end: 6 }]);
+        assert_eq!(group(&seeds[2]).index.lock().corrupt.to_vec(), [Range { start: 0, end: 6 }]);
     }
 }

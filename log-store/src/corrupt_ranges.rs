@@ -1,22 +1,24 @@
-//! The indexes of entries that are known to be damaged (corrupt).
+//! The indexes of the entries that are known to be corrupt.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Ranges that neither overlap nor touch, by their first index.
+/// Maps the start of each range to its end. The ranges neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Damaged(BTreeMap<u64, u64>);
+pub(crate) struct CorruptRanges(BTreeMap<u64, u64>);
 
-impl Damaged {
+impl CorruptRanges {
     pub(crate) fn add(&mut self, new: Range<u64>) {
         if new.is_empty() {
             return;
         }
         let touching = self.0.range(..=new.end).rev().take_while(|(_, end)| **end >= new.start);
         let touching: Vec<(u64, u64)> = touching.map(|(first, end)| (*first, *end)).collect();
-        let (mut first, mut end) = (new.start, new.end);
+        let mut first = new.start;
+        let mut end = new.end;
         for (old_first, old_end) in touching {
-            (first, end) = (first.min(old_first), end.max(old_end));
+            first = first.min(old_first);
+            end = end.max(old_end);
             self.0.remove(&old_first);
         }
         self.0.insert(first, end);
@@ -30,8 +32,12 @@ impl Damaged {
         let overlapping: Vec<(u64, u64)> = overlapping.map(|(first, end)| (*first, *end)).collect();
         for (first, end) in overlapping {
             self.0.remove(&first);
-            let rest = [(first, gone.start.min(end)), (gone.end.max(first), end)];
-            self.0.extend(rest.into_iter().filter(|(first, end)| first < end));
+            if first < gone.start {
+                self.0.insert(first, gone.start);
+            }
+            if gone.end < end {
+                self.0.insert(gone.end, end);
+            }
         }
     }
 
@@ -53,7 +59,7 @@ mod tests {
     fn ranges_hold_what_was_added_and_not_removed_and_never_touch() {
         let mut random = SmallRng::seed_from_u64(1);
         for _ in 0..500 {
-            let (mut ranges, mut twin) = (Damaged::default(), BTreeSet::new());
+            let (mut ranges, mut twin) = (CorruptRanges::default(), BTreeSet::new());
             for _ in 0..20 {
                 let first = random.random_range(0..30);
                 let range = first..first + random.random_range(0..8);
