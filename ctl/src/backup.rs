@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::client::Client;
 use crate::download::download_checked;
-use crate::endpoints::{is_of_an_earlier_release, node_status};
+use crate::endpoints::{node_status, predates_release_0_3};
 use crate::exit::Failure;
 use crate::groups::groups_of;
 use crate::http::Call;
@@ -26,9 +26,9 @@ use crate::spoken::utc;
 use crate::wire;
 
 /// How long an endpoint may take to list its groups.
-const GROUPS_WITHIN: Duration = Duration::from_secs(2);
+const LIST_GROUPS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it may take to note that a backup is stored.
-const TOLD_WITHIN: Duration = Duration::from_secs(2);
+const REPORT_STORED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes a backup, and reads it back before it replaces an earlier file.
 pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
@@ -40,21 +40,21 @@ pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
         options.cluster.timeout(),
         &call,
         Some(&options.file),
-        |client, serving| Box::pin(refuse_groups(client, serving)),
+        |client, serving| Box::pin(check_includes_groups(client, serving)),
         |new| Box::pin(async move { open(&new).await }),
     );
     let Some(mut backup) = written.await? else { return Ok(()) };
     backup.file = options.file;
     if let Some(taken_at) = backup.taken_at.filter(|_| !backup.is_stale) {
-        tell_stored(&client, taken_at).await;
+        report_stored(&client, taken_at).await;
     }
     options.output.show(&BackupSummary::of(&backup), describe(&backup))
 }
 
 /// Tells one node, for its metrics. The backup is good without that, and nodes of release 0.3.0 do not know the call.
-async fn tell_stored(client: &Client, taken_at: u64) {
+async fn report_stored(client: &Client, taken_at: u64) {
     let call = Call::new(Method::POST, format!("{}?stored={taken_at}", wire::BACKUP_PATH));
-    let tell = |endpoint| client.http().call(endpoint, &call, TOLD_WITHIN);
+    let tell = |endpoint| client.http().call(endpoint, &call, REPORT_STORED_TIMEOUT);
     let mut answers: FuturesUnordered<_> =
         client.endpoints().iter().map(|endpoint| tell(endpoint.as_str())).collect();
     while let Some(answer) = answers.next().await {
@@ -66,8 +66,8 @@ async fn tell_stored(client: &Client, taken_at: u64) {
 
 /// Fails if `serving` would give a backup without the groups of its cluster, as release 0.2.0 does. A node that does not name
 /// its release may have that one.
-async fn refuse_groups(client: &Client, serving: &str) -> Result<(), String> {
-    if node_status(client, serving).await.1.is_ok_and(|status| !is_of_an_earlier_release(&status)) {
+async fn check_includes_groups(client: &Client, serving: &str) -> Result<(), String> {
+    if node_status(client, serving).await.1.is_ok_and(|status| !predates_release_0_3(&status)) {
         return Ok(());
     }
     // Release 0.1.0 answers with an error: it has no groups.
@@ -76,7 +76,7 @@ async fn refuse_groups(client: &Client, serving: &str) -> Result<(), String> {
     let own: Vec<GroupInfo> = serde_json::from_slice(&own.body).unwrap_or_default();
     let others = client.endpoints().iter().filter(|endpoint| *endpoint != serving);
     let lists = join_all(others.map(async |endpoint| {
-        Some((endpoint.as_str(), timeout(GROUPS_WITHIN, groups_of(client, endpoint)).await.ok()?.ok()?))
+        Some((endpoint.as_str(), timeout(LIST_GROUPS_TIMEOUT, groups_of(client, endpoint)).await.ok()?.ok()?))
     }));
     let mut lists = [(serving, own)].into_iter().chain(lists.await.into_iter().flatten());
     match lists.find_map(|(endpoint, list)| Some((endpoint, list.first()?.group))) {
@@ -117,7 +117,7 @@ pub async fn restore_with(
 /// # Errors
 /// Those of [`Restore::read_backup`].
 pub async fn read_into(restore: Restore, file: &Path) -> Result<Backup, Failure> {
-    let restoring = restore.on_progress(progress_through("restoring", file)).read_backup(file);
+    let restoring = restore.on_progress(progress_callback("restoring", file)).read_backup(file);
     restoring.await.map_err(|error| Failure::error(error.to_string()))
 }
 
@@ -209,7 +209,7 @@ fn show_node(
     let replaces = backup.cluster_ids().last().filter(|own| !options.replaces.contains(own));
     let replaces: Vec<_> = replaces.into_iter().chain(&options.replaces).map(ToString::to_string).collect();
     let cluster = options.name.unwrap_or(backup.cluster);
-    let said = json!({
+    let summary = json!({
         "node": id, "data": data.display().to_string(), "address": address, "cluster": cluster, "replaces": replaces,
     });
     let restored = Restored { id, data, address, cluster };
@@ -219,7 +219,7 @@ fn show_node(
         advice(&replaces),
         with_final_newline(start(&restored))
     );
-    options.output.show(&said, text)
+    options.output.show(&summary, text)
 }
 
 /// An import replaces only the clusters given with `--replaces`.
@@ -253,12 +253,12 @@ fn describe_restore(ids: &[String]) -> String {
 }
 
 async fn open(file: &Path) -> Result<Backup, Failure> {
-    let opening = Backup::open_with_progress(file, progress_through("checking", file));
+    let opening = Backup::open_with_progress(file, progress_callback("checking", file));
     opening.await.map_err(|error| Failure::error(error.to_string()))
 }
 
 /// Counts the bytes that were read from `file`. The line ends when this is dropped.
-fn progress_through(doing: &str, file: &Path) -> impl Fn(usize) + Send + Sync + use<> {
+fn progress_callback(doing: &str, file: &Path) -> impl Fn(usize) + Send + Sync + use<> {
     let length = file.metadata().ok().map(|found| found.len());
     let progress = Progress::begin(format_args!("{doing} {}", file.display())).of_total(length);
     move |bytes| progress.add(bytes)

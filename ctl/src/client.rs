@@ -30,7 +30,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The first pause between two attempts. The next ones get [longer](longer_pause) while there is no leader.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// The shortest pause after a leader has answered that it is overloaded.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(200);
 
@@ -84,7 +84,7 @@ impl CallError {
 /// The pause after `pause`. Each one is the first pause and an eighth of all pauses before. So after an
 /// outage, a client waits only a little longer than the outage lasted.
 fn longer_pause(pause: Duration) -> Duration {
-    (pause + pause / 8).min(LONGEST_PAUSE)
+    (pause + pause / 8).min(MAX_PAUSE)
 }
 
 /// Sends requests to a cluster. Many requests may use it at the same time.
@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// A client like this one, of other endpoints. `None` if there are none.
-    pub(crate) fn of(&self, endpoints: Vec<String>) -> Option<Self> {
+    pub(crate) fn with_endpoints(&self, endpoints: Vec<String>) -> Option<Self> {
         (!endpoints.is_empty())
             .then(|| Self { http: self.http.clone(), ..Self::new(endpoints, self.timeout) })
     }
@@ -203,7 +203,7 @@ impl Client {
             let target = match recipient {
                 Recipient::Leader => {
                     // If the leader is not found in time, the request goes to an endpoint.
-                    let _ = env.timeout(end.since(env.now()), self.look_for_leader()).await;
+                    let _ = env.timeout(end.since(env.now()), self.find_leader()).await;
                     self.targets.current().expect("there is an endpoint")
                 }
                 Recipient::Anyone => self.endpoints()[attempts as usize % self.endpoints().len()].clone(),
@@ -296,7 +296,7 @@ impl Client {
     ///
     /// At its address for clients, a node names only the id of the leader. Then the client takes the endpoint
     /// that leads, or else one that knows a leader, and passes requests on.
-    async fn look_for_leader(&self) {
+    async fn find_leader(&self) {
         let env = self.http.env();
         let arrived = env.now();
         let mut last_began = self.last_search.lock().await;
@@ -317,16 +317,15 @@ impl Client {
         let doubted = self.targets.doubted();
         let mut found = None;
         while let Some((endpoint, answer)) = answers.next().await {
-            let named =
-                answer.ok().and_then(|answer| serde_json::from_slice::<LeaderHint>(&answer.body).ok());
-            let Some(LeaderHint { id, leader: Some(leader), leader_address }) = named else { continue };
-            let passes_on = leader_address.is_none() && leader != id;
+            let hint = answer.ok().and_then(|answer| serde_json::from_slice::<LeaderHint>(&answer.body).ok());
+            let Some(LeaderHint { id, leader: Some(leader), leader_address }) = hint else { continue };
+            let only_forwards = leader_address.is_none() && leader != id;
             let address = leader_address.unwrap_or_else(|| endpoint.clone());
             let is_doubted = leader == id && Some(&address) == doubted.as_ref();
             if !is_doubted || found.is_none() {
                 found = Some(address);
             }
-            if !is_doubted && !passes_on {
+            if !is_doubted && !only_forwards {
                 break;
             }
         }
@@ -472,7 +471,7 @@ mod tests {
             let client = Client::new(endpoints, Duration::from_secs(60));
             client.targets.leads("old:1", Timestamp::ZERO);
             client.targets.failed("old:1");
-            client.look_for_leader().await;
+            client.find_leader().await;
             assert_eq!(client.targets.current().unwrap(), leader);
         }
     }
@@ -480,13 +479,13 @@ mod tests {
     #[test]
     fn a_client_that_waits_for_a_leader_loses_an_eighth_of_the_wait_and_asks_ever_more_seldom() {
         let (mut waited, mut pause, mut attempts) = (Duration::ZERO, FIRST_PAUSE, 1);
-        while pause < LONGEST_PAUSE {
+        while pause < MAX_PAUSE {
             assert!(pause <= FIRST_PAUSE + waited / 8, "{pause:?} after {waited:?}");
             waited += pause;
             pause = longer_pause(pause);
             attempts += 1;
         }
         assert!(waited < Duration::from_secs(5) && attempts < 40, "{attempts} attempts in {waited:?}");
-        assert_eq!(longer_pause(pause), LONGEST_PAUSE);
+        assert_eq!(longer_pause(pause), MAX_PAUSE);
     }
 }

@@ -221,7 +221,7 @@ impl Tree {
                 let scope = match (whole_cluster, strict) {
                     (false, _) => Scope::Endpoints,
                     (true, false) => Scope::Cluster,
-                    (true, true) => Scope::WholeCluster,
+                    (true, true) => Scope::StrictCluster,
                 };
                 health::check_within(options, scope, wait).await
             }
@@ -243,7 +243,7 @@ impl Tree {
                 entries::list(options, group.unwrap_or(0), indexes).await
             }
             Self::Recover { options, combine: false } => {
-                recover::run(program.name, options.of(program), opener).await
+                recover::run(program.name, options.for_program(program), opener).await
             }
             Self::Recover { options, combine: true } => {
                 recover::new_cluster(program, options, true, opener, &|_| Ok(())).await

@@ -5,7 +5,7 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Answered, CallError, Repeat};
-use crate::endpoints::answering;
+use crate::endpoints::query_statuses;
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::one_cluster::check_one_cluster;
@@ -46,7 +46,7 @@ struct Discarded {
 pub(crate) async fn discard(options: DiscardOptions) -> Result<(), Failure> {
     let DiscardOptions { cluster, output, group, node, force } = options;
     let client = cluster.client()?;
-    let found = answering(&client).await;
+    let found = query_statuses(&client).await;
     check_one_cluster(&found)?;
     let Some((endpoint, _)) = found.iter().find(|(_, status)| status.as_ref().is_ok_and(|it| it.id == node))
     else {

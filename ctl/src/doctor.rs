@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use openraft_node::{Examination, GroupExamination, LogFault, StateOpener};
 
-use self::text::{damage, entry, other_groups, unexamined};
+use self::text::{corruption, entry, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::DoctorOptions;
 use crate::progress::Progress;
@@ -23,7 +23,7 @@ pub async fn doctor(options: DoctorOptions) -> Result<(), Failure> {
 
 /// The same. With `opener`, it also reads states on disk.
 pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>) -> Result<(), Failure> {
-    let (mut damaged, mut unread) = (Vec::new(), Vec::new());
+    let (mut corrupt, mut unread) = (Vec::new(), Vec::new());
     for dir in &options.dirs {
         let progress = Progress::begin(format_args!("reading {}", dir.display()));
         let read = Examination::read_with(dir, opener).await;
@@ -32,21 +32,21 @@ pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>
             Ok(found) => {
                 options.output.show(&found, describe(&found))?;
                 if found.is_damaged() {
-                    damaged.push(dir.display().to_string());
+                    corrupt.push(dir.display().to_string());
                 }
             }
             Err(error) => {
                 let error = error.to_string();
                 let name = dir.display().to_string();
                 // Most errors name the directory themselves.
-                let said = if error.contains(&name) { error.clone() } else { format!("{name}: {error}") };
-                options.output.show(&serde_json::json!({ "dir": dir, "error": error }), said + "\n\n")?;
+                let message = if error.contains(&name) { error.clone() } else { format!("{name}: {error}") };
+                options.output.show(&serde_json::json!({ "dir": dir, "error": error }), message + "\n\n")?;
                 unread.push(name);
             }
         }
     }
     let found =
-        [("corrupt", damaged), ("not examined", unread)].into_iter().filter(|(_, dirs)| !dirs.is_empty());
+        [("corrupt", corrupt), ("not examined", unread)].into_iter().filter(|(_, dirs)| !dirs.is_empty());
     let found: Vec<String> = found.map(|(what, dirs)| format!("{what}: {}", dirs.join(", "))).collect();
     match found.is_empty() {
         true => Ok(()),
@@ -62,14 +62,16 @@ fn describe(found: &Examination) -> String {
     let unexamined = unexamined(found);
     text += &unexamined;
     if found.is_damaged() {
-        text += &damage(found);
+        text += &corruption(found);
         text += &advice(found);
     } else if unexamined.is_empty() {
         text += "  All checksums are valid.\n";
     } else {
         text += "  All other checksums are valid.\n";
     }
-    text.extend(found.obstacles.iter().map(|why| format!("A node cannot start on this directory: {why}\n")));
+    text.extend(
+        found.obstacles.iter().map(|reason| format!("A node cannot start on this directory: {reason}\n")),
+    );
     text + "\n"
 }
 
@@ -77,7 +79,7 @@ fn describe(found: &Examination) -> String {
 fn advice(found: &Examination) -> String {
     let (id, dir) = (found.id, for_a_shell(&found.dir.display().to_string()));
     let has = |fault| found.groups.iter().any(|group| group.fault == Some(fault));
-    let way = if has(LogFault::Contradicted) {
+    let steps = if has(LogFault::Contradicted) {
         "This node may have writes that the others have lost, so do not replace it. Stop\n\
          the others too, and pass all directories to `recover` to compare them."
             .to_owned()
@@ -100,7 +102,7 @@ fn advice(found: &Examination) -> String {
              If they have lost their quorum, see `recover`."
         )
     };
-    format!("Nothing was changed. Keep this directory.\n{way}\n")
+    format!("Nothing was changed. Keep this directory.\n{steps}\n")
 }
 
 fn describe_group(found: &GroupExamination) -> String {

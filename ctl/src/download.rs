@@ -15,7 +15,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use self::replacement::Replacement;
 use crate::client::Client;
-use crate::endpoints::answering;
+use crate::endpoints::query_statuses;
 use crate::exit::Failure;
 use crate::http::{Call, Http};
 use crate::options::ClusterOptions;
@@ -23,10 +23,10 @@ use crate::progress::Progress;
 use crate::wire::{self, ErrorBody};
 
 /// Reads a file that was just written, and says what it holds.
-type Check<T> = fn(PathBuf) -> BoxFuture<'static, Result<T, Failure>>;
+type FileCheck<T> = fn(PathBuf) -> BoxFuture<'static, Result<T, Failure>>;
 
 /// Judges the endpoint that has begun to answer. If this fails, the next one is asked.
-type Vet = for<'a> fn(&'a Client, &'a str) -> BoxFuture<'a, Result<(), String>>;
+type EndpointCheck = for<'a> fn(&'a Client, &'a str) -> BoxFuture<'a, Result<(), String>>;
 
 /// Sends `call` to one endpoint after the other, and copies the first successful answer to the file `output`,
 /// which only its owner can read. Without `output`, or with `-`, it goes to standard output. If the transfer
@@ -48,11 +48,11 @@ pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Pat
 /// has found; `None` if the output is no file, and so cannot be read again.
 pub(crate) async fn download_checked<T>(
     client: &Client,
-    patience: Duration,
+    timeout: Duration,
     call: &Call,
     output: Option<&Path>,
-    vet: Vet,
-    check: Check<T>,
+    check_endpoint: EndpointCheck,
+    check: FileCheck<T>,
 ) -> Result<Option<T>, Failure> {
     let output = output.filter(|file| file.as_os_str() != "-");
 
@@ -61,16 +61,16 @@ pub(crate) async fn download_checked<T>(
     let progress = Progress::begin_if(visible, "downloading the state from a node");
     let mut reasons = Vec::new();
     for endpoint in silent_ones_last(client).await {
-        match open(client.http(), endpoint, call, patience).await {
+        match open(client.http(), endpoint, call, timeout).await {
             Ok(response) if response.status().is_success() => {
-                if let Err(reason) = vet(client, endpoint).await {
+                if let Err(reason) = check_endpoint(client, endpoint).await {
                     reasons.push(reason);
                     continue;
                 }
                 let body = response.into_body();
                 return match output {
-                    Some(file) => write_file(body, patience, file, progress, check).await,
-                    None => copy(body, patience, &mut tokio::io::stdout(), &progress).await.map(|()| None),
+                    Some(file) => write_file(body, timeout, file, progress, check).await,
+                    None => copy(body, timeout, &mut tokio::io::stdout(), &progress).await.map(|()| None),
                 };
             }
             Ok(response) => {
@@ -95,8 +95,10 @@ pub(crate) async fn download_checked<T>(
 async fn silent_ones_last(client: &Client) -> Vec<&String> {
     let mut endpoints: Vec<_> = client.endpoints().iter().collect();
     if endpoints.len() > 1 {
-        let found = answering(client).await;
-        endpoints.sort_by_key(|endpoint| !found.iter().any(|(at, status)| at == *endpoint && status.is_ok()));
+        let found = query_statuses(client).await;
+        endpoints.sort_by_key(|endpoint| {
+            !found.iter().any(|(responder, status)| responder == *endpoint && status.is_ok())
+        });
     }
     endpoints
 }
@@ -107,17 +109,17 @@ async fn open(
     http: &Http,
     endpoint: &str,
     call: &Call,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Response<Incoming>, String> {
-    let runs = Call::new(Method::GET, wire::HEALTH_PATH);
-    http.look_up(endpoint, patience).await;
-    let asked = http.open(endpoint, call);
-    tokio::pin!(asked);
+    let liveness_probe = Call::new(Method::GET, wire::HEALTH_PATH);
+    http.look_up(endpoint, timeout).await;
+    let response = http.open(endpoint, call);
+    tokio::pin!(response);
     loop {
-        match tokio::time::timeout(patience, &mut asked).await {
+        match tokio::time::timeout(timeout, &mut response).await {
             Ok(answer) => return answer.map_err(|error| error.to_string()),
-            Err(_) if http.call(endpoint, &runs, patience).await.is_ok() => {}
-            Err(_) => return Err(format!("{endpoint} gave no answer within {}", HumanTime(patience))),
+            Err(_) if http.call(endpoint, &liveness_probe, timeout).await.is_ok() => {}
+            Err(_) => return Err(format!("{endpoint} gave no answer within {}", HumanTime(timeout))),
         }
     }
 }
@@ -126,10 +128,10 @@ async fn open(
 /// passed `check`.
 async fn write_file<T>(
     body: Incoming,
-    patience: Duration,
+    timeout: Duration,
     file: &Path,
     progress: Progress,
-    check: Check<T>,
+    check: FileCheck<T>,
 ) -> Result<Option<T>, Failure> {
     let failed = |e: io::Error| Failure::error(format!("cannot write {}: {e}", file.display()));
     // Where a link leads is replaced, not the link.
@@ -137,33 +139,33 @@ async fn write_file<T>(
     if tokio::fs::metadata(file).await.is_ok_and(|found| !found.is_file()) {
         // A pipe or a device holds nothing that could be lost, and cannot be replaced.
         let mut out = tokio::fs::File::options().write(true).open(file).await.map_err(failed)?;
-        return copy(body, patience, &mut out, &progress).await.map(|()| None);
+        return copy(body, timeout, &mut out, &progress).await.map(|()| None);
     }
     let replacement = Replacement::begin(file).map_err(failed)?;
-    copy(body, patience, &mut replacement.output().map_err(failed)?, &progress).await?;
+    copy(body, timeout, &mut replacement.output().map_err(failed)?, &progress).await?;
     drop(progress);
     let checked = check(replacement.path().to_owned()).await?;
     replacement.finish().map_err(failed)?;
     Ok(Some(checked))
 }
 
-/// Copies all that comes. A node from which nothing comes for `patience` counts as gone.
+/// Copies all that comes. A node from which nothing comes for `timeout` counts as gone.
 async fn copy(
     mut body: Incoming,
-    patience: Duration,
+    timeout: Duration,
     out: &mut (impl AsyncWrite + Unpin),
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let incomplete = |why: String| {
+    let incomplete = |reason: String| {
         Failure::error(format!(
-            "the download is incomplete because the node stopped sending: {why}; rerun the command"
+            "the download is incomplete because the node stopped sending: {reason}; rerun the command"
         ))
     };
     loop {
-        let frame = match tokio::time::timeout(patience, body.frame()).await {
+        let frame = match tokio::time::timeout(timeout, body.frame()).await {
             Ok(Some(frame)) => frame.map_err(|e| incomplete(e.to_string()))?,
             Ok(None) => break,
-            Err(_) => return Err(incomplete(format!("no data received for {}", HumanTime(patience)))),
+            Err(_) => return Err(incomplete(format!("no data received for {}", HumanTime(timeout)))),
         };
         if let Ok(chunk) = frame.into_data() {
             out.write_all(&chunk)

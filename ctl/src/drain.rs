@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// After this time without progress, the command says which groups are left.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 /// How many of them it names.
-const NAMED: usize = 20;
+const MAX_GROUPS_NAMED: usize = 20;
 
 /// Move all replicas off a node before removing it.
 ///
@@ -59,7 +59,7 @@ pub(crate) async fn drain(DrainOptions { cluster, output, id, cancel }: DrainOpt
 async fn follow(client: &Client, mut progress: Drain) -> Result<(Drain, &'static str), Failure> {
     // This only looks. Otherwise it would begin again what another operator has cancelled.
     let call = Call::new(Method::GET, format!("{MEMBERS_PATH}{}/drain", progress.node));
-    let (mut said, mut said_at) = (String::new(), Instant::now());
+    let (mut last_message, mut reported_at) = (String::new(), Instant::now());
     loop {
         match progress {
             Drain { state: NodeState::Drained, .. } => {
@@ -73,26 +73,26 @@ async fn follow(client: &Client, mut progress: Drain) -> Result<(Drain, &'static
             }
             _ => {}
         }
-        let now = describe(&progress);
-        if now != said {
-            eprintln!("{now}");
-            (said, said_at) = (now, Instant::now());
-        } else if said_at.elapsed() >= STALLED_AFTER {
-            let groups = &progress.groups[..progress.groups.len().min(NAMED)];
+        let message = describe(&progress);
+        if message != last_message {
+            eprintln!("{message}");
+            (last_message, reported_at) = (message, Instant::now());
+        } else if reported_at.elapsed() >= STALLED_AFTER {
+            let groups = &progress.groups[..progress.groups.len().min(MAX_GROUPS_NAMED)];
             let which = if groups.is_empty() { String::new() } else { format!(" in groups {groups:?}") };
-            eprintln!("{now}; no progress{which}: run `status` and `health --cluster` to see why");
-            said_at = Instant::now();
+            eprintln!("{message}; no progress{which}: run `status` and `health --cluster` to see why");
+            reported_at = Instant::now();
         }
         sleep(PAUSE).await;
         progress = match client.call_anyone(&call).await {
             Ok(answered) => answered.json("the drain is still running")?,
             Err(CallError::Refused(refusal)) => return Err(Failure::error(refusal.message)),
-            Err(error) => return Err(lost_sight(error)),
+            Err(error) => return Err(progress_unknown(error)),
         };
     }
 }
 
-fn lost_sight(error: CallError) -> Failure {
+fn progress_unknown(error: CallError) -> Failure {
     Failure::OutcomeUnknown(format!(
         "the drain has started, but its progress is unknown: {error}; rerun the command"
     ))

@@ -15,10 +15,10 @@ use crate::http::{Answer, Call};
 use crate::wire::{self, ErrorBody};
 
 /// Answers that come within this time are shown together, in the order of the endpoints.
-pub(crate) const FIRST_BATCH_WITHIN: Duration = Duration::from_millis(300);
+pub(crate) const FIRST_BATCH_WINDOW: Duration = Duration::from_millis(300);
 /// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may
 /// hang. `status` waits at least as long for the other endpoints when one has answered.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
 const REFUSED_WORDS: &str = "shows no status";
 const NO_ANSWER_WORDS: &str = "gave no answer";
@@ -41,56 +41,56 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
 }
 
 /// The status of the endpoints that answer soon.
-pub(crate) async fn answering(client: &Client) -> Vec<Found> {
+pub(crate) async fn query_statuses(client: &Client) -> Vec<Found> {
     client.look_up_all().await;
     let asked =
-        client.endpoints().iter().map(|endpoint| timeout(ANSWER_WITHIN, node_status(client, endpoint)));
+        client.endpoints().iter().map(|endpoint| timeout(RESPONSE_TIMEOUT, node_status(client, endpoint)));
     join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// Whether the node runs a release that knows nothing of the groups of other members.
-pub(crate) fn is_of_an_earlier_release(status: &NodeStatus) -> bool {
+pub(crate) fn predates_release_0_3(status: &NodeStatus) -> bool {
     ["0.1.", "0.2."].iter().any(|earlier| status.version.starts_with(earlier))
 }
 
-/// Returns the results of `asked`: first those that come within the time `together`, in order, and then each
+/// Returns the results of `asked`: first those that come within the time `batch_window`, in order, and then each
 /// as it comes.
 pub(crate) fn in_arrival_order<T>(
     asked: impl Iterator<Item = impl Future<Output = T>>,
-    together: impl Future,
+    batch_window: impl Future,
 ) -> impl Stream<Item = Vec<T>> {
     let asked: FuturesUnordered<_> =
-        asked.enumerate().map(|(place, answer)| answer.map(move |answer| (place, answer))).collect();
-    stream::unfold((asked, Some(together)), |(mut asked, together)| async {
-        let mut group: Vec<_> = match together {
-            Some(together) => asked.by_ref().take_until(together).collect().await,
+        asked.enumerate().map(|(position, answer)| answer.map(move |answer| (position, answer))).collect();
+    stream::unfold((asked, Some(batch_window)), |(mut asked, batch_window)| async {
+        let mut batch: Vec<_> = match batch_window {
+            Some(batch_window) => asked.by_ref().take_until(batch_window).collect().await,
             None => Vec::new(),
         };
-        if group.is_empty() {
-            group.push(asked.next().await?);
+        if batch.is_empty() {
+            batch.push(asked.next().await?);
         }
-        group.sort_by_key(|(place, _)| *place);
-        Some((group.into_iter().map(|(_, answer)| answer).collect(), (asked, None)))
+        batch.sort_by_key(|(position, _)| *position);
+        Some((batch.into_iter().map(|(_, answer)| answer).collect(), (asked, None)))
     })
 }
 
-/// Awaits `asked`, but gives up `patience` after another endpoint has `answered`.
+/// Awaits `asked`, but gives up `grace_period` after another endpoint has `answered`.
 pub(crate) async fn unless_silent(
     endpoint: &str,
     asked: impl Future<Output = Found>,
     answered: &watch::Sender<bool>,
-    patience: Duration,
+    grace_period: Duration,
 ) -> Found {
     let silent = async {
         let _ = answered.subscribe().wait_for(|answered| *answered).await;
-        sleep(patience).await;
+        sleep(grace_period).await;
     };
     let found = tokio::select! {
         biased;
         found = asked => found,
         () = silent => {
             let reason = format!("{endpoint} {NO_ANSWER_WORDS} within {} of the first node's \
-                                  response", HumanTime(patience));
+                                  response", HumanTime(grace_period));
             (endpoint.to_owned(), Err(reason))
         }
     };
@@ -126,7 +126,7 @@ mod tests {
         let (answered, began) = (watch::Sender::new(false), tokio::time::Instant::now());
         let after = |seconds, status| {
             let asked = sleep(Duration::from_secs(seconds)).map(|()| (String::new(), status));
-            unless_silent("a:1", asked, &answered, ANSWER_WITHIN)
+            unless_silent("a:1", asked, &answered, RESPONSE_TIMEOUT)
         };
         let status = || Ok(NodeStatus::default());
         let found = join_all([
@@ -146,8 +146,8 @@ mod tests {
         let (answers, asked): (Vec<_>, Vec<_>) = (0..4).map(|_| oneshot::channel()).unzip();
         let mut answers: Vec<_> = answers.into_iter().map(Some).collect();
         let mut answer = |node: usize| answers[node].take().unwrap().send(node).unwrap();
-        let (over, together) = oneshot::channel();
-        let mut come = std::pin::pin!(in_arrival_order(asked.into_iter(), together));
+        let (over, batch_window) = oneshot::channel();
+        let mut come = std::pin::pin!(in_arrival_order(asked.into_iter(), batch_window));
         answer(2);
         assert_eq!(come.next().now_or_never(), None);
         answer(0);

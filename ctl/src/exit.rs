@@ -16,7 +16,7 @@ use crate::spoken;
 static LOGS_ARE_JSON: AtomicBool = AtomicBool::new(false);
 
 /// From now on, the reason of a failure is a line of a log in JSON.
-pub(crate) fn end_in_json() {
+pub(crate) fn report_failures_as_json() {
     LOGS_ARE_JSON.store(true, Ordering::Relaxed);
 }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::client::Client;
-use crate::endpoints::{ANSWER_WITHIN, answering, node_status};
+use crate::endpoints::{RESPONSE_TIMEOUT, node_status, query_statuses};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::{names_of, statuses};
@@ -88,17 +88,17 @@ pub async fn groups(options: GroupsOptions) -> Result<(), Failure> {
         }
     }
     found.extend(others.replicas.iter().map(|(address, group)| (address.as_str(), group.clone())));
-    let mut said = Vec::new();
+    let mut out = Vec::new();
     if !options.output.json {
-        said.extend(line(HEADINGS.map(str::to_owned)).into_bytes());
+        out.extend(line(HEADINGS.map(str::to_owned)).into_bytes());
     }
     let owners = others.plan.map(|plan| plan.slots.owners()).unwrap_or_default();
     for mut group in merged(found, others.places) {
         group.slots = owners.get(&group.group).map(|slots| slots.len());
         let text = describe(&group);
-        said.extend(options.output.form(&group, text)?);
+        out.extend(options.output.form(&group, text)?);
     }
-    say(said)?;
+    say(out)?;
     others.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     if silent.is_empty() { Ok(()) } else { Err(Failure::error(silent.join("; "))) }
 }
@@ -106,7 +106,7 @@ pub async fn groups(options: GroupsOptions) -> Result<(), Failure> {
 /// Only a member itself tells of its learners and failed replicas. But its address may be out of the operator's reach, so an
 /// endpoint is asked for its map too.
 async fn ask_others(client: &Client) -> Others {
-    let found = answering(client).await;
+    let found = query_statuses(client).await;
     let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
     let best = answered
         .filter(|(_, status)| status.members.iter().any(|member| member.id == status.id))
@@ -116,7 +116,8 @@ async fn ask_others(client: &Client) -> Others {
         client.endpoints().contains(&member.address) || statuses(&found).any(|status| status.id == member.id)
     };
     let members: Vec<_> = status.members.iter().filter(|member| !is_endpoint(member)).collect();
-    let asked = members.iter().map(|member| timeout(ANSWER_WITHIN, groups_of_member(client, member, status)));
+    let asked =
+        members.iter().map(|member| timeout(RESPONSE_TIMEOUT, groups_of_member(client, member, status)));
     let (answers, map, plan) = tokio::join!(
         join_all(asked),
         get::<ClusterMap>(client, endpoint, MAP_PATH),

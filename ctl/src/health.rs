@@ -11,13 +11,13 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::Client;
-use crate::endpoints::{FIRST_BATCH_WITHIN, Found, in_arrival_order, node_status};
+use crate::endpoints::{FIRST_BATCH_WINDOW, Found, in_arrival_order, node_status};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::names_of;
 use crate::one_cluster::check_one_cluster;
 use crate::options::HealthOptions;
-use crate::spoken::fitted;
+use crate::spoken::fit_to_terminal;
 use crate::wire::{self, ErrorBody};
 
 /// How long a group may be without a leader. An election takes less.
@@ -38,7 +38,7 @@ pub(crate) enum Scope {
     /// The groups of all members too.
     Cluster,
     /// They must also have all their replicas, and none may move.
-    WholeCluster,
+    StrictCluster,
 }
 
 /// Whether an endpoint is healthy.
@@ -77,7 +77,7 @@ async fn would_pass(client: &Client, call: &Call, scope: Scope) -> bool {
     }
     let found: Vec<_> = answers.into_iter().filter_map(|(_, status)| status).collect();
     let is_enough = |health: GroupsHealth| {
-        health.faults().is_empty() && (scope != Scope::WholeCluster || is_whole(&health))
+        health.faults().is_empty() && (scope != Scope::StrictCluster || is_fully_healthy(&health))
     };
     scope == Scope::Endpoints || groups_health(client, &found, CHECK_TIMEOUT).await.is_ok_and(is_enough)
 }
@@ -90,7 +90,7 @@ fn probe(options: &HealthOptions) -> (Call, &'static str) {
     }
 }
 
-fn is_whole(health: &GroupsHealth) -> bool {
+fn is_fully_healthy(health: &GroupsHealth) -> bool {
     health.verdict == Some(Verdict::Healthy)
         && health.moving.is_empty()
         && health.silent.is_empty()
@@ -99,19 +99,19 @@ fn is_whole(health: &GroupsHealth) -> bool {
 
 pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Failure> {
     let client = options.cluster.client()?;
-    let (call, healthy_words) = &probe(&options);
+    let (call, success_text) = &probe(&options);
     let asked = client.endpoints().iter().map(|endpoint| health_of(&client, endpoint, call));
-    let mut answers = std::pin::pin!(in_arrival_order(asked, sleep(FIRST_BATCH_WITHIN)));
+    let mut answers = std::pin::pin!(in_arrival_order(asked, sleep(FIRST_BATCH_WINDOW)));
     let (mut unhealthy, mut found) = (0, Vec::new());
-    while let Some(together) = answers.next().await {
-        for (health, status) in together {
+    while let Some(batch) = answers.next().await {
+        for (health, status) in batch {
             let text = match &health.reason {
-                None => format!("{} {healthy_words}\n", health.endpoint),
+                None => format!("{} {success_text}\n", health.endpoint),
                 Some(reason) => format!("{reason}\n"),
             };
             unhealthy += usize::from(!health.healthy);
             found.extend(status);
-            options.output.show(&health, fitted(names_of(&found).annotate(&text)))?;
+            options.output.show(&health, fit_to_terminal(names_of(&found).annotate(&text)))?;
         }
     }
     check_one_cluster(&found)?;
@@ -124,19 +124,22 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
     }
     let names = names_of(&found);
     let groups = match scope {
-        Scope::Cluster | Scope::WholeCluster => {
-            match settled(async || groups_health(&client, &found, CHECK_TIMEOUT).await).await {
-                Ok((health, lasting)) => {
-                    options.output.show(&health, fitted(verdict(&health, &names)))?;
+        Scope::Cluster | Scope::StrictCluster => {
+            match wait_for_leaders(async || groups_health(&client, &found, CHECK_TIMEOUT).await).await {
+                Ok((health, still_leaderless)) => {
+                    options.output.show(&health, fit_to_terminal(summary_line(&health, &names)))?;
                     warn(&health.uncompared, &names);
-                    check_groups(&health, lasting, scope, &names)
+                    check_groups(&health, still_leaderless, scope, &names)
                 }
                 Err(reason) => Err(reason),
             }
         }
         Scope::Endpoints if options.live => Ok(()),
         Scope::Endpoints => {
-            warn_of(&groups_health(&client, &found, WARNING_TIMEOUT).await.unwrap_or_default(), &names);
+            warn_about_groups(
+                &groups_health(&client, &found, WARNING_TIMEOUT).await.unwrap_or_default(),
+                &names,
+            );
             Ok(())
         }
     };
@@ -185,87 +188,96 @@ pub(crate) async fn groups_health(
         .to_owned())
 }
 
-fn verdict(health: &GroupsHealth, names: &Names) -> String {
+fn summary_line(health: &GroupsHealth, names: &Names) -> String {
     health.verdict.map(|_| format!("{}\n", names.annotate(&health.summary))).unwrap_or_default()
 }
 
-pub(crate) fn warn_of(health: &GroupsHealth, names: &Names) {
+pub(crate) fn warn_about_groups(health: &GroupsHealth, names: &Names) {
     warn(&health.faults(), names);
     warn(&health.uncompared, names);
 }
 
 fn warn(messages: &[String], names: &Names) {
     for message in messages {
-        eprint!("{}", fitted(format!("warning: {}\n", names.annotate(message))));
+        eprint!("{}", fit_to_terminal(format!("warning: {}\n", names.annotate(message))));
     }
 }
 
 /// The line with the verdict on a cluster that has groups. Prints what is wrong with them on standard error.
-pub(crate) async fn verdict_on_groups(client: &Client, found: &[Found]) -> String {
-    let (health, names) = (health_soon(client, found, None).await, names_of(found));
-    warn_of(&health, &names);
-    if health.groups > 0 { verdict(&health, &names) } else { String::new() }
+pub(crate) async fn summary_with_warnings(client: &Client, found: &[Found]) -> String {
+    let (health, names) = (quick_health(client, found, None).await, names_of(found));
+    warn_about_groups(&health, &names);
+    if health.groups > 0 { summary_line(&health, &names) } else { String::new() }
 }
 
 /// The same without the warnings.
-pub(crate) async fn verdict_now(client: &Client, found: &[Found]) -> String {
-    Some(health_soon(client, found, None).await)
+pub(crate) async fn summary_without_warnings(client: &Client, found: &[Found]) -> String {
+    Some(quick_health(client, found, None).await)
         .filter(|it| it.groups > 0)
-        .map(|health| verdict(&health, &names_of(found)))
+        .map(|health| summary_line(&health, &names_of(found)))
         .unwrap_or_default()
 }
 
-/// Waits for slow members only if the verdict is shown: on a cluster with groups, or `always` until that moment.
-pub(crate) async fn health_soon(client: &Client, found: &[Found], always: Option<Instant>) -> GroupsHealth {
+/// Waits for slow members only if the verdict is shown: on a cluster with groups, or `deadline` until that moment.
+pub(crate) async fn quick_health(
+    client: &Client,
+    found: &[Found],
+    deadline: Option<Instant>,
+) -> GroupsHealth {
     let failed = found.iter().filter(|(_, status)| status.is_err()).count();
-    patiently(async |within| groups_health(client, found, within).await, failed, always).await
+    retry_if_incomplete(async |within| groups_health(client, found, within).await, failed, deadline).await
 }
 
 /// A member may only be slow, unless it is one of the `failed` endpoints that have given no status.
-async fn patiently(
-    look: impl AsyncFn(Duration) -> Result<GroupsHealth, String>,
+async fn retry_if_incomplete(
+    query: impl AsyncFn(Duration) -> Result<GroupsHealth, String>,
     failed: usize,
-    always: Option<Instant>,
+    deadline: Option<Instant>,
 ) -> GroupsHealth {
-    let health = look(WARNING_TIMEOUT).await.unwrap_or_default();
-    let is_shown = always.is_some() || health.groups > 0;
-    let within = always.map_or(CHECK_TIMEOUT, |end| CHECK_TIMEOUT.min(end - Instant::now()));
+    let health = query(WARNING_TIMEOUT).await.unwrap_or_default();
+    let is_shown = deadline.is_some() || health.groups > 0;
+    let within = deadline.map_or(CHECK_TIMEOUT, |end| CHECK_TIMEOUT.min(end - Instant::now()));
     // A look with less time than the first would only take more members for silent.
     if within > WARNING_TIMEOUT && (health.verdict.is_none() || (is_shown && health.silent.len() > failed)) {
-        return look(within).await.unwrap_or(health);
+        return query(within).await.unwrap_or(health);
     }
     health
 }
 
 /// Looks at the groups until each has shown a leader, for [`MAX_LEADERLESS`] at most. Returns the last look, and the
 /// groups that have shown none.
-async fn settled(
-    look: impl AsyncFn() -> Result<GroupsHealth, String>,
+async fn wait_for_leaders(
+    query: impl AsyncFn() -> Result<GroupsHealth, String>,
 ) -> Result<(GroupsHealth, Vec<u64>), String> {
-    let mut health = look().await?;
-    let (mut lasting, end) = (health.leaderless.clone(), Instant::now() + MAX_LEADERLESS);
-    while !lasting.is_empty() && Instant::now() < end {
+    let mut health = query().await?;
+    let (mut still_leaderless, end) = (health.leaderless.clone(), Instant::now() + MAX_LEADERLESS);
+    while !still_leaderless.is_empty() && Instant::now() < end {
         sleep(PAUSE).await;
-        health = look().await?;
-        lasting.retain(|group| health.leaderless.binary_search(group).is_ok());
+        health = query().await?;
+        still_leaderless.retain(|group| health.leaderless.binary_search(group).is_ok());
     }
-    Ok((health, lasting))
+    Ok((health, still_leaderless))
 }
 
-/// An error names the groups that have had no leader for long, which are `lasting`, and the nodes that take no part.
-fn check_groups(health: &GroupsHealth, lasting: Vec<u64>, scope: Scope, names: &Names) -> Result<(), String> {
+/// An error names the groups that have had no leader for long, which are `still_leaderless`, and the nodes that take no part.
+fn check_groups(
+    health: &GroupsHealth,
+    still_leaderless: Vec<u64>,
+    scope: Scope,
+    names: &Names,
+) -> Result<(), String> {
     for id in &health.silent {
         let node = names.annotate(&format!("node {id}"));
         eprintln!("warning: {node} is unreachable, so unplanned groups that only it holds were not checked");
     }
     let mut lasted = health.clone();
-    lasted.leaderless = lasting;
+    lasted.leaderless = still_leaderless;
     match lasted.faults() {
         faults if !faults.is_empty() => Err(faults.join("; ")),
-        _ if scope == Scope::WholeCluster && health.awaits_plan => {
+        _ if scope == Scope::StrictCluster && health.awaits_plan => {
             Err("the group plan has not started yet: see the leader's status for the reason".to_owned())
         }
-        _ if scope == Scope::WholeCluster && !is_whole(health) => {
+        _ if scope == Scope::StrictCluster && !is_fully_healthy(health) => {
             Err("a member is unreachable or catching up, a group is not fully healthy, or replicas are still moving"
                 .to_owned())
         }
@@ -280,14 +292,14 @@ mod tests {
     /// Checks groups that have no leader in these ranges of seconds.
     async fn checked(leaderless: &[(u64, std::ops::Range<u64>)]) -> Result<(), String> {
         let begun = Instant::now();
-        let look = async || {
+        let query = async || {
             let mut health = GroupsHealth::default();
             let now = leaderless.iter().filter(|(_, during)| during.contains(&begun.elapsed().as_secs()));
             health.leaderless = now.map(|(group, _)| *group).collect();
             Ok(health)
         };
-        let (health, lasting) = settled(look).await?;
-        check_groups(&health, lasting, Scope::Cluster, &Names::default())
+        let (health, still_leaderless) = wait_for_leaders(query).await?;
+        check_groups(&health, still_leaderless, Scope::Cluster, &Names::default())
     }
 
     #[tokio::test(start_paused = true)]
@@ -301,7 +313,7 @@ mod tests {
                 sleep(within).await;
                 Ok(GroupsHealth::default())
             };
-            patiently(hanging, 0, Some(Instant::now() + Duration::from_millis(timeout_ms))).await;
+            retry_if_incomplete(hanging, 0, Some(Instant::now() + Duration::from_millis(timeout_ms))).await;
             assert_eq!(*looks.lock().unwrap(), expected_ms, "{timeout_ms}");
         }
     }

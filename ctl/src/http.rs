@@ -60,7 +60,7 @@ impl Call {
     }
 
     /// Whether it asks an admin route to change something.
-    fn is_order(&self) -> bool {
+    fn is_admin_request(&self) -> bool {
         !self.method.is_safe() && self.path.starts_with(PREFIX) && !self.path.starts_with(APP_PATH)
     }
 
@@ -163,7 +163,7 @@ impl Http {
         request: Request,
         within: Duration,
     ) -> Result<Answer, HttpError> {
-        let answer = match call.is_order() {
+        let answer = match call.is_admin_request() {
             true => self.exchange.order(target, request, within, Duration::ZERO).await,
             false => self.exchange.ask(target, request, within).await,
         };

@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, FromArgMatches};
 use openraft_node::NodeStatus;
 
-use crate::endpoints::{Found, answering};
+use crate::endpoints::{Found, query_statuses};
 use crate::exit::Failure;
 use crate::names::{names_in, names_of, statuses};
 use crate::one_cluster::check_one_cluster;
@@ -51,11 +51,11 @@ pub async fn with_ids(command: &Command, arguments: Vec<OsString>) -> Result<Vec
     let Some(&(_, matches)) = named.first() else { return Ok(arguments) };
     let cluster =
         ClusterOptions::from_arg_matches(matches).map_err(|error| Failure::Usage(error.to_string()))?;
-    let found = answering(&cluster.client()?).await;
+    let found = query_statuses(&cluster.client()?).await;
     check_one_cluster(&found)?;
     named.into_iter().try_fold(arguments, |arguments, (word, _)| {
         let id = id_of(word, &found, may_be_removed)?;
-        Ok(replaced(&lenient, &arguments, word, id).unwrap_or(arguments))
+        Ok(replace_with_id(&lenient, &arguments, word, id).unwrap_or(arguments))
     })
 }
 
@@ -95,17 +95,17 @@ fn members_in(matches: &ArgMatches) -> impl Iterator<Item = (&str, &ArgMatches)>
 }
 
 /// The word may also be a command or the value of another option. So the parser says which place is the right one.
-fn replaced(lenient: &Command, arguments: &[OsString], word: &str, id: u64) -> Option<Vec<OsString>> {
+fn replace_with_id(lenient: &Command, arguments: &[OsString], word: &str, id: u64) -> Option<Vec<OsString>> {
     let members = |arguments: &[OsString]| -> Option<Vec<String>> {
         let matches = lenient.clone().try_get_matches_from(arguments).ok()?;
         Some(members_in(&matches).map(|(word, _)| word.to_owned()).collect())
     };
     let mut expected = members(arguments)?;
     *expected.iter_mut().find(|member| member.as_str() == word)? = id.to_string();
-    (0..arguments.len()).find_map(|at| {
-        let flag = arguments[at].to_str()?.strip_suffix(word)?;
+    (0..arguments.len()).find_map(|position| {
+        let flag = arguments[position].to_str()?.strip_suffix(word)?;
         let mut changed = arguments.to_vec();
-        changed[at] = format!("{flag}{id}").into();
+        changed[position] = format!("{flag}{id}").into();
         (members(&changed)? == expected).then_some(changed)
     })
 }
@@ -118,9 +118,9 @@ fn id_of(word: &str, found: &[Found], may_be_removed: bool) -> Result<u64, Failu
     }
     // A node that was removed, or lags, may still have the name for an earlier id.
     let leader = statuses(found).filter(|it| it.leader == Some(it.id)).max_by_key(|it| it.term);
-    let mut ids = leader.map(|leader| meant(word, leader, may_be_removed)).unwrap_or_default();
+    let mut ids = leader.map(|leader| matching_ids(word, leader, may_be_removed)).unwrap_or_default();
     if ids.is_empty() {
-        ids = statuses(found).flat_map(|status| meant(word, status, may_be_removed)).collect();
+        ids = statuses(found).flat_map(|status| matching_ids(word, status, may_be_removed)).collect();
     }
     let problem = match Vec::from_iter(ids)[..] {
         [id] => return Ok(id),
@@ -133,7 +133,7 @@ fn id_of(word: &str, found: &[Found], may_be_removed: bool) -> Result<u64, Failu
 }
 
 /// The ids that `word` may mean for this node. It may know names of nodes that are no members, and a member may have the same.
-fn meant(word: &str, status: &NodeStatus, may_be_removed: bool) -> BTreeSet<u64> {
+fn matching_ids(word: &str, status: &NodeStatus, may_be_removed: bool) -> BTreeSet<u64> {
     let digits = word.strip_prefix("0x").unwrap_or(word);
     let hex = u64::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'));
     let names = names_in([status]);
@@ -214,7 +214,7 @@ mod tests {
             ),
             ("groups move 3 --leader b", "b", "groups move 3 --leader 7"),
         ] {
-            let changed = replaced(&lenient(&command()), &words(line), word, 7);
+            let changed = replace_with_id(&lenient(&command()), &words(line), word, 7);
             assert_eq!(changed, Some(words(expected)));
             command().try_get_matches_from(words(expected)).unwrap();
         }

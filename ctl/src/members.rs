@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::client::{Answered, CallError, Client, Repeat};
 use crate::commands::MemberTree;
-use crate::endpoints::{answering, is_of_an_earlier_release, node_status};
+use crate::endpoints::{node_status, predates_release_0_3, query_statuses};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::{self, names_in};
@@ -76,7 +76,7 @@ async fn remove(
         match client.call(&Call::new(Method::DELETE, path), Repeat::Freely).await {
             // A leader of an earlier release does not know the parameter, and does not look at groups.
             Err(CallError::Refused(ErrorBody { code: ErrorCode::BadQuery, .. })) => {}
-            result => return changed(result),
+            result => return parse_change(result),
         }
     }
     let call = Call::new(Method::DELETE, format!("{MEMBERS_PATH}{id}{}", query(force)));
@@ -85,7 +85,7 @@ async fn remove(
         Groups::Protect => client_of_newer_nodes(client).await,
         Groups::Ignore => None,
     };
-    changed(match checking {
+    parse_change(match checking {
         Some(checking) => checking.call_anyone(&call).await,
         None => client.call(&call, Repeat::Freely).await,
     })
@@ -93,22 +93,22 @@ async fn remove(
 
 /// Unless the leader is seen to run this release: a client of the endpoints that do, if there are any.
 async fn client_of_newer_nodes(client: &Client) -> Option<Client> {
-    let found = answering(client).await;
+    let found = query_statuses(client).await;
     let statuses = || found.iter().filter_map(|(_, status)| status.as_ref().ok());
-    if statuses().any(|status| status.leader == Some(status.id) && !is_of_an_earlier_release(status)) {
+    if statuses().any(|status| status.leader == Some(status.id) && !predates_release_0_3(status)) {
         return None;
     }
     let newer = found
         .into_iter()
-        .filter(|(_, status)| status.as_ref().is_ok_and(|status| !is_of_an_earlier_release(status)));
-    client.of(newer.map(|(endpoint, _)| endpoint).collect())
+        .filter(|(_, status)| status.as_ref().is_ok_and(|status| !predates_release_0_3(status)));
+    client.with_endpoints(newer.map(|(endpoint, _)| endpoint).collect())
 }
 
 async fn change(client: &Client, method: Method, path: String) -> Result<MembersAnswer, Failure> {
-    changed(client.call(&Call::new(method, path), Repeat::Freely).await)
+    parse_change(client.call(&Call::new(method, path), Repeat::Freely).await)
 }
 
-fn changed(result: Result<Answered, CallError>) -> Result<MembersAnswer, Failure> {
+fn parse_change(result: Result<Answered, CallError>) -> Result<MembersAnswer, Failure> {
     let answered = result.map_err(|error| match error {
         CallError::OutcomeUnknown { reason } => Failure::OutcomeUnknown(format!(
             "outcome unknown: {reason}; `member list` shows the current members"
@@ -144,20 +144,20 @@ pub(crate) async fn leader_status_via_follower(client: &Client, status: &NodeSta
 
 /// Asks the node for its identity, and asks the cluster to admit it.
 async fn add(client: &Client, address: &str, learner: bool) -> Result<(u64, MembersAnswer), Failure> {
-    let ours = leader_status(client).await?;
+    let leader = leader_status(client).await?;
     let (_, found) = node_status(client, address).await;
     let new = found.map_err(Failure::Error)?;
     if new.cluster_id.is_none() {
         return Err(Failure::error(format!(
             "node {} at {address} is not in a cluster yet: have it join {}, which adds it automatically",
-            new.id, ours.address
+            new.id, leader.address
         )));
     }
-    if new.cluster_id != ours.cluster_id {
+    if new.cluster_id != leader.cluster_id {
         return Err(Failure::error(format!(
             "node {} at {address} belongs to another cluster, {:?}: start it on a new directory and have it \
              join {}",
-            new.id, new.cluster, ours.address
+            new.id, new.cluster, leader.address
         )));
     }
     let (id, store_id) = (new.id, &new.store_id);

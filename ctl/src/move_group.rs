@@ -18,9 +18,9 @@ use crate::wire::GROUPS_PATH;
 /// The pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// For so long, a plan without the move is taken for that of a node which lags.
-const LAGS_FOR: Duration = Duration::from_secs(5);
+const MAX_PLAN_LAG: Duration = Duration::from_secs(5);
 /// How often the command says that it still waits.
-const SAID_EVERY: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Move one group's replica or leadership to another node.
 ///
@@ -77,10 +77,10 @@ pub(crate) async fn move_group(options: MoveOptions) -> Result<(), Failure> {
 
 /// Waits until the group is settled on its new nodes.
 async fn follow(client: &Client, group: u64, from: u64, to: u64) -> Result<PlannedGroup, Failure> {
-    let (look, mut wanted_at, mut said_at) =
+    let (get_plan, mut wanted_at, mut reported_at) =
         (Call::new(Method::GET, PLAN_PATH), Instant::now(), Instant::now());
     loop {
-        let answered = client.call_anyone(&look).await.map_err(|error| {
+        let answered = client.call_anyone(&get_plan).await.map_err(|error| {
             Failure::OutcomeUnknown(format!(
                 "the move has started, but its progress is unknown: {error}; rerun the command"
             ))
@@ -90,7 +90,7 @@ async fn follow(client: &Client, group: u64, from: u64, to: u64) -> Result<Plann
         match planned.filter(|it| it.wanted.contains(&to) && !it.wanted.contains(&from)) {
             Some(planned) if planned.is_settled => return Ok(planned),
             Some(_) => wanted_at = Instant::now(),
-            None if wanted_at.elapsed() >= LAGS_FOR => {
+            None if wanted_at.elapsed() >= MAX_PLAN_LAG => {
                 return Err(Failure::error(format!(
                     "the plan is no longer moving group {group} from node {from} to node {to}: run `groups` \
                      to see where it is"
@@ -98,9 +98,9 @@ async fn follow(client: &Client, group: u64, from: u64, to: u64) -> Result<Plann
             }
             None => {}
         }
-        if said_at.elapsed() >= SAID_EVERY {
+        if reported_at.elapsed() >= REPORT_INTERVAL {
             eprintln!("group {group} is still moving: run `groups` to see what its replicas are waiting for");
-            said_at = Instant::now();
+            reported_at = Instant::now();
         }
         sleep(PAUSE).await;
     }

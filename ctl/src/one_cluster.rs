@@ -7,7 +7,7 @@ use openraft_node::NodeStatus;
 use crate::endpoints::Found;
 use crate::exit::Failure;
 use crate::names::names_of;
-use crate::program::way_to_join;
+use crate::program::join_advice;
 
 /// Fails if the nodes that answer belong to different clusters.
 pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
@@ -20,7 +20,7 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
     if clusters.len() < 2 {
         return check_no_split_brain(found);
     }
-    check_none_formed_again(found)?;
+    check_no_second_bootstrap(found)?;
     let each: Vec<String> =
         clusters.iter().map(|(id, endpoints)| format!("{} in {id}", endpoints.join(", "))).collect();
     Err(Failure::error(format!(
@@ -32,7 +32,7 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
 }
 
 /// Fails if an endpoint is in another cluster than a node that has it as a member, under another store.
-fn check_none_formed_again(found: &[Found]) -> Result<(), Failure> {
+fn check_no_second_bootstrap(found: &[Found]) -> Result<(), Failure> {
     let answered = || found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
     for ((first, one), (second, duplicate)) in
         answered().flat_map(|one| answered().map(move |other| (one, other)))
@@ -54,7 +54,7 @@ fn check_none_formed_again(found: &[Found]) -> Result<(), Failure> {
                  directories for the writes that they accepted, run `member replace {0}` in the original \
                  cluster, and {1}",
                 duplicate.id,
-                way_to_join().unwrap_or("start them on new directories with --join")
+                join_advice().unwrap_or("start them on new directories with --join")
             ))));
         }
     }
@@ -77,7 +77,7 @@ fn check_no_split_brain(found: &[Found]) -> Result<(), Failure> {
                 "{first} and {second} lead 2 different clusters with the same id: one was bootstrapped again \
                  on a new directory. Stop that node, keep its directory for the writes that it accepted, and \
                  {}",
-                way_to_join().unwrap_or("start it on a new one with --join")
+                join_advice().unwrap_or("start it on a new one with --join")
             )));
         }
     }

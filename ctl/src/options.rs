@@ -135,7 +135,7 @@ pub struct RecoverOptions {
 
 impl RecoverOptions {
     /// The same, for this `program`.
-    pub(crate) fn of(self, program: &Program) -> Self {
+    pub(crate) fn for_program(self, program: &Program) -> Self {
         Self { start: Some(program.start), ..self }
     }
 }

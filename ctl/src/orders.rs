@@ -51,17 +51,17 @@ pub async fn snapshot(options: SnapshotOptions) -> Result<(), Failure> {
     let client = options.cluster.client()?;
     let call = Call::new(Method::POST, wire::SNAPSHOT_PATH);
     let calls = client.endpoints().iter().map(|endpoint| request_snapshot(&client, endpoint, &call));
-    let (mut said, mut failed) = (Vec::new(), Vec::new());
+    let (mut out, mut failed) = (Vec::new(), Vec::new());
     for answer in futures::future::join_all(calls).await {
         match answer {
             Ok(answer) => {
                 let text = format!("node {}: {}\n", answer.node, answer.message);
-                said.extend(options.output.form(&answer, text)?);
+                out.extend(options.output.form(&answer, text)?);
             }
             Err(reason) => failed.push(reason),
         }
     }
-    say(said)?;
+    say(out)?;
     if failed.is_empty() { Ok(()) } else { Err(Failure::error(failed.join("; "))) }
 }
 

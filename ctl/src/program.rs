@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 /// It is no field of [`Program`], because programs write that as a literal.
-static WAY_TO_JOIN: OnceLock<&str> = OnceLock::new();
+static JOIN_ADVICE: OnceLock<&str> = OnceLock::new();
 
 /// What the program [advises](Program::advise_to_join), if its nodes have no `--join`.
-pub(crate) fn way_to_join() -> Option<&'static str> {
-    WAY_TO_JOIN.get().copied()
+pub(crate) fn join_advice() -> Option<&'static str> {
+    JOIN_ADVICE.get().copied()
 }
 
 /// Adds the final newline to `text`, unless it has one or is empty.
@@ -65,7 +65,7 @@ impl Program {
     ///
     /// The first call counts, for the whole process. Make it before the command line is built.
     pub fn advise_to_join(&self, advice: &'static str) {
-        WAY_TO_JOIN.get_or_init(|| advice);
+        JOIN_ADVICE.get_or_init(|| advice);
     }
 
     /// Gives every command that asks nodes the default endpoints and the environment variables of this

@@ -11,7 +11,7 @@ use openraft_node::{Combination, Comparison, Recovery, RecoveryError, StateOpene
 use serde_json::json;
 
 use self::advice::{Command, Recommendation, advice, recommend};
-use crate::doctor::text::{damage, entry, list, other_groups, unexamined};
+use crate::doctor::text::{corruption, entry, list, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::RecoverOptions;
 use crate::output::say;
@@ -43,7 +43,7 @@ pub async fn new_cluster(
     opener: Option<&StateOpener>,
     before: Before<'_>,
 ) -> Result<(), Failure> {
-    let options = options.of(program);
+    let options = options.for_program(program);
     match combines {
         true => combine(&options, opener, before).await,
         false => make_new_cluster(&options, opener, before).await,
@@ -57,7 +57,7 @@ pub(crate) async fn run(
     opener: Option<&StateOpener>,
 ) -> Result<(), Failure> {
     match options.new_cluster {
-        false => look(program, &options, opener).await,
+        false => compare_directories(program, &options, opener).await,
         true => make_new_cluster(&options, opener, &|_| Ok(())).await,
     }
 }
@@ -78,15 +78,19 @@ fn failure(error: RecoveryError) -> Failure {
 
 /// Reads all directories before it prints anything. If one cannot be opened, there is no advice, because that
 /// one may have the most data.
-async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpener>) -> Result<(), Failure> {
+async fn compare_directories(
+    program: &str,
+    options: &RecoverOptions,
+    opener: Option<&StateOpener>,
+) -> Result<(), Failure> {
     let mut survivors = Vec::new();
     for dir in &options.dirs {
         survivors.push(open(dir, options, opener).await?);
     }
     let compared = Comparison::of(&survivors);
     let recommendation = recommend(&survivors, &compared);
-    let (mut said, mut running) = (Vec::new(), false);
-    for (at, (survivor, choice)) in survivors.iter().zip(&compared.choices).enumerate() {
+    let (mut out, mut running) = (Vec::new(), false);
+    for (position, (survivor, choice)) in survivors.iter().zip(&compared.choices).enumerate() {
         let answering = survivor.answering().await;
         running |= !answering.is_empty();
         let Survivor {
@@ -103,7 +107,7 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
         } = survivor;
         let holds_most =
             compared.incomparable.is_none() && choice.obstacle.is_none() && choice.losses.is_empty();
-        let is_recommended = matches!(recommendation, Recommendation::Directory(best) if best == at);
+        let is_recommended = matches!(recommendation, Recommendation::Directory(best) if best == position);
         let fill_from: Vec<_> = choice.fill_from.iter().map(|source| source.display().to_string()).collect();
         let found = json!({
             "dir": dir.display().to_string(), "id": id, "cluster": cluster, "last_log_id": last_log_id, "committed": committed,
@@ -113,13 +117,13 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
             "changes": choice.changes, "losses": choice.losses, "cautions": choice.cautions,
             "lost_slots": choice.lost_slots, "missing_slots": choice.missing_slots,
         });
-        said.extend(options.output.form(&found, describe(survivor, &answering))?);
+        out.extend(options.output.form(&found, describe(survivor, &answering))?);
     }
     if !options.output.json {
         let command = Command { program, own_snapshots: options.own_snapshots == Some(true) };
-        said.extend(advice(&command, &survivors, &compared, recommendation, running).into_bytes());
+        out.extend(advice(&command, &survivors, &compared, recommendation, running).into_bytes());
     }
-    say(said)
+    say(out)
 }
 
 fn describe(survivor: &Survivor, answering: &[String]) -> String {
@@ -143,7 +147,7 @@ fn describe(survivor: &Survivor, answering: &[String]) -> String {
     }
     text += &other_groups(&survivor.examination);
     text += &unexamined(&survivor.examination);
-    text += &damage(&survivor.examination);
+    text += &corruption(&survivor.examination);
     if survivor.unfinished {
         text += "  A recovery was started on this directory, but did not finish.\n";
     }
@@ -175,7 +179,7 @@ async fn make_new_cluster(
     let has_groups = survivor.examination.groups.len() > 1;
     let recovery = survivor.prepare(options.address.as_deref(), sources).await.map_err(failure)?;
     before(&recovery)?;
-    carry_out(recovery, if assumed { OWN_SNAPSHOTS } else { "" }, has_groups, None, options).await
+    execute(recovery, if assumed { OWN_SNAPSHOTS } else { "" }, has_groups, None, options).await
 }
 
 /// Makes a new cluster from all directories, with each group from the one that has most of it.
@@ -191,21 +195,21 @@ async fn combine(
     Survivor::add_copy_of_interrupted(&mut survivors).await;
     let combination = Combination::of(&survivors).map_err(failure)?;
     let recovery = Survivor::combine(survivors, options.address.as_deref()).await.map_err(failure)?;
-    let (first, has_groups) = (advice::combined(&combination), !combination.groups.is_empty());
+    let (preamble, has_groups) = (advice::combined(&combination), !combination.groups.is_empty());
     before(&recovery)?;
-    carry_out(recovery, &first, has_groups, Some(&combination), options).await
+    execute(recovery, &preamble, has_groups, Some(&combination), options).await
 }
 
-/// Says `first` and what will be changed, and then changes it.
-async fn carry_out(
+/// Says `preamble` and what will be changed, and then changes it.
+async fn execute(
     recovery: Recovery,
-    first: &str,
+    preamble: &str,
     has_groups: bool,
     combination: Option<&Combination>,
     options: &RecoverOptions,
 ) -> Result<(), Failure> {
     let (id, dir) = (recovery.id, &recovery.dir.clone());
-    let announced = first.to_owned() + &announce(dir, &recovery);
+    let announced = preamble.to_owned() + &announce(dir, &recovery);
     if options.output.json {
         // Standard output has one object, when all is done. The terminal may be gone.
         let _ = std::io::stderr().write_all(announced.as_bytes());

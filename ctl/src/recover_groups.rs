@@ -13,15 +13,15 @@ use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::{OutputOptions, say};
-use crate::spoken::fitted;
+use crate::spoken::fit_to_terminal;
 use crate::wire::{ErrorBody, ErrorCode};
 
 /// How many groups one request names.
-const IN_A_REQUEST: usize = 200;
+const MAX_GROUPS_PER_REQUEST: usize = 200;
 /// The pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long the command waits for nodes that read their replicas.
-const READ_WITHIN: Duration = Duration::from_secs(600);
+const READ_TIMEOUT: Duration = Duration::from_secs(600);
 /// The command ends if no further group is recovered for this time.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
@@ -55,19 +55,19 @@ pub(crate) struct RecoverGroupsOptions {
 }
 
 /// The cluster, and what every request tells it.
-struct Asked {
+struct RecoveryClient {
     client: Client,
     lost_nodes_are_off: bool,
 }
 
 pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), Failure> {
     let RecoverGroupsOptions { cluster, output, groups, accept_loss, empty, lost_nodes_are_off } = options;
-    let cluster = Asked { client: cluster.client()?, lost_nodes_are_off };
-    let found = when_read(|| look(&cluster, &groups)).await?;
+    let cluster = RecoveryClient { client: cluster.client()?, lost_nodes_are_off };
+    let found = retry_while_pending(|| query_groups(&cluster, &groups)).await?;
     for group in &found {
-        output.show(group, fitted(describe(group)))?;
+        output.show(group, fit_to_terminal(describe(group)))?;
     }
-    let in_words = |text: &str| if output.json { Ok(()) } else { say(fitted(format!("{text}\n"))) };
+    let in_words = |text: &str| if output.json { Ok(()) } else { say(fit_to_terminal(format!("{text}\n"))) };
     let lost = numbers(&found, |state| state != LostState::HasMajority);
     if lost.is_empty() {
         return in_words("No group needs recovery. Nothing was changed.");
@@ -127,7 +127,7 @@ fn donors_first(groups: Vec<LostGroup>) -> (Vec<LostGroup>, Vec<LostGroup>) {
 }
 
 async fn request_all(
-    cluster: &Asked,
+    cluster: &RecoveryClient,
     groups: Vec<LostGroup>,
     empty: bool,
 ) -> Result<Vec<LostGroup>, Failure> {
@@ -135,26 +135,26 @@ async fn request_all(
         groups.into_iter().partition(|group| group.state == LostState::Recoverable);
     let mut under_way = Vec::new();
     for (groups, empty) in [(recoverable, false), (others, empty)] {
-        for shown in groups.chunks(IN_A_REQUEST) {
-            under_way.extend(when_read(|| request_recovery(cluster, shown, empty)).await?);
+        for shown in groups.chunks(MAX_GROUPS_PER_REQUEST) {
+            under_way.extend(retry_while_pending(|| request_recovery(cluster, shown, empty)).await?);
         }
     }
     Ok(under_way)
 }
 
 /// Repeats `ask` while nodes read their replicas, and returns its last answer.
-async fn when_read<F>(ask: impl Fn() -> F) -> Result<Vec<LostGroup>, Failure>
+async fn retry_while_pending<F>(ask: impl Fn() -> F) -> Result<Vec<LostGroup>, Failure>
 where
     F: Future<Output = Result<Vec<LostGroup>, Failure>>,
 {
-    let (begun, mut said) = (Instant::now(), 0);
+    let (begun, mut reported) = (Instant::now(), 0);
     loop {
         let found = ask().await?;
         let pending = found.iter().filter(|group| group.is_pending).count();
-        if pending == 0 || begun.elapsed() >= READ_WITHIN {
+        if pending == 0 || begun.elapsed() >= READ_TIMEOUT {
             return Ok(found);
         }
-        if pending != std::mem::replace(&mut said, pending) {
+        if pending != std::mem::replace(&mut reported, pending) {
             eprintln!("groups whose replicas are being read: {pending}");
         }
         sleep(PAUSE).await;
@@ -162,7 +162,7 @@ where
 }
 
 /// Waits while groups are being recovered. Returns those that have no majority in the end.
-async fn follow(cluster: &Asked, mut groups: Vec<LostGroup>) -> Result<Vec<LostGroup>, Failure> {
+async fn follow(cluster: &RecoveryClient, mut groups: Vec<LostGroup>) -> Result<Vec<LostGroup>, Failure> {
     let (mut left, mut since) = (usize::MAX, Instant::now());
     loop {
         groups.retain(|group| group.state != LostState::HasMajority);
@@ -182,7 +182,7 @@ async fn follow(cluster: &Asked, mut groups: Vec<LostGroup>) -> Result<Vec<LostG
             )));
         }
         sleep(PAUSE).await;
-        let asked = look(cluster, &numbers(&groups, |_| true)).await;
+        let asked = query_groups(cluster, &numbers(&groups, |_| true)).await;
         groups = asked.map_err(|failure| {
             Failure::OutcomeUnknown(format!(
                 "the recovery has started, but its progress is unknown: {failure}"
@@ -192,18 +192,18 @@ async fn follow(cluster: &Asked, mut groups: Vec<LostGroup>) -> Result<Vec<LostG
 }
 
 /// Without `groups`, this asks for all that have no majority.
-async fn look(cluster: &Asked, groups: &[u64]) -> Result<Vec<LostGroup>, Failure> {
-    let queries = groups.chunks(IN_A_REQUEST).map(|some| format!("?groups={}", list(some)));
+async fn query_groups(cluster: &RecoveryClient, groups: &[u64]) -> Result<Vec<LostGroup>, Failure> {
+    let queries = groups.chunks(MAX_GROUPS_PER_REQUEST).map(|some| format!("?groups={}", list(some)));
     let mut found = Vec::new();
     for query in queries.chain(groups.is_empty().then(String::new)) {
-        found.extend(read(ask(cluster, Method::GET, &query).await)?);
+        found.extend(parse_groups(ask(cluster, Method::GET, &query).await)?);
     }
     Ok(found)
 }
 
 /// Requests the recovery of groups, unless less is left of one than was `shown`.
 async fn request_recovery(
-    cluster: &Asked,
+    cluster: &RecoveryClient,
     shown: &[LostGroup],
     empty: bool,
 ) -> Result<Vec<LostGroup>, Failure> {
@@ -213,16 +213,18 @@ async fn request_recovery(
         Some(format!("%5B{}%5D", list(&[lost.group, leader_id.term, leader_id.node_id, *index])))
     };
     let at_least: Vec<String> = shown.iter().filter_map(at_least).collect();
-    read(match ask(cluster, Method::POST, &format!("{query}&at_least=%5B{}%5D", at_least.join(","))).await {
-        // Release 0.3.0 does not know that parameter.
-        Err(CallError::Refused(ErrorBody { code: ErrorCode::BadQuery, .. })) => {
-            ask(cluster, Method::POST, &query).await
-        }
-        answered => answered,
-    })
+    parse_groups(
+        match ask(cluster, Method::POST, &format!("{query}&at_least=%5B{}%5D", at_least.join(","))).await {
+            // Release 0.3.0 does not know that parameter.
+            Err(CallError::Refused(ErrorBody { code: ErrorCode::BadQuery, .. })) => {
+                ask(cluster, Method::POST, &query).await
+            }
+            answered => answered,
+        },
+    )
 }
 
-async fn ask(cluster: &Asked, method: Method, query: &str) -> Result<Answered, CallError> {
+async fn ask(cluster: &RecoveryClient, method: Method, query: &str) -> Result<Answered, CallError> {
     let mut path = format!("{RECOVER_GROUPS_PATH}{query}");
     if cluster.lost_nodes_are_off {
         path += if query.is_empty() { "?lost_nodes_are_off=true" } else { "&lost_nodes_are_off=true" };
@@ -230,7 +232,7 @@ async fn ask(cluster: &Asked, method: Method, query: &str) -> Result<Answered, C
     cluster.client.call_anyone(&Call::new(method, path)).await
 }
 
-fn read(answered: Result<Answered, CallError>) -> Result<Vec<LostGroup>, Failure> {
+fn parse_groups(answered: Result<Answered, CallError>) -> Result<Vec<LostGroup>, Failure> {
     let answered = answered.map_err(|error| error.of_an_earlier_release("recover groups"))?;
     answered.json("the node responded")
 }
@@ -239,8 +241,8 @@ fn list(numbers: &[u64]) -> String {
     numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
 
-fn numbers(groups: &[LostGroup], fits: impl Fn(LostState) -> bool) -> Vec<u64> {
-    groups.iter().filter(|group| fits(group.state)).map(|group| group.group).collect()
+fn numbers(groups: &[LostGroup], is_wanted: impl Fn(LostState) -> bool) -> Vec<u64> {
+    groups.iter().filter(|group| is_wanted(group.state)).map(|group| group.group).collect()
 }
 
 fn describe(LostGroup { group, state, detail, slots, .. }: &LostGroup) -> String {

@@ -11,14 +11,14 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::client::{CallError, Client};
-use crate::endpoints::{Found, answering, is_of_an_earlier_release, node_status};
+use crate::endpoints::{Found, node_status, predates_release_0_3, query_statuses};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::members::leader_status_via_follower;
 use crate::one_cluster::check_one_cluster;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
-use crate::program::way_to_join;
+use crate::program::join_advice;
 use crate::wire::{GROUPS_PATH, MEMBERS_PATH};
 
 const ABOUT: &str = "Let a node rejoin with a new store";
@@ -26,7 +26,7 @@ const ABOUT: &str = "Let a node rejoin with a new store";
 /// The help is no comment, because it has the program's advice in it.
 fn long_about() -> String {
     let start =
-        way_to_join().unwrap_or("start it afterwards on a new directory, with --join and a member's address");
+        join_advice().unwrap_or("start it afterwards on a new directory, with --join and a member's address");
     format!(
         "{ABOUT}.\n\n\
          Use this for a node whose directory is lost, corrupt, or was rolled back to an older copy. The \
@@ -66,19 +66,20 @@ struct ReplacementReport {
 
 pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptions) -> Result<(), Failure> {
     let client = cluster.client()?;
-    let found = answering(&client).await;
+    let found = query_statuses(&client).await;
     check_one_cluster(&found)?;
     let statuses = || found.iter().filter_map(|(_, status)| status.as_ref().ok());
     let node = statuses().find(|status| status.id == id);
     let was_listed = statuses().any(|status| status.members.iter().any(|member| member.id == id));
     let mut others = other_nodes(id, &found);
     if others.is_empty()
-        && let Some(members) = node
-            .and_then(|node| client.of(node.members.iter().map(|member| member.address.clone()).collect()))
+        && let Some(members) = node.and_then(|node| {
+            client.with_endpoints(node.members.iter().map(|member| member.address.clone()).collect())
+        })
     {
-        others = other_nodes(id, &answering(&members).await);
+        others = other_nodes(id, &query_statuses(&members).await);
     }
-    let others = client.of(others).ok_or_else(|| {
+    let others = client.with_endpoints(others).ok_or_else(|| {
         Failure::error(format!(
             "no member other than node {id} is reachable. If there is no other member, keep its directory \
              and see `recover`"
@@ -100,7 +101,7 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
             "node {id} is not a member of the cluster or of any group, so nothing was changed: check the id \
              with `member list`. If an earlier run already removed the node, {}, or rerun this command with \
              the node among the endpoints",
-            way_to_join().unwrap_or("start it on a new directory with --join")
+            join_advice().unwrap_or("start it on a new directory with --join")
         )));
     }
     let member = match replacement.node {
@@ -131,7 +132,7 @@ async fn is_in_a_group(client: &Client, found: &[Found], id: u64) -> bool {
 fn other_nodes(id: u64, found: &[Found]) -> Vec<String> {
     let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
     let mut others: Vec<_> = answered.filter(|(_, status)| status.id != id).collect();
-    others.sort_by_key(|(_, status)| is_of_an_earlier_release(status));
+    others.sort_by_key(|(_, status)| predates_release_0_3(status));
     others.into_iter().map(|(endpoint, _)| endpoint.clone()).collect()
 }
 
@@ -179,7 +180,7 @@ fn describe(id: u64, ReplacementReport { replacement, member }: &ReplacementRepo
         _ => {
             let usual = "start it on a new directory, with --join and a member's address: a node list \
                          containing only itself would bootstrap a second cluster";
-            let start = way_to_join().unwrap_or(usual);
+            let start = join_advice().unwrap_or(usual);
             &format!(
                 "is now removed from the cluster, but could not be told to rejoin. To bring it back, \
                  {start}. Keep its old directory, which may hold the only copy of a group; if it does, start \

@@ -14,7 +14,7 @@ use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::progress::pace_at;
-use crate::spoken::fitted;
+use crate::spoken::fit_to_terminal;
 
 /// The pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -50,30 +50,34 @@ pub(crate) async fn resize(options: ResizeOptions) -> Result<(), Failure> {
     let answered = client.call_anyone(&call).await;
     let answered = answered.map_err(|error| error.of_an_earlier_release("change the number of groups"))?;
     let mut state: Resize = answered.json("the node responded")?;
-    if let Some(asked) = groups {
-        state = follow(&client, asked, state).await?;
+    if let Some(goal_groups) = groups {
+        state = follow(&client, goal_groups, state).await?;
     }
     let ok = if groups.is_some() || stop { "ok, " } else { "" };
-    output.show(&state, fitted(format!("{ok}{}", describe(&state))))
+    output.show(&state, fit_to_terminal(format!("{ok}{}", describe(&state))))
 }
 
 /// Shows the progress on standard error until the order has ended. Fails unless it was carried out.
-async fn follow(client: &Client, asked: u16, mut state: Resize) -> Result<Resize, Failure> {
+async fn follow(client: &Client, goal_groups: u16, mut state: Resize) -> Result<Resize, Failure> {
     // This only looks. Otherwise it would begin again what another operator has stopped.
-    let (look, mut said) = (Call::new(Method::GET, RESIZE_PATH), String::new());
-    while state.goal == Some(asked) && !state.is_split {
+    let (get_progress, mut last_message) = (Call::new(Method::GET, RESIZE_PATH), String::new());
+    while state.goal == Some(goal_groups) && !state.is_split {
         let waiting = state.obstacle.as_ref().map(|reason| format!("; waiting: {reason}"));
-        let now = format!("{}{}", work_left(&state), waiting.unwrap_or_default());
-        if now != said {
-            eprintln!("{now}");
-            said = now;
+        let message = format!("{}{}", work_left(&state), waiting.unwrap_or_default());
+        if message != last_message {
+            eprintln!("{message}");
+            last_message = message;
         }
         sleep(PAUSE).await;
-        state = client.call_anyone(&look).await.map_err(lost_sight)?.json("the resize was requested")?;
+        state = client
+            .call_anyone(&get_progress)
+            .await
+            .map_err(progress_unknown)?
+            .json("the resize was requested")?;
     }
-    let plan = client.call_anyone(&Call::new(Method::GET, PLAN_PATH)).await.map_err(lost_sight)?;
+    let plan = client.call_anyone(&Call::new(Method::GET, PLAN_PATH)).await.map_err(progress_unknown)?;
     let plan: PlanStatus = plan.json("the resize has ended")?;
-    match shortcoming(asked, &state, &plan.slots) {
+    match failure_reason(goal_groups, &state, &plan.slots) {
         Some(reason) => Err(Failure::error(format!("{reason}; groups with slots: {}", state.groups))),
         None => Ok(state),
     }
@@ -87,24 +91,25 @@ fn work_left(state: &Resize) -> String {
     format!("slots left to move: {slots_left}{}", moved.unwrap_or_default())
 }
 
-fn lost_sight(error: CallError) -> Failure {
+fn progress_unknown(error: CallError) -> Failure {
     Failure::OutcomeUnknown(format!(
         "the resize was requested, but its progress is unknown: {error}; rerun the command"
     ))
 }
 
 /// Why an order that is no longer open was not carried out.
-fn shortcoming(asked: u16, state: &Resize, slots: &SlotMap) -> Option<String> {
+fn failure_reason(goal_groups: u16, state: &Resize, slots: &SlotMap) -> Option<String> {
     // A group counts from its first slot on. So only the shares tell whether the last one was filled.
     let owners = slots.owners();
-    let lack = |group: u64| (SLOTS / asked).saturating_sub(owners.get(&group).map_or(0, |its| its.len()));
-    let lacking: u16 = (1..=u64::from(asked)).map(lack).sum();
+    let lack =
+        |group: u64| (SLOTS / goal_groups).saturating_sub(owners.get(&group).map_or(0, |its| its.len()));
+    let lacking: u16 = (1..=u64::from(goal_groups)).map(lack).sum();
     // While slots move, an obstacle belongs to that move. It may be a deletion that waits after the goal was reached.
     match (state.goal.filter(|_| !state.is_split), state.obstacle.as_ref().filter(|_| state.moving.is_none()))
     {
         (Some(goal), _) => Some(format!("the resize was superseded by one with a goal of {goal}")),
         // An obstacle is then that of a later split or removal.
-        (None, _) if lacking == 0 && state.groups == asked => None,
+        (None, _) if lacking == 0 && state.groups == goal_groups => None,
         (None, Some(reason)) => Some(format!("the resize was abandoned: {reason}")),
         (None, None) if !state.too_large.is_empty() => Some(format!(
             "slots {} are too large to move, which needs cluster version 12 (`raftctl raise-version`) and an application \
@@ -155,7 +160,7 @@ mod tests {
             (r#"{"groups":2,"obstacle":"a plain table"}"#, &uneven, Some("abandoned: a plain table")),
             (r#"{"groups":2,"obstacle":"a large group is not split"}"#, &even, None),
         ] {
-            let found = shortcoming(2, &state(json), slots);
+            let found = failure_reason(2, &state(json), slots);
             assert_eq!(found.is_some(), words.is_some(), "{json}: {found:?}");
             assert!(found.unwrap_or_default().contains(words.unwrap_or_default()), "{json}");
         }
@@ -171,10 +176,11 @@ mod tests {
 
     #[test]
     fn the_state_names_the_slots_that_have_stayed_or_lost_their_rows() {
-        let said = describe(&state(r#"{"groups":2,"too_large":[[7,7]],"emptied":[[10,19]]}"#));
+        let last_message = describe(&state(r#"{"groups":2,"too_large":[[7,7]],"emptied":[[10,19]]}"#));
         assert!(
-            said.contains("slots 7 were too large") && said.contains("no rows for slots 10-19"),
-            "{said}"
+            last_message.contains("slots 7 were too large")
+                && last_message.contains("no rows for slots 10-19"),
+            "{last_message}"
         );
     }
 }

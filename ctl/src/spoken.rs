@@ -9,7 +9,7 @@ use time::format_description::well_known::Rfc3339;
 pub const COLUMNS: usize = 80;
 
 /// Breaks long lines on a terminal. A program that reads the output gets whole lines.
-pub(crate) fn fitted(text: String) -> String {
+pub(crate) fn fit_to_terminal(text: String) -> String {
     if std::io::stdout().is_terminal() { wrapped(&text) } else { text }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 pub use crate::endpoints::node_status;
 use crate::endpoints::{
-    ANSWER_WITHIN, FIRST_BATCH_WITHIN, Found, in_arrival_order, is_refusal, unless_silent,
+    FIRST_BATCH_WINDOW, Found, RESPONSE_TIMEOUT, in_arrival_order, is_refusal, unless_silent,
 };
 use crate::exit::Failure;
 use crate::health::{self, Scope};
@@ -21,7 +21,7 @@ use crate::one_cluster::check_one_cluster;
 use crate::options::{HealthOptions, StatusOptions};
 use crate::output::{pretty, say};
 use crate::progress::pace;
-use crate::spoken::fitted;
+use crate::spoken::fit_to_terminal;
 use crate::table::{self, Table};
 
 /// How often `--watch` shows the nodes.
@@ -34,12 +34,13 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
         return watch(program, options).await;
     }
     let client = options.cluster.client()?;
-    let (answered, patience) = (watch::Sender::new(false), ANSWER_WITHIN.max(options.cluster.timeout() / 5));
+    let (answered, grace_period) =
+        (watch::Sender::new(false), RESPONSE_TIMEOUT.max(options.cluster.timeout() / 5));
     let asked = client.endpoints().iter();
     let asked = asked.map(|endpoint| {
         client
             .look_up(endpoint)
-            .then(|()| unless_silent(endpoint, node_status(&client, endpoint), &answered, patience))
+            .then(|()| unless_silent(endpoint, node_status(&client, endpoint), &answered, grace_period))
     });
     let mut found = Vec::new();
     if options.output.json {
@@ -47,19 +48,19 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
         found = join_all(asked).await;
         // Endpoints of different clusters have no common verdict.
         let health = match check_one_cluster(&found) {
-            Ok(()) => health::health_soon(&client, &found, Some(end)).await,
+            Ok(()) => health::quick_health(&client, &found, Some(end)).await,
             Err(_) => GroupsHealth::default(),
         };
         say(pretty(&found.iter().map(|node| json_of(node, &health)).collect::<Vec<_>>())?)?;
-        health::warn_of(&health, &names_of(&found));
+        health::warn_about_groups(&health, &names_of(&found));
     } else {
         let mut table = Table::default();
-        let mut groups = std::pin::pin!(in_arrival_order(asked, sleep(FIRST_BATCH_WITHIN)));
-        while let Some(group) = groups.next().await {
-            say(fitted(table.lines(&group) + &table::releases(&group)))?;
-            found.extend(group);
+        let mut batches = std::pin::pin!(in_arrival_order(asked, sleep(FIRST_BATCH_WINDOW)));
+        while let Some(batch) = batches.next().await {
+            say(fit_to_terminal(table.lines(&batch) + &table::releases(&batch)))?;
+            found.extend(batch);
         }
-        say(fitted(transfers(&found) + &table::version(program, &found)))?;
+        say(fit_to_terminal(transfers(&found) + &table::version(program, &found)))?;
     }
     if found.iter().all(|(_, status)| status.is_err()) {
         let mut reasons = found.iter().filter_map(|(_, status)| status.as_ref().err());
@@ -69,7 +70,11 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
         }));
     }
     check_one_cluster(&found)?;
-    if options.output.json { Ok(()) } else { say(fitted(health::verdict_on_groups(&client, &found).await)) }
+    if options.output.json {
+        Ok(())
+    } else {
+        say(fit_to_terminal(health::summary_with_warnings(&client, &found).await))
+    }
 }
 
 /// One line for each snapshot in transit. If both of its ends have answered, the receiver knows better how far it is.
@@ -107,9 +112,10 @@ async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure>
             + &table::releases(&found)
             + &transfers(&found)
             + &table::version(program, &found);
-        let apart = check_one_cluster(&found).err().map(|failure| format!("{failure}\n")).unwrap_or_default();
-        let verdict = health::verdict_now(&client, &found).await;
-        say(format!("{begin}{}\n", fitted(text + &apart + &verdict)))?;
+        let mismatch =
+            check_one_cluster(&found).err().map(|failure| format!("{failure}\n")).unwrap_or_default();
+        let verdict = health::summary_without_warnings(&client, &found).await;
+        say(format!("{begin}{}\n", fit_to_terminal(text + &mismatch + &verdict)))?;
     }
 }
 

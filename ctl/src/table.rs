@@ -36,7 +36,8 @@ impl Table {
         let widths = *self.widths.get_or_insert_with(|| widths_of(&rows));
         let gaps = widths.iter().filter(|width| **width > 0).count() - 1;
         let gap = if widths.iter().sum::<usize>() + 2 * gaps <= COLUMNS { "  " } else { " " };
-        rows.iter().map(|row| aligned(row, &widths, gap)).collect::<String>() + &names.annotate(&notes(nodes))
+        rows.iter().map(|row| aligned(row, &widths, gap)).collect::<String>()
+            + &names.annotate(&details(nodes))
     }
 
     fn id_of(&self, (endpoint, status): &Found) -> Option<u64> {
@@ -94,7 +95,7 @@ fn row((endpoint, status): &Found) -> [String; HEADINGS.len()] {
 }
 
 /// Sentences about a node that do not fit into the table.
-fn notes(nodes: &[Found]) -> String {
+fn details(nodes: &[Found]) -> String {
     let mut out = String::new();
     for (_, status) in nodes {
         match status {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use openraft_node::{Examination, ListedEntry};
 
-use super::text::damage;
+use super::text::corruption;
 use crate::exit::Failure;
 use crate::options::DoctorOptions;
 use crate::output::say;
@@ -33,16 +33,18 @@ pub(crate) async fn list(options: DoctorOptions, group: u64, indexes: Range<u64>
     }
     // After a restore or a recovery, both have sixteen digits.
     let digits = |number: Option<u64>| number.unwrap_or(0).to_string().len();
-    let of_index = digits(entries.iter().map(|entry| entry.index).max()).max(10);
-    let of_term = digits(entries.iter().filter_map(|entry| entry.term).max()).max(6);
+    let index_width = digits(entries.iter().map(|entry| entry.index).max()).max(10);
+    let term_width = digits(entries.iter().filter_map(|entry| entry.term).max()).max(6);
     if !options.output.json {
-        say(format!("{:>of_index$} {:>of_term$} {:>9}  kind\n", "index", "term", "bytes"))?;
+        say(format!("{:>index_width$} {:>term_width$} {:>9}  kind\n", "index", "term", "bytes"))?;
     }
     for entry @ ListedEntry { index, term, kind, bytes, detail, .. } in &entries {
         let term = term.map_or("-".to_owned(), |term| term.to_string());
         options.output.show(
             entry,
-            format!("{index:>of_index$} {term:>of_term$} {bytes:>9}  {kind} {detail}").trim_end().to_owned()
+            format!("{index:>index_width$} {term:>term_width$} {bytes:>9}  {kind} {detail}")
+                .trim_end()
+                .to_owned()
                 + "\n",
         )?;
     }
@@ -51,7 +53,7 @@ pub(crate) async fn list(options: DoctorOptions, group: u64, indexes: Range<u64>
     match found.is_damaged() {
         true => Err(Failure::error(format!(
             "the directory is corrupt, so entries may be missing:\n{}",
-            damage(&found).trim_end()
+            corruption(&found).trim_end()
         ))),
         false => Ok(()),
     }

@@ -64,7 +64,7 @@ pub(crate) fn unexamined(found: &Examination) -> String {
 }
 
 /// Lists the damage. A finding that applies to several groups is listed once.
-pub(crate) fn damage(found: &Examination) -> String {
+pub(crate) fn corruption(found: &Examination) -> String {
     let mut places = BTreeMap::<&str, Vec<u64>>::new();
     for group in &found.groups {
         group.damage.iter().for_each(|what| places.entry(what).or_default().push(group.group));

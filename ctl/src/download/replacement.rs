@@ -12,7 +12,7 @@ const PRIVATE: u32 = 0o600;
 /// The new content of a file, in `FILE.partial`. It is removed if it is dropped before
 /// [`finish`](Self::finish).
 pub(super) struct Replacement {
-    place: PathBuf,
+    destination: PathBuf,
     partial: PathBuf,
     /// Locked, so that a second command does not take it for a leftover.
     new: File,
@@ -20,11 +20,11 @@ pub(super) struct Replacement {
 }
 
 impl Replacement {
-    /// Creates the new file for `place`, which only its owner can open from the first moment on.
-    pub(super) fn begin(place: &Path) -> io::Result<Self> {
-        let partial = place.with_added_extension("partial");
-        if let Ok(left) = File::open(&partial) {
-            lock(&left)?;
+    /// Creates the new file for `destination`, which only its owner can open from the first moment on.
+    pub(super) fn begin(destination: &Path) -> io::Result<Self> {
+        let partial = destination.with_added_extension("partial");
+        if let Ok(leftover) = File::open(&partial) {
+            lock(&leftover)?;
         }
         // What a killed command has left may have a wider mode, so it is not used again.
         match fs::remove_file(&partial) {
@@ -33,7 +33,7 @@ impl Replacement {
         }
         let new = File::options().write(true).create_new(true).mode(PRIVATE).open(&partial)?;
         lock(&new)?;
-        Ok(Self { place: place.to_owned(), partial, new, finished: false })
+        Ok(Self { destination: destination.to_owned(), partial, new, finished: false })
     }
 
     /// Where the new content is until it is finished.
@@ -48,15 +48,15 @@ impl Replacement {
     /// Puts the new file in its place, durably. It has the owner of the file that it replaces, and no wider
     /// mode.
     pub(super) fn finish(mut self) -> io::Result<()> {
-        if let Ok(old) = fs::metadata(&self.place) {
+        if let Ok(old) = fs::metadata(&self.destination) {
             // Only root can give a file away, and some file systems have neither modes nor owners.
             let _ = self.new.set_permissions(Permissions::from_mode(old.mode() & PRIVATE));
             let _ = fchown(&self.new, Some(old.uid()), Some(old.gid()));
         }
         self.new.sync_all()?;
-        fs::rename(&self.partial, &self.place)?;
+        fs::rename(&self.partial, &self.destination)?;
         self.finished = true;
-        match File::open(self.place.with_file_name(".")) {
+        match File::open(self.destination.with_file_name(".")) {
             // A directory that this user may write and not list cannot be synced.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
             dir => dir?.sync_all(),
@@ -98,15 +98,15 @@ mod tests {
     fn a_file_is_private_while_it_is_written_and_never_wider_than_the_one_before() {
         for (before, after) in [(None, 0o600), (Some(0o644), 0o600), (Some(0o400), 0o400)] {
             let dir = tempfile::tempdir().unwrap();
-            let place = dir.path().join("kv.backup");
+            let destination = dir.path().join("kv.backup");
             leave(&dir.path().join("kv.backup.partial"), 0o666);
             if let Some(mode) = before {
-                leave(&place, mode);
+                leave(&destination, mode);
             }
-            let replacement = Replacement::begin(&place).unwrap();
+            let replacement = Replacement::begin(&destination).unwrap();
             assert_eq!(mode(replacement.path()), 0o600);
             replacement.finish().unwrap();
-            assert_eq!((mode(&place), fs::read(&place).unwrap()), (after, Vec::new()));
+            assert_eq!((mode(&destination), fs::read(&destination).unwrap()), (after, Vec::new()));
             assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         }
     }
@@ -114,11 +114,11 @@ mod tests {
     #[test]
     fn two_commands_do_not_write_one_file_at_once() {
         let dir = tempfile::tempdir().unwrap();
-        let place = dir.path().join("kv.backup");
-        let first = Replacement::begin(&place).unwrap();
+        let destination = dir.path().join("kv.backup");
+        let first = Replacement::begin(&destination).unwrap();
         fs::write(first.path(), "first").unwrap();
-        assert!(Replacement::begin(&place).is_err());
+        assert!(Replacement::begin(&destination).is_err());
         first.finish().unwrap();
-        assert_eq!(fs::read_to_string(&place).unwrap(), "first");
+        assert_eq!(fs::read_to_string(&destination).unwrap(), "first");
     }
 }

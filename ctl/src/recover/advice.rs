@@ -25,7 +25,7 @@ pub(super) fn advice(
         return text;
     }
     if survivors.len() > 1 && compared.groups.len() > 1 {
-        text += &who_holds_most(compared);
+        text += &most_advanced_directories(compared);
     }
     if survivors
         .iter()
@@ -157,7 +157,7 @@ fn shell_word(dir: &Path) -> String {
 }
 
 /// A line for all groups of which the same directories hold most.
-fn who_holds_most(compared: &Comparison) -> String {
+fn most_advanced_directories(compared: &Comparison) -> String {
     let mut by_holders = BTreeMap::<&[PathBuf], Vec<u64>>::new();
     for group in &compared.groups {
         by_holders.entry(&group.holds_most).or_default().push(group.group);

@@ -82,7 +82,7 @@ impl AccessOptions {
         let tls = tls(&self.tls_cert, &self.tls_key, &self.tls_ca)?.map(|tls| tls.mode(mode));
         let tls = if self.tls_node_names { tls.map(Tls::node_names) } else { tls };
         let tls = if self.tls_roles { tls.map(Tls::roles) } else { tls };
-        Ok(NodeAccess { own: Access { tls, token: token(&self.token_file)? }, options: self.clone() })
+        Ok(NodeAccess { credentials: Access { tls, token: token(&self.token_file)? }, options: self.clone() })
     }
 
     /// Warns if `environment` has a token or a certificate for clients, and the node has none. The node does
@@ -111,7 +111,7 @@ impl AccessOptions {
 /// The certificates, the token and the further addresses of a node. The default has none.
 #[derive(Clone, Debug, Default)]
 pub struct NodeAccess {
-    own: Access,
+    credentials: Access,
     options: AccessOptions,
 }
 
@@ -119,10 +119,10 @@ impl NodeAccess {
     /// Gives them to the node that `builder` starts.
     #[must_use]
     pub fn guard<C: NodeTypeConfig, M>(&self, mut builder: NodeBuilder<C, M>) -> NodeBuilder<C, M> {
-        if let Some(tls) = &self.own.tls {
+        if let Some(tls) = &self.credentials.tls {
             builder = builder.tls(tls.clone());
         }
-        if let Some(token) = &self.own.token {
+        if let Some(token) = &self.credentials.token {
             builder = builder.token(token.clone());
         }
         if let Some(address) = &self.options.listen_clients {
@@ -136,13 +136,13 @@ impl NodeAccess {
 
     /// What the node shows when the application asks other nodes.
     pub fn as_client(&self) -> Access {
-        self.own.clone()
+        self.credentials.clone()
     }
 
     /// From now on, SIGHUP reads the certificates and the tokens again, if there are any: see
     /// [`Stop::reload_on_hangup`].
     pub fn reload_on_hangup(&self, stop: &mut Stop) {
-        let Access { tls, token } = self.own.clone();
+        let Access { tls, token } = self.credentials.clone();
         if tls.is_some() || token.is_some() {
             stop.reload_on_hangup(move || {
                 tls.iter().for_each(Tls::reload_and_log);

@@ -18,10 +18,10 @@ pub fn make_room_for_connections() -> usize {
 
 /// `None` is no limit.
 fn connections(files: Option<u64>) -> usize {
-    let room = files.map_or(MAX_CONNECTIONS, |files| {
+    let connections = files.map_or(MAX_CONNECTIONS, |files| {
         files.saturating_sub(OTHER_FILES).clamp(OTHER_FILES, MAX_CONNECTIONS)
     });
-    usize::try_from(room).expect("it is a small number")
+    usize::try_from(connections).expect("it is a small number")
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const CONFIG: &str = "config";
 const LOG_LEVEL: &str = "log-level";
 const LOG_FORMAT: &str = "log-format";
 const COMPLETIONS: &str = "completions";
-const READS_FILE_EVERY: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The command line of a program that runs a node.
 ///
@@ -35,13 +35,13 @@ const READS_FILE_EVERY: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Service {
     matches: ArgMatches,
-    file: Option<Arc<File>>,
+    file: Option<Arc<ConfigFile>>,
     prefers_json: bool,
 }
 
 /// The file of settings, while the node runs.
 #[derive(Debug)]
-struct File {
+struct ConfigFile {
     path: PathBuf,
     /// Whether neither a flag nor a variable sets the level.
     sets_level: bool,
@@ -74,7 +74,7 @@ impl Service {
             std::process::exit(i32::from(say(script).is_err()));
         }
         if service.log_format() == Format::Json {
-            crate::exit::end_in_json();
+            crate::exit::report_failures_as_json();
         }
         service
     }
@@ -143,8 +143,8 @@ impl Service {
             file.levels.get_or_init(|| levels);
             std::thread::spawn(move || {
                 loop {
-                    std::thread::sleep(READS_FILE_EVERY);
-                    file.read_again();
+                    std::thread::sleep(RELOAD_INTERVAL);
+                    file.reload();
                 }
             });
         }
@@ -155,7 +155,7 @@ impl Service {
     pub fn prefer_json_logs(&mut self) {
         self.prefers_json = true;
         if self.log_format() == Format::Json {
-            crate::exit::end_in_json();
+            crate::exit::report_failures_as_json();
         }
     }
 
@@ -177,7 +177,7 @@ impl Service {
     /// [`NodeAccess::reload_on_hangup`](super::NodeAccess::reload_on_hangup).
     pub fn reload_on_hangup(&self, stop: &mut Stop) {
         if let Some(file) = self.file.clone() {
-            stop.also_reload_on_hangup(move || file.read_again());
+            stop.also_reload_on_hangup(move || file.reload());
         }
     }
 }
@@ -187,7 +187,7 @@ fn is_guard(name: &str) -> bool {
     name == CONFIG || name.starts_with("tls-") || name.starts_with("token")
 }
 
-impl File {
+impl ConfigFile {
     fn read(&self) -> Result<Settings, String> {
         let (settings, path) = (settings_file::read(&self.path)?, self.path.display());
         for (name, values) in &settings {
@@ -202,7 +202,7 @@ impl File {
         Ok(settings)
     }
 
-    fn read_again(&self) {
+    fn reload(&self) {
         let mut last = self.last.lock();
         // A pipe can be read only once.
         if std::fs::metadata(&self.path).is_ok_and(|found| !found.is_file()) {
@@ -237,7 +237,7 @@ impl File {
 }
 
 /// Changes the command that runs the node.
-fn of_node(command: Command, change: impl Fn(Command) -> Command) -> Command {
+fn change_node_command(command: Command, change: impl Fn(Command) -> Command) -> Command {
     match command.find_subcommand(SERVE) {
         // `mut_subcommand` would move it to the end of the help.
         Some(_) => command
@@ -247,7 +247,7 @@ fn of_node(command: Command, change: impl Fn(Command) -> Command) -> Command {
 }
 
 fn with_additions(command: Command, prefix: &str) -> Command {
-    let command = of_node(command, |node| {
+    let command = change_node_command(command, |node| {
         let about_file = format!(
             "Also read options from this TOML file, with lines such as id = 1. Options can be set in \
              environment variables too, such as {prefix}LOG_LEVEL. Flags override variables, which override \
@@ -293,7 +293,7 @@ fn additions(
     given: &ArgMatches,
     prefix: &str,
     variables: impl Iterator<Item = (String, OsString)>,
-) -> Result<(Words, Option<File>), String> {
+) -> Result<(Words, Option<ConfigFile>), String> {
     let name_of = |option: &Arg| {
         option.get_long().map_or_else(|| option.get_id().as_str().replace('_', "-"), str::to_owned)
     };
@@ -323,7 +323,7 @@ fn additions(
         given.get_one::<PathBuf>(CONFIG).cloned().or_else(|| Some(settings.get(CONFIG)?[0].clone().into()))
     {
         let names = node.get_arguments().map(name_of).filter(|name| name != CONFIG).collect();
-        let mut read = File {
+        let mut read = ConfigFile {
             path,
             names,
             sets_level,

@@ -6,21 +6,22 @@ use std::path::Path;
 
 use toml::{Table, Value};
 
-const MOST_BYTES: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The values of each setting, by the name of its flag. Only a list has more or fewer than one.
 pub(super) type Settings = BTreeMap<String, Vec<String>>;
 
 pub(super) fn read(path: &Path) -> Result<Settings, String> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(MOST_BYTES + 1).read_to_end(&mut bytes));
+    let read =
+        std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
     read.map_err(|error| error.to_string())
         .and_then(|_| parse(&bytes))
         .map_err(|reason| format!("{}: {reason}", path.display()))
 }
 
 fn parse(bytes: &[u8]) -> Result<Settings, String> {
-    if bytes.len() as u64 > MOST_BYTES {
+    if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err("the file is larger than 1 MiB, which is too large for a config file".to_owned());
     }
     let text = str::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8: save it in that encoding")?;

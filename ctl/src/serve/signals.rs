@@ -75,7 +75,7 @@ impl Stop {
     /// Its first poll tells systemd that the service is ready. So put a node's start into
     /// [`unless_wanted`](Self::unless_wanted) instead.
     pub async fn wanted(&mut self) {
-        self.supervisor.tell_ready();
+        self.supervisor.notify_ready();
         self.signalled().await;
     }
 
@@ -122,7 +122,7 @@ impl Stop {
             () = hangup => tracing::info!("stopping: the terminal was closed"),
             () = stdin => tracing::info!("stopping: the parent process exited or closed standard input"),
         }
-        self.supervisor.tell_stopping();
+        self.supervisor.notify_stopping();
     }
 }
 

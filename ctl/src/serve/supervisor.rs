@@ -10,27 +10,27 @@ pub(super) const VARIABLE: &str = "NOTIFY_SOCKET";
 pub(super) struct Supervisor {
     /// `None` after a failure too, so that there is one warning.
     socket: Option<OsString>,
-    knows_of_start: bool,
+    is_start_reported: bool,
 }
 
 impl Supervisor {
     pub(super) fn at(socket: Option<OsString>) -> Self {
-        Self { socket: socket.filter(|socket| !socket.is_empty()), knows_of_start: false }
+        Self { socket: socket.filter(|socket| !socket.is_empty()), is_start_reported: false }
     }
 
     /// Only the first call says something.
-    pub(super) fn tell_ready(&mut self) {
-        if !std::mem::replace(&mut self.knows_of_start, true) {
-            self.tell("READY=1");
+    pub(super) fn notify_ready(&mut self) {
+        if !std::mem::replace(&mut self.is_start_reported, true) {
+            self.notify("READY=1");
         }
     }
 
-    pub(super) fn tell_stopping(&mut self) {
-        self.knows_of_start = true;
-        self.tell("STOPPING=1");
+    pub(super) fn notify_stopping(&mut self) {
+        self.is_start_reported = true;
+        self.notify("STOPPING=1");
     }
 
-    fn tell(&mut self, state: &str) {
+    fn notify(&mut self, state: &str) {
         if let Some(socket) = &self.socket
             && let Err(error) = send(socket, state)
         {
@@ -78,9 +78,9 @@ pub(super) mod tests {
         for socket in [dir.path().join("notify").into(), OsString::from(format!("@{}", dir.path().display()))]
         {
             let (heard, mut supervisor) = (manager(&socket), Supervisor::at(Some(socket)));
-            supervisor.tell_ready();
-            supervisor.tell_ready();
-            supervisor.tell_stopping();
+            supervisor.notify_ready();
+            supervisor.notify_ready();
+            supervisor.notify_stopping();
             assert_eq!(heard(), ["READY=1", "STOPPING=1"]);
         }
     }
@@ -89,7 +89,7 @@ pub(super) mod tests {
     fn a_manager_that_is_not_there_is_given_up() {
         let dir = tempfile::tempdir().unwrap();
         let mut supervisor = Supervisor::at(Some(dir.path().join("none").into()));
-        supervisor.tell_ready();
+        supervisor.notify_ready();
         assert_eq!(supervisor.socket, None);
     }
 }
