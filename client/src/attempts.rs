@@ -11,9 +11,9 @@ use crate::api::Effect;
 
 /// A write that has had no effect so far is sent again only if this time is left, or a quarter of its time
 /// limit if that is less.
-const SHORTEST_RETRY: Duration = Duration::from_secs(1);
+const MIN_WRITE_RETRY_TIME: Duration = Duration::from_secs(1);
 /// An attempt with less time than this would time out, and so hide why the earlier ones have failed.
-const SHORTEST_ATTEMPT: Duration = Duration::from_millis(20);
+const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(20);
 
 /// A request, with what its earlier attempts may have done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,10 +77,10 @@ pub fn next(sent: Sent, effect: Effect) -> Next {
 /// unknown.
 pub fn has_time(sent: Sent, limit: Duration, left: Duration) -> bool {
     let needed = match sent {
-        Sent::Write | Sent::Repeatable => SHORTEST_RETRY.min(limit / 4),
+        Sent::Write | Sent::Repeatable => MIN_WRITE_RETRY_TIME.min(limit / 4),
         Sent::Read | Sent::InDoubt => Duration::ZERO,
     };
-    left >= needed.max(SHORTEST_ATTEMPT)
+    left >= needed.max(MIN_ATTEMPT_TIME)
 }
 
 /// The failed attempts of one write, for callers that return a [`WriteError`].

@@ -20,7 +20,7 @@ use crate::api::{
     LEADER_HEADER, POSTCARD, WITHIN_HEADER,
 };
 use crate::attempts::{self, Attempts, Next, Sent};
-use crate::cluster::{Epoch, Known};
+use crate::cluster::{Epoch, KnownCluster};
 use crate::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request, env_of_caller};
 use crate::keys::one_slot;
 use crate::routes::{Route, Routes};
@@ -32,11 +32,11 @@ use crate::{
 };
 
 /// How long a call may take, unless [`Client::within`] says otherwise.
-const WITHIN: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time that a call may take.
-const LONGEST: Duration = Duration::from_secs(365 * 24 * 3_600);
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// How long a connection may take.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before the next node is asked.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -120,7 +120,7 @@ impl<A: Protocol> Client<A> {
     /// An address may also be written as `"http://host:port"` or `"https://host:port"`. With `https`, every
     /// call fails unless you give the client [certificates](Self::tls).
     pub fn connect<S: Into<String>>(addresses: impl IntoIterator<Item = S>) -> Self {
-        let dialer = Arc::new(Dialer::new(None, CONNECT_WITHIN));
+        let dialer = Arc::new(Dialer::new(None, CONNECT_TIMEOUT));
         let given: Vec<String> = addresses.into_iter().map(Into::into).collect();
         let routes =
             Arc::new(Routes::new(given.iter().map(|given| host_and_port(given).to_owned()).collect()));
@@ -132,7 +132,7 @@ impl<A: Protocol> Client<A> {
             names_group: false,
             routes,
             token: None,
-            within: WITHIN,
+            within: DEFAULT_TIMEOUT,
             requires_sessions: false,
             lacks_tls: given.iter().any(|given| after_scheme(given, "https://").is_some()),
             app: PhantomData,
@@ -144,7 +144,7 @@ impl<A: Protocol> Client<A> {
     #[must_use]
     pub fn tls(self, tls: Tls) -> Self {
         let env = self.env().clone();
-        self.through(env, Arc::new(Dialer::new(Some(tls), CONNECT_WITHIN)))
+        self.through(env, Arc::new(Dialer::new(Some(tls), CONNECT_TIMEOUT)))
     }
 
     /// Uses `env` for time and tasks, and `connect` for connections, such as a `Dialer` with a custom
@@ -207,7 +207,7 @@ impl<A: Protocol> Client<A> {
         if let Some(slots) = self.routes.slots.lock().clone() {
             return Ok(slots);
         }
-        let answer = self.group(0).look_here("slots", Bytes::new(), end).await?;
+        let answer = self.group(0).read_from_group("slots", Bytes::new(), end).await?;
         let slots: SlotMap = values::decode(&answer).map_err(|reason| ReadError::Refused { reason })?;
         Ok(self.routes.slots.lock().insert(slots).clone())
     }
@@ -259,7 +259,8 @@ impl<A: Protocol> Client<A> {
     /// The future can safely be dropped at any time.
     pub async fn list(&self, listing: &Listing) -> Result<Page, ReadError> {
         let body = postcard::to_stdvec(listing).unwrap_or_default().into();
-        let answer = self.group(0).look(crate::listing::first_slot(listing), "list", body).await?;
+        let answer =
+            self.group(0).read_with_retries(crate::listing::first_slot(listing), "list", body).await?;
         values::decode(&answer).map_err(|reason| ReadError::Refused { reason })
     }
 
@@ -272,7 +273,7 @@ impl<A: Protocol> Client<A> {
     /// Sets the timeout for each call. The default is 10 seconds, and the maximum is one year.
     #[must_use]
     pub fn within(self, within: Duration) -> Self {
-        Self { within: within.min(LONGEST), ..self }
+        Self { within: within.min(MAX_TIMEOUT), ..self }
     }
 
     /// Makes [`write`](Self::write) fail with [`WriteError::NoSessions`] if the cluster does not support
@@ -301,7 +302,7 @@ impl<A: Protocol> Client<A> {
         let (body, end) = (Bytes::from(encoded), self.env().now() + self.within);
         let key = A::keys().and_then(|keys| keys.of_command(&command));
         let reply = match self.slot_for(key).map_err(|reason| WriteError::Refused { reason })? {
-            None => self.repeat(body, end).await.map_err(|error| match error {
+            None => self.write_with_retries(body, end).await.map_err(|error| match error {
                 WriteError::Moved { reason } if !self.names_group => WriteError::Refused { reason },
                 error => error,
             })?,
@@ -319,7 +320,7 @@ impl<A: Protocol> Client<A> {
                 ReadError::Refused { reason } => WriteError::Refused { reason },
                 error => WriteError::NotWritten { reason: error.to_string() },
             })?;
-            match routed.repeat(body.clone(), end).await {
+            match routed.write_with_retries(body.clone(), end).await {
                 Err(WriteError::Moved { reason }) => {
                     if !attempts::has_time(Sent::Write, self.within, self.pause(end).await) {
                         return Err(WriteError::NotWritten { reason });
@@ -332,12 +333,12 @@ impl<A: Protocol> Client<A> {
 
     /// Sends a command until it is carried out, is refused, may not be repeated, or its time is over. Returns
     /// the reply.
-    async fn repeat(&self, body: Bytes, end: Timestamp) -> Result<Bytes, WriteError> {
+    async fn write_with_retries(&self, body: Bytes, end: Timestamp) -> Result<Bytes, WriteError> {
         let mut session = self.session(end).await?;
         let mut path = session.next_write();
-        let (mut attempts, mut tries) = (Attempts::new(self.within), Tries::default());
+        let (mut attempts, mut tries) = (Attempts::new(self.within), CallState::default());
         loop {
-            (tries.may_repeat, tries.session_epoch) = (session.is_open(), session.epoch());
+            (tries.may_retry, tries.session_epoch) = (session.is_open(), session.epoch());
             let answer = self.ask(&path, body.clone(), end, &mut tries).await;
             match answer.map_err(|error| write_error(error, tries.is_final || !attempts.in_doubt())) {
                 Ok(reply) => return Ok(reply),
@@ -361,7 +362,7 @@ impl<A: Protocol> Client<A> {
 
     /// A session that no other write uses: one that is open already, or a new one.
     async fn session(&self, end: Timestamp) -> Result<SessionInUse<'_>, WriteError> {
-        let (mut attempts, mut tries) = (Attempts::new(self.within), Tries::default());
+        let (mut attempts, mut tries) = (Attempts::new(self.within), CallState::default());
         loop {
             let epoch = self.routes.cluster.known().epoch;
             if let Some(lent) = self.route.sessions.lend(self.requires_sessions, epoch) {
@@ -376,7 +377,7 @@ impl<A: Protocol> Client<A> {
                     if self.requires_sessions {
                         return Err(WriteError::NoSessions { reason: message });
                     }
-                    self.route.sessions.note_none(&message);
+                    self.route.sessions.record_unsupported(&message);
                     continue;
                 }
                 // If a session was opened without an answer, it expires.
@@ -411,7 +412,7 @@ impl<A: Protocol> Client<A> {
             Consistency::Stale => "read?consistency=stale",
         };
         let slot = self.slot_for(A::keys().and_then(|keys| keys.of_query(&query))).map_err(refused)?;
-        let answer = self.look(slot, path, encoded.into()).await?;
+        let answer = self.read_with_retries(slot, path, encoded.into()).await?;
         values::decode(&answer).map_err(|cause| refused(values::unreadable::<A::Answer>(&cause)))
     }
 
@@ -446,7 +447,7 @@ impl<A: Protocol> Client<A> {
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
         let path = format!("applied?beyond={index}");
         loop {
-            let answer = self.look(self.slot, &path, Bytes::new()).await?;
+            let answer = self.read_with_retries(self.slot, &path, Bytes::new()).await?;
             match values::decode(&answer).map_err(|reason| ReadError::Refused { reason })? {
                 applied if applied > index => return Ok(applied),
                 _ => {}
@@ -455,12 +456,17 @@ impl<A: Protocol> Client<A> {
     }
 
     /// Repeats a request that changes nothing, until a node answers or refuses it.
-    async fn look(&self, slot: Option<u16>, path: &str, body: Bytes) -> Result<Bytes, ReadError> {
+    async fn read_with_retries(
+        &self,
+        slot: Option<u16>,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Bytes, ReadError> {
         let end = self.env().now() + self.within;
-        let Some(slot) = slot else { return self.look_here(path, body, end).await };
+        let Some(slot) = slot else { return self.read_from_group(path, body, end).await };
         loop {
             let routed = Box::pin(self.routed(slot, end)).await?;
-            match Box::pin(routed.look_here(path, body.clone(), end)).await {
+            match Box::pin(routed.read_from_group(path, body.clone(), end)).await {
                 Err(ReadError::Moved { reason }) => {
                     if !attempts::has_time(Sent::Read, self.within, self.pause(end).await) {
                         return Err(ReadError::NotConfirmed { within: self.within, reason });
@@ -472,8 +478,8 @@ impl<A: Protocol> Client<A> {
     }
 
     /// The same, in the group of this client's route.
-    async fn look_here(&self, path: &str, body: Bytes, end: Timestamp) -> Result<Bytes, ReadError> {
-        let mut tries = Tries::default();
+    async fn read_from_group(&self, path: &str, body: Bytes, end: Timestamp) -> Result<Bytes, ReadError> {
+        let mut tries = CallState::default();
         loop {
             let reason = match self.ask(path, body.clone(), end, &mut tries).await {
                 Ok(answer) => return Ok(answer),
@@ -512,7 +518,7 @@ impl<A: Protocol> Client<A> {
         path: &str,
         body: Bytes,
         end: Timestamp,
-        tries: &mut Tries,
+        tries: &mut CallState,
     ) -> Result<Bytes, ErrorBody> {
         if self.lacks_tls {
             let message =
@@ -522,15 +528,15 @@ impl<A: Protocol> Client<A> {
         let Some(target) = self.target() else {
             return Err(ErrorBody::new(Code::NotProposed, "the client has no addresses to connect to"));
         };
-        let Known { id: cluster_id, epoch } = self.routes.cluster.known();
+        let KnownCluster { id: cluster_id, epoch } = self.routes.cluster.known();
         // The new cluster may have the session, and lack the write that an earlier attempt has made in it.
         if tries.session_epoch.is_some_and(|opened_in| opened_in != epoch) {
             let message = "the cluster was restored or recovered after the session was opened";
             return Err(ErrorBody::new(Code::SessionOver, message));
         }
         let left = end.since(self.env().now());
-        let names_0 = self.names_group && A::keys().is_some();
-        let request = Request::new(Method::POST, self.route.path(path, self.slot, names_0))
+        let names_group_0 = self.names_group && A::keys().is_some();
+        let request = Request::new(Method::POST, self.route.path(path, self.slot, names_group_0))
             .header("content-type", HeaderValue::from_static(POSTCARD))
             .header(WITHIN_HEADER, HeaderValue::from(left.as_millis() as u64))
             .body(body);
@@ -539,7 +545,7 @@ impl<A: Protocol> Client<A> {
         let id = self.route.id.lock().clone();
         let request = id.iter().fold(request, |request, id| request.header(GROUP_ID_HEADER, id.clone()));
         let has_others = self.route.targets.addresses().iter().any(|other| *other != target);
-        let is_short = tries.may_repeat && tries.unanswered < SHORT_TRIES && has_others;
+        let is_short = tries.may_retry && tries.unanswered < SHORT_TRIES && has_others;
         let answer = self.routes.suspects.ask(&self.exchange, &target, request, left, is_short).await;
         tries.unanswered += u32::from(answer.is_err());
         let (effect, what) = match answer {
@@ -554,7 +560,7 @@ impl<A: Protocol> Client<A> {
                     self.route.targets.leads(leader, self.env().now());
                 }
                 if answer.status.is_success() {
-                    self.route.note_id(id.as_ref(), answer.headers.get(GROUP_ID_HEADER));
+                    self.route.record_id(id.as_ref(), answer.headers.get(GROUP_ID_HEADER));
                     return Ok(answer.body);
                 }
                 if let Some(mut error) = refusal(&target, &answer) {
@@ -635,9 +641,9 @@ impl<A: Protocol> Client<A> {
 }
 
 /// What the attempts of one call have met.
-struct Tries {
+struct CallState {
     /// Whether the request may be sent again if it gets no answer.
-    may_repeat: bool,
+    may_retry: bool,
     /// For a write in a session: when that was opened.
     session_epoch: Option<Epoch>,
     unanswered: u32,
@@ -650,10 +656,10 @@ struct Tries {
     is_final: bool,
 }
 
-impl Default for Tries {
+impl Default for CallState {
     fn default() -> Self {
         Self {
-            may_repeat: true,
+            may_retry: true,
             session_epoch: None,
             unanswered: 0,
             refusal: None,
@@ -768,7 +774,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn after_one_slow_name_all_others_are_looked_up_together() {
         let (resolver, begun) = (Arc::new(Hanging::default()), tokio::time::Instant::now());
-        let dialer = Dialer::new(None, CONNECT_WITHIN).with_resolver(resolver.clone());
+        let dialer = Dialer::new(None, CONNECT_TIMEOUT).with_resolver(resolver.clone());
         let client = Client::<Nothing>::connect((1..=7).map(|id| format!("node-{id}:7000")));
         let error = client.through(env_of_caller(), Arc::new(dialer)).write(()).await.unwrap_err();
         assert!(

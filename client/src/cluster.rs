@@ -14,14 +14,14 @@ pub(crate) type Epoch = u32;
 
 /// The cluster of a client at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Known {
+pub(crate) struct KnownCluster {
     /// `None` until a node has told it. Nodes of release 0.3.0 do not.
     pub(crate) id: Option<HeaderValue>,
     pub(crate) epoch: Epoch,
 }
 
 #[derive(Default)]
-pub(crate) struct Cluster(Mutex<Known>);
+pub(crate) struct Cluster(Mutex<KnownCluster>);
 
 /// A copy, because the value shares the buffer of its connection.
 fn copy(id: &HeaderValue) -> Option<HeaderValue> {
@@ -29,7 +29,7 @@ fn copy(id: &HeaderValue) -> Option<HeaderValue> {
 }
 
 impl Cluster {
-    pub(crate) fn known(&self) -> Known {
+    pub(crate) fn known(&self) -> KnownCluster {
         self.0.lock().clone()
     }
 
@@ -38,9 +38,9 @@ impl Cluster {
     pub(crate) fn served(&self, epoch: Epoch, headers: &HeaderMap) -> bool {
         let mut known = self.0.lock();
         match (&known.id, headers.get(CLUSTER_ID_HEADER)) {
-            (Some(id), Some(told)) => id == told,
-            (None, Some(told)) => {
-                known.id = copy(told);
+            (Some(id), Some(reported)) => id == reported,
+            (None, Some(reported)) => {
+                known.id = copy(reported);
                 true
             }
             (_, None) => known.epoch == epoch,
@@ -54,7 +54,7 @@ impl Cluster {
         };
         let mut known = self.0.lock();
         if known.id.as_ref() == Some(old) {
-            *known = Known { id: copy(new), epoch: known.epoch + 1 };
+            *known = KnownCluster { id: copy(new), epoch: known.epoch + 1 };
             tracing::warn!(
                 ?old,
                 ?new,
@@ -87,7 +87,7 @@ mod tests {
         {
             cluster.refused(&refusal);
         }
-        assert_eq!(cluster.known(), Known { id: Some(HeaderValue::from_static("c")), epoch: 1 });
+        assert_eq!(cluster.known(), KnownCluster { id: Some(HeaderValue::from_static("c")), epoch: 1 });
         assert!(!cluster.served(0, &answer("a", None)) && !cluster.served(0, &unnamed), "these are late");
     }
 }

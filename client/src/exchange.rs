@@ -38,7 +38,7 @@ pub use runtime::env_of_caller;
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 /// How long an unused connection stays open. A node closes one of HTTP/1.1 after 30 seconds, and a request
 /// that is sent in that moment has an unknown outcome.
-const IDLE: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A late answer to a ping ends no connection: `liveness` decides that.
 const PING_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// How much of one large answer, and of all answers together, may arrive before it was read, in bytes.
@@ -172,7 +172,7 @@ impl Exchange {
     pub fn new(env: Env, connect: Arc<dyn Connect>, connections: Connections) -> Self {
         let runtime = Runtime::new(env.clone());
         let mut pool = Client::builder(runtime.clone());
-        pool.timer(runtime.clone()).pool_timer(runtime).pool_idle_timeout(IDLE);
+        pool.timer(runtime.clone()).pool_timer(runtime).pool_idle_timeout(IDLE_TIMEOUT);
         let version = match connections {
             Connections::Shared => {
                 pool.http2_only(true);
@@ -233,7 +233,7 @@ impl Exchange {
     pub async fn ask(&self, target: &str, request: Request, within: Duration) -> Result<Answer, NoAnswer> {
         let mut request = self.addressed(target, request)?;
         let connection = capture_connection(&mut request);
-        match self.env.timeout(within, self.whole(request)).await {
+        match self.env.timeout(within, self.fetch(request)).await {
             Ok(answer) => answer,
             // A request gets its connection before its first byte is written, and has now been dropped.
             Err(_) if connection.connection_metadata().is_none() => {
@@ -262,7 +262,7 @@ impl Exchange {
         };
         tokio::select! {
             biased;
-            answer = self.whole(request) => answer,
+            answer = self.fetch(request) => answer,
             () = silent => Err(NoAnswer::Silent(within)),
         }
     }
@@ -277,14 +277,14 @@ impl Exchange {
         let stays_silent = async {
             let mut extras = hyper::http::Extensions::new();
             connection.wait_for_connection_metadata().await.as_ref()?.get_extras(&mut extras);
-            let signs = extras.remove::<liveness::Signs>()?;
+            let signs = extras.remove::<liveness::SignsOfLife>()?;
             let before = signs.count();
             self.env.sleep(within).await;
             Some(signs.count() == before)
         };
         tokio::select! {
             biased;
-            _ = self.whole(request) => false,
+            _ = self.fetch(request) => false,
             is_silent = stays_silent => is_silent == Some(true),
         }
     }
@@ -319,10 +319,10 @@ impl Exchange {
         })
     }
 
-    async fn whole(&self, request: hyper::Request<Full<Bytes>>) -> Result<Answer, NoAnswer> {
+    async fn fetch(&self, request: hyper::Request<Full<Bytes>>) -> Result<Answer, NoAnswer> {
         let (head, body) = self.head(request).await?.into_parts();
-        let most = self.max_answer_bytes as u64;
-        let bytes = body.size_hint().upper().map_or(most, |bytes| bytes.min(most));
+        let max_bytes = self.max_answer_bytes as u64;
+        let bytes = body.size_hint().upper().map_or(max_bytes, |bytes| bytes.min(max_bytes));
         let _held = self
             .reserve
             .as_ref()

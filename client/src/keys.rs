@@ -133,9 +133,9 @@ impl<A: Protocol> Keys<A> {
 /// If there are two, and they differ.
 pub fn one_slot(named: Option<u16>, key: Option<Key>) -> Result<Option<u16>, String> {
     match (named, key.map(Key::slot)) {
-        (Some(named), Some(own)) if named != own => Err(format!(
-            "the request was sent to slot {named}, but its own key is in slot {own}: do not specify a key"
+        (Some(named), Some(key_slot)) if named != key_slot => Err(format!(
+            "the request was sent to slot {named}, but its own key is in slot {key_slot}: do not specify a key"
         )),
-        (named, own) => Ok(named.or(own)),
+        (named, key_slot) => Ok(named.or(key_slot)),
     }
 }

@@ -64,23 +64,23 @@ impl Routes {
 }
 
 impl Route {
-    /// A node has answered with the id `told` to a request with the id `sent`. A late answer changes nothing.
-    pub(crate) fn note_id(&self, sent: Option<&HeaderValue>, told: Option<&HeaderValue>) {
-        if let Some(told) = told.filter(|told| Some(*told) != sent) {
+    /// A node has answered with the id `reported` to a request with the id `sent`. A late answer changes nothing.
+    pub(crate) fn record_id(&self, sent: Option<&HeaderValue>, reported: Option<&HeaderValue>) {
+        if let Some(reported) = reported.filter(|reported| Some(*reported) != sent) {
             let mut id = self.id.lock();
             if id.as_ref() == sent {
                 // A copy, because the value shares the buffer of its connection.
-                *id = HeaderValue::from_bytes(told.as_bytes()).ok();
+                *id = HeaderValue::from_bytes(reported.as_bytes()).ok();
             }
         }
     }
 
-    /// The whole path of `call`, which may have a query. It has the group 0 only if it `names_0`, because release 0.2.0
+    /// The whole path of `call`, which may have a query. It has the group 0 only if it `names_group_0`, because release 0.2.0
     /// refuses that.
-    pub(crate) fn path(&self, call: &str, slot: Option<u16>, names_0: bool) -> String {
+    pub(crate) fn path(&self, call: &str, slot: Option<u16>, names_group_0: bool) -> String {
         let separator = if call.contains('?') { '&' } else { '?' };
         match (self.group, slot) {
-            (0, _) if !names_0 => format!("{APP_PATH}{call}"),
+            (0, _) if !names_group_0 => format!("{APP_PATH}{call}"),
             (group, None) => format!("{APP_PATH}{call}{separator}group={group}"),
             (group, Some(slot)) => format!("{APP_PATH}{call}{separator}group={group}&slot={slot}"),
         }

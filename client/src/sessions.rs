@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use crate::cluster::Epoch;
 
 /// After this time without a write, a session is not used again, because it may have expired on the nodes.
-const UNUSED: Duration = Duration::from_secs(30 * 60);
+const MAX_IDLE: Duration = Duration::from_secs(30 * 60);
 /// If the cluster has no sessions, the client asks again after this time.
-const ASK_AGAIN: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The sessions that no write uses now.
 #[derive(Default)]
@@ -23,15 +23,15 @@ pub(crate) struct Sessions(Mutex<SessionPool>);
 struct SessionPool {
     free: Vec<Session>,
     /// Until then, the client writes without sessions.
-    none_until: Option<Instant>,
+    unsupported_until: Option<Instant>,
 }
 
 struct Session {
     id: String,
     epoch: Epoch,
     /// The number of its last write.
-    last: u64,
-    used: Instant,
+    last_number: u64,
+    last_used: Instant,
 }
 
 /// A session while a write uses it; none if the cluster has no sessions. It can be used again when this is
@@ -45,30 +45,33 @@ impl Sessions {
     /// `None` if a session must be opened first. Unless one `is_required`, the write goes without if the
     /// cluster has lately had none. Sessions from before this `epoch` are of a cluster that was replaced.
     pub(crate) fn lend(&self, is_required: bool, epoch: Epoch) -> Option<SessionInUse<'_>> {
-        let mut known = self.0.lock();
+        let mut pool = self.0.lock();
         let now = Instant::now();
-        if !is_required && known.none_until.is_some_and(|until| now < until) {
+        if !is_required && pool.unsupported_until.is_some_and(|until| now < until) {
             return Some(SessionInUse { session: None, sessions: self });
         }
         // The last one was used last. If that was long ago, none of them may be used.
         let session =
-            known.free.pop().filter(|session| now < session.used + UNUSED && session.epoch >= epoch);
+            pool.free.pop().filter(|session| now < session.last_used + MAX_IDLE && session.epoch >= epoch);
         if session.is_none() {
-            known.free.clear();
+            pool.free.clear();
         }
         session.map(|session| SessionInUse { session: Some(session), sessions: self })
     }
 
     /// The nodes have opened the session `id`.
     pub(crate) fn opened(&self, id: String, epoch: Epoch) -> SessionInUse<'_> {
-        SessionInUse { session: Some(Session { id, epoch, last: 0, used: Instant::now() }), sessions: self }
+        SessionInUse {
+            session: Some(Session { id, epoch, last_number: 0, last_used: Instant::now() }),
+            sessions: self,
+        }
     }
 
     /// The cluster has no sessions, for this reason.
-    pub(crate) fn note_none(&self, reason: &str) {
+    pub(crate) fn record_unsupported(&self, reason: &str) {
         let now = Instant::now();
         // Writes that have asked at the same time warn once.
-        if self.0.lock().none_until.replace(now + ASK_AGAIN).is_none_or(|until| until <= now) {
+        if self.0.lock().unsupported_until.replace(now + RECHECK_INTERVAL).is_none_or(|until| until <= now) {
             tracing::warn!(
                 reason,
                 "the client is writing without a session, so it cannot retry a write that gets no response"
@@ -90,9 +93,9 @@ impl SessionInUse<'_> {
     /// or never.
     pub(crate) fn next_write(&mut self) -> String {
         match &mut self.session {
-            Some(Session { id, last, used, .. }) => {
-                (*last, *used) = (*last + 1, Instant::now());
-                format!("write?session={id}&number={last}")
+            Some(Session { id, last_number, last_used, .. }) => {
+                (*last_number, *last_used) = (*last_number + 1, Instant::now());
+                format!("write?session={id}&number={last_number}")
             }
             None => "write".to_owned(),
         }

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use crate::exchange::{Answer, Exchange, NoAnswer, Request};
 
 /// After this time without an answer, the node is asked whether it runs. It has the second time to say so.
-const DOUBTED_AFTER: Duration = Duration::from_millis(500);
-const ALIVE_WITHIN: Duration = Duration::from_secs(1);
+const PROBE_AFTER: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A larger request may still be on its way by then, so its try is never short.
-const SHORT_UP_TO_BYTES: usize = 16 << 10;
+const MAX_SHORT_ATTEMPT_BYTES: usize = 16 << 10;
 /// How long a node is avoided.
 const SUSPECTED_FOR: Duration = Duration::from_secs(10);
 
@@ -43,7 +43,7 @@ impl Suspects {
         within: Duration,
         is_short: bool,
     ) -> Result<Answer, NoAnswer> {
-        let (env, is_short) = (exchange.env(), is_short && request.body_bytes() <= SHORT_UP_TO_BYTES);
+        let (env, is_short) = (exchange.env(), is_short && request.body_bytes() <= MAX_SHORT_ATTEMPT_BYTES);
         let answer = tokio::select! {
             biased;
             answer = exchange.ask(target, request, within) => answer,
@@ -65,9 +65,9 @@ impl Suspects {
 
 /// Completes only if `target` has a connection and says nothing on it.
 async fn is_silent(exchange: &Exchange, target: &str) {
-    exchange.env().sleep(DOUBTED_AFTER).await;
+    exchange.env().sleep(PROBE_AFTER).await;
     // In a box, because few calls get here.
-    if !Box::pin(exchange.is_silent(target, ALIVE_WITHIN)).await {
+    if !Box::pin(exchange.is_silent(target, PROBE_TIMEOUT)).await {
         std::future::pending().await
     }
 }

@@ -17,7 +17,7 @@ use openraft_network_http::Dialer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower_service::Service;
 
-use super::liveness::{Signs, Watched};
+use super::liveness::{SignsOfLife, Watched};
 
 /// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -83,7 +83,7 @@ impl Service<Uri> for Connector {
         async move {
             let address = uri.authority().map_or("", |authority| authority.as_str());
             let mut stream = connect.connect(address, version).await?;
-            let signs = Signs::default();
+            let signs = SignsOfLife::default();
             // HTTP/1.1 has no pings, so a node that works on an answer is silent.
             if version == HttpVersion::Http2 {
                 stream = Box::new(Watched::new(stream, env, signs.clone()));
@@ -95,7 +95,7 @@ impl Service<Uri> for Connector {
 }
 
 /// A [`Stream`] in the form that hyper's pool needs.
-pub(super) struct Opened(TokioIo<Box<dyn Stream>>, Signs);
+pub(super) struct Opened(TokioIo<Box<dyn Stream>>, SignsOfLife);
 
 impl Connection for Opened {
     fn connected(&self) -> Connected {

@@ -27,9 +27,9 @@ const SILENT_TICKS: u32 = 8;
 
 /// Counts the signs of life on one connection.
 #[derive(Clone, Default)]
-pub(super) struct Signs(Arc<AtomicU64>);
+pub(super) struct SignsOfLife(Arc<AtomicU64>);
 
-impl Signs {
+impl SignsOfLife {
     pub(super) fn count(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -41,29 +41,29 @@ pub(super) struct Watched<S> {
     env: Env,
     tick: BoxFuture<'static, ()>,
     /// How many ticks there were since the last sign of life.
-    silent: u32,
+    silent_ticks: u32,
     /// Whether the last write had to wait.
     blocked: bool,
-    signs: Signs,
+    signs: SignsOfLife,
 }
 
 impl<S> Watched<S> {
-    pub(super) fn new(stream: S, env: Env, signs: Signs) -> Self {
-        Self { stream, tick: env.sleep(TICK), env, silent: 0, blocked: false, signs }
+    pub(super) fn new(stream: S, env: Env, signs: SignsOfLife) -> Self {
+        Self { stream, tick: env.sleep(TICK), env, silent_ticks: 0, blocked: false, signs }
     }
 
-    fn note_sign(&mut self) {
-        self.silent = 0;
+    fn record_sign(&mut self) {
+        self.silent_ticks = 0;
         self.signs.0.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ready when the silence has lasted too long.
     fn poll_silence<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         // The first tick may come right after the sign of life.
-        while self.silent <= SILENT_TICKS {
+        while self.silent_ticks <= SILENT_TICKS {
             ready!(self.tick.poll_unpin(cx));
             self.tick = self.env.sleep(TICK);
-            self.silent += 1;
+            self.silent_ticks += 1;
         }
         let message = format!("it has been unresponsive for {}", HumanTime(TICK * SILENT_TICKS));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
@@ -75,7 +75,7 @@ impl<S> Watched<S> {
             return self.poll_silence(cx);
         }
         if std::mem::take(&mut self.blocked) {
-            self.note_sign();
+            self.record_sign();
         }
         result
     }
@@ -91,7 +91,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         if result.is_pending() {
             return self.poll_silence(cx);
         }
-        self.note_sign();
+        self.record_sign();
         result
     }
 }

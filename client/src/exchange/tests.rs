@@ -123,7 +123,7 @@ async fn a_connection_is_used_again_until_it_has_been_idle_for_too_long() {
     for (connections, expected) in ALL.into_iter().zip([2, 2, 3]) {
         let hosts = Arc::new(Hosts::default());
         let exchange = Exchange::new(Env::tokio(), hosts.clone(), connections);
-        for pause in [IDLE / 2, IDLE + SECOND, Duration::ZERO] {
+        for pause in [IDLE_TIMEOUT / 2, IDLE_TIMEOUT + SECOND, Duration::ZERO] {
             exchange.ask("node:1", post(1), SECOND).await.unwrap();
             sleep(pause).await;
         }
