@@ -48,9 +48,9 @@ pub const POSTCARD: &str = "application/octet-stream";
 pub const LEADER_HEADER: &str = "openraft-leader";
 /// The response header that names the group that answered. It is absent for group 0.
 pub const GROUP_HEADER: &str = "openraft-group";
-/// The header with the id of the planned group that answered. A client sends back the last id it received from
-/// that group, so that it is never served by a replica whose id a recovery has replaced. If it lets the node find the
-/// group, it sends those of all groups, separated by commas.
+/// The header with the id of the planned group that answered. A client sends back the last id it received
+/// from that group, so that it is never served by a replica whose id a recovery has replaced. If it lets the
+/// node find the group, it sends those of all groups, separated by commas.
 pub const GROUP_ID_HEADER: &str = "openraft-group-id";
 /// The header with the cluster id, in responses from the application's routes. A client sends back the first
 /// id it received, and nodes of any other cluster refuse to serve it.
@@ -133,7 +133,7 @@ pub enum Code {
 }
 
 impl Code {
-    fn row(self) -> (StatusCode, Effect) {
+    fn status_and_effect(self) -> (StatusCode, Effect) {
         match self {
             Self::NotProposed => (StatusCode::GATEWAY_TIMEOUT, Effect::NotTaken),
             Self::NotReady | Self::Stopped => (StatusCode::SERVICE_UNAVAILABLE, Effect::NotTaken),
@@ -156,12 +156,12 @@ impl Code {
     /// Returns the usual HTTP status for this code. Clients should not rely on the status, because a proxy
     /// may have set it.
     pub fn status(self) -> StatusCode {
-        self.row().0
+        self.status_and_effect().0
     }
 
     /// Returns what happened to a request that failed with this code.
     pub fn effect(self) -> Effect {
-        self.row().1
+        self.status_and_effect().1
     }
 }
 

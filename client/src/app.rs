@@ -1,5 +1,5 @@
-//! `App`, the trait that an author of an application implements; `Protocol`, its messages without its state;
-//! and `Consistency`, which says how new the state must be for a query.
+//! Defines [`App`], the trait that applications implement; [`Protocol`], its message types without the
+//! state; and [`Consistency`], which says how fresh the state must be for a query.
 
 use std::fmt::Debug;
 use std::io::{self, Read, Write};
@@ -140,7 +140,8 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
 /// ```
 ///
 /// The types must have the same encoding as those of the nodes' `App`.
-// This is no supertrait of `App`: `A::Command` would be ambiguous in code that is generic over `A: App`.
+// This is not a supertrait of `App`, because `A::Command` would be ambiguous in code that is generic over
+// `A: App`.
 pub trait Protocol: Send + Sync + 'static {
     /// See [`App::Command`].
     type Command: Serialize + DeserializeOwned + Debug + Send + Sync + 'static;

@@ -1,35 +1,35 @@
-//! Whether a request may be sent again. [`Client`](crate::Client), a node that forwards to its leader, and
-//! the operator's commands all decide by [`next`] and [`has_time`].
+//! Decides whether a request may be retried. [`Client`](crate::Client), nodes that forward to their leader,
+//! and the admin commands all use [`next`] and [`has_time`].
 //!
-//! An attempt has certainly had no effect only if it was never sent, or if a node says so. Any other answer
-//! may come from a proxy that has passed the request on, whatever its status is.
+//! An attempt is known to have had no effect only if it was never sent, or if a node says so. Any other
+//! response, whatever its status, may come from a proxy that has already forwarded the request.
 
 use std::time::Duration;
 
 use crate::WriteError;
 use crate::api::Effect;
 
-/// A write that has had no effect so far is sent again only if this time is left, or a quarter of its time
-/// limit if that is less.
+/// A write that has had no effect so far is retried only if this much time is left, or a quarter of its
+/// timeout if that is less.
 const MIN_WRITE_RETRY_TIME: Duration = Duration::from_secs(1);
-/// An attempt with less time than this would time out, and so hide why the earlier ones have failed.
+/// An attempt with less time than this would just time out, and hide why the earlier ones failed.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(20);
 
-/// A request, with what its earlier attempts may have done.
+/// The kind of request, and what its earlier attempts may have done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// It changes nothing.
+    /// A request that changes nothing.
     Read,
     /// A write that would take effect twice if it arrived twice. No earlier attempt has had an effect.
     Write,
-    /// A write that may arrive twice. No earlier attempt has had an effect.
+    /// A write that is safe to send twice. No earlier attempt has had an effect.
     Repeatable,
-    /// A write that may arrive twice. An earlier attempt may have taken effect.
+    /// A write that is safe to send twice. An earlier attempt may have taken effect.
     InDoubt,
 }
 
 impl Sent {
-    /// A write.
+    /// Classifies a write by whether it is safe to send twice, and whether it may already have taken effect.
     pub fn write(repeatable: bool, in_doubt: bool) -> Self {
         match (repeatable, in_doubt) {
             (false, _) => Self::Write,
@@ -39,16 +39,17 @@ impl Sent {
     }
 }
 
-/// What follows an attempt that has failed.
+/// What to do after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Send the request again, to another node if there is one.
+    /// Retry, on another node if there is one.
     Again,
-    /// The same, but this attempt may have taken effect.
+    /// Like [`Again`](Self::Again), but this attempt may have taken effect.
     AgainInDoubt,
-    /// The node is overloaded. Send the request to it again after a pause.
+    /// The node is overloaded. Retry on the same node after a pause.
     Later,
-    /// The same, or stop: the write has had no effect, and its caller may prefer to slow down.
+    /// Like [`Later`](Self::Later), or stop: the write has had no effect, and the caller may prefer to back
+    /// off.
     LaterOrStop,
     /// Stop. The error of this attempt is the outcome.
     Stop,
@@ -56,25 +57,24 @@ pub enum Next {
     StopInDoubt,
 }
 
-/// Decides what follows an attempt that has failed with `effect`.
+/// Decides what to do after an attempt that failed with `effect`.
 pub fn next(sent: Sent, effect: Effect) -> Next {
     match (effect, sent) {
         (Effect::NotTaken, _) | (Effect::Unknown, Sent::Read) => Next::Again,
         (Effect::Unknown, Sent::Write) => Next::StopInDoubt,
         (Effect::Unknown, Sent::Repeatable | Sent::InDoubt) => Next::AgainInDoubt,
-        // Only a further attempt can resolve a doubt.
+        // A read always waits. So does a write in doubt, because only another attempt can reveal its outcome.
         (Effect::Overloaded, Sent::Read | Sent::InDoubt) => Next::Later,
         (Effect::Overloaded, Sent::Write | Sent::Repeatable) => Next::LaterOrStop,
-        // That this attempt had no effect says nothing about the earlier one, which may even be the cause of
-        // the refusal.
+        // This attempt had no effect, but the earlier one may have. It may even have caused the refusal.
         (Effect::Refused, Sent::InDoubt) => Next::StopInDoubt,
         (Effect::Refused | Effect::Done, _) => Next::Stop,
     }
 }
 
-/// Whether another attempt may begin when the time `left` remains of the request's `limit`. A write that has
-/// had no effect so far needs more time than other requests: if the attempt timed out, its outcome would be
-/// unknown.
+/// Whether there is time for another attempt, with `left` remaining of the request's timeout `limit`. A write
+/// that has had no effect so far needs more time than other requests, because a timeout would make its
+/// outcome unknown.
 pub fn has_time(sent: Sent, limit: Duration, left: Duration) -> bool {
     let needed = match sent {
         Sent::Write | Sent::Repeatable => MIN_WRITE_RETRY_TIME.min(limit / 4),
@@ -87,14 +87,14 @@ pub fn has_time(sent: Sent, limit: Duration, left: Duration) -> bool {
 #[derive(Debug)]
 pub struct Attempts {
     limit: Duration,
-    /// Why the last one has failed.
+    /// Why the last attempt failed.
     last: String,
-    /// Why the outcome of one of them is unknown.
+    /// Why an attempt's outcome is unknown, if there was such an attempt.
     unknown: Option<String>,
 }
 
 impl Attempts {
-    /// For a write that may take the time `limit`.
+    /// Starts tracking a write whose timeout is `limit`.
     pub fn new(limit: Duration) -> Self {
         Self { limit, last: String::new(), unknown: None }
     }
@@ -104,13 +104,14 @@ impl Attempts {
         self.unknown.is_some()
     }
 
-    /// Notes that an attempt has failed. `repeatable`: the write takes effect once even if it arrives twice.
+    /// Records a failed attempt. `repeatable` means that the write takes effect once even if it arrives
+    /// twice.
     ///
     /// # Errors
-    /// The outcome of the write, if it must not be sent again or that would not help.
+    /// Returns the write's outcome if a retry is unsafe or would not help.
     pub fn failed(&mut self, error: WriteError, repeatable: bool) -> Result<(), WriteError> {
         let effect = match error {
-            // These are about the node that makes the attempts, so another attempt would end in the same way.
+            // These describe the node that makes the attempts, so a retry would fail in the same way.
             WriteError::NoMember { .. } | WriteError::Stopped(_) => Effect::Refused,
             _ => error.code().effect(),
         };
@@ -127,7 +128,7 @@ impl Attempts {
     /// Call this right before the next attempt, with the time that is `left`.
     ///
     /// # Errors
-    /// The outcome of the write, if that is too little.
+    /// Returns the write's outcome if there is not enough time for another attempt.
     pub fn check_time(&self, left: Duration) -> Result<(), WriteError> {
         if has_time(Sent::write(true, self.in_doubt()), self.limit, left) {
             return Ok(());

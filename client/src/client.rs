@@ -1,4 +1,4 @@
-//! `Client`: writes to a cluster and reads from it, in a process that is no node.
+//! [`Client`] writes to and reads from a cluster, in a process that is not a node.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::Method;
 use hyper::header::HeaderValue;
+use hyper::{HeaderMap, Method};
 use openraft_adapters::Env;
 use openraft_engine::{HumanTime, Timestamp};
 use openraft_network_http::{Dialer, Tls};
@@ -31,13 +31,13 @@ use crate::{
     values,
 };
 
-/// How long a call may take, unless [`Client::within`] says otherwise.
+/// The timeout of a call, unless [`Client::within`] sets another.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest time that a call may take.
+/// The longest timeout that [`Client::within`] accepts.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
-/// How long a connection may take.
+/// The timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause before the next node is asked.
+/// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// A client for an application, for use in processes outside the cluster. The nodes must be built with
@@ -76,15 +76,16 @@ pub struct Client<A: Protocol> {
     connect: Arc<dyn Connect>,
     token: Option<Token>,
     within: Duration,
-    /// The group that this client asks.
+    /// The group that this client sends its requests to.
     route: Arc<Route>,
-    /// If it was given a key: the slot of that. Then each call looks for the group first.
+    /// The slot of the client's [key](Self::key), if it has one. Each call then looks up the slot's group
+    /// first.
     slot: Option<u16>,
-    /// Whether it was given a group. Then the keys of the application choose none.
+    /// Whether the caller chose a [group](Self::group). The application's keys then do not affect routing.
     names_group: bool,
     routes: Arc<Routes>,
     requires_sessions: bool,
-    /// An address begins with `https://`, and the connections would be in plain text.
+    /// Whether an address begins with `https://` although the client has no certificates.
     lacks_tls: bool,
     app: PhantomData<fn() -> A>,
 }
@@ -212,14 +213,17 @@ impl<A: Protocol> Client<A> {
         Ok(self.routes.slots.lock().insert(slots).clone())
     }
 
-    /// The slot by which a request with this `key` finds its group. `None` if it goes to the group of this client.
+    /// Returns the slot that routes a request with this `key`, or `None` if it goes to this client's group.
     fn slot_for(&self, key: Option<Key>) -> Result<Option<u16>, String> {
-        one_slot(self.slot, key).map(|slot| slot.filter(|_| !self.names_group))
+        let slot = one_slot(self.slot, key)?;
+        Ok(if self.names_group { None } else { slot })
     }
 
-    /// This client, with the route to the group that `slot` belongs to.
+    /// Returns a copy of this client that is routed to the group that owns `slot`.
     async fn routed(&self, slot: u16, end: Timestamp) -> Result<Self, ReadError> {
-        let (is_optional, lacks_plan) = (self.slot.is_none(), &self.routes.lacks_plan);
+        // Unless the caller asked for a key, the request also works in a cluster without a plan.
+        let is_optional = self.slot.is_none();
+        let lacks_plan = &self.routes.lacks_plan;
         if is_optional && lacks_plan.load(Ordering::Relaxed) {
             return Ok(self.clone());
         }
@@ -227,7 +231,8 @@ impl<A: Protocol> Client<A> {
             Ok(slots) => {
                 Ok(Self { route: self.routes.of(slots.group_of(slot)), slot: Some(slot), ..self.clone() })
             }
-            // A cluster with a plan answers such a request with "moved".
+            // If the cluster does have a plan, it answers the unrouted request with "moved", which resets the
+            // flag.
             Err(ReadError::Refused { .. }) if is_optional => {
                 lacks_plan.store(true, Ordering::Relaxed);
                 Ok(self.clone())
@@ -299,7 +304,8 @@ impl<A: Protocol> Client<A> {
         let encoded = postcard::to_stdvec(&command).map_err(|error| WriteError::Refused {
             reason: format!("the command cannot be encoded: {error}"),
         })?;
-        let (body, end) = (Bytes::from(encoded), self.env().now() + self.within);
+        let body = Bytes::from(encoded);
+        let end = self.env().now() + self.within;
         let key = A::keys().and_then(|keys| keys.of_command(&command));
         let reply = match self.slot_for(key).map_err(|reason| WriteError::Refused { reason })? {
             None => self.write_with_retries(body, end).await.map_err(|error| match error {
@@ -312,8 +318,8 @@ impl<A: Protocol> Client<A> {
             .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<A::Reply>(&cause) })
     }
 
-    /// Follows the slot only after a refusal, which is certain. If an attempt may have taken effect, only the session
-    /// in that group can tell.
+    /// Writes to the group that owns `slot`. It follows the slot to another group only after a definite
+    /// refusal: if an attempt may have taken effect, only the session in the old group knows its outcome.
     async fn write_to_slot(&self, slot: u16, body: Bytes, end: Timestamp) -> Result<Bytes, WriteError> {
         loop {
             let routed = self.routed(slot, end).await.map_err(|error| match error {
@@ -331,18 +337,21 @@ impl<A: Protocol> Client<A> {
         }
     }
 
-    /// Sends a command until it is carried out, is refused, may not be repeated, or its time is over. Returns
-    /// the reply.
+    /// Sends a command until it is applied, is refused, cannot safely be retried, or times out. Returns the
+    /// encoded reply.
     async fn write_with_retries(&self, body: Bytes, end: Timestamp) -> Result<Bytes, WriteError> {
         let mut session = self.session(end).await?;
         let mut path = session.next_write();
-        let (mut attempts, mut tries) = (Attempts::new(self.within), CallState::default());
+        let mut attempts = Attempts::new(self.within);
+        let mut tries = CallState::default();
         loop {
-            (tries.may_retry, tries.session_epoch) = (session.is_open(), session.epoch());
+            tries.may_retry = session.is_open();
+            tries.session_epoch = session.epoch();
             let answer = self.ask(&path, body.clone(), end, &mut tries).await;
             match answer.map_err(|error| write_error(error, tries.is_final || !attempts.in_doubt())) {
                 Ok(reply) => return Ok(reply),
-                // Nothing was written. Another session will do, or none if the cluster has none any more.
+                // Nothing was written, so it is safe to retry in a new session, or without one if the cluster
+                // has stopped supporting them.
                 Err(WriteError::SessionOver { reason } | WriteError::NoSessions { reason })
                     if session.is_open() && !attempts.in_doubt() =>
                 {
@@ -360,9 +369,10 @@ impl<A: Protocol> Client<A> {
         }
     }
 
-    /// A session that no other write uses: one that is open already, or a new one.
+    /// Returns a session that no other write is using. Opens a new one if none is free.
     async fn session(&self, end: Timestamp) -> Result<SessionInUse<'_>, WriteError> {
-        let (mut attempts, mut tries) = (Attempts::new(self.within), CallState::default());
+        let mut attempts = Attempts::new(self.within);
+        let mut tries = CallState::default();
         loop {
             let epoch = self.routes.cluster.known().epoch;
             if let Some(lent) = self.route.sessions.lend(self.requires_sessions, epoch) {
@@ -380,7 +390,7 @@ impl<A: Protocol> Client<A> {
                     self.route.sessions.record_unsupported(&message);
                     continue;
                 }
-                // If a session was opened without an answer, it expires.
+                // An unknown outcome is harmless here: a session whose id never arrived simply expires.
                 Err(error) => match write_error(error, true) {
                     WriteError::NotWritten { reason } | WriteError::OutcomeUnknown { reason } => reason,
                     error => return Err(error),
@@ -403,17 +413,19 @@ impl<A: Protocol> Client<A> {
         A::Query: Serialize,
         A::Answer: DeserializeOwned,
     {
-        let refused = |reason: String| ReadError::Refused { reason };
-        let encoded = postcard::to_stdvec(&query)
-            .map_err(|error| refused(format!("the query cannot be encoded: {error}")))?;
+        let encoded = postcard::to_stdvec(&query).map_err(|error| ReadError::Refused {
+            reason: format!("the query cannot be encoded: {error}"),
+        })?;
         let path = match consistency {
             Consistency::Linearizable => "read",
             Consistency::Lease => "read?consistency=lease",
             Consistency::Stale => "read?consistency=stale",
         };
-        let slot = self.slot_for(A::keys().and_then(|keys| keys.of_query(&query))).map_err(refused)?;
+        let key = A::keys().and_then(|keys| keys.of_query(&query));
+        let slot = self.slot_for(key).map_err(|reason| ReadError::Refused { reason })?;
         let answer = self.read_with_retries(slot, path, encoded.into()).await?;
-        values::decode(&answer).map_err(|cause| refused(values::unreadable::<A::Answer>(&cause)))
+        values::decode(&answer)
+            .map_err(|cause| ReadError::Refused { reason: values::unreadable::<A::Answer>(&cause) })
     }
 
     /// Waits until an entry after `index` has been applied, and returns the last applied index. A subsequent
@@ -448,14 +460,15 @@ impl<A: Protocol> Client<A> {
         let path = format!("applied?beyond={index}");
         loop {
             let answer = self.read_with_retries(self.slot, &path, Bytes::new()).await?;
-            match values::decode(&answer).map_err(|reason| ReadError::Refused { reason })? {
-                applied if applied > index => return Ok(applied),
-                _ => {}
+            let applied: u64 = values::decode(&answer).map_err(|reason| ReadError::Refused { reason })?;
+            if applied > index {
+                return Ok(applied);
             }
         }
     }
 
-    /// Repeats a request that changes nothing, until a node answers or refuses it.
+    /// Retries a read-only request until a node answers or refuses it. With a `slot`, it follows that slot
+    /// from group to group.
     async fn read_with_retries(
         &self,
         slot: Option<u16>,
@@ -477,7 +490,7 @@ impl<A: Protocol> Client<A> {
         }
     }
 
-    /// The same, in the group of this client's route.
+    /// Retries a read-only request in this client's group, until `end`.
     async fn read_from_group(&self, path: &str, body: Bytes, end: Timestamp) -> Result<Bytes, ReadError> {
         let mut tries = CallState::default();
         loop {
@@ -511,8 +524,8 @@ impl<A: Protocol> Client<A> {
         end.since(self.env().now())
     }
 
-    /// Asks one node, until `end`. If no node answers, the error has the code that a node would give to the
-    /// same effect.
+    /// Makes one attempt on one node, which may last until `end`. If no node responds, the error has the code
+    /// that a node would use for the same effect.
     async fn ask(
         &self,
         path: &str,
@@ -529,26 +542,31 @@ impl<A: Protocol> Client<A> {
             return Err(ErrorBody::new(Code::NotProposed, "the client has no addresses to connect to"));
         };
         let KnownCluster { id: cluster_id, epoch } = self.routes.cluster.known();
-        // The new cluster may have the session, and lack the write that an earlier attempt has made in it.
+        // The new cluster may have the session, but lack the write that an earlier attempt made in it.
         if tries.session_epoch.is_some_and(|opened_in| opened_in != epoch) {
             let message = "the cluster was restored or recovered after the session was opened";
             return Err(ErrorBody::new(Code::SessionOver, message));
         }
         let left = end.since(self.env().now());
         let names_group_0 = self.names_group && A::keys().is_some();
-        let request = Request::new(Method::POST, self.route.path(path, self.slot, names_group_0))
+        let mut request = Request::new(Method::POST, self.route.path(path, self.slot, names_group_0))
             .header("content-type", HeaderValue::from_static(POSTCARD))
             .header(WITHIN_HEADER, HeaderValue::from(left.as_millis() as u64))
             .body(body);
-        let request =
-            cluster_id.into_iter().fold(request, |request, id| request.header(CLUSTER_ID_HEADER, id));
-        let id = self.route.id.lock().clone();
-        let request = id.iter().fold(request, |request, id| request.header(GROUP_ID_HEADER, id.clone()));
+        if let Some(cluster_id) = cluster_id {
+            request = request.header(CLUSTER_ID_HEADER, cluster_id);
+        }
+        let group_id = self.route.id.lock().clone();
+        if let Some(group_id) = &group_id {
+            request = request.header(GROUP_ID_HEADER, group_id.clone());
+        }
         let has_others = self.route.targets.addresses().iter().any(|other| *other != target);
         let is_short = tries.may_retry && tries.unanswered < SHORT_TRIES && has_others;
         let answer = self.routes.suspects.ask(&self.exchange, &target, request, left, is_short).await;
-        tries.unanswered += u32::from(answer.is_err());
-        let (effect, what) = match answer {
+        if answer.is_err() {
+            tries.unanswered += 1;
+        }
+        let (effect, problem) = match answer {
             Ok(answer)
                 if answer.status.is_success() && !self.routes.cluster.served(epoch, &answer.headers) =>
             {
@@ -560,53 +578,32 @@ impl<A: Protocol> Client<A> {
                     self.route.targets.leads(leader, self.env().now());
                 }
                 if answer.status.is_success() {
-                    self.route.record_id(id.as_ref(), answer.headers.get(GROUP_ID_HEADER));
+                    self.route.record_id(group_id.as_ref(), answer.headers.get(GROUP_ID_HEADER));
                     return Ok(answer.body);
                 }
                 if let Some(mut error) = refusal(&target, &answer) {
-                    match (path, error.code) {
-                        ("slots", Code::UnknownRoute) => {
-                            error.message +=
-                                ". If the application already does, keys require release 0.3.0 or later"
-                        }
-                        ("list", Code::UnknownRoute) => {
-                            error.message +=
-                                ". If the application already does, listing requires release 0.4.0 or later"
-                        }
-                        _ => {}
-                    }
-                    self.routes.cluster.refused(&answer.headers);
-                    // A node that has made the client follow serves it now.
-                    if self.routes.cluster.known().epoch == epoch {
-                        self.route.targets.failed(&target);
-                    }
-                    if error.code == Code::Moved {
-                        self.routes.forget_slots();
-                        // The node that has told the slots may be cut off.
-                        let of_plan = self.routes.of(0);
-                        of_plan.targets.current().inspect(|asked| of_plan.targets.failed(asked));
-                    }
-                    tries.is_final = answer.headers.contains_key(FINAL_HEADER);
-                    tries.cut = answer.headers.get(HISTORY_CUT_HEADER).and_then(history_cut);
-                    tries.refusal = Some(format!("{target} answered: {}", error.message));
+                    add_release_hint(path, &mut error);
+                    self.reroute_after_refusal(&target, epoch, error.code, &answer.headers);
+                    tries.record_refusal(&target, &error, &answer.headers);
                     return Err(error);
                 }
-                // A proxy may say this after the node has carried out the request.
-                let what = format!(
+                // A proxy may send this after the node has executed the request.
+                let problem = format!(
                     "answered {}, which is not a node's response: is a node of this application running \
                      there?",
                     answer.status
                 );
-                (Effect::Unknown, what)
+                (Effect::Unknown, problem)
             }
-            // The caller knows the time of the whole call, not that of its last attempt.
+            // Report the timeout that the caller knows: that of the whole call, not of its last attempt.
             Err(NoAnswer::Silent(_)) => {
                 (Effect::Unknown, format!("gave no answer within {}", HumanTime(self.within)))
             }
             Err(error) => {
-                // If the name service is slow, the time of a call is not enough to wait for one name after
-                // the other.
-                self.route.targets.addresses().iter().for_each(|address| self.connect.prepare(address));
+                // If DNS is slow, a call does not have the time to resolve the names one after another.
+                for address in self.route.targets.addresses() {
+                    self.connect.prepare(address);
+                }
                 (error.effect(), error.to_string())
             }
         };
@@ -619,19 +616,39 @@ impl<A: Protocol> Client<A> {
         };
         let earlier =
             tries.refusal.as_ref().map(|earlier| format!("; earlier, {earlier}")).unwrap_or_default();
-        Err(ErrorBody::new(code, format!("{target} {what}{earlier}")))
+        Err(ErrorBody::new(code, format!("{target} {problem}{earlier}")))
     }
 
-    /// The node to ask now. One that has lately not answered is passed over, unless all have not.
+    /// Updates where the next attempt goes, after `target` refused a request that was sent in `epoch`.
+    fn reroute_after_refusal(&self, target: &str, epoch: Epoch, code: Code, headers: &HeaderMap) {
+        self.routes.cluster.refused(headers);
+        // If the client has just switched to this node's cluster, the node will serve the next attempt.
+        if self.routes.cluster.known().epoch == epoch {
+            self.route.targets.failed(target);
+        }
+        if code == Code::Moved {
+            self.routes.forget_slots();
+            // The node that supplied the slot map may be partitioned, so fetch the next one elsewhere.
+            let group_0 = self.routes.of(0);
+            if let Some(source) = group_0.targets.current() {
+                group_0.targets.failed(&source);
+            }
+        }
+    }
+
+    /// Picks the node for the next attempt. Skips nodes that recently failed to respond, unless all of them
+    /// did.
     fn target(&self) -> Option<String> {
-        let (targets, now) = (&self.route.targets, self.env().now());
-        let is_suspect = |target: &String| self.routes.suspects.has(target, now);
+        let targets = &self.route.targets;
+        let suspects = &self.routes.suspects;
+        let now = self.env().now();
         let mut target = targets.current()?;
-        if is_suspect(&target) && !targets.addresses().iter().all(is_suspect) {
+        if suspects.has(&target, now) && !targets.addresses().iter().all(|address| suspects.has(address, now))
+        {
             for _ in 0..=targets.addresses().len() {
                 targets.failed(&target);
                 target = targets.current()?;
-                if !is_suspect(&target) {
+                if !suspects.has(&target, now) {
                     break;
                 }
             }
@@ -640,19 +657,20 @@ impl<A: Protocol> Client<A> {
     }
 }
 
-/// What the attempts of one call have met.
+/// What one call remembers between its attempts.
 struct CallState {
-    /// Whether the request may be sent again if it gets no answer.
+    /// Whether the request may be retried if it gets no response.
     may_retry: bool,
-    /// For a write in a session: when that was opened.
+    /// For a write in a session, the epoch in which the session was opened.
     session_epoch: Option<Epoch>,
+    /// How many attempts got no response.
     unanswered: u32,
-    /// The last refusal of a node. If the next node does not answer, the error repeats it, because it usually names
-    /// the cause.
+    /// The last refusal from a node. It usually names the cause, so the error includes it if the next node
+    /// does not respond.
     refusal: Option<String>,
-    /// The cut that this refusal has named.
+    /// The history cut that the last refusal reported.
     cut: Option<HistoryCut>,
-    /// Whether it holds for all attempts; see [`FINAL_HEADER`].
+    /// Whether the last refusal also covers all earlier attempts. See [`FINAL_HEADER`].
     is_final: bool,
 }
 
@@ -669,8 +687,31 @@ impl Default for CallState {
     }
 }
 
-/// What `error` means for a write. A node may say "moved" by its plan alone, which tells nothing of an earlier attempt. So unless
-/// that `is_certain`, the write is repeated in the same group.
+impl CallState {
+    fn record_refusal(&mut self, target: &str, error: &ErrorBody, headers: &HeaderMap) {
+        self.is_final = headers.contains_key(FINAL_HEADER);
+        self.cut = headers.get(HISTORY_CUT_HEADER).and_then(history_cut);
+        self.refusal = Some(format!("{target} answered: {}", error.message));
+    }
+}
+
+/// Extends the advice for an unknown route if `path` is one that older releases do not have.
+fn add_release_hint(path: &str, error: &mut ErrorBody) {
+    if error.code != Code::UnknownRoute {
+        return;
+    }
+    match path {
+        "slots" => error.message += ". If the application already does, keys require release 0.3.0 or later",
+        "list" => {
+            error.message += ". If the application already does, listing requires release 0.4.0 or later"
+        }
+        _ => {}
+    }
+}
+
+/// Converts a node's error into a write error. A node may answer "moved" based only on its copy of the plan,
+/// which says nothing about earlier attempts. So unless the refusal `is_certain`, the write is retried in the
+/// same group.
 fn write_error(error: ErrorBody, is_certain: bool) -> WriteError {
     match error.code {
         Code::Moved if is_certain => WriteError::Moved { reason: error.message },
@@ -679,15 +720,15 @@ fn write_error(error: ErrorBody, is_certain: bool) -> WriteError {
     }
 }
 
-/// The cut in a [`HISTORY_CUT_HEADER`].
+/// Parses the value of a [`HISTORY_CUT_HEADER`].
 fn history_cut(header: &HeaderValue) -> Option<HistoryCut> {
     let (last_kept, resumed_at) = header.to_str().ok()?.split_once('-')?;
     Some(HistoryCut::new(last_kept.parse().ok()?, resumed_at.parse().ok()?))
 }
 
 fn after_scheme<'a>(address: &'a str, scheme: &str) -> Option<&'a str> {
-    let (begin, rest) = address.split_at_checked(scheme.len())?;
-    begin.eq_ignore_ascii_case(scheme).then_some(rest)
+    let (prefix, rest) = address.split_at_checked(scheme.len())?;
+    prefix.eq_ignore_ascii_case(scheme).then_some(rest)
 }
 
 /// The `host:port` of an address that may be written as a URL.
@@ -696,7 +737,7 @@ fn host_and_port(address: &str) -> &str {
     rest.map_or(address, |rest| rest.trim_end_matches('/'))
 }
 
-/// The error in an answer of the node at `target`. `None` if no node has sent it.
+/// Extracts the error from `target`'s response. Returns `None` if the response did not come from a node.
 fn refusal(target: &str, answer: &Answer) -> Option<ErrorBody> {
     if answer.requires_tls() {
         let message = format!("{target} accepts only TLS connections: give the client certificates");

@@ -1,7 +1,7 @@
-//! `Cluster`: which cluster a [`Client`](crate::Client) uses.
+//! Tracks which cluster a [`Client`](crate::Client) uses.
 //!
-//! The first node that serves the client decides that. From then on, the client sends this id, and takes no answer
-//! from another cluster. It changes only to a cluster that says that it has replaced this one.
+//! The first node that serves the client decides. From then on, the client sends that cluster's id, and
+//! rejects responses from any other. It only switches to a cluster that reports having replaced this one.
 
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 
 use crate::api::{CLUSTER_ID_HEADER, REPLACES_HEADER};
 
-/// Counts how often the client has followed to another cluster. A session is of the epoch in which it was opened.
+/// How often the client has switched clusters. A session belongs to the epoch in which it was opened.
 pub(crate) type Epoch = u32;
 
-/// The cluster of a client at one moment.
+/// The cluster that a client currently uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KnownCluster {
-    /// `None` until a node has told it. Nodes of release 0.3.0 do not.
+    /// `None` until a node has reported it. Nodes on release 0.3.0 never do.
     pub(crate) id: Option<HeaderValue>,
     pub(crate) epoch: Epoch,
 }
@@ -23,7 +23,7 @@ pub(crate) struct KnownCluster {
 #[derive(Default)]
 pub(crate) struct Cluster(Mutex<KnownCluster>);
 
-/// A copy, because the value shares the buffer of its connection.
+/// Makes a deep copy, because a received header shares its connection's buffer.
 fn copy(id: &HeaderValue) -> Option<HeaderValue> {
     HeaderValue::from_bytes(id.as_bytes()).ok()
 }
@@ -33,8 +33,8 @@ impl Cluster {
         self.0.lock().clone()
     }
 
-    /// A node has served a request that was sent in this `epoch`, with these `headers`. Returns whether its answer
-    /// counts. Another call may have decided for another cluster meanwhile.
+    /// Handles the `headers` of a successful response to a request that was sent in `epoch`. Returns whether
+    /// to accept the response: another call may have chosen a different cluster in the meantime.
     pub(crate) fn served(&self, epoch: Epoch, headers: &HeaderMap) -> bool {
         let mut known = self.0.lock();
         match (&known.id, headers.get(CLUSTER_ID_HEADER)) {
@@ -47,7 +47,7 @@ impl Cluster {
         }
     }
 
-    /// A node has refused a request, with these `headers`. Follows to its cluster if that has replaced this one.
+    /// Handles the `headers` of a refusal. Switches to the node's cluster if it has replaced the current one.
     pub(crate) fn refused(&self, headers: &HeaderMap) {
         let Some((old, new)) = headers.get(REPLACES_HEADER).zip(headers.get(CLUSTER_ID_HEADER)) else {
             return;

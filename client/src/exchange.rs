@@ -34,15 +34,16 @@ pub use connect::{Connect, HttpVersion, Stream};
 use runtime::Runtime;
 pub use runtime::env_of_caller;
 
-/// The largest answer that is read into memory, unless [`Exchange::with_max_answer_bytes`] says otherwise.
+/// The largest response that is read into memory, unless [`Exchange::with_max_answer_bytes`] sets another.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
-/// How long an unused connection stays open. A node closes one of HTTP/1.1 after 30 seconds, and a request
-/// that is sent in that moment has an unknown outcome.
+/// How long an idle connection stays open. A node closes an idle HTTP/1.1 connection after 30 seconds, and a
+/// request that is sent at that moment has an unknown outcome.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// A late answer to a ping ends no connection: `liveness` decides that.
+/// Effectively infinite: `liveness` decides when a connection is dead, not a late reply to a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-/// How much of one large answer, and of all answers together, may arrive before it was read, in bytes.
+/// The HTTP/2 flow control window of one response, in bytes.
 const STREAM_WINDOW: u32 = 4 << 20;
+/// The flow control window of all responses on a connection together, in bytes.
 const CONNECTION_WINDOW: u32 = 8 << 20;
 
 /// How requests use connections.
@@ -158,7 +159,7 @@ pub struct Exchange {
     reserve: Option<Arc<Reserve>>,
 }
 
-/// Takes the memory for so many bytes until the result is dropped, if there is enough.
+/// Reserves memory for this many bytes until the returned guard is dropped. `None` if there is not enough.
 type Reserve = dyn Fn(usize) -> Option<Box<dyn Send>> + Send + Sync;
 
 impl fmt::Debug for Exchange {
@@ -178,8 +179,8 @@ impl Exchange {
                 pool.http2_only(true);
                 pool.http2_keep_alive_interval(liveness::PING_AFTER).http2_keep_alive_timeout(PING_TIMEOUT);
                 pool.http2_keep_alive_while_idle(true);
-                // An answer that crosses the reset of its request counts as an error of the node. By default,
-                // the 1,025th of a connection ends it for all callers.
+                // A response that crosses the reset of its request counts as a protocol error by the node. By
+                // default, the 1,025th such error closes the connection for all callers.
                 pool.http2_max_local_error_reset_streams(None);
                 pool.http2_initial_stream_window_size(STREAM_WINDOW);
                 pool.http2_initial_connection_window_size(CONNECTION_WINDOW);
@@ -235,7 +236,8 @@ impl Exchange {
         let connection = capture_connection(&mut request);
         match self.env.timeout(within, self.fetch(request)).await {
             Ok(answer) => answer,
-            // A request gets its connection before its first byte is written, and has now been dropped.
+            // The request never got a connection, so no byte of it was written, and the timeout has dropped
+            // it.
             Err(_) if connection.connection_metadata().is_none() => {
                 Err(NoAnswer::NotSent(format!("the connection timed out after {}", HumanTime(within))))
             }
@@ -267,8 +269,9 @@ impl Exchange {
         }
     }
 
-    /// Whether `target` shows no sign of life for this time after it was asked whether it runs. On a slow line the
-    /// answer may wait behind others, which are signs too. Only for [`Connections::Shared`].
+    /// Sends a liveness probe, and returns whether `target` then shows no sign of life for `within`. On a
+    /// slow link the probe's response may queue behind others, so those count as signs of life too. This only
+    /// works with [`Connections::Shared`].
     pub(crate) async fn is_silent(&self, target: &str, within: Duration) -> bool {
         let Ok(mut request) = self.addressed(target, Request::new(Method::GET, HEALTH_PATH)) else {
             return false;
@@ -312,6 +315,7 @@ impl Exchange {
         Ok(request)
     }
 
+    /// Sends `request` and waits for the response headers.
     async fn head(&self, request: hyper::Request<Full<Bytes>>) -> Result<Response<Incoming>, NoAnswer> {
         self.pool.request(request).await.map_err(|error| match error.is_connect() {
             true => NoAnswer::NotSent(innermost(&error)),
@@ -319,15 +323,15 @@ impl Exchange {
         })
     }
 
+    /// Sends `request` and reads the whole response.
     async fn fetch(&self, request: hyper::Request<Full<Bytes>>) -> Result<Answer, NoAnswer> {
         let (head, body) = self.head(request).await?.into_parts();
         let max_bytes = self.max_answer_bytes as u64;
         let bytes = body.size_hint().upper().map_or(max_bytes, |bytes| bytes.min(max_bytes));
-        let _held = self
-            .reserve
-            .as_ref()
-            .map(|reserve| reserve(bytes as usize).ok_or(NoAnswer::NoRoom(bytes)))
-            .transpose()?;
+        let _reservation = match &self.reserve {
+            Some(reserve) => Some(reserve(bytes as usize).ok_or(NoAnswer::NoRoom(bytes))?),
+            None => None,
+        };
         let body = Limited::new(body, self.max_answer_bytes).collect().await;
         let body = body.map_err(|error| NoAnswer::Broken(format!("the response is incomplete: {error}")))?;
         Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })

@@ -1,4 +1,4 @@
-//! `Keys`: how the library finds the key in a command or a query, and so its group.
+//! [`Keys`] extracts the key from a command or query, which determines its group.
 
 use std::fmt;
 
@@ -52,7 +52,7 @@ pub struct Keys<A: Protocol> {
     answers: Codec<A::Answer>,
 }
 
-/// Encodes values for another node, where generic code does not know that serde can.
+/// Encodes and decodes values for another node, in generic code that has no serde bounds on `T`.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Codec<T> {
@@ -127,10 +127,10 @@ impl<A: Protocol> Keys<A> {
     }
 }
 
-/// The slot that the caller has `named`, or else that of the request's `key`.
+/// Returns the slot that the caller has `named`, or otherwise the slot of the request's `key`.
 ///
 /// # Errors
-/// If there are two, and they differ.
+/// Fails if both are present and they differ.
 pub fn one_slot(named: Option<u16>, key: Option<Key>) -> Result<Option<u16>, String> {
     match (named, key.map(Key::slot)) {
         (Some(named), Some(key_slot)) if named != key_slot => Err(format!(

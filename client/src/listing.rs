@@ -1,4 +1,4 @@
-//! A listing of one slotted table over all groups, in pages.
+//! Paginated listing of one slotted table across all groups.
 
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +58,8 @@ pub struct ListedRow {
     pub value: Vec<u8>,
 }
 
-/// The slot in which a page begins, or `None` if its start position is invalid. That position is the stored key of a row.
+/// Returns the slot in which a page begins, or `None` if its cursor is invalid. A cursor is the stored key of
+/// a row.
 pub fn first_slot(listing: &Listing) -> Option<u16> {
     match listing.from[..] {
         [] => Some(0),

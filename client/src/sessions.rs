@@ -1,7 +1,7 @@
-//! `Sessions`: the client sessions in which a [`Client`](crate::Client) writes.
+//! The pool of client sessions in which a [`Client`](crate::Client) writes.
 //!
-//! A session is for one write at a time, so the client opens as many as it has writes at the same time, and
-//! uses them again.
+//! A session carries one write at a time, so the client opens as many as it has concurrent writes, and reuses
+//! them.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use tokio::time::Instant;
 
 use crate::cluster::Epoch;
 
-/// After this time without a write, a session is not used again, because it may have expired on the nodes.
+/// A session that has been idle for this long is not reused, because it may have expired on the nodes.
 const MAX_IDLE: Duration = Duration::from_secs(30 * 60);
-/// If the cluster has no sessions, the client asks again after this time.
+/// If the cluster does not support sessions, the client checks again after this time.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The sessions that no write uses now.
+/// The sessions that no write is using.
 #[derive(Default)]
 pub(crate) struct Sessions(Mutex<SessionPool>);
 
@@ -34,23 +34,24 @@ struct Session {
     last_used: Instant,
 }
 
-/// A session while a write uses it; none if the cluster has no sessions. It can be used again when this is
-/// dropped.
+/// A session that is lent to one write, and returns to the pool when this is dropped. It is empty if the
+/// cluster does not support sessions.
 pub(crate) struct SessionInUse<'a> {
     session: Option<Session>,
     sessions: &'a Sessions,
 }
 
 impl Sessions {
-    /// `None` if a session must be opened first. Unless one `is_required`, the write goes without if the
-    /// cluster has lately had none. Sessions from before this `epoch` are of a cluster that was replaced.
+    /// Lends a free session, or returns `None` if one must be opened first. If the cluster recently did not
+    /// support sessions, the write goes without one, unless one `is_required`. Sessions from before `epoch`
+    /// belong to a replaced cluster, and are not reused.
     pub(crate) fn lend(&self, is_required: bool, epoch: Epoch) -> Option<SessionInUse<'_>> {
         let mut pool = self.0.lock();
         let now = Instant::now();
         if !is_required && pool.unsupported_until.is_some_and(|until| now < until) {
             return Some(SessionInUse { session: None, sessions: self });
         }
-        // The last one was used last. If that was long ago, none of them may be used.
+        // The last session in the list was returned most recently. If it is too old, discard them all.
         let session =
             pool.free.pop().filter(|session| now < session.last_used + MAX_IDLE && session.epoch >= epoch);
         if session.is_none() {
@@ -59,7 +60,7 @@ impl Sessions {
         session.map(|session| SessionInUse { session: Some(session), sessions: self })
     }
 
-    /// The nodes have opened the session `id`.
+    /// Lends the session `id`, which the nodes have just opened.
     pub(crate) fn opened(&self, id: String, epoch: Epoch) -> SessionInUse<'_> {
         SessionInUse {
             session: Some(Session { id, epoch, last_number: 0, last_used: Instant::now() }),
@@ -67,10 +68,10 @@ impl Sessions {
         }
     }
 
-    /// The cluster has no sessions, for this reason.
+    /// Records that the cluster does not support sessions, for this `reason`.
     pub(crate) fn record_unsupported(&self, reason: &str) {
         let now = Instant::now();
-        // Writes that have asked at the same time warn once.
+        // If several concurrent writes find this out, only the first one warns.
         if self.0.lock().unsupported_until.replace(now + RECHECK_INTERVAL).is_none_or(|until| until <= now) {
             tracing::warn!(
                 reason,
@@ -89,19 +90,20 @@ impl SessionInUse<'_> {
         self.session.as_ref().map(|session| session.epoch)
     }
 
-    /// The path for the next write. If an earlier write is still on its way, it takes effect before this one
-    /// or never.
+    /// Returns the path for the next write, with a new sequence number. If an earlier write is still in
+    /// flight, it takes effect before this one or never.
     pub(crate) fn next_write(&mut self) -> String {
         match &mut self.session {
             Some(Session { id, last_number, last_used, .. }) => {
-                (*last_number, *last_used) = (*last_number + 1, Instant::now());
+                *last_number += 1;
+                *last_used = Instant::now();
                 format!("write?session={id}&number={last_number}")
             }
             None => "write".to_owned(),
         }
     }
 
-    /// The nodes no longer know the session.
+    /// Discards a session that the nodes have forgotten, so that it does not return to the pool.
     pub(crate) fn end(&mut self) {
         self.session = None;
     }

@@ -1,4 +1,4 @@
-//! How a key finds its group: a hash gives its slot, and the cluster's plan gives each slot a group.
+//! Maps keys to groups: a hash gives a key's slot, and the cluster's plan assigns each slot to a group.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,8 @@ impl SlotMap {
         owners
     }
 
-    /// The map of the groups 1 to `groups` that has these [`owners`](Self::owners). They must have each slot once.
+    /// Creates the map for groups 1 to `groups` that has these [`owners`](Self::owners). Every slot must have
+    /// exactly one owner.
     #[doc(hidden)]
     pub fn of_owners(groups: u16, owners: &BTreeMap<u64, SlotSet>) -> Self {
         let mut map = Self::even(groups);
@@ -65,13 +66,18 @@ impl SlotMap {
         map
     }
 
-    /// The slots that `group` has if there are no exceptions.
+    /// Returns the slots that `group` owns in the even split, ignoring the exceptions.
     fn share(&self, group: u64) -> SlotSet {
-        let end = |group: u64| (group * u64::from(SLOTS)).div_ceil(self.groups.into()) as u16;
-        match (1..=self.groups.into()).contains(&group) {
-            true => (end(group - 1)..=end(group) - 1).into(),
-            false => SlotSet::default(),
+        if (1..=self.groups.into()).contains(&group) {
+            (self.end_of_share(group - 1)..=self.end_of_share(group) - 1).into()
+        } else {
+            SlotSet::default()
         }
+    }
+
+    /// Returns the first slot after the even shares of groups 1 to `group`.
+    fn end_of_share(&self, group: u64) -> u16 {
+        (group * u64::from(SLOTS)).div_ceil(self.groups.into()) as u16
     }
 }
 

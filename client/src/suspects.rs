@@ -1,5 +1,5 @@
-//! `Suspects`: the nodes that have lately not answered. One short try finds a paused node, and the calls for all
-//! groups then avoid it.
+//! Tracks the nodes that recently failed to respond. One short attempt detects a paused node, and the calls
+//! for all groups then avoid it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,18 +9,20 @@ use parking_lot::Mutex;
 
 use crate::exchange::{Answer, Exchange, NoAnswer, Request};
 
-/// After this time without an answer, the node is asked whether it runs. It has the second time to say so.
+/// A short attempt sends a liveness probe after this long without a response.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
+/// How long the node then has to show a sign of life.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A larger request may still be on its way by then, so its try is never short.
+/// A larger request may still be in transit when the probe times out, so its attempts are never short.
 const MAX_SHORT_ATTEMPT_BYTES: usize = 16 << 10;
 /// How long a node is avoided.
 const SUSPECTED_FOR: Duration = Duration::from_secs(10);
 
-/// How many attempts of one call may be [short](Suspects::ask). On a slow line, a node that runs seems silent too.
+/// How many attempts of one call may be [short](Suspects::ask). There is a limit because on a slow link even
+/// a running node seems silent.
 pub const SHORT_TRIES: u32 = 2;
 
-/// The addresses of these nodes, each with the time until which it is avoided.
+/// The addresses of unresponsive nodes, each with the time until which it is avoided.
 #[derive(Debug, Default)]
 pub struct Suspects(Mutex<BTreeMap<String, Timestamp>>);
 
@@ -30,8 +32,8 @@ impl Suspects {
         self.0.lock().get(target).is_some_and(|until| now < *until)
     }
 
-    /// Like [`Exchange::ask`], and notes whether `target` answers. If the try `is_short`, it ends early when the
-    /// node does not even say that it runs. Use that only for a request that may be sent again.
+    /// Like [`Exchange::ask`], and records whether `target` responds. If the attempt `is_short`, it ends
+    /// early when the node ignores a liveness probe too. Only use that for a request that is safe to retry.
     ///
     /// # Errors
     /// Like [`Exchange::ask`].
@@ -43,7 +45,8 @@ impl Suspects {
         within: Duration,
         is_short: bool,
     ) -> Result<Answer, NoAnswer> {
-        let (env, is_short) = (exchange.env(), is_short && request.body_bytes() <= MAX_SHORT_ATTEMPT_BYTES);
+        let env = exchange.env();
+        let is_short = is_short && request.body_bytes() <= MAX_SHORT_ATTEMPT_BYTES;
         let answer = tokio::select! {
             biased;
             answer = exchange.ask(target, request, within) => answer,
@@ -52,7 +55,7 @@ impl Suspects {
         let mut suspects = self.0.lock();
         match &answer {
             Ok(_) => drop(suspects.remove(target)),
-            // The time of the call was over, or this side has no memory. That says little about the node.
+            // The call ran out of time, or this process is out of memory. Neither says much about the node.
             Err(NoAnswer::Silent(_) | NoAnswer::NoRoom(_)) => {}
             Err(_) => {
                 suspects.retain(|_, until| env.now() < *until);
@@ -63,10 +66,10 @@ impl Suspects {
     }
 }
 
-/// Completes only if `target` has a connection and says nothing on it.
+/// Completes only if there is a connection to `target`, and the node sends nothing on it.
 async fn is_silent(exchange: &Exchange, target: &str) {
     exchange.env().sleep(PROBE_AFTER).await;
-    // In a box, because few calls get here.
+    // Boxed to keep this future small, because few calls get this far.
     if !Box::pin(exchange.is_silent(target, PROBE_TIMEOUT)).await {
         std::future::pending().await
     }

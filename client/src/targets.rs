@@ -1,5 +1,4 @@
-//! `Targets`: which node a client asks next. It is the leader if one is known, otherwise one address after
-//! the other.
+//! Chooses the node that a client asks next: the leader if one is known, and otherwise each address in turn.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,12 +6,12 @@ use std::time::Duration;
 use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
-/// For how long a client avoids a leader in its list that it could not reach. Other nodes forward to the
-/// leader meanwhile.
+/// How long a client avoids a leader that is in its address list but unreachable. Other nodes forward to the
+/// leader in the meantime.
 const AVOIDED_FOR: Duration = Duration::from_secs(60);
 
-/// The addresses that a client was given, and the leader if a node has named it. All requests of the client
-/// share this.
+/// The addresses that a client was given, and the leader if a node has reported one. All of the client's
+/// requests share this.
 #[derive(Debug)]
 pub struct Targets {
     addresses: Vec<String>,
@@ -21,13 +20,13 @@ pub struct Targets {
 
 #[derive(Debug, Default)]
 struct LeaderHints {
-    /// A position in the addresses.
+    /// The index of the address to use while no leader is known.
     next: usize,
-    /// The leader that was named last. It is removed when that node fails.
+    /// The most recently reported leader. It is cleared when that node fails.
     leader: Option<String>,
     /// The last leader that failed.
     doubted: Option<String>,
-    /// Leaders that this process could not reach, and when it tried last.
+    /// Leaders that this process could not reach, each with the time of the last attempt.
     avoided: BTreeMap<String, Timestamp>,
 }
 
@@ -58,19 +57,22 @@ impl Targets {
         self.hints.lock().doubted.clone()
     }
 
-    /// Notes that a node has named `leader`, unless that one is [avoided](Self::avoid).
+    /// Records that a node has reported `leader`, unless that address is being [avoided](Self::avoid).
     pub fn leads(&self, leader: &str, now: Timestamp) {
         let mut hints = self.hints.lock();
-        let may_be_back = |tried: &Timestamp| {
-            now >= *tried + AVOIDED_FOR && self.addresses.iter().any(|listed| listed == leader)
+        let is_usable = match hints.avoided.get(leader) {
+            Some(&last_attempt) => {
+                now >= last_attempt + AVOIDED_FOR && self.addresses.iter().any(|listed| listed == leader)
+            }
+            None => true,
         };
-        if hints.avoided.get(leader).is_none_or(may_be_back) {
+        if is_usable {
             hints.leader = Some(leader.to_owned());
         }
     }
 
-    /// Notes that `target` has failed. The next address is asked from now on, unless another request has
-    /// noted this already.
+    /// Records that `target` has failed, and moves on to the next address, unless another request has already
+    /// done so.
     pub fn failed(&self, target: &str) {
         let mut hints = self.hints.lock();
         match &hints.leader {
@@ -83,9 +85,9 @@ impl Targets {
         }
     }
 
-    /// Like [`failed`](Self::failed), for a node that cannot be reached and a client whose requests other
-    /// nodes forward. If it is the leader, it is avoided for a while. One that is not in the list is avoided
-    /// for ever, because the nodes may use addresses among themselves that clients cannot reach.
+    /// Like [`failed`](Self::failed), for an unreachable node when other nodes can forward the client's
+    /// requests. If it is the leader, it is avoided for a while. A leader that is not in the address list is
+    /// avoided permanently, because nodes may use addresses among themselves that clients cannot reach.
     pub fn avoid(&self, target: &str, now: Timestamp) {
         let mut hints = self.hints.lock();
         if hints.leader.as_deref() == Some(target) {

@@ -1,4 +1,4 @@
-//! `Token`: a secret that clients and nodes send with each request, for networks without certificates.
+//! [`Token`] is a secret that clients and nodes send with each request, for networks without certificates.
 
 use std::fmt;
 use std::ops::Deref;

@@ -1,4 +1,4 @@
-//! Where connections come from.
+//! Opens connections for hyper's pool.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -56,7 +56,7 @@ impl Connect for Dialer {
     }
 
     fn prepare(&self, address: &str) {
-        // The first poll begins the lookup, which then runs by itself.
+        // The first poll starts the lookup, which then continues in the background.
         let _ = self.look_up(address).now_or_never();
     }
 }
@@ -84,7 +84,7 @@ impl Service<Uri> for Connector {
             let address = uri.authority().map_or("", |authority| authority.as_str());
             let mut stream = connect.connect(address, version).await?;
             let signs = SignsOfLife::default();
-            // HTTP/1.1 has no pings, so a node that works on an answer is silent.
+            // HTTP/1.1 has no pings, so a node that is working on a response would look dead.
             if version == HttpVersion::Http2 {
                 stream = Box::new(Watched::new(stream, env, signs.clone()));
             }

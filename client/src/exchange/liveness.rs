@@ -1,9 +1,9 @@
-//! Ends a connection whose other end has stopped, and keeps one that is only slow.
+//! Closes a connection whose peer has stopped, but keeps one that is merely slow.
 //!
-//! A ping of HTTP/2 waits behind the data that was written before it. So on a slow line its answer may come
-//! late although the node runs. The limits of TCP do not help either: the kernel of a stopped process still
-//! acknowledges what it gets. So pings only make the node say something, and two things count as signs of
-//! life: bytes arrive, or a write that was blocked goes on.
+//! An HTTP/2 ping queues behind the data written before it, so on a slow link its reply can be late even
+//! though the node is running. TCP timeouts do not help either, because the kernel of a stopped process still
+//! acknowledges data. So pings only serve to make the node send something, and two things count as signs of
+//! life: bytes arrive, or a blocked write makes progress.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -20,8 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A node that has sent nothing for this time gets a ping.
 pub(super) const PING_AFTER: Duration = Duration::from_secs(1);
-/// The silence is counted in ticks. If this process is held up itself, that is one tick, however long it
-/// takes.
+/// Silence is measured in ticks. If this process itself stalls, that counts as one tick, however long it
+/// lasts.
 const TICK: Duration = Duration::from_millis(500);
 const SILENT_TICKS: u32 = 8;
 
@@ -40,7 +40,7 @@ pub(super) struct Watched<S> {
     stream: S,
     env: Env,
     tick: BoxFuture<'static, ()>,
-    /// How many ticks there were since the last sign of life.
+    /// The number of ticks since the last sign of life.
     silent_ticks: u32,
     /// Whether the last write had to wait.
     blocked: bool,
@@ -69,6 +69,7 @@ impl<S> Watched<S> {
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
     }
 
+    /// Inspects the result of a write. One that completes after being blocked is a sign of life.
     fn written<T>(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if result.is_pending() {
             self.blocked = true;

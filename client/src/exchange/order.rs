@@ -1,14 +1,14 @@
-//! An operator's order, which a node must not begin when its caller has given up.
+//! Admin requests with a deadline: a node must not start one after its caller has given up.
 //!
-//! A request can wait for any time, on a line that is cut or in the socket of a paused process. So "within five
-//! seconds" says nothing about when its caller gives up, and the clocks of two machines need not agree. Instead
-//! the caller asks the node for its clock, and states the end on that clock:
+//! A request can be delayed indefinitely, on a broken link or in the socket of a paused process. So "within
+//! five seconds" does not tell the node when the caller gives up, and the two machines' clocks may disagree.
+//! Instead, the caller reads the node's clock and states the deadline on that clock:
 //!
 //! 1. The request has `?` in [`UNTIL_HEADER`]. The node does nothing, and answers 428 with [`CLOCK_HEADER`].
-//! 2. The caller adds the time that it has left, and sends the request again with that [`Moment`].
+//! 2. The caller adds its remaining time, and sends the request again with that [`Moment`].
 //!
-//! The node's clock was read before the caller looked at its own, so the moment is never later than the caller's
-//! end. Earlier releases ignore the header, and carry out the first request.
+//! The node reads its clock before the caller reads its own, so the moment is never later than the caller's
+//! deadline. Earlier releases ignore the header, and execute the first request.
 
 use std::fmt;
 use std::time::Duration;
@@ -20,37 +20,37 @@ use openraft_engine::{HumanTime, StoreId};
 use super::{Answer, Exchange, NoAnswer, Request};
 use crate::api::WITHIN_HEADER;
 
-/// In a request: the [`Moment`] from which the node must not begin it, or [`ASKS_FOR_CLOCK`].
+/// The request header with the [`Moment`] from which the node must not start it, or with [`ASKS_FOR_CLOCK`].
 pub const UNTIL_HEADER: &str = "openraft-until";
 /// The value of [`UNTIL_HEADER`] by which a caller asks for the node's clock.
 pub const ASKS_FOR_CLOCK: &str = "?";
-/// In the answer to that: the present [`Moment`].
+/// The response header in which the node reports its current [`Moment`].
 pub const CLOCK_HEADER: &str = "openraft-clock";
 
 /// A time on the clock of one node, as `STORE/MILLISECONDS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Moment {
-    /// The node's store. Behind a load balancer, the second request may reach another node.
+    /// Identifies the node. Behind a load balancer, the second request may reach a different one.
     pub store_id: StoreId,
     /// The time since the node's start.
     pub uptime: Duration,
 }
 
 impl Moment {
-    /// When the node with this store has run for `uptime`.
+    /// Creates the moment at which the node with this store has been running for `uptime`.
     pub fn new(store_id: StoreId, uptime: Duration) -> Self {
         Self { store_id, uptime }
     }
 
-    /// The moment that a header states, if it does.
+    /// Parses a header value. Returns `None` if it is not a moment.
     pub fn of(header: &HeaderValue) -> Option<Self> {
         let (store, milliseconds) = header.to_str().ok()?.split_once('/')?;
         let store_id = StoreId(u128::from_str_radix(store, 16).ok()?);
         Some(Self { store_id, uptime: Duration::from_millis(milliseconds.parse().ok()?) })
     }
 
-    /// As the value of a header. It is rounded down to milliseconds.
+    /// Formats the moment as a header value, rounded down to milliseconds.
     pub fn to_header(self) -> HeaderValue {
         HeaderValue::try_from(self.to_string()).expect("it has only digits, letters and a slash")
     }
@@ -86,9 +86,10 @@ impl Exchange {
         let end = self.env.now() + within;
         let first = request.clone().header(UNTIL_HEADER, HeaderValue::from_static(ASKS_FOR_CLOCK));
         let answer = self.ask(target, first, within.saturating_add(margin)).await?;
-        let clock =
-            answer.headers.get(CLOCK_HEADER).filter(|_| answer.status == StatusCode::PRECONDITION_REQUIRED);
-        let Some(clock) = clock.and_then(Moment::of) else { return Ok(answer) };
+        if answer.status != StatusCode::PRECONDITION_REQUIRED {
+            return Ok(answer);
+        }
+        let Some(clock) = answer.headers.get(CLOCK_HEADER).and_then(Moment::of) else { return Ok(answer) };
         let left = end.since(self.env.now());
         if left.is_zero() {
             return Err(NoAnswer::NotSent(format!(

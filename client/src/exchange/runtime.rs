@@ -45,7 +45,7 @@ impl Spawn for CallersRuntime {
 #[derive(Clone)]
 pub(super) struct Runtime {
     env: Env,
-    /// Stands for the origin of the clock, because hyper counts in `Instant`s. Its value has no effect.
+    /// Represents the clock's origin, because hyper measures time in `Instant`s. Its value has no effect.
     origin: Instant,
 }
 

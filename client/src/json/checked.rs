@@ -6,10 +6,11 @@ use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
-/// `Value` parses the string under this name as JSON again, without counting its depth. That changes data and can overflow the stack.
+/// `Value` parses a string under this name as nested JSON, without counting its depth. That alters the data
+/// and can overflow the stack.
 const RESERVED_NAME: &str = "$serde_json::private::RawValue";
 
-/// A value in which no object has a reserved or repeated name.
+/// A value in which no object has a reserved or duplicate name.
 pub(super) struct Checked(pub(super) Value);
 
 impl<'de> Deserialize<'de> for Checked {

@@ -13,26 +13,30 @@ use serde_json::ser::Formatter;
 
 use self::checked::Checked;
 
-/// Wraps a value that needs a self-describing format, so that you can use it in commands, replies, queries and rows.
+/// Wraps a value that needs a self-describing format, so that you can use it in commands, replies, queries
+/// and rows.
 ///
-/// Those are encoded with postcard, which stores neither names nor types. It cannot decode a `serde_json::Value`, or a type with
-/// `#[serde(untagged)]`, `#[serde(tag)]`, `#[serde(flatten)]` or `skip_serializing_if`. `Json` stores such a value as JSON text.
-/// It also suits a struct that will gain fields later. Existing commands must keep writing the same bytes, or replicas diverge. So
-/// give a new field `#[serde(default, skip_serializing_if = "Option::is_none")]`, and let only a new command set it, which
+/// Those are encoded with postcard, which stores neither names nor types. It cannot decode a
+/// `serde_json::Value`, or a type with `#[serde(untagged)]`, `#[serde(tag)]`, `#[serde(flatten)]` or
+/// `skip_serializing_if`. `Json` stores such a value as JSON text. It also suits a struct that will gain
+/// fields later. Existing commands must keep writing the same bytes, or replicas diverge. So give a new field
+/// `#[serde(default, skip_serializing_if = "Option::is_none")]`, and let only a new command set it, which
 /// needs a new application version.
 ///
 /// On the JSON routes, the wrapper is invisible.
 ///
-/// Maps are written in the order of their keys, so every replica stores the same bytes, even for a `HashMap`. Sequences keep their
-/// order, so use a `BTreeSet` rather than a `HashSet`.
+/// Maps are written in the order of their keys, so every replica stores the same bytes, even for a `HashMap`.
+/// Sequences keep their order, so use a `BTreeSet` rather than a `HashSet`.
 ///
-/// Parse a client's text with `text.parse::<Json>()`. Unlike `serde_json::from_str`, that refuses repeated names, and a reserved name
-/// with which a small input can overflow the stack. Integers beyond 64 bits become floats.
+/// Parse a client's text with `text.parse::<Json>()`. Unlike `serde_json::from_str`, that refuses repeated
+/// names, and a reserved name with which a small input can overflow the stack. Integers beyond 64 bits become
+/// floats.
 ///
-/// JSON has no NaN or infinity, cannot tell `Some(None)` from `None`, and is read only to a depth of 127. A command that does not
-/// decode is refused, but a row that does not decode stops the replicas that read it. So store a client's `Json` as it came, rather
-/// than inside another `Json`, and check floats before you put them into one. Nor may a client's text become the key of a map in
-/// it, because the name `$serde_json::private::RawValue` does not decode: use a list of pairs.
+/// JSON has no NaN or infinity, cannot tell `Some(None)` from `None`, and is read only to a depth of 127. A
+/// command that does not decode is refused, but a row that does not decode stops the replicas that read it.
+/// So store a client's `Json` as it came, rather than inside another `Json`, and check floats before you put
+/// them into one. Nor may a client's text become the key of a map in it, because the name
+/// `$serde_json::private::RawValue` does not decode: use a list of pairs.
 ///
 /// ```
 /// use openraft_client::Json;
@@ -78,8 +82,9 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Json<T> {
         let text = bytes::Bytes::deserialize(input)?;
         // Only these characters can spell the reserved name.
         let is_plain = !text.contains(&b'$') && !text.contains(&b'\\');
-        if is_plain { serde_json::from_slice(&text).map(Self) } else { serde_json::from_slice(&text) }
-            .map_err(de::Error::custom)
+        let parsed =
+            if is_plain { serde_json::from_slice(&text).map(Self) } else { serde_json::from_slice(&text) };
+        parsed.map_err(de::Error::custom)
     }
 }
 
@@ -92,7 +97,7 @@ impl<T: DeserializeOwned> FromStr for Json<T> {
     }
 }
 
-/// This text is a stored format.
+/// Serializes `value` deterministically. The result is stored, so its format must never change.
 fn canonical(mut value: Value) -> serde_json::Result<Vec<u8>> {
     // Another crate in the build may have turned on serde_json's `preserve_order`.
     value.sort_all_objects();
