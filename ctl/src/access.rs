@@ -1,4 +1,4 @@
-//! The options for certificates and token.
+//! The command-line options for TLS certificates and the token.
 
 use std::path::PathBuf;
 
@@ -51,22 +51,27 @@ impl ClientAccess {
         Ok(Access { tls, token: token(&self.token_file)? })
     }
 
-    /// The `HOST:PORT` of each of `endpoints`, which may begin with `https://`.
+    /// Returns the `HOST:PORT` of each of `endpoints`, which may begin with `https://`.
     ///
     /// # Errors
-    /// If one does, and there are no certificates: the token and the data would be sent in plain text.
+    /// Fails if one does and there are no certificates, because the token and data would be sent in plain
+    /// text.
     pub fn addresses(&self, endpoints: &[String]) -> Result<Vec<String>, Failure> {
-        let address = |endpoint: &String| match without_https(endpoint) {
-            (_, true) if self.tls_cert.is_none() => Err(Failure::Usage(format!(
-                "{endpoint} requires TLS: also pass --tls-cert, --tls-key and --tls-ca"
-            ))),
-            (address, _) => Ok(address.to_owned()),
-        };
-        endpoints.iter().map(address).collect()
+        let mut addresses = Vec::new();
+        for endpoint in endpoints {
+            let (address, requires_tls) = without_https(endpoint);
+            if requires_tls && self.tls_cert.is_none() {
+                return Err(Failure::Usage(format!(
+                    "{endpoint} requires TLS: also pass --tls-cert, --tls-key and --tls-ca"
+                )));
+            }
+            addresses.push(address.to_owned());
+        }
+        Ok(addresses)
     }
 }
 
-/// The token in `file`.
+/// Reads the token from `file`, if there is one.
 ///
 /// # Errors
 /// If the file cannot be used.
@@ -74,7 +79,7 @@ pub fn token(file: &Option<PathBuf>) -> Result<Option<Token>, Failure> {
     file.as_ref().map(Token::open).transpose().map_err(|error| Failure::error(error.to_string()))
 }
 
-/// The certificates in these files, if they are given.
+/// Reads the certificates from these files, if they are given.
 ///
 /// # Errors
 /// If a file cannot be used.
@@ -83,9 +88,10 @@ pub fn tls(
     key: &Option<PathBuf>,
     ca: &Option<PathBuf>,
 ) -> Result<Option<Tls>, Failure> {
-    // Clap gives all of them or none.
-    let (Some(cert), Some(key), Some(ca)) = (cert.clone(), key.clone(), ca.clone()) else { return Ok(None) };
-    Tls::open(TlsFiles { cert, key, ca }).map(Some).map_err(|error| Failure::error(error.to_string()))
+    // Clap ensures that either all of them are given, or none.
+    let (Some(cert), Some(key), Some(ca)) = (cert, key, ca) else { return Ok(None) };
+    let files = TlsFiles { cert: cert.clone(), key: key.clone(), ca: ca.clone() };
+    Tls::open(files).map(Some).map_err(|error| Failure::error(error.to_string()))
 }
 
 #[cfg(test)]

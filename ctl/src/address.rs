@@ -1,4 +1,4 @@
-//! The addresses that commands are given.
+//! Parses the addresses on a command line.
 
 /// What is wrong with an address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -9,12 +9,12 @@ pub enum AddressError {
     /// There is no host.
     #[error("`{0}` has no host; use HOST:PORT, such as 127.0.0.1:7101")]
     NoHost(String),
-    /// The port is no number from 1 to 65535.
+    /// The port is not a number from 1 to 65535.
     #[error(
         "`{0}` does not end in a port number from 1 to 65535; an IPv6 address needs brackets, as in [::1]:7101"
     )]
     BadPort(String),
-    /// It is the URL of another protocol.
+    /// It is a URL with an unsupported scheme.
     #[error(
         "`{0}` does not begin with http://; use HOST:PORT, and if the cluster uses TLS, pass --tls-cert, \
          --tls-key and --tls-ca"
@@ -25,7 +25,7 @@ pub enum AddressError {
     HasPath(String),
 }
 
-/// Checks that `text` is `HOST:PORT`. The host is not looked up: a name may begin to resolve later.
+/// Checks that `text` is `HOST:PORT`. The host is not resolved, because its name may only resolve later.
 pub fn parse_address(text: &str) -> Result<String, AddressError> {
     let text = text.trim();
     let Some((host, port)) = text.rsplit_once(':') else {
@@ -36,13 +36,13 @@ pub fn parse_address(text: &str) -> Result<String, AddressError> {
     }
     let bracketed = host.starts_with('[') && host.ends_with(']');
     match port.parse::<u16>() {
-        // An IPv6 address without brackets ends in what only looks like a port.
+        // The last part of an IPv6 address without brackets only looks like a port.
         Ok(port) if port > 0 && (bracketed || !host.contains(':')) => Ok(text.to_owned()),
         _ => Err(AddressError::BadPort(text.to_owned())),
     }
 }
 
-/// Reads `HOST:PORT`, or the same as a URL, `http://HOST:PORT/`, and gives back `HOST:PORT`.
+/// Parses `HOST:PORT` or `http://HOST:PORT/`, and returns `HOST:PORT`.
 pub fn parse_endpoint(text: &str) -> Result<String, AddressError> {
     let (scheme, rest) = text.trim().split_once("://").unwrap_or(("http", text.trim()));
     if !scheme.eq_ignore_ascii_case("http") {
@@ -55,10 +55,10 @@ pub fn parse_endpoint(text: &str) -> Result<String, AddressError> {
     }
 }
 
-/// What an endpoint begins with if it must be reached with TLS.
+/// The prefix of an endpoint that requires TLS.
 const HTTPS: &str = "https://";
 
-/// Like [`parse_endpoint`], but also reads `https://HOST:PORT/`. That scheme is kept, for [`without_https`].
+/// Like [`parse_endpoint`], but also accepts `https://HOST:PORT/`. That scheme is kept for [`without_https`].
 pub(crate) fn parse_endpoint_or_https(text: &str) -> Result<String, AddressError> {
     match text.trim().split_at_checked(HTTPS.len()) {
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case(HTTPS) => {
@@ -68,8 +68,8 @@ pub(crate) fn parse_endpoint_or_https(text: &str) -> Result<String, AddressError
     }
 }
 
-/// The `HOST:PORT` at which nodes reach another one, in any form of an endpoint. Whether they use TLS is
-/// their own setting.
+/// Parses the `HOST:PORT` at which other nodes reach a node, written like any endpoint. The scheme is
+/// dropped, because the nodes' own settings decide whether they use TLS.
 pub(crate) fn parse_node_address(text: &str) -> Result<String, AddressError> {
     Ok(without_https(&parse_endpoint_or_https(text)?).0.to_owned())
 }

@@ -1,4 +1,4 @@
-//! `backup` and `restore`: the whole state in one file, and a new cluster from it.
+//! `backup` writes the whole state to one file, and `restore` creates a new cluster from it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::wire;
 
 /// How long an endpoint may take to list its groups.
 const LIST_GROUPS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it may take to note that a backup is stored.
+/// How long an endpoint may take to record that a backup was stored.
 const REPORT_STORED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes a backup, and reads it back before it replaces an earlier file.
@@ -45,18 +45,23 @@ pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
     );
     let Some(mut backup) = written.await? else { return Ok(()) };
     backup.file = options.file;
-    if let Some(taken_at) = backup.taken_at.filter(|_| !backup.is_stale) {
+    if !backup.is_stale
+        && let Some(taken_at) = backup.taken_at
+    {
         report_stored(&client, taken_at).await;
     }
     options.output.show(&BackupSummary::of(&backup), describe(&backup))
 }
 
-/// Tells one node, for its metrics. The backup is good without that, and nodes of release 0.3.0 do not know the call.
+/// Reports the backup to one node, for its metrics. Failures are ignored: the backup is valid anyway, and
+/// nodes on release 0.3.0 do not support the request.
 async fn report_stored(client: &Client, taken_at: u64) {
     let call = Call::new(Method::POST, format!("{}?stored={taken_at}", wire::BACKUP_PATH));
-    let tell = |endpoint| client.http().call(endpoint, &call, REPORT_STORED_TIMEOUT);
-    let mut answers: FuturesUnordered<_> =
-        client.endpoints().iter().map(|endpoint| tell(endpoint.as_str())).collect();
+    let mut answers: FuturesUnordered<_> = client
+        .endpoints()
+        .iter()
+        .map(|endpoint| client.http().call(endpoint, &call, REPORT_STORED_TIMEOUT))
+        .collect();
     while let Some(answer) = answers.next().await {
         if answer.is_ok_and(|answer| answer.status.is_success()) {
             return;
@@ -64,21 +69,21 @@ async fn report_stored(client: &Client, taken_at: u64) {
     }
 }
 
-/// Fails if `serving` would give a backup without the groups of its cluster, as release 0.2.0 does. A node that does not name
-/// its release may have that one.
+/// Fails if a backup from `serving` would omit the cluster's groups, as on release 0.2.0. A node that does
+/// not report its release may be running that one.
 async fn check_includes_groups(client: &Client, serving: &str) -> Result<(), String> {
     if node_status(client, serving).await.1.is_ok_and(|status| !predates_release_0_3(&status)) {
         return Ok(());
     }
-    // Release 0.1.0 answers with an error: it has no groups.
-    let own = client.ask(serving, &Call::new(Method::GET, wire::GROUPS_PATH)).await;
-    let own = own.map_err(|error| format!("cannot determine whether {serving} has groups: {error}"))?;
-    let own: Vec<GroupInfo> = serde_json::from_slice(&own.body).unwrap_or_default();
+    let answer = client.ask(serving, &Call::new(Method::GET, wire::GROUPS_PATH)).await;
+    let answer = answer.map_err(|error| format!("cannot determine whether {serving} has groups: {error}"))?;
+    // Release 0.1.0 has no groups, and responds with an error.
+    let serving_groups: Vec<GroupInfo> = serde_json::from_slice(&answer.body).unwrap_or_default();
     let others = client.endpoints().iter().filter(|endpoint| *endpoint != serving);
     let lists = join_all(others.map(async |endpoint| {
         Some((endpoint.as_str(), timeout(LIST_GROUPS_TIMEOUT, groups_of(client, endpoint)).await.ok()?.ok()?))
     }));
-    let mut lists = [(serving, own)].into_iter().chain(lists.await.into_iter().flatten());
+    let mut lists = [(serving, serving_groups)].into_iter().chain(lists.await.into_iter().flatten());
     match lists.find_map(|(endpoint, list)| Some((endpoint, list.first()?.group))) {
         None => Ok(()),
         Some((endpoint, group)) => Err(format!(
@@ -88,8 +93,8 @@ async fn check_includes_groups(client: &Client, serving: &str) -> Result<(), Str
     }
 }
 
-/// Checks a backup, and makes the directory of a new node from it if one is named. `start` says how to start
-/// that node.
+/// Verifies a backup and, if a directory is given, restores a new node into it. `start` returns the
+/// instructions for starting that node.
 pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> String) -> Result<(), Failure> {
     restore_with(options, None, start).await
 }
@@ -97,7 +102,7 @@ pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> Strin
 /// Like [`restore`]. With `opener`, it loads the data straight into states on disk.
 ///
 /// # Errors
-/// If the backup is not intact, or the directory holds something or cannot be written.
+/// Fails if the backup is corrupt, or if the directory is not empty or cannot be written.
 pub async fn restore_with(
     options: RestoreOptions,
     opener: Option<&StateOpener>,
@@ -105,7 +110,12 @@ pub async fn restore_with(
 ) -> Result<(), Failure> {
     let file = if options.file.as_os_str() == "-" { Path::new("/dev/stdin") } else { &options.file };
     let backup = match options.restore() {
-        Some(restore) => read_into(opener.into_iter().fold(restore, Restore::into_states), file).await?,
+        Some(mut restore) => {
+            if let Some(opener) = opener {
+                restore = restore.into_states(opener);
+            }
+            read_into(restore, file).await?
+        }
         None => open(file).await?,
     };
     show_backup(&options, &backup, backup.file.clone())?;
@@ -147,10 +157,10 @@ pub fn show_import(
     show_node(options, backup, describe_import, start)
 }
 
-/// Like [`restore`], for a program that has made `backup` from the [file](RestoreOptions::file) of `options`.
+/// Like [`restore`], for a program that has converted the [file](RestoreOptions::file) into `backup`.
 ///
 /// # Errors
-/// If the directory holds something, or cannot be written.
+/// Fails if the directory is not empty or cannot be written.
 #[deprecated(note = "use `RestoreOptions::restore` and `show_restore`, which need no temporary backup")]
 pub async fn restore_converted(
     options: RestoreOptions,
@@ -184,7 +194,7 @@ async fn restore_checked(options: &RestoreOptions, backup: &Backup) -> Result<()
     restoring.await.map_err(|error| Failure::error(error.to_string()))
 }
 
-/// `name` is what the operator calls the file.
+/// Describes the backup. `name` is the file name that the operator gave.
 fn show_backup(options: &RestoreOptions, backup: &Backup, name: PathBuf) -> Result<(), Failure> {
     let mut shown = backup.clone();
     shown.file = name;
@@ -202,11 +212,11 @@ fn show_node(
     advice: fn(&[String]) -> String,
     start: impl Fn(&Restored) -> String,
 ) -> Result<(), Failure> {
-    // One is not given without the others.
+    // Clap ensures that either all of them are given, or none.
     let (Some(data), Some(id), Some(address)) = (options.data, options.id, options.address) else {
         return Ok(());
     };
-    let replaces = backup.cluster_ids().last().filter(|own| !options.replaces.contains(own));
+    let replaces = backup.cluster_ids().last().filter(|source| !options.replaces.contains(source));
     let replaces: Vec<_> = replaces.into_iter().chain(&options.replaces).map(ToString::to_string).collect();
     let cluster = options.name.unwrap_or(backup.cluster);
     let summary = json!({
@@ -234,7 +244,7 @@ fn describe_import(ids: &[String]) -> String {
     )
 }
 
-/// Says which clusters a restore has replaced, and what becomes of others.
+/// Says which clusters a restore has replaced, and what happens to any others.
 fn describe_restore(ids: &[String]) -> String {
     let (replaced, other) = match ids {
         [] => ("no cluster, because the backup contains no cluster id".to_owned(), "the old cluster"),
@@ -257,14 +267,14 @@ async fn open(file: &Path) -> Result<Backup, Failure> {
     opening.await.map_err(|error| Failure::error(error.to_string()))
 }
 
-/// Counts the bytes that were read from `file`. The line ends when this is dropped.
+/// Returns a callback that counts the bytes read from `file`. Dropping it clears the progress line.
 fn progress_callback(doing: &str, file: &Path) -> impl Fn(usize) + Send + Sync + use<> {
     let length = file.metadata().ok().map(|found| found.len());
     let progress = Progress::begin(format_args!("{doing} {}", file.display())).of_total(length);
     move |bytes| progress.add(bytes)
 }
 
-/// A backup, in JSON.
+/// The JSON output that describes a backup.
 #[derive(Serialize)]
 struct BackupSummary<'a> {
     file: String,

@@ -26,15 +26,14 @@ struct Answer<'a> {
 
 /// Succeeds once it is safe to stop node `id`, and fails if it still is not after `wait`.
 pub(crate) async fn check(options: HealthOptions, id: u64, wait: Duration) -> Result<(), Failure> {
-    let (client, end) = (options.cluster.client()?, Instant::now() + wait);
+    let client = options.cluster.client()?;
+    let end = Instant::now() + wait;
     let (found, health) = loop {
         let found = join_all(client.endpoints().iter().map(|endpoint| node_status(&client, endpoint))).await;
         check_one_cluster(&found)?;
         let health = health_from_any(&client, &found).await;
-        let must_wait = |health: &GroupsHealth| {
-            health.silent.contains(&id) || health.needed_by.get(&id).is_some_and(|groups| !groups.is_empty())
-        };
-        if !health.as_ref().map_or(true, must_wait) || Instant::now() >= end {
+        let is_decided = health.as_ref().is_ok_and(|health| !must_wait(health, id));
+        if is_decided || Instant::now() >= end {
             break (found, health?);
         }
         sleep(PAUSE).await;
@@ -58,17 +57,24 @@ pub(crate) async fn check(options: HealthOptions, id: u64, wait: Duration) -> Re
     ))))
 }
 
-/// During an upgrade, only some members can answer.
+/// Whether node `id` has not responded, or some group still needs it.
+fn must_wait(health: &GroupsHealth, id: u64) -> bool {
+    health.silent.contains(&id) || health.needed_by.get(&id).is_some_and(|groups| !groups.is_empty())
+}
+
+/// Tries each endpoint in turn, because during an upgrade only some members report which groups need a node.
 async fn health_from_any(client: &Client, found: &[Found]) -> Result<GroupsHealth, Failure> {
-    for one in found.chunks(1) {
-        match groups_health(client, one, CHECK_TIMEOUT).await {
+    for endpoint in found.chunks(1) {
+        match groups_health(client, endpoint, CHECK_TIMEOUT).await {
             Ok(health) if !health.needed_by.is_empty() => return Ok(health),
             _ => {}
         }
     }
     let failures: Vec<_> = found.iter().filter_map(|(_, status)| status.as_ref().err().cloned()).collect();
-    Err(Failure::error(match failures.len() == found.len() {
-        true => failures.join("; "),
-        false => "no endpoint is a member that runs release 0.5.0 or later; use `health --cluster --strict` instead".to_owned(),
-    }))
+    if failures.len() == found.len() {
+        return Err(Failure::error(failures.join("; ")));
+    }
+    Err(Failure::error(
+        "no endpoint is a member that runs release 0.5.0 or later; use `health --cluster --strict` instead",
+    ))
 }

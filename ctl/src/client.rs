@@ -1,5 +1,5 @@
-//! The client finds the leader among the endpoints, and repeats requests if this is safe. Its errors say
-//! whether a request had no effect, or its outcome is unknown.
+//! A client that finds the leader among the endpoints, and retries requests when that is safe. Its errors say
+//! whether a request had no effect or has an unknown outcome.
 
 use std::time::Duration;
 
@@ -21,14 +21,14 @@ pub use crate::verdict::Repeat;
 use crate::verdict::{self, Verdict};
 use crate::wire::{ErrorBody, ErrorCode, STATUS_PATH, leader_only};
 
-/// How long one attempt may take before the client asks another node. This is longer than the default write
-/// timeout of a node, because the node's own answer says more.
+/// How long one attempt may take before the client tries another node. This is longer than a node's default
+/// write timeout, because the node's own error is more informative than a timeout.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long a node may take to name the leader. So a node that hangs does not delay the client for long.
+/// How long a node may take to report the leader. It is short, so that a hung node causes little delay.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The first pause between two attempts. The next ones get [longer](longer_pause) while there is no leader.
+/// The first pause between two attempts. Later ones get [longer](longer_pause).
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// The shortest pause after a leader has answered that it is overloaded.
@@ -37,18 +37,18 @@ const OVERLOAD_PAUSE: Duration = Duration::from_millis(200);
 /// Why a request has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// A node refused it, and every other node would do the same.
+    /// A node refused the request, and every other node would too.
     #[error("{}", .0.message)]
     Refused(ErrorBody),
     /// No node accepted it in time. Nothing was written.
     #[error("no node accepted the request within {}; last response: {last}", HumanTime(*within))]
     Unavailable {
-        /// For how long it was tried.
+        /// How long the client kept trying.
         within: Duration,
         /// The last answer or error.
         last: String,
     },
-    /// The write may have taken effect, may take effect later, or never.
+    /// The write may have taken effect, may do so later, or may never do so.
     #[error(
         "outcome unknown: {reason}; check whether the request took effect, or retry it if it is safe to \
          apply twice"
@@ -69,8 +69,8 @@ impl From<CallError> for Failure {
 }
 
 impl CallError {
-    /// Changes the error of a request that earlier releases do not support: says that the node cannot
-    /// `do_it`.
+    /// Converts the error of a request that earlier releases do not support. If the node does not know the
+    /// route, the message says that its release cannot `do_it`.
     pub fn of_an_earlier_release(self, do_it: &str) -> Failure {
         match self {
             Self::Refused(ErrorBody { code: ErrorCode::UnknownRoute, .. }) => Failure::error(format!(
@@ -81,21 +81,21 @@ impl CallError {
     }
 }
 
-/// The pause after `pause`. Each one is the first pause and an eighth of all pauses before. So after an
-/// outage, a client waits only a little longer than the outage lasted.
+/// Returns the pause that follows `pause`. Each one equals the first pause plus an eighth of all earlier
+/// ones, so the client's total wait is only slightly longer than the outage.
 fn longer_pause(pause: Duration) -> Duration {
     (pause + pause / 8).min(MAX_PAUSE)
 }
 
-/// Sends requests to a cluster. Many requests may use it at the same time.
+/// Sends requests to a cluster. It can be used for many requests concurrently.
 pub struct Client {
     http: Http,
     targets: Targets,
-    /// When the last search for the leader began. The request that searches has the lock, and others wait for
-    /// its result.
+    /// When the last search for the leader began. The request that is searching holds the lock, and the
+    /// others wait for its result.
     last_search: tokio::sync::Mutex<Option<Timestamp>>,
     timeout: Duration,
-    /// Whether the client waits for an overloaded leader without a limit.
+    /// Whether the client waits indefinitely for an overloaded leader.
     patient: bool,
 }
 
@@ -107,7 +107,7 @@ enum Recipient {
     Anyone,
 }
 
-/// The part of a node's status about the leader.
+/// The fields of a node's status that identify the leader.
 #[derive(Deserialize)]
 struct LeaderHint {
     id: u64,
@@ -122,12 +122,12 @@ pub struct Answered {
     pub answer: Answer,
     /// How many attempts there were, at least one.
     pub attempts: u32,
-    /// Whether the leader was overloaded at first.
+    /// Whether the client had to wait for an overloaded leader.
     pub waited: bool,
 }
 
 impl Answered {
-    /// Decodes the body. If it is not valid, the error says `done`: what has happened anyway.
+    /// Decodes the body. If it is invalid, the error begins with `done`, which says what has happened anyway.
     pub fn json<T: DeserializeOwned>(&self, done: &str) -> Result<T, Failure> {
         serde_json::from_slice(&self.answer.body)
             .map_err(|e| Failure::error(format!("{done}, but the response cannot be parsed: {e}")))
@@ -135,8 +135,7 @@ impl Answered {
 }
 
 impl Client {
-    /// Creates a client for the nodes at `endpoints`, at least one. `timeout` is the time limit of every
-    /// request.
+    /// Creates a client for the nodes at `endpoints`. `timeout` limits each request, including its retries.
     ///
     /// # Panics
     /// If there are no endpoints.
@@ -156,26 +155,26 @@ impl Client {
         Self { http: Http::new(access), last_search: tokio::sync::Mutex::default(), ..self }
     }
 
-    /// A client like this one, of other endpoints. `None` if there are none.
+    /// Returns a client with the same connections and timeout for other `endpoints`, or `None` if that is
+    /// empty.
     pub(crate) fn with_endpoints(&self, endpoints: Vec<String>) -> Option<Self> {
         (!endpoints.is_empty())
             .then(|| Self { http: self.http.clone(), ..Self::new(endpoints, self.timeout) })
     }
 
-    /// For large amounts of work: the time limit begins again whenever the leader answers that it is
-    /// overloaded.
+    /// Restarts a request's timeout whenever the leader reports that it is overloaded. Use this for bulk
+    /// work.
     pub fn patient(self) -> Self {
         Self { patient: true, ..self }
     }
 
-    /// Sends `call` to the leader until it succeeds, is refused, must not be repeated, or its time is over.
+    /// Sends `call` to the leader until it succeeds, is refused, cannot safely be retried, or times out.
     pub async fn call(&self, call: &Call, repeat: Repeat) -> Result<Answered, CallError> {
         self.call_at(Recipient::Leader, call, repeat).await
     }
 
-    /// Sends `call`, which may be repeated, to one endpoint after the other until it succeeds, is refused, or
-    /// its time is over. Always begins with the first endpoint, so that a node that is up again is used
-    /// again.
+    /// Sends `call`, which must be safe to retry, to each endpoint in turn until it succeeds, is refused, or
+    /// times out. It always starts with the first endpoint, so a node that has recovered is used again.
     pub async fn call_anyone(&self, call: &Call) -> Result<Answered, CallError> {
         self.call_at(Recipient::Anyone, call, Repeat::Freely).await
     }
@@ -193,11 +192,10 @@ impl Client {
         let mut waited = false;
         let mut pause = FIRST_PAUSE;
         let mut attempts = 0;
-        // If the outcome of one attempt is unknown, that of the request is unknown too, unless a later
-        // attempt succeeds.
+        // If one attempt has an unknown outcome, so does the whole request, unless a later attempt succeeds.
         let mut unknown: Option<String> = None;
         let mut last = "none (no node reported a leader in time)".to_owned();
-        // The last refusal of a node. It usually names the cause, which a node that is down cannot do.
+        // The last refusal from a node. It usually names the cause, unlike the error for a node that is down.
         let mut refused: Option<String> = None;
         loop {
             let target = match recipient {
@@ -209,9 +207,10 @@ impl Client {
                 Recipient::Anyone => self.endpoints()[attempts as usize % self.endpoints().len()].clone(),
             };
             let left = end.since(env.now());
-            let sent = match is_read {
-                true => Sent::Read,
-                false => Sent::write(repeat != Repeat::OnlyIfNotDone, unknown.is_some()),
+            let sent = if is_read {
+                Sent::Read
+            } else {
+                Sent::write(repeat != Repeat::OnlyIfNotDone, unknown.is_some())
             };
             if left.is_zero() || (attempts > 0 && !has_time(sent, self.timeout, left)) {
                 return Err(self.out_of_time(unknown, last));
@@ -222,7 +221,7 @@ impl Client {
             last = match verdict::judge_sent(result, sent, unknown.as_deref()) {
                 Verdict::Done(answer) => return Ok(Answered { answer, attempts, waited }),
                 Verdict::Stop(error) => {
-                    // The node may hang: the next request must not wait for it, too.
+                    // The node may be hung, so the next request should go elsewhere.
                     if matches!(error, CallError::OutcomeUnknown { .. }) {
                         self.targets.failed(&target);
                     }
@@ -239,8 +238,8 @@ impl Client {
                 Verdict::Ask { leader, reason } if recipient == Recipient::Leader => {
                     tracing::debug!(%target, %leader, %reason, "following a redirect");
                     self.targets.leads(&leader, env.now());
-                    // The client goes to the first leader that is named at once. Later it pauses, because two
-                    // nodes might name each other.
+                    // Follow the first redirect immediately. Pause before later ones, because two nodes might
+                    // redirect to each other.
                     if attempts == 1 {
                         refused = Some(format!("{target} answered: {reason}"));
                         last = reason;
@@ -255,8 +254,8 @@ impl Client {
                 Verdict::Next { reason, maybe_done } => {
                     tracing::debug!(%target, %reason, "asking another node");
                     self.targets.failed(&target);
-                    // An earlier failure says more than that the last attempt had too little time, for its
-                    // connection or for its answer.
+                    // If this attempt just had too little time to connect or respond, keep the earlier error,
+                    // which is more informative.
                     let cut_short = attempts > 1 && left < ATTEMPT_TIMEOUT && is_read;
                     let timed_out = maybe_done || env.now() >= end;
                     let reason = match &refused {
@@ -281,8 +280,8 @@ impl Client {
         }
     }
 
-    /// The error after the last attempt. `unknown` says why the outcome of an attempt is unknown, if there
-    /// was one.
+    /// Returns the error for a request that has timed out. `unknown` is set if an attempt had an unknown
+    /// outcome, and says why.
     fn out_of_time(&self, unknown: Option<String>, last: String) -> CallError {
         match unknown {
             Some(reason) => CallError::OutcomeUnknown { reason },
@@ -290,17 +289,17 @@ impl Client {
         }
     }
 
-    /// If the leader is not known, asks all endpoints at once, and takes the first answer that names one. A
-    /// leader that has just failed may still name itself, because it is cut off from the other nodes. It is
-    /// believed only if no other node names a leader.
+    /// If the leader is unknown, asks all endpoints concurrently, and takes the first response that names
+    /// one. A leader that has just failed may be partitioned and still name itself, so it is only believed if
+    /// no other node names a leader.
     ///
-    /// At its address for clients, a node names only the id of the leader. Then the client takes the endpoint
-    /// that leads, or else one that knows a leader, and passes requests on.
+    /// At its client address, a node reports only the leader's id. The client then prefers the endpoint that
+    /// is the leader, and otherwise uses one that knows the leader and can forward requests.
     async fn find_leader(&self) {
         let env = self.http.env();
         let arrived = env.now();
         let mut last_began = self.last_search.lock().await;
-        // If many requests wait for a leader, one of them searches for all.
+        // If several requests are waiting for a leader, one search serves them all.
         if self.targets.knows_leader() || last_began.is_some_and(|began| began >= arrived) {
             return;
         }
@@ -340,13 +339,12 @@ impl Client {
         self.http.call(endpoint, call, self.timeout).await
     }
 
-    /// Waits for the name in `endpoint`, so that a slow name service does not count against the time for the
-    /// node's answer.
+    /// Resolves the name in `endpoint`, so that slow DNS does not count against the node's response time.
     pub(crate) async fn look_up(&self, endpoint: &str) {
         self.http.look_up(endpoint, self.timeout).await;
     }
 
-    /// The same for all endpoints.
+    /// Resolves the names of all endpoints concurrently.
     pub(crate) async fn look_up_all(&self) {
         futures::future::join_all(self.endpoints().iter().map(|endpoint| self.look_up(endpoint))).await;
     }
@@ -356,7 +354,7 @@ impl Client {
         self.targets.addresses()
     }
 
-    /// The connections.
+    /// The underlying HTTP client.
     pub fn http(&self) -> &Http {
         &self.http
     }

@@ -1,5 +1,5 @@
-//! `Command`: the commands of release 0.2.0. Programs match on it and build its variants, so it gains neither variants nor
-//! fields. It is carried out as a part of [`Commands`].
+//! [`Command`] has the commands of release 0.2.0. Applications match on it and construct its variants, so it
+//! cannot gain variants or fields. It runs by converting into [`Commands`].
 
 use clap::Subcommand;
 
@@ -33,15 +33,16 @@ pub enum Command {
 }
 
 impl Command {
-    /// Carries it out.
+    /// Runs the command.
     ///
     /// # Errors
-    /// Why it was not done, or not with certainty.
+    /// Fails if the command did not succeed, or if its outcome is unknown.
     pub async fn run(self, program: &Program) -> Result<(), Failure> {
         Commands::from(self).run(program).await
     }
 
-    /// Whether it says everything on standard output, so that the library's log needs to show only warnings.
+    /// Whether the command reports everything on standard output, so that the log only needs to show
+    /// warnings.
     pub fn is_quiet(&self) -> bool {
         matches!(self, Self::Recover(_) | Self::Restore(_) | Self::Doctor(_))
     }

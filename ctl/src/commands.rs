@@ -1,6 +1,6 @@
-//! `Commands`: all commands of this release, and what carries them out.
+//! [`Commands`] has all commands of this release, and dispatches them.
 //!
-//! They are a private tree, so that they can gain variants and flags. The public [`Command`] converts into it.
+//! It wraps a private enum, which can therefore gain variants and flags.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -31,13 +31,14 @@ use crate::{
     Command, Program, backup, can_stop, doctor, go_back, groups, members, orders, recover, resources, status,
 };
 
-/// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `report`, `require-token`,
-/// `status --resources`, `resume-cluster`, `groups resize`, `groups move`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
+/// The admin commands. Besides those of [`Command`], it has `discard`, `drain`, `recover-groups`, `report`,
+/// `require-token`, `resume-cluster`, `groups resize`, `groups move`, `member replace`, `status --resources`,
+/// `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
 /// `health --cluster`, `health --can-stop` and `health --wait`.
 #[derive(Debug)]
 pub struct Commands(Tree);
 
-// A variant without a comment has the help of its options.
+// A variant without a doc comment takes its help from its options type.
 /// Cluster administration commands.
 #[derive(Debug, Subcommand)]
 enum Tree {
@@ -119,7 +120,7 @@ enum Tree {
     Discard(DiscardOptions),
 }
 
-// The commands of `groups`. At the top, such common words would take the place of a program's own commands.
+// The subcommands of `groups`. At the top level, such common words would clash with an application's own.
 #[derive(Debug, Subcommand)]
 enum GroupsTree {
     Resize(ResizeOptions),
@@ -182,16 +183,17 @@ pub(crate) enum MemberTree {
 }
 
 impl Commands {
-    /// Carries it out.
+    /// Runs the command.
     ///
     /// # Errors
-    /// Why it was not done, or not with certainty.
+    /// Fails if the command did not succeed, or if its outcome is unknown.
     pub async fn run(self, program: &Program) -> Result<(), Failure> {
         self.0.run(program, None).await
     }
 
-    /// Like [`run`](Self::run), for a program that keeps its state on disk. With `opener`, `doctor` and `recover`
-    /// read that state too, and `restore` [loads the backup into it](openraft_node::Restore::into_states).
+    /// Like [`run`](Self::run), for a program that keeps its state on disk. With `opener`, `doctor` and
+    /// `recover` read that state too, and `restore` [loads the backup into
+    /// it](openraft_node::Restore::into_states).
     ///
     /// # Errors
     /// Like [`run`](Self::run).

@@ -48,12 +48,13 @@ pub(crate) async fn discard(options: DiscardOptions) -> Result<(), Failure> {
     let client = cluster.client()?;
     let found = query_statuses(&client).await;
     check_one_cluster(&found)?;
-    let Some((endpoint, _)) = found.iter().find(|(_, status)| status.as_ref().is_ok_and(|it| it.id == node))
+    let Some((endpoint, _)) =
+        found.iter().find(|(_, status)| status.as_ref().is_ok_and(|status| status.id == node))
     else {
         let message = format!("node {node} is not among the endpoints that responded; nothing was changed");
         return Err(Failure::error(message));
     };
-    // It is sent once: the node may have joined the group again before a second request arrives.
+    // Never retry: the node may have rejoined the group by the time a second request arrives.
     let call = Call::new(Method::POST, format!("{GROUPS_PATH}/{group}/discard?force={force}"));
     let answer = match judge(client.ask(endpoint, &call).await, Repeat::OnlyIfNotDone, None) {
         Verdict::Done(answer) => answer,

@@ -1,4 +1,4 @@
-//! `doctor`: what directories of stopped nodes hold, and whether it is whole.
+//! `doctor`: shows what the directories of stopped nodes contain, and checks them for corruption.
 
 pub(crate) mod entries;
 pub(crate) mod text;
@@ -13,17 +13,18 @@ use crate::options::DoctorOptions;
 use crate::progress::Progress;
 use crate::recover::for_a_shell;
 
-/// Reads the directories one after the other, and shows each at once. Changes nothing.
+/// Reads the directories in turn, and shows each as soon as it has been read. Changes nothing.
 ///
 /// # Errors
-/// If something is damaged, or a directory cannot be opened.
+/// Fails if anything is corrupt, or if a directory cannot be opened.
 pub async fn doctor(options: DoctorOptions) -> Result<(), Failure> {
     examine(options, None).await
 }
 
-/// The same. With `opener`, it also reads states on disk.
+/// Like [`doctor`]. With `opener`, it also reads on-disk states.
 pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>) -> Result<(), Failure> {
-    let (mut corrupt, mut unread) = (Vec::new(), Vec::new());
+    let mut corrupt = Vec::new();
+    let mut unread = Vec::new();
     for dir in &options.dirs {
         let progress = Progress::begin(format_args!("reading {}", dir.display()));
         let read = Examination::read_with(dir, opener).await;
@@ -45,19 +46,21 @@ pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>
             }
         }
     }
-    let found =
-        [("corrupt", corrupt), ("not examined", unread)].into_iter().filter(|(_, dirs)| !dirs.is_empty());
-    let found: Vec<String> = found.map(|(what, dirs)| format!("{what}: {}", dirs.join(", "))).collect();
-    match found.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::error(found.join("; "))),
+    let mut problems = Vec::new();
+    for (problem, dirs) in [("corrupt", corrupt), ("not examined", unread)] {
+        if !dirs.is_empty() {
+            problems.push(format!("{problem}: {}", dirs.join(", ")));
+        }
     }
+    if problems.is_empty() { Ok(()) } else { Err(Failure::error(problems.join("; "))) }
 }
 
 fn describe(found: &Examination) -> String {
     let Examination { dir, id, cluster, store_id, .. } = found;
     let mut text = format!("{}: node {id} of cluster {cluster:?}, store {store_id}\n", dir.display());
-    text.extend(found.group(0).map(describe_group));
+    if let Some(group) = found.group(0) {
+        text += &describe_group(group);
+    }
     text += &other_groups(found);
     let unexamined = unexamined(found);
     text += &unexamined;
@@ -75,11 +78,15 @@ fn describe(found: &Examination) -> String {
     text + "\n"
 }
 
-/// What to do about a damaged directory. None of it destroys anything.
+fn has_fault(found: &Examination, fault: LogFault) -> bool {
+    found.groups.iter().any(|group| group.fault == Some(fault))
+}
+
+/// What to do about a corrupt directory. None of the advice destroys any data.
 fn advice(found: &Examination) -> String {
-    let (id, dir) = (found.id, for_a_shell(&found.dir.display().to_string()));
-    let has = |fault| found.groups.iter().any(|group| group.fault == Some(fault));
-    let steps = if has(LogFault::Contradicted) {
+    let id = found.id;
+    let dir = for_a_shell(&found.dir.display().to_string());
+    let steps = if has_fault(found, LogFault::Contradicted) {
         "This node may have writes that the others have lost, so do not replace it. Stop\n\
          the others too, and pass all directories to `recover` to compare them."
             .to_owned()
@@ -89,7 +96,7 @@ fn advice(found: &Examination) -> String {
              recover {dir}\n\
              Or restore a backup into another directory."
         )
-    } else if has(LogFault::LostVote) || has(LogFault::SetBack) {
+    } else if has_fault(found, LogFault::LostVote) || has_fault(found, LogFault::SetBack) {
         format!(
             "This node can no longer participate in its cluster. If the others are serving,\n\
              run `member replace {id}`: the node moves its files aside and rejoins. If they\n\

@@ -1,4 +1,4 @@
-//! Copies the state of one node as it comes, for `backup` and for an application's own exports.
+//! Streams one node's state to a file or standard output, for `backup` and an application's own exports.
 
 mod replacement;
 
@@ -22,15 +22,16 @@ use crate::options::ClusterOptions;
 use crate::progress::Progress;
 use crate::wire::{self, ErrorBody};
 
-/// Reads a file that was just written, and says what it holds.
+/// Verifies a file that was just written, and returns what it contains.
 type FileCheck<T> = fn(PathBuf) -> BoxFuture<'static, Result<T, Failure>>;
 
-/// Judges the endpoint that has begun to answer. If this fails, the next one is asked.
+/// Checks an endpoint that has started to respond. If this fails, the next endpoint is tried.
 type EndpointCheck = for<'a> fn(&'a Client, &'a str) -> BoxFuture<'a, Result<(), String>>;
 
-/// Sends `call` to one endpoint after the other, and copies the first successful answer to the file `output`,
-/// which only its owner can read. Without `output`, or with `-`, it goes to standard output. If the transfer
-/// breaks, this fails: another node cannot continue it, because its state may be that of another log index.
+/// Sends `call` to each endpoint in turn, and copies the first successful response to the file `output`,
+/// which only its owner can read. Without `output`, or with `-`, it writes to standard output. If the
+/// transfer breaks, this fails: another node cannot resume it, because its state may be at a different log
+/// index.
 pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Path>) -> Result<(), Failure> {
     download_checked(
         &cluster.client()?,
@@ -44,8 +45,8 @@ pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Pat
     .map(drop)
 }
 
-/// Like [`download`], and a new file replaces the earlier one only if it passes `check`. Returns what `check`
-/// has found; `None` if the output is no file, and so cannot be read again.
+/// Like [`download`], but the new file only replaces an existing one if it passes `check`. Returns the result
+/// of `check`, or `None` if the output is not a regular file and so cannot be read back.
 pub(crate) async fn download_checked<T>(
     client: &Client,
     timeout: Duration,
@@ -56,7 +57,7 @@ pub(crate) async fn download_checked<T>(
 ) -> Result<Option<T>, Failure> {
     let output = output.filter(|file| file.as_os_str() != "-");
 
-    // A line of progress would be mixed into the data on the same terminal.
+    // A progress line would get mixed into the data if both went to the same terminal.
     let visible = output.is_some() || !std::io::stdout().is_terminal();
     let progress = Progress::begin_if(visible, "downloading the state from a node");
     let mut reasons = Vec::new();
@@ -78,8 +79,8 @@ pub(crate) async fn download_checked<T>(
                 let body = response.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
                 let reason = format!("{endpoint}: {}", ErrorBody::message_of(status, &body));
                 if status == StatusCode::UNPROCESSABLE_ENTITY {
-                    // No other node is asked: it might accept only because it does not know the reason for
-                    // the refusal.
+                    // Do not try another node: it might accept only because it does not know the reason
+                    // for the refusal.
                     return Err(Failure::error(reason));
                 }
                 reasons.push(reason);
@@ -90,8 +91,8 @@ pub(crate) async fn download_checked<T>(
     Err(Failure::error(format!("cannot download the state from any endpoint: {}", reasons.join("; "))))
 }
 
-/// The endpoints in their order, with those that do not answer soon moved to the end. A node that hangs would
-/// use up the timeout.
+/// Returns the endpoints in order, but with unresponsive ones last, because a hung node would use up the
+/// timeout.
 async fn silent_ones_last(client: &Client) -> Vec<&String> {
     let mut endpoints: Vec<_> = client.endpoints().iter().collect();
     if endpoints.len() > 1 {
@@ -103,8 +104,8 @@ async fn silent_ones_last(client: &Client) -> Vec<&String> {
     endpoints
 }
 
-/// Waits for the head of the answer, for as long as the node answers checks of its health: a large snapshot
-/// takes long to build.
+/// Waits for the response headers for as long as the node answers liveness probes, because a large snapshot
+/// takes a long time to build.
 async fn open(
     http: &Http,
     endpoint: &str,
@@ -124,7 +125,7 @@ async fn open(
     }
 }
 
-/// Writes `file` as a whole: what was there before stays until the new content is complete, durable, and has
+/// Writes `file` atomically: its old content stays until the new content is complete, is durable, and has
 /// passed `check`.
 async fn write_file<T>(
     body: Incoming,
@@ -134,7 +135,7 @@ async fn write_file<T>(
     check: FileCheck<T>,
 ) -> Result<Option<T>, Failure> {
     let failed = |e: io::Error| Failure::error(format!("cannot write {}: {e}", file.display()));
-    // Where a link leads is replaced, not the link.
+    // Replace a symbolic link's target, not the link itself.
     let file = &tokio::fs::canonicalize(file).await.unwrap_or_else(|_| file.to_owned());
     if tokio::fs::metadata(file).await.is_ok_and(|found| !found.is_file()) {
         // A pipe or a device holds nothing that could be lost, and cannot be replaced.
@@ -149,18 +150,19 @@ async fn write_file<T>(
     Ok(Some(checked))
 }
 
-/// Copies all that comes. A node from which nothing comes for `timeout` counts as gone.
+fn incomplete(reason: String) -> Failure {
+    Failure::error(format!(
+        "the download is incomplete because the node stopped sending: {reason}; rerun the command"
+    ))
+}
+
+/// Copies the whole body. Fails if the node sends nothing for `timeout`.
 async fn copy(
     mut body: Incoming,
     timeout: Duration,
     out: &mut (impl AsyncWrite + Unpin),
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let incomplete = |reason: String| {
-        Failure::error(format!(
-            "the download is incomplete because the node stopped sending: {reason}; rerun the command"
-        ))
-    };
     loop {
         let frame = match tokio::time::timeout(timeout, body.frame()).await {
             Ok(Some(frame)) => frame.map_err(|e| incomplete(e.to_string()))?,

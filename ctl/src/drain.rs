@@ -1,4 +1,4 @@
-//! `drain`: lets the plan move all replicas away from a node, and shows the progress until that is done.
+//! `drain`: has the plan move all replicas off a node, and shows the progress until it finishes.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::wire::MEMBERS_PATH;
 
-/// The pause before the cluster is asked again.
+/// The pause between two polls.
 const PAUSE: Duration = Duration::from_millis(500);
 /// After this time without progress, the command says which groups are left.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
@@ -55,11 +55,12 @@ pub(crate) async fn drain(DrainOptions { cluster, output, id, cancel }: DrainOpt
     output.show(&progress, format!("ok, node {id} {end}\n"))
 }
 
-/// Shows the progress on standard error until the drain has ended. Returns how it has.
+/// Shows the progress on standard error until the drain ends. Returns the final state and its description.
 async fn follow(client: &Client, mut progress: Drain) -> Result<(Drain, &'static str), Failure> {
-    // This only looks. Otherwise it would begin again what another operator has cancelled.
+    // Poll with GET. Repeating the POST would restart a drain that another operator has cancelled.
     let call = Call::new(Method::GET, format!("{MEMBERS_PATH}{}/drain", progress.node));
-    let (mut last_message, mut reported_at) = (String::new(), Instant::now());
+    let mut last_message = String::new();
+    let mut reported_at = Instant::now();
     loop {
         match progress {
             Drain { state: NodeState::Drained, .. } => {
@@ -76,7 +77,8 @@ async fn follow(client: &Client, mut progress: Drain) -> Result<(Drain, &'static
         let message = describe(&progress);
         if message != last_message {
             eprintln!("{message}");
-            (last_message, reported_at) = (message, Instant::now());
+            last_message = message;
+            reported_at = Instant::now();
         } else if reported_at.elapsed() >= STALLED_AFTER {
             let groups = &progress.groups[..progress.groups.len().min(MAX_GROUPS_NAMED)];
             let which = if groups.is_empty() { String::new() } else { format!(" in groups {groups:?}") };

@@ -1,4 +1,4 @@
-//! Asks the endpoints for their status, without waiting for nodes that do not answer. Most commands begin with this.
+//! Queries the endpoints' status without waiting for unresponsive nodes. Most commands start with this.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::client::Client;
 use crate::http::{Answer, Call};
 use crate::wire::{self, ErrorBody};
 
-/// Answers that come within this time are shown together, in the order of the endpoints.
+/// Responses that arrive within this time are shown together, in the order of the endpoints.
 pub(crate) const FIRST_BATCH_WINDOW: Duration = Duration::from_millis(300);
-/// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may
-/// hang. `status` waits at least as long for the other endpoints when one has answered.
+/// How long a command waits for an endpoint to identify itself. The node to be removed, for example, may be
+/// hung. Once one endpoint has responded, `status` waits at least this long for the others.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
 const REFUSED_WORDS: &str = "shows no status";
@@ -25,6 +25,11 @@ const NO_ANSWER_WORDS: &str = "gave no answer";
 
 /// An endpoint, and the status of the node there or why there is none.
 pub type Found = (String, Result<NodeStatus, String>);
+
+/// The endpoints that returned a status, each with that status.
+pub(crate) fn responses(found: &[Found]) -> impl Iterator<Item = (&String, &NodeStatus)> {
+    found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)))
+}
 
 /// The status of one endpoint, or why there is none.
 pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<NodeStatus, String>) {
@@ -40,7 +45,7 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
     (endpoint.to_owned(), status)
 }
 
-/// The status of the endpoints that answer soon.
+/// Returns the status of each endpoint, omitting those that take longer than [`RESPONSE_TIMEOUT`].
 pub(crate) async fn query_statuses(client: &Client) -> Vec<Found> {
     client.look_up_all().await;
     let asked =
@@ -48,13 +53,13 @@ pub(crate) async fn query_statuses(client: &Client) -> Vec<Found> {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Whether the node runs a release that knows nothing of the groups of other members.
+/// Whether the node runs release 0.1 or 0.2, which know nothing about other members' groups.
 pub(crate) fn predates_release_0_3(status: &NodeStatus) -> bool {
     ["0.1.", "0.2."].iter().any(|earlier| status.version.starts_with(earlier))
 }
 
-/// Returns the results of `asked`: first those that come within the time `batch_window`, in order, and then each
-/// as it comes.
+/// Yields the results of `asked` in batches: first, in their original order, all that are ready before
+/// `batch_window` completes, and then each one as it arrives.
 pub(crate) fn in_arrival_order<T>(
     asked: impl Iterator<Item = impl Future<Output = T>>,
     batch_window: impl Future,
@@ -74,7 +79,7 @@ pub(crate) fn in_arrival_order<T>(
     })
 }
 
-/// Awaits `asked`, but gives up `grace_period` after another endpoint has `answered`.
+/// Awaits `asked`, but gives up once `grace_period` has passed since another endpoint `answered`.
 pub(crate) async fn unless_silent(
     endpoint: &str,
     asked: impl Future<Output = Found>,
@@ -100,8 +105,8 @@ pub(crate) async fn unless_silent(
     found
 }
 
-/// Whether an endpoint that has no status for this reason has answered with an error. [`Found`] is a released type and
-/// carries only text, so this module recognizes the words that it has written there.
+/// Whether an endpoint that has no status for this reason has answered with an error. [`Found`] is a released
+/// type and carries only text, so this module recognizes the words that it has written there.
 pub(crate) fn is_refusal(reason: &str) -> bool {
     reason.contains(REFUSED_WORDS)
 }

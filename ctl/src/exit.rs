@@ -1,5 +1,5 @@
-//! Ends the program with one of five exit codes. After a failure, it prints one line on standard error,
-//! unless only the reader of its output has ended.
+//! Ends the program with one of five exit codes. A failure is printed as one line on standard error, unless
+//! it is only a broken pipe on standard output.
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
@@ -15,7 +15,7 @@ use crate::spoken;
 
 static LOGS_ARE_JSON: AtomicBool = AtomicBool::new(false);
 
-/// From now on, the reason of a failure is a line of a log in JSON.
+/// Makes [`Failure::end`] print its reason as a JSON log line.
 pub(crate) fn report_failures_as_json() {
     LOGS_ARE_JSON.store(true, Ordering::Relaxed);
 }
@@ -23,15 +23,15 @@ pub(crate) fn report_failures_as_json() {
 /// Why a command has failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// It failed, or there is no such thing: exit code 1.
+    /// The command failed, or what it looked for does not exist: exit code 1.
     Error(String),
-    /// The command line is wrong: exit code 2, as clap has it.
+    /// The command line is invalid: exit code 2, as in clap.
     Usage(String),
     /// The outcome of a write is unknown: exit code 3.
     OutcomeUnknown(String),
     /// A condition was not met, and nothing was changed: exit code 4.
     Refused(String),
-    /// Somebody pressed Ctrl-C: the process ends with this signal.
+    /// The user pressed Ctrl-C: the process is terminated by that signal.
     Interrupted(String),
 }
 
@@ -41,20 +41,21 @@ impl Failure {
         Self::Error(message.into())
     }
 
-    /// Prints the reason, and returns the exit code. `program` is the name of the program. With
-    /// [`--log-format json`](crate::serve::Service), the reason has the form of the other lines of the log.
+    /// Prints the reason after the name of the `program`, and returns the exit code. With
+    /// [`--log-format json`](crate::serve::Service), the reason is formatted like the other log lines.
     pub fn end(&self, program: &str) -> ExitCode {
-        if !self.is_unread_output() {
-            let text = match LOGS_ARE_JSON.load(Ordering::Relaxed) {
-                true => self.log_line(program, UNIX_EPOCH.elapsed().unwrap_or_default()),
-                false => self.text(program, io::stderr().is_terminal()),
+        if !self.is_broken_stdout_pipe() {
+            let text = if LOGS_ARE_JSON.load(Ordering::Relaxed) {
+                self.log_line(program, UNIX_EPOCH.elapsed().unwrap_or_default())
+            } else {
+                self.text(program, io::stderr().is_terminal())
             };
             // The terminal may be gone.
             let _ = io::stderr().write_all(text.as_bytes());
         }
         if matches!(self, Self::Interrupted(_)) {
-            // A shell that runs a script stops it only if the command was ended by the signal. If that fails,
-            // the exit code says the same.
+            // A shell only aborts a script if the command was terminated by the signal. If raising it fails,
+            // the exit code carries the same information.
             let _ = signal_hook::low_level::emulate_default_handler(SIGINT);
         }
         ExitCode::from(match self {
@@ -66,21 +67,25 @@ impl Failure {
         })
     }
 
-    /// The reason in one line. On a terminal it is broken between words.
+    /// Formats the reason as one line, which is wrapped between words on a terminal.
     fn text(&self, program: &str, on_terminal: bool) -> String {
         let line = format!("{program}: {self}\n");
         if on_terminal { spoken::wrapped(&line) } else { line }
     }
 
-    /// It does not go through the logger, whose level could hide it. `now` is the time since 1970.
+    /// Formats the reason as a JSON log line. This bypasses the logger, whose filter could hide it. `now` is
+    /// the time since the Unix epoch.
     fn log_line(&self, program: &str, now: Duration) -> String {
         let timestamp = spoken::utc(now.as_secs()).replace('Z', &format!(".{:06}Z", now.subsec_micros()));
         let line = serde_json::json!({ "timestamp": timestamp, "level": "ERROR", "target": program, "message": self.to_string() });
         format!("{line}\n")
     }
 
-    /// Whether the only failure is that the reader of standard output has ended, for example `head`.
-    fn is_unread_output(&self) -> bool {
+    /// Whether the only failure is that the reader of standard output, such as `head`, has exited.
+    ///
+    /// `Failure` is a released type that carries only text. So this recognizes the system's message for
+    /// `EPIPE`, and confirms it by polling the pipe.
+    fn is_broken_stdout_pipe(&self) -> bool {
         let Self::Error(message) = self else { return false };
         let stdout = io::stdout();
         let mut polled = [PollFd::new(&stdout, PollFlags::OUT)];

@@ -1,4 +1,4 @@
-//! `go-back`: makes a directory ready for an earlier release.
+//! `go-back`: prepares a directory for a downgrade to an earlier release.
 
 use openraft_node::storage_sled::Release;
 
@@ -7,7 +7,7 @@ use crate::options::GoBackOptions;
 use crate::output::say;
 use crate::progress::Progress;
 
-/// Makes the directory ready.
+/// Converts the directory, and says which releases can use it.
 pub async fn go_back(options: GoBackOptions) -> Result<(), Failure> {
     let dir = options.dir.display();
     let progress = Progress::begin(format_args!("converting {dir} to an earlier format"));

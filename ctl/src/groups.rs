@@ -1,4 +1,4 @@
-//! `groups`: the groups of all nodes, each on one line.
+//! `groups`: lists the groups on all nodes, one per line.
 
 use std::collections::BTreeMap;
 
@@ -12,25 +12,26 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::client::Client;
-use crate::endpoints::{RESPONSE_TIMEOUT, node_status, query_statuses};
+use crate::endpoints::{Found, RESPONSE_TIMEOUT, node_status, query_statuses, responses};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::{names_of, statuses};
 use crate::options::GroupsOptions;
 use crate::output::say;
+use crate::table::number_cell;
 use crate::wire::{ErrorBody, GROUPS_PATH, MAP_PATH};
 
-/// Scripts count the columns, so a new one goes to the end, and no cell has a space.
+/// Scripts select columns by position, so add new ones at the end, and keep spaces out of the cells.
 const HEADINGS: [&str; 8] = ["group", "leader", "voters", "learners", "size", "writes/s", "reads/s", "slots"];
 
-/// What the nodes say of a group, together.
+/// The merged reports of all nodes about one group.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct Group {
     group: u64,
     leader: Option<u64>,
     voters: Vec<u64>,
     learners: Vec<u64>,
-    /// What is wrong, by the nodes that say so.
+    /// The problems that individual nodes report.
     notes: Vec<String>,
     #[serde(flatten)]
     load: Load,
@@ -38,7 +39,7 @@ struct Group {
     slots: Option<u16>,
 }
 
-/// Release 0.3.0 tells none of this, and an application need not tell its size.
+/// A group's size and load. Release 0.3.0 reports neither, and an application need not report its size.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Load {
     bytes: Option<u64>,
@@ -46,7 +47,7 @@ struct Load {
     reads_per_s: Option<u64>,
 }
 
-/// What one node has gathered from all members. It has neither learners nor notes.
+/// The placement of all groups, which one node has gathered from all members. It omits learners and problems.
 #[derive(Deserialize)]
 struct ClusterMap {
     places: Vec<Place>,
@@ -62,7 +63,7 @@ struct Place {
     load: Load,
 }
 
-/// What is known of the members that are no endpoints.
+/// What is known about the members that are not among the endpoints.
 #[derive(Default)]
 struct Others {
     /// Their replicas, each with the address of its node.
@@ -72,15 +73,16 @@ struct Others {
     warnings: Vec<String>,
 }
 
-/// Asks every endpoint for its groups, and the other members too. It warns of members that do not answer.
+/// Asks every endpoint, and every other member, for its groups. Warns about members that do not respond.
 ///
 /// # Errors
-/// If an endpoint does not answer. The groups of the others are shown anyway.
+/// Fails if an endpoint does not respond, after showing the groups of the others.
 pub async fn groups(options: GroupsOptions) -> Result<(), Failure> {
     let client = options.cluster.client()?;
     let asked = client.endpoints().iter().map(|endpoint| groups_of(&client, endpoint));
     let (answers, others) = tokio::join!(join_all(asked), ask_others(&client));
-    let (mut found, mut silent) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut silent = Vec::new();
     for (endpoint, answer) in client.endpoints().iter().zip(answers) {
         match answer {
             Ok(groups) => found.extend(groups.into_iter().map(|group| (endpoint.as_str(), group))),
@@ -99,23 +101,23 @@ pub async fn groups(options: GroupsOptions) -> Result<(), Failure> {
         out.extend(options.output.form(&group, text)?);
     }
     say(out)?;
-    others.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    for warning in &others.warnings {
+        eprintln!("warning: {warning}");
+    }
     if silent.is_empty() { Ok(()) } else { Err(Failure::error(silent.join("; "))) }
 }
 
-/// Only a member itself tells of its learners and failed replicas. But its address may be out of the operator's reach, so an
-/// endpoint is asked for its map too.
+/// Asks the members that are not endpoints, because only a member itself reports its learners and failed
+/// replicas. The operator may be unable to reach their addresses, so this also gets an endpoint's cluster
+/// map.
 async fn ask_others(client: &Client) -> Others {
     let found = query_statuses(client).await;
-    let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
-    let best = answered
+    let best = responses(&found)
         .filter(|(_, status)| status.members.iter().any(|member| member.id == status.id))
         .max_by_key(|(_, status)| (status.term, status.applied_index));
     let Some((endpoint, status)) = best else { return Others::default() };
-    let is_endpoint = |member: &MemberStatus| {
-        client.endpoints().contains(&member.address) || statuses(&found).any(|status| status.id == member.id)
-    };
-    let members: Vec<_> = status.members.iter().filter(|member| !is_endpoint(member)).collect();
+    let members: Vec<_> =
+        status.members.iter().filter(|member| !is_endpoint(client, &found, member)).collect();
     let asked =
         members.iter().map(|member| timeout(RESPONSE_TIMEOUT, groups_of_member(client, member, status)));
     let (answers, map, plan) = tokio::join!(
@@ -123,7 +125,8 @@ async fn ask_others(client: &Client) -> Others {
         get::<ClusterMap>(client, endpoint, MAP_PATH),
         get::<PlanStatus>(client, endpoint, PLAN_PATH)
     );
-    let (mut others, names) = (Others::default(), names_of(&found));
+    let mut others = Others::default();
+    let names = names_of(&found);
     for (MemberStatus { id, address, .. }, answer) in members.into_iter().zip(answers) {
         let problem = match answer {
             Ok(Some(groups)) => {
@@ -141,25 +144,28 @@ async fn ask_others(client: &Client) -> Others {
     Others { places: map.map(|map| map.places).unwrap_or_default(), plan, ..others }
 }
 
-/// `None` unless this very member answers. `named_by` is the status of the endpoint that has named it.
+fn is_endpoint(client: &Client, found: &[Found], member: &MemberStatus) -> bool {
+    client.endpoints().contains(&member.address) || statuses(found).any(|status| status.id == member.id)
+}
+
+/// Returns `None` unless the node at the member's address responds, and really is that member. `named_by` is
+/// the status of the endpoint that listed it.
 async fn groups_of_member(
     client: &Client,
     member: &MemberStatus,
     named_by: &NodeStatus,
 ) -> Option<Vec<GroupInfo>> {
-    // A client of a node's further address is not sent to the addresses of the peers.
+    // A client that came through a node's client or metrics address must not be sent to the peer addresses.
     if named_by.details.contains_key(AT_OTHER_ADDRESS) {
         return None;
     }
     let ((_, status), groups) =
         tokio::join!(node_status(client, &member.address), groups_of(client, &member.address));
-    status
-        .ok()
-        .filter(|status| status.id == member.id && status.cluster_id == named_by.cluster_id)
-        .and(groups.ok())
+    let status = status.ok()?;
+    if status.id == member.id && status.cluster_id == named_by.cluster_id { groups.ok() } else { None }
 }
 
-/// `None` also if the endpoint has no such thing, as before release 0.3.0.
+/// Returns `None` on any failure, including a route that the endpoint lacks, as before release 0.3.0.
 async fn get<T: DeserializeOwned>(client: &Client, endpoint: &str, path: &'static str) -> Option<T> {
     let answer = client.ask(endpoint, &Call::new(Method::GET, path)).await.ok()?;
     serde_json::from_slice(&answer.body).ok()
@@ -175,16 +181,18 @@ pub(crate) async fn groups_of(client: &Client, endpoint: &str) -> Result<Vec<Gro
         .map_err(|error| format!("cannot parse the response from {endpoint}: {error}"))
 }
 
-/// One value for each group. Its leader and members are taken from the node with the highest term, or
-/// from `places` if no node names a leader.
+/// Merges the reports into one row per group. The leader and members come from the node with the highest
+/// term, or from `places` if no node reports a leader.
 fn merged(found: Vec<(&str, GroupInfo)>, places: Vec<Place>) -> Vec<Group> {
     let mut groups: BTreeMap<u64, (u64, Group)> = BTreeMap::new();
     for (endpoint, info) in found {
         let (term, group) = groups.entry(info.group).or_default();
         group.group = info.group;
         if info.leader.is_some() && (group.leader.is_none() || info.term >= *term) {
-            (*term, group.leader) = (info.term, info.leader);
-            (group.voters, group.learners) = (info.voters, info.learners);
+            *term = info.term;
+            group.leader = info.leader;
+            group.voters = info.voters;
+            group.learners = info.learners;
         }
         if !info.waiting_for.is_empty() {
             group.notes.push(format!("{endpoint} is {}: {}", info.role, info.waiting_for));
@@ -196,7 +204,9 @@ fn merged(found: Vec<(&str, GroupInfo)>, places: Vec<Place>) -> Vec<Group> {
         let (_, group) = groups.entry(place.group).or_default();
         group.load = place.load;
         if group.leader.is_none() {
-            (group.group, group.leader, group.voters) = (place.group, place.leader, place.voters);
+            group.group = place.group;
+            group.leader = place.leader;
+            group.voters = place.voters;
         }
     }
     groups.into_values().map(|(_, group)| group).collect()
@@ -208,7 +218,7 @@ fn line([group, leader, voters, learners, size, writes, reads, slots]: [String; 
     )
 }
 
-/// In the smallest unit that needs four digits at most.
+/// Formats a size in the smallest unit that needs at most four digits.
 fn size(bytes: u64) -> String {
     let units = [(0, "B"), (10, "KiB"), (20, "MiB"), (30, "GiB")];
     let (shift, unit) =
@@ -216,24 +226,28 @@ fn size(bytes: u64) -> String {
     format!("{}{unit}", bytes >> shift)
 }
 
-fn describe(group: &Group) -> String {
-    let list = |ids: &[u64]| match ids {
+fn id_list(ids: &[u64]) -> String {
+    match ids {
         [] => "-".to_owned(),
         ids => ids.iter().map(u64::to_string).collect::<Vec<_>>().join(","),
-    };
-    let leader = group.leader.map_or("none".to_owned(), |leader| leader.to_string());
-    let number = |value: Option<u64>| value.map_or("-".to_owned(), |value| value.to_string());
-    let first = line([
+    }
+}
+
+fn describe(group: &Group) -> String {
+    let mut text = line([
         group.group.to_string(),
-        leader,
-        list(&group.voters),
-        list(&group.learners),
+        group.leader.map_or("none".to_owned(), |leader| leader.to_string()),
+        id_list(&group.voters),
+        id_list(&group.learners),
         group.load.bytes.map_or("-".to_owned(), size),
-        number(group.load.writes_per_s),
-        number(group.load.reads_per_s),
-        number(group.slots.map(u64::from)),
+        number_cell(group.load.writes_per_s),
+        number_cell(group.load.reads_per_s),
+        number_cell(group.slots.map(u64::from)),
     ]);
-    group.notes.iter().fold(first, |text, note| format!("{text}  {note}\n"))
+    for note in &group.notes {
+        text += &format!("  {note}\n");
+    }
+    text
 }
 
 #[cfg(test)]

@@ -22,10 +22,10 @@ use crate::wire::{self, ErrorBody};
 
 /// How long a group may be without a leader. An election takes less.
 const MAX_LEADERLESS: Duration = Duration::from_secs(10);
-/// The pause before the groups are looked at again.
+/// The pause between two checks.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
-/// How long members may take to answer if their groups only cause warnings. The check of a container must not
-/// time out because another node hangs.
+/// How long members may take to respond when their groups can only cause warnings. A container's health check
+/// must not time out because another node is hung.
 const WARNING_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long they may take otherwise.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,11 +33,11 @@ pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// What must be healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// The endpoints. A fault of a group is a warning.
+    /// Only the endpoints. A problem with a group is a warning.
     Endpoints,
     /// The groups of all members too.
     Cluster,
-    /// They must also have all their replicas, and none may move.
+    /// Like `Cluster`, but every group must also have all its replicas, and none may be moving.
     StrictCluster,
 }
 
@@ -51,20 +51,21 @@ struct Health<'a> {
     reason: Option<String>,
 }
 
-/// Waits quietly until the check would pass, for `wait` at most. Then it checks.
+/// Waits silently for up to `wait` until the check would pass, and then runs it.
 pub(crate) async fn check_within(
     options: HealthOptions,
     scope: Scope,
     wait: Duration,
 ) -> Result<(), Failure> {
-    let (client, (call, _)) = (options.cluster.client()?, probe(&options));
+    let client = options.cluster.client()?;
+    let (call, _) = probe(&options);
     let waiting = async {
         while !would_pass(&client, &call, scope).await {
             sleep(PAUSE).await;
         }
     };
     if !wait.is_zero() {
-        // If the time is over, the check says what is wrong.
+        // After a timeout, the check below reports what is wrong.
         let _ = timeout(wait, waiting).await;
     }
     check(options, scope).await
@@ -75,14 +76,15 @@ async fn would_pass(client: &Client, call: &Call, scope: Scope) -> bool {
     if !answers.iter().all(|(health, _)| health.healthy) {
         return false;
     }
+    if scope == Scope::Endpoints {
+        return true;
+    }
     let found: Vec<_> = answers.into_iter().filter_map(|(_, status)| status).collect();
-    let is_enough = |health: GroupsHealth| {
-        health.faults().is_empty() && (scope != Scope::StrictCluster || is_fully_healthy(&health))
-    };
-    scope == Scope::Endpoints || groups_health(client, &found, CHECK_TIMEOUT).await.is_ok_and(is_enough)
+    let Ok(health) = groups_health(client, &found, CHECK_TIMEOUT).await else { return false };
+    health.faults().is_empty() && (scope != Scope::StrictCluster || is_fully_healthy(&health))
 }
 
-/// What each endpoint is asked, and the words for a yes.
+/// Returns the request for each endpoint, and the text to print if it succeeds.
 fn probe(options: &HealthOptions) -> (Call, &'static str) {
     match options.live {
         true => (Call::new(Method::GET, wire::HEALTH_PATH), "is running"),
@@ -102,14 +104,17 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
     let (call, success_text) = &probe(&options);
     let asked = client.endpoints().iter().map(|endpoint| health_of(&client, endpoint, call));
     let mut answers = std::pin::pin!(in_arrival_order(asked, sleep(FIRST_BATCH_WINDOW)));
-    let (mut unhealthy, mut found) = (0, Vec::new());
+    let mut unhealthy = 0;
+    let mut found = Vec::new();
     while let Some(batch) = answers.next().await {
         for (health, status) in batch {
             let text = match &health.reason {
                 None => format!("{} {success_text}\n", health.endpoint),
                 Some(reason) => format!("{reason}\n"),
             };
-            unhealthy += usize::from(!health.healthy);
+            if !health.healthy {
+                unhealthy += 1;
+            }
             found.extend(status);
             options.output.show(&health, fit_to_terminal(names_of(&found).annotate(&text)))?;
         }
@@ -143,8 +148,13 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
             Ok(())
         }
     };
-    let endpoints = (unhealthy > 0).then(|| format!("{unhealthy} of {} endpoints", client.endpoints().len()));
-    let faults: Vec<String> = endpoints.into_iter().chain(groups.err()).collect();
+    let mut faults = Vec::new();
+    if unhealthy > 0 {
+        faults.push(format!("{unhealthy} of {} endpoints", client.endpoints().len()));
+    }
+    if let Err(reason) = groups {
+        faults.push(reason);
+    }
     if faults.is_empty() {
         Ok(())
     } else {
@@ -152,7 +162,7 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
     }
 }
 
-/// Also returns the status of an endpoint that answers.
+/// Probes one endpoint. Also returns its status, if it reports one.
 async fn health_of<'a>(client: &Client, endpoint: &'a str, call: &Call) -> (Health<'a>, Option<Found>) {
     let (answer, status) = tokio::join!(client.ask(endpoint, call), node_status(client, endpoint));
     let reason = match answer {
@@ -165,7 +175,7 @@ async fn health_of<'a>(client: &Client, endpoint: &'a str, call: &Call) -> (Heal
     (Health { endpoint, healthy: reason.is_none(), reason }, status.1.is_ok().then_some(status))
 }
 
-/// The state of the groups, from the first of the `found` members that tells it.
+/// Returns the health of all groups, from the first member in `found` that reports it.
 pub(crate) async fn groups_health(
     client: &Client,
     found: &[Found],
@@ -173,10 +183,12 @@ pub(crate) async fn groups_health(
 ) -> Result<GroupsHealth, String> {
     let call =
         Call::new(Method::GET, format!("{}?within_ms={}", wire::GROUPS_HEALTH_PATH, within.as_millis()));
-    let is_member = |(_, status): &&Found| {
-        status.as_ref().is_ok_and(|status| status.last_log_index.is_some() && status.role != "removed")
-    };
-    for (endpoint, _) in found.iter().filter(is_member) {
+    for (endpoint, status) in found {
+        let is_member =
+            status.as_ref().is_ok_and(|status| status.last_log_index.is_some() && status.role != "removed");
+        if !is_member {
+            continue;
+        }
         if let Ok(answer) = client.http().call(endpoint, &call, 2 * within).await
             && answer.status.is_success()
             && let Ok(health) = serde_json::from_slice(&answer.body)
@@ -189,7 +201,7 @@ pub(crate) async fn groups_health(
 }
 
 fn summary_line(health: &GroupsHealth, names: &Names) -> String {
-    health.verdict.map(|_| format!("{}\n", names.annotate(&health.summary))).unwrap_or_default()
+    if health.verdict.is_some() { format!("{}\n", names.annotate(&health.summary)) } else { String::new() }
 }
 
 pub(crate) fn warn_about_groups(health: &GroupsHealth, names: &Names) {
@@ -203,22 +215,23 @@ fn warn(messages: &[String], names: &Names) {
     }
 }
 
-/// The line with the verdict on a cluster that has groups. Prints what is wrong with them on standard error.
+/// Returns the line with the cluster's health status, or nothing if it has no groups. Prints the groups'
+/// problems on standard error.
 pub(crate) async fn summary_with_warnings(client: &Client, found: &[Found]) -> String {
-    let (health, names) = (quick_health(client, found, None).await, names_of(found));
+    let health = quick_health(client, found, None).await;
+    let names = names_of(found);
     warn_about_groups(&health, &names);
     if health.groups > 0 { summary_line(&health, &names) } else { String::new() }
 }
 
-/// The same without the warnings.
+/// Like [`summary_with_warnings`], but prints nothing.
 pub(crate) async fn summary_without_warnings(client: &Client, found: &[Found]) -> String {
-    Some(quick_health(client, found, None).await)
-        .filter(|it| it.groups > 0)
-        .map(|health| summary_line(&health, &names_of(found)))
-        .unwrap_or_default()
+    let health = quick_health(client, found, None).await;
+    if health.groups > 0 { summary_line(&health, &names_of(found)) } else { String::new() }
 }
 
-/// Waits for slow members only if the verdict is shown: on a cluster with groups, or `deadline` until that moment.
+/// Gets the groups' health, and only waits for slow members if the health status will be shown. That is the
+/// case if the cluster has groups, or if the caller passes a `deadline`, which then limits the wait.
 pub(crate) async fn quick_health(
     client: &Client,
     found: &[Found],
@@ -228,7 +241,8 @@ pub(crate) async fn quick_health(
     retry_if_incomplete(async |within| groups_health(client, found, within).await, failed, deadline).await
 }
 
-/// A member may only be slow, unless it is one of the `failed` endpoints that have given no status.
+/// Queries with a short timeout, and again with a longer one if the result is incomplete. A silent member may
+/// just be slow, unless it is one of the `failed` endpoints, which returned no status.
 async fn retry_if_incomplete(
     query: impl AsyncFn(Duration) -> Result<GroupsHealth, String>,
     failed: usize,
@@ -237,20 +251,21 @@ async fn retry_if_incomplete(
     let health = query(WARNING_TIMEOUT).await.unwrap_or_default();
     let is_shown = deadline.is_some() || health.groups > 0;
     let within = deadline.map_or(CHECK_TIMEOUT, |end| CHECK_TIMEOUT.min(end - Instant::now()));
-    // A look with less time than the first would only take more members for silent.
+    // A second query with less time than the first would only report more members as silent.
     if within > WARNING_TIMEOUT && (health.verdict.is_none() || (is_shown && health.silent.len() > failed)) {
         return query(within).await.unwrap_or(health);
     }
     health
 }
 
-/// Looks at the groups until each has shown a leader, for [`MAX_LEADERLESS`] at most. Returns the last look, and the
-/// groups that have shown none.
+/// Polls for up to [`MAX_LEADERLESS`] until every group has been seen with a leader. Returns the last result,
+/// and the groups that never had one.
 async fn wait_for_leaders(
     query: impl AsyncFn() -> Result<GroupsHealth, String>,
 ) -> Result<(GroupsHealth, Vec<u64>), String> {
     let mut health = query().await?;
-    let (mut still_leaderless, end) = (health.leaderless.clone(), Instant::now() + MAX_LEADERLESS);
+    let mut still_leaderless = health.leaderless.clone();
+    let end = Instant::now() + MAX_LEADERLESS;
     while !still_leaderless.is_empty() && Instant::now() < end {
         sleep(PAUSE).await;
         health = query().await?;
@@ -259,7 +274,8 @@ async fn wait_for_leaders(
     Ok((health, still_leaderless))
 }
 
-/// An error names the groups that have had no leader for long, which are `still_leaderless`, and the nodes that take no part.
+/// Fails if the groups are not healthy enough for `scope`. The error names the groups that are
+/// `still_leaderless`, and the quarantined nodes.
 fn check_groups(
     health: &GroupsHealth,
     still_leaderless: Vec<u64>,
@@ -270,9 +286,10 @@ fn check_groups(
         let node = names.annotate(&format!("node {id}"));
         eprintln!("warning: {node} is unreachable, so unplanned groups that only it holds were not checked");
     }
-    let mut lasted = health.clone();
-    lasted.leaderless = still_leaderless;
-    match lasted.faults() {
+    // A group that was only briefly without a leader does not count.
+    let mut persistent = health.clone();
+    persistent.leaderless = still_leaderless;
+    match persistent.faults() {
         faults if !faults.is_empty() => Err(faults.join("; ")),
         _ if scope == Scope::StrictCluster && health.awaits_plan => {
             Err("the group plan has not started yet: see the leader's status for the reason".to_owned())

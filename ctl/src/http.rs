@@ -14,11 +14,11 @@ use openraft_node::network_http::Dialer;
 
 use crate::access::Access;
 
-/// How long it may take to open a connection. This is short, so that a node which is down does not delay the
-/// request.
+/// The timeout for opening a connection. It is short, so that a node that is down does not delay the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The largest answer that is read into memory: 1 MiB of data, of which JSON may write every byte in six.
+/// The largest response that is read into memory. It fits 1 MiB of data, even if JSON escapes every byte as
+/// six.
 const MAX_ANSWER_BYTES: usize = 7 << 20;
 
 /// Connections to nodes, kept open between requests. A clone shares them.
@@ -59,21 +59,21 @@ impl Call {
         self
     }
 
-    /// Whether it asks an admin route to change something.
+    /// Whether this is a request to an admin route that changes something.
     fn is_admin_request(&self) -> bool {
         !self.method.is_safe() && self.path.starts_with(PREFIX) && !self.path.starts_with(APP_PATH)
     }
 
     fn request(&self) -> Request {
-        let request = Request::new(self.method.clone(), &self.path).body(self.body.clone());
-        let with = |request: Request, &(name, value): &(&'static str, &'static str)| {
-            request.header(name, HeaderValue::from_static(value))
-        };
-        self.headers.iter().fold(request, with)
+        let mut request = Request::new(self.method.clone(), &self.path).body(self.body.clone());
+        for &(name, value) in &self.headers {
+            request = request.header(name, HeaderValue::from_static(value));
+        }
+        request
     }
 }
 
-/// A whole answer.
+/// A complete response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The status.
@@ -84,7 +84,7 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-/// There was no answer.
+/// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HttpError {
     /// No connection could be made: nothing was sent.
@@ -92,7 +92,7 @@ pub enum HttpError {
     NotSent {
         /// The node that was asked.
         target: String,
-        /// Why.
+        /// Why the connection failed.
         cause: String,
     },
     /// The request may have arrived.
@@ -100,7 +100,7 @@ pub enum HttpError {
     NoAnswer {
         /// The node that was asked.
         target: String,
-        /// Why.
+        /// Why no response arrived.
         cause: String,
     },
 }
@@ -127,10 +127,10 @@ impl Http {
         Self { exchange: exchange.with_token(token).with_max_answer_bytes(MAX_ANSWER_BYTES), dialer }
     }
 
-    /// Waits for the name in `target`, at most for `within`. A request that is sent only once needs this
-    /// first, because its connection does not wait for a slow name service.
+    /// Waits up to `within` for the name in `target` to resolve. Call this before a request that is not
+    /// retried, because opening a connection does not wait for slow DNS.
     pub(crate) async fn look_up(&self, target: &str, within: Duration) {
-        // If there is no answer, the request says so.
+        // If the lookup fails, the request itself reports that.
         let _ = self.env().timeout(within, self.dialer.look_up(target)).await;
     }
 
@@ -143,8 +143,8 @@ impl Http {
         self.ask(target, call, call.request(), within).await
     }
 
-    /// Like [`call`](Self::call), and tells the node the time, so that it says before the end what it waits
-    /// for.
+    /// Like [`call`](Self::call), but also sends the timeout, so that the node can report what it is waiting
+    /// for before the time is up.
     pub(crate) async fn call_with_deadline(
         &self,
         target: &str,
@@ -155,7 +155,7 @@ impl Http {
         self.ask(target, call, call.request().header(WITHIN_HEADER, milliseconds.into()), within).await
     }
 
-    /// The node does not begin an admin operation after `within`, however late it gets it.
+    /// Sends `request`. The node does not start an admin operation after `within`, however late it arrives.
     async fn ask(
         &self,
         target: &str,
@@ -163,9 +163,10 @@ impl Http {
         request: Request,
         within: Duration,
     ) -> Result<Answer, HttpError> {
-        let answer = match call.is_admin_request() {
-            true => self.exchange.order(target, request, within, Duration::ZERO).await,
-            false => self.exchange.ask(target, request, within).await,
+        let answer = if call.is_admin_request() {
+            self.exchange.order(target, request, within, Duration::ZERO).await
+        } else {
+            self.exchange.ask(target, request, within).await
         };
         match answer {
             Ok(exchange::Answer { status, headers, body, .. }) => Ok(Answer { status, headers, body }),
@@ -173,7 +174,7 @@ impl Http {
         }
     }
 
-    /// Sends `call` to `target`, and returns the answer before its body was read.
+    /// Sends `call` to `target`, and returns the response without reading its body.
     pub async fn open(&self, target: &str, call: &Call) -> Result<Response<Incoming>, HttpError> {
         self.exchange.open(target, call.request()).await.map_err(|error| HttpError::of(target, error))
     }

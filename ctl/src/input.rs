@@ -1,5 +1,5 @@
-//! The input of a command that reads all of it before it begins. `text` reads the encodings in which people save
-//! files, and `records` the fields of CSV.
+//! Input for commands that read all of it before they start. `text` handles the encodings that files are
+//! commonly saved in, and `records` parses CSV.
 
 pub mod records;
 pub mod text;
@@ -19,12 +19,12 @@ use crate::exit::Failure;
 pub struct LineError {
     /// Counted from 1.
     pub line: usize,
-    /// What is wrong, and what to do.
+    /// What is wrong, and how to fix it.
     pub reason: String,
 }
 
 impl LineError {
-    /// The error in this line.
+    /// Creates an error for this line.
     pub fn new(line: usize, reason: impl Into<String>) -> Self {
         Self { line, reason: reason.into() }
     }
@@ -42,14 +42,15 @@ impl InputLimit {
     /// Reads `file`, or standard input if that is `-`.
     ///
     /// # Errors
-    /// If it cannot be read, or is too large. A regular file is then refused before any of it is read.
+    /// Fails if the input cannot be read or is too large. An oversized regular file is refused without
+    /// reading it.
     pub fn read(self, file: &Path) -> Result<Vec<u8>, Failure> {
-        let (name, read) = match file.as_os_str() == "-" {
-            true => ("standard input".to_owned(), self.within(io::stdin(), 0)),
-            false => {
-                let read = File::open(file).and_then(|open| self.within(&open, open.metadata()?.len()));
-                (file.display().to_string(), read)
-            }
+        let (name, read) = if file.as_os_str() == "-" {
+            ("standard input".to_owned(), self.read_within_limit(io::stdin(), 0))
+        } else {
+            let read =
+                File::open(file).and_then(|open| self.read_within_limit(&open, open.metadata()?.len()));
+            (file.display().to_string(), read)
         };
         read.map_err(|error| Failure::error(format!("cannot read {name}: {error}")))?.ok_or_else(|| {
             let limit = self.max_input_mb;
@@ -59,12 +60,15 @@ impl InputLimit {
         })
     }
 
-    /// `None` if `input`, which has at least `known_bytes`, is too large.
-    fn within(self, input: impl Read, known_bytes: u64) -> io::Result<Option<Vec<u8>>> {
-        let (limit, mut bytes) = (self.max_input_mb.saturating_mul(1 << 20), Vec::new());
-        let fits = known_bytes <= limit
-            && input.take(limit.saturating_add(1)).read_to_end(&mut bytes)? as u64 <= limit;
-        Ok(fits.then_some(bytes))
+    /// Reads `input`, which is known to have at least `known_bytes`. Returns `None` if it is too large.
+    fn read_within_limit(self, input: impl Read, known_bytes: u64) -> io::Result<Option<Vec<u8>>> {
+        let limit = self.max_input_mb.saturating_mul(1 << 20);
+        if known_bytes > limit {
+            return Ok(None);
+        }
+        let mut bytes = Vec::new();
+        let length = input.take(limit.saturating_add(1)).read_to_end(&mut bytes)? as u64;
+        Ok((length <= limit).then_some(bytes))
     }
 }
 
@@ -80,6 +84,6 @@ mod tests {
         file.as_file().set_len((1 << 20) + 1).unwrap();
         let error = limit.read(file.path()).unwrap_err().to_string();
         assert!(error.contains("larger than the limit of 1 MiB"), "{error}");
-        assert_eq!(limit.within(io::repeat(0), 0).unwrap(), None);
+        assert_eq!(limit.read_within_limit(io::repeat(0), 0).unwrap(), None);
     }
 }

@@ -1,8 +1,7 @@
-//! An operator's commands for every cluster whose nodes run [`openraft_node`]: the program `raftctl`, and the
-//! same commands for the command lines of other programs.
+//! The admin commands for any cluster whose nodes run [`openraft_node`]. This crate provides the `raftctl`
+//! program, and lets other programs offer the same commands.
 //!
-//! To have them in a program of your own, add [`Commands`] to its commands, and describe the program in a
-//! [`Program`]:
+//! To offer them in your own program, add [`Commands`] to its subcommands, and describe it in a [`Program`]:
 //!
 //! ```
 //! use clap::{CommandFactory, FromArgMatches, Parser};
@@ -40,29 +39,30 @@
 //!
 //! # Layout
 //!
-//! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options.
-//!   [`Program`]: whose commands they are. [`with_ids`]: names of members in the place of their ids.
-//! - [`serve`]: what programs that run a node share: settings, logs, the list of nodes, the options for TLS and token, the
-//!   signals, and the loop from start to shutdown.
-//! - [`client`]: finds the leader, and repeats what may be repeated.
-//! - [`http`], [`wire`], [`access`], [`address`]: the connections to nodes, and what is said there.
-//! - [`input`]: the limit for a file that a command reads whole.
-//! - [`output`], [`exit`]: how results and errors are printed, and how the program ends.
+//! - [`Commands`] has all commands, [`Command`] those of release 0.2.0, and [`options`] their options.
+//!   [`Program`] describes the program that offers them. [`with_ids`] lets users give member names for ids.
+//! - [`serve`] has what programs that run a node share: settings, logs, the list of nodes, the TLS and token
+//!   options, signals, and the loop from start to shutdown.
+//! - [`client`] finds the leader, and retries requests when that is safe.
+//! - [`http`], [`wire`], [`access`] and [`address`] cover the connections to nodes and their protocol.
+//! - [`input`] limits and decodes a file that a command reads into memory.
+//! - [`output`] and [`exit`] print results and errors, and end the program.
 //!
-//! The other modules carry out the commands, and are not shown here. What release 0.2.0 had in them stays
-//! public.
+//! The other modules implement the commands, and are hidden from this documentation. Whatever they exported
+//! in release 0.2.0 stays public.
 //!
-//! - `endpoints` asks the nodes for their status, `names` reads the members' names from it, and `one_cluster` checks that
-//!   they belong together. `member_arguments` lets a command line use those names.
-//! - `status`, with the `table` of nodes, `health` and `resources`. `members`: who is in the cluster;
-//!   `replace` brings one back.
-//! - `groups`: the groups; `resize` changes their number, `move_group` places one, and `discard` drops a replica of one.
-//!   `orders`: transfer of leadership, snapshots, the version. `require_token`: the token between nodes.
-//! - `backup`: a backup and its restoring; `download` copies it. `report`: what a bug report needs.
-//! - `doctor`, `recover`, `go_back`: for directories of nodes that do not run: corruption, disaster
-//!   recovery, and downgrades.
-//! - `verdict`: whether the client retries after an answer. `progress`, `spoken`: a line of progress, and text that
-//!   fits a terminal.
+//! - `endpoints` queries the nodes' status, `names` extracts the members' names from it, and `one_cluster`
+//!   checks that the nodes belong together. `member_arguments` resolves those names on a command line.
+//! - `status` (with its `table`), `health` and `resources` inspect the nodes. `members` lists and changes the
+//!   membership, and `replace` lets a node rejoin.
+//! - `groups` lists the groups, `resize` changes their number, `move_group` places one, and `discard` drops a
+//!   replica. `orders` transfers leadership, takes snapshots and raises the version. `require_token` makes
+//!   nodes require the token from each other.
+//! - `backup` takes and restores backups, which `download` fetches. `report` gathers details for a bug report.
+//! - `doctor`, `recover` and `go_back` work on the directories of stopped nodes: corruption checks, disaster
+//!   recovery and downgrades.
+//! - `verdict` decides whether the client retries. `progress` shows a progress line, and `spoken` formats text
+//!   for a terminal.
 
 // The program uses real clocks, threads and sockets. These lints are for code that runs in simulations.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -25,19 +25,20 @@ const TAKE_AN_ID: [(&[&str], &str); 9] = [
     (&["groups", "move"], "to"),
     (&["groups", "move"], "leader"),
 ];
-/// Those of them for which a name may mean a node that is no member any more.
+/// The commands among those for which a name may refer to a node that has been removed.
 const TAKE_A_REMOVED_NODE: [&[&str]; 2] = [&["member", "replace"], &["discard"]];
 
-/// Lets the operator's commands take a member's [name](openraft_node::NodeBuilder::member_names), or its id in hexadecimal with
-/// or without `0x`, where they take an id. Returns `arguments` with the decimal id in its place, for `command` to parse.
-/// `command` must be [prepared](crate::Program::prepare).
+/// Lets the admin commands accept a member's [name](openraft_node::NodeBuilder::member_names), or its
+/// hexadecimal id with or without `0x`, wherever they take an id. Returns `arguments` with the decimal id
+/// substituted, for `command` to parse. `command` must be [prepared](crate::Program::prepare).
 ///
-/// Digits alone are always a decimal id. Only for another word, this asks the endpoints. If a value cannot be parsed, and the
-/// line is wrong besides or asks for help, it ends the process as clap does.
+/// A word with only digits is always a decimal id, and the endpoints are only queried for other words. If a
+/// value cannot be parsed and the command line also has another error or asks for help, this exits the
+/// process as clap does.
 ///
 /// # Errors
-/// [`Failure::Usage`] if the word means no member, or several. Another failure if no endpoint answers, or if they belong to
-/// different clusters.
+/// Returns [`Failure::Usage`] if a word matches no member, or several. Returns another failure if no endpoint
+/// responds, or if the endpoints belong to different clusters.
 pub async fn with_ids(command: &Command, arguments: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     let parsed = command.clone().try_get_matches_from(&arguments);
     if !parsed.is_err_and(|error| error.kind() == ErrorKind::ValueValidation) {
@@ -53,10 +54,12 @@ pub async fn with_ids(command: &Command, arguments: Vec<OsString>) -> Result<Vec
         ClusterOptions::from_arg_matches(matches).map_err(|error| Failure::Usage(error.to_string()))?;
     let found = query_statuses(&cluster.client()?).await;
     check_one_cluster(&found)?;
-    named.into_iter().try_fold(arguments, |arguments, (word, _)| {
+    let mut arguments = arguments;
+    for (word, _) in named {
         let id = id_of(word, &found, may_be_removed)?;
-        Ok(replace_with_id(&lenient, &arguments, word, id).unwrap_or(arguments))
-    })
+        arguments = replace_with_id(&lenient, &arguments, word, id).unwrap_or(arguments);
+    }
+    Ok(arguments)
 }
 
 /// The arguments of the subcommand at `path`, if that one was chosen.
@@ -70,43 +73,52 @@ fn is_decimal(word: &str) -> bool {
     word.strip_prefix('+').unwrap_or(word).bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// `command`, with any word allowed for a member.
+/// Returns a copy of `command` that accepts any word as a member id.
 fn lenient(command: &Command) -> Command {
     TAKE_AN_ID.into_iter().fold(command.clone(), |command, (path, id)| with_any_word(command, path, id))
 }
 
 fn with_any_word(command: Command, path: &[&str], id: &str) -> Command {
     match path {
-        [first, rest @ ..] => command
-            .mut_subcommands(|it| if it.get_name() == *first { with_any_word(it, rest, id) } else { it }),
-        [] => command
-            .mut_args(|it| if it.get_id() == id { it.value_parser(clap::value_parser!(String)) } else { it }),
+        [first, rest @ ..] => command.mut_subcommands(|subcommand| {
+            if subcommand.get_name() == *first { with_any_word(subcommand, rest, id) } else { subcommand }
+        }),
+        [] => command.mut_args(|argument| {
+            if argument.get_id() == id {
+                argument.value_parser(clap::value_parser!(String))
+            } else {
+                argument
+            }
+        }),
     }
 }
 
-/// Each word for a member, with the arguments of its command.
+/// Returns each word that refers to a member, with the arguments of its command.
 fn members_in(matches: &ArgMatches) -> impl Iterator<Item = (&str, &ArgMatches)> {
     TAKE_AN_ID.into_iter().filter_map(move |(path, id)| {
         let matches = matches_of(matches, path)?;
-        // A program may have a command of its own with such a name.
+        // Skip a program's own command of the same name. Only the admin commands have this option.
         matches.try_get_raw("timeout_ms").ok()??;
         Some((matches.try_get_one::<String>(id).ok()??.as_str(), matches))
     })
 }
 
-/// The word may also be a command or the value of another option. So the parser says which place is the right one.
+/// Parses `arguments`, and returns the words that refer to members.
+fn member_words(lenient: &Command, arguments: &[OsString]) -> Option<Vec<String>> {
+    let matches = lenient.clone().try_get_matches_from(arguments).ok()?;
+    Some(members_in(&matches).map(|(word, _)| word.to_owned()).collect())
+}
+
+/// Replaces `word` with `id` where it refers to a member. The same word may also be a command or another
+/// option's value, so this tries each occurrence, and lets the parser confirm the right one.
 fn replace_with_id(lenient: &Command, arguments: &[OsString], word: &str, id: u64) -> Option<Vec<OsString>> {
-    let members = |arguments: &[OsString]| -> Option<Vec<String>> {
-        let matches = lenient.clone().try_get_matches_from(arguments).ok()?;
-        Some(members_in(&matches).map(|(word, _)| word.to_owned()).collect())
-    };
-    let mut expected = members(arguments)?;
+    let mut expected = member_words(lenient, arguments)?;
     *expected.iter_mut().find(|member| member.as_str() == word)? = id.to_string();
     (0..arguments.len()).find_map(|position| {
         let flag = arguments[position].to_str()?.strip_suffix(word)?;
         let mut changed = arguments.to_vec();
         changed[position] = format!("{flag}{id}").into();
-        (members(&changed)? == expected).then_some(changed)
+        (member_words(lenient, &changed)? == expected).then_some(changed)
     })
 }
 
@@ -116,8 +128,9 @@ fn id_of(word: &str, found: &[Found], may_be_removed: bool) -> Result<u64, Failu
         let reason = reason.map_or("no endpoint responded in time", String::as_str);
         return Err(Failure::error(format!("cannot look up member {word:?}: {reason}")));
     }
-    // A node that was removed, or lags, may still have the name for an earlier id.
-    let leader = statuses(found).filter(|it| it.leader == Some(it.id)).max_by_key(|it| it.term);
+    // Prefer the leader's view: a removed or lagging node may still map the name to an earlier id.
+    let leader =
+        statuses(found).filter(|status| status.leader == Some(status.id)).max_by_key(|status| status.term);
     let mut ids = leader.map(|leader| matching_ids(word, leader, may_be_removed)).unwrap_or_default();
     if ids.is_empty() {
         ids = statuses(found).flat_map(|status| matching_ids(word, status, may_be_removed)).collect();
@@ -132,10 +145,12 @@ fn id_of(word: &str, found: &[Found], may_be_removed: bool) -> Result<u64, Failu
     Err(Failure::Usage(format!("{word:?} {problem}: {known}")))
 }
 
-/// The ids that `word` may mean for this node. It may know names of nodes that are no members, and a member may have the same.
+/// Returns the ids that `word` matches according to this node. The node may also know the names of former
+/// members, so a current member with the same name takes precedence.
 fn matching_ids(word: &str, status: &NodeStatus, may_be_removed: bool) -> BTreeSet<u64> {
     let digits = word.strip_prefix("0x").unwrap_or(word);
-    let hex = u64::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'));
+    // `from_str_radix` would accept a leading plus sign.
+    let hex = if digits.starts_with('+') { None } else { u64::from_str_radix(digits, 16).ok() };
     let names = names_in([status]);
     let members = status.members.iter().map(|member| member.id);
     let members: BTreeSet<_> =

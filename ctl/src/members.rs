@@ -10,11 +10,11 @@ use crate::commands::MemberTree;
 use crate::endpoints::{node_status, predates_release_0_3, query_statuses};
 use crate::exit::Failure;
 use crate::http::Call;
-use crate::names::{self, names_in};
+use crate::names::{self, names_in, statuses};
 use crate::options::{ForceOption, MemberCommand};
 use crate::output::{OutputOptions, say};
 use crate::replace::replace;
-use crate::table::{aligned, joined, widths_of};
+use crate::table::{aligned, joined, number_cell, widths_of};
 use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
 
 /// Between the columns of the list. A role may have single spaces in it.
@@ -22,7 +22,7 @@ const COLUMN_GAP: &str = "  ";
 /// How much of a store id the list shows, as logs do. JSON has all of it.
 const STORE_DIGITS: usize = 8;
 
-/// Carries out one of the commands.
+/// Runs a `member` subcommand.
 pub async fn member(command: MemberCommand) -> Result<(), Failure> {
     run(command.into()).await
 }
@@ -74,13 +74,14 @@ async fn remove(
     if groups == Groups::Ignore {
         let path = format!("{MEMBERS_PATH}{id}?despite_groups=true&force={}", force.force);
         match client.call(&Call::new(Method::DELETE, path), Repeat::Freely).await {
-            // A leader of an earlier release does not know the parameter, and does not look at groups.
+            // A leader on an earlier release does not know the parameter, but does not check the groups
+            // either.
             Err(CallError::Refused(ErrorBody { code: ErrorCode::BadQuery, .. })) => {}
             result => return parse_change(result),
         }
     }
     let call = Call::new(Method::DELETE, format!("{MEMBERS_PATH}{id}{}", query(force)));
-    // Only a node of this release looks at the groups, and the leader may be of an earlier one.
+    // Nodes before release 0.3.0 do not check the groups, and the leader may be one of them.
     let checking = match groups {
         Groups::Protect => client_of_newer_nodes(client).await,
         Groups::Ignore => None,
@@ -91,11 +92,11 @@ async fn remove(
     })
 }
 
-/// Unless the leader is seen to run this release: a client of the endpoints that do, if there are any.
+/// Returns a client for the endpoints that run release 0.3.0 or later. Returns `None` if there are none, or
+/// if the leader is one of them.
 async fn client_of_newer_nodes(client: &Client) -> Option<Client> {
     let found = query_statuses(client).await;
-    let statuses = || found.iter().filter_map(|(_, status)| status.as_ref().ok());
-    if statuses().any(|status| status.leader == Some(status.id) && !predates_release_0_3(status)) {
+    if statuses(&found).any(|status| status.leader == Some(status.id) && !predates_release_0_3(status)) {
         return None;
     }
     let newer = found
@@ -118,7 +119,7 @@ fn parse_change(result: Result<Answered, CallError>) -> Result<MembersAnswer, Fa
     answered.json("the change was applied")
 }
 
-/// The status of the node that leads.
+/// Returns the leader's status.
 async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     let answered = client.call(&Call::new(Method::GET, STATUS_PATH), Repeat::Freely).await?;
     let status: NodeStatus = answered.json("a node responded")?;
@@ -133,8 +134,8 @@ async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     Err(Failure::error(names_in([&status]).annotate(&reason)))
 }
 
-/// Gets the leader's status through another node, if `status` names a leader without its address. Nodes do
-/// that at their address for clients.
+/// Gets the leader's status through another node, if `status` names a leader but omits its address. Nodes do
+/// that at their client address.
 pub(crate) async fn leader_status_via_follower(client: &Client, status: &NodeStatus) -> Option<NodeStatus> {
     let leader = status.leader.filter(|leader| *leader != status.id && status.leader_address.is_none())?;
     let answered = client.call(&Call::new(Method::GET, CLUSTER_PATH), Repeat::Freely).await.ok()?;
@@ -160,14 +161,15 @@ async fn add(client: &Client, address: &str, learner: bool) -> Result<(u64, Memb
             new.id, new.cluster, leader.address
         )));
     }
-    let (id, store_id) = (new.id, &new.store_id);
-    // Other nodes are not served at its address for clients.
+    let id = new.id;
+    let store_id = &new.store_id;
+    // A node does not serve its peers at its client address, so use the address that it reports.
     let address = if new.details.contains_key(AT_OTHER_ADDRESS) { new.address.as_str() } else { address };
     let path = format!("{MEMBERS_PATH}{id}?address={address}&store_id={store_id}&learner={learner}");
     Ok((id, change(client, Method::PUT, path).await?))
 }
 
-/// A member, and what it is.
+/// A member and its role, for the JSON output.
 #[derive(Serialize)]
 struct MemberRow<'a> {
     role: &'static str,
@@ -175,40 +177,48 @@ struct MemberRow<'a> {
     member: &'a MemberStatus,
 }
 
-/// Who is in the cluster, as the leader sees it.
+fn role_of(member: &MemberStatus, leader_id: u64) -> &'static str {
+    if member.id == leader_id {
+        "leader"
+    } else if member.voter {
+        "voter"
+    } else if member.promote {
+        "learner, to be a voter"
+    } else {
+        "learner"
+    }
+}
+
+/// Lists the members, as seen by the leader.
 async fn list(client: &Client, output: OutputOptions) -> Result<(), Failure> {
     let mut status = leader_status(client).await?;
     if let Some(leader) = status.members.iter_mut().find(|member| member.id == status.id) {
         // A leader's status has these values only for the other members.
-        (leader.matched_index, leader.reachable) = (status.flushed_index, Some(true));
+        leader.matched_index = status.flushed_index;
+        leader.reachable = Some(true);
     }
-    let role = |member: &MemberStatus| match (member.id == status.id, member.voter, member.promote) {
-        (true, ..) => "leader",
-        (_, true, _) => "voter",
-        (_, _, true) => "learner, to be a voter",
-        _ => "learner",
-    };
-    let (names, headings) = (names_in([&status]), ["id", "role", "address", "matched", "reachable", "store"]);
+    let names = names_in([&status]);
+    let headings = ["id", "role", "address", "matched", "reachable", "store"];
     let mut rows: Vec<[String; 8]> = vec![joined(headings.map(str::to_owned), names::headings(&names))];
     rows.extend(status.members.iter().map(|member| {
         let cells = [
             member.id.to_string(),
-            role(member).to_owned(),
+            role_of(member, status.id).to_owned(),
             member.address.clone(),
-            member.matched_index.map_or("-".to_owned(), |index| index.to_string()),
+            number_cell(member.matched_index),
             if member.reachable.unwrap_or(true) { "yes" } else { "no" }.to_owned(),
             member.store_id.as_deref().unwrap_or("-").chars().take(STORE_DIGITS).collect(),
         ];
         joined(cells, names::cells(&names, Some(member.id)))
     }));
-    let (widths, mut out) = (widths_of(&rows), Vec::new());
+    let widths = widths_of(&rows);
+    let mut out = Vec::new();
     if !output.json {
         out.extend(aligned(&rows[0], &widths, COLUMN_GAP).into_bytes());
     }
     for (member, row) in status.members.iter().zip(&rows[1..]) {
-        out.extend(
-            output.form(&MemberRow { role: role(member), member }, aligned(row, &widths, COLUMN_GAP))?,
-        );
+        let json = MemberRow { role: role_of(member, status.id), member };
+        out.extend(output.form(&json, aligned(row, &widths, COLUMN_GAP))?);
     }
     say(out)
 }

@@ -1,4 +1,4 @@
-//! `groups move`: puts a replica or the leader of one planned group on a node that the operator has chosen.
+//! `groups move`: moves a planned group's replica or leadership to a node that the operator chooses.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::wire::GROUPS_PATH;
 
-/// The pause before the cluster is asked again.
+/// The pause between two polls.
 const PAUSE: Duration = Duration::from_millis(500);
-/// For so long, a plan without the move is taken for that of a node which lags.
+/// If the plan does not show the move, assume for this long that it came from a lagging node.
 const MAX_PLAN_LAG: Duration = Duration::from_secs(5);
-/// How often the command says that it still waits.
+/// How often the command reports that it is still waiting.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Move one group's replica or leadership to another node.
@@ -53,7 +53,8 @@ pub(crate) struct MoveOptions {
 
 pub(crate) async fn move_group(options: MoveOptions) -> Result<(), Failure> {
     let MoveOptions { cluster, output, group, from, to, leader, release } = options;
-    let (client, replica) = (cluster.client()?, from.zip(to));
+    let client = cluster.client()?;
+    let replica = from.zip(to);
     let (query, done) = match (replica, leader) {
         (Some((from, to)), _) => (
             format!("from={from}&to={to}"),
@@ -77,8 +78,9 @@ pub(crate) async fn move_group(options: MoveOptions) -> Result<(), Failure> {
 
 /// Waits until the group is settled on its new nodes.
 async fn follow(client: &Client, group: u64, from: u64, to: u64) -> Result<PlannedGroup, Failure> {
-    let (get_plan, mut wanted_at, mut reported_at) =
-        (Call::new(Method::GET, PLAN_PATH), Instant::now(), Instant::now());
+    let get_plan = Call::new(Method::GET, PLAN_PATH);
+    let mut wanted_at = Instant::now();
+    let mut reported_at = Instant::now();
     loop {
         let answered = client.call_anyone(&get_plan).await.map_err(|error| {
             Failure::OutcomeUnknown(format!(
@@ -86,8 +88,8 @@ async fn follow(client: &Client, group: u64, from: u64, to: u64) -> Result<Plann
             ))
         })?;
         let plan: Option<PlanStatus> = answered.json("the move has started")?;
-        let planned = plan.and_then(|plan| plan.groups.into_iter().find(|it| it.group == group));
-        match planned.filter(|it| it.wanted.contains(&to) && !it.wanted.contains(&from)) {
+        let planned = plan.and_then(|plan| plan.groups.into_iter().find(|planned| planned.group == group));
+        match planned.filter(|planned| planned.wanted.contains(&to) && !planned.wanted.contains(&from)) {
             Some(planned) if planned.is_settled => return Ok(planned),
             Some(_) => wanted_at = Instant::now(),
             None if wanted_at.elapsed() >= MAX_PLAN_LAG => {

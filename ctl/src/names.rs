@@ -10,7 +10,8 @@ pub(crate) fn statuses(found: &[Found]) -> impl Iterator<Item = &NodeStatus> {
     found.iter().filter_map(|(_, status)| status.as_ref().ok())
 }
 
-/// The names that these nodes know. An application may use the field for something else, which is passed over.
+/// Collects the names that these nodes know. An application may use the same status field for something else,
+/// so values that do not parse are ignored.
 pub(crate) fn names_in<'a>(statuses: impl IntoIterator<Item = &'a NodeStatus>) -> Names {
     let names = statuses.into_iter().filter_map(|status| status.details.get(MEMBER_NAMES)?.as_object());
     Names::new(names.flatten().filter_map(|(id, name)| Some((id.parse().ok()?, name.as_str()?.to_owned()))))
@@ -20,12 +21,12 @@ pub(crate) fn names_of(found: &[Found]) -> Names {
     names_in(statuses(found))
 }
 
-/// The last two cells of a table's headings. Without names, they are empty.
+/// The headings of a table's last two columns. They are empty if the members have no names.
 pub(crate) fn headings(names: &Names) -> [String; 2] {
     if names.is_empty() { Default::default() } else { ["name", "hex"].map(str::to_owned) }
 }
 
-/// The cells below these.
+/// The cells for those two columns.
 pub(crate) fn cells(names: &Names, id: Option<u64>) -> [String; 2] {
     match id {
         _ if names.is_empty() => Default::default(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use openraft_node::NodeStatus;
 
-use crate::endpoints::Found;
+use crate::endpoints::{Found, responses};
 use crate::exit::Failure;
 use crate::names::names_of;
 use crate::program::join_advice;
@@ -31,22 +31,13 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
     )))
 }
 
-/// Fails if an endpoint is in another cluster than a node that has it as a member, under another store.
+/// Fails if one node lists another as a member, but that one has a different store and cluster id.
 fn check_no_second_bootstrap(found: &[Found]) -> Result<(), Failure> {
-    let answered = || found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
-    for ((first, one), (second, duplicate)) in
-        answered().flat_map(|one| answered().map(move |other| (one, other)))
-    {
-        let is_named = one.members.iter().any(|member| {
-            (member.id, &member.address) == (duplicate.id, &duplicate.address)
-                && member.store_id.as_ref().is_some_and(|store| *store != duplicate.store_id)
-        });
-        let is_apart = one.cluster_id.is_some()
-            && duplicate.cluster_id.is_some()
-            && one.cluster_id != duplicate.cluster_id;
-        // A cluster that was restored or recovered is meant to have new stores.
-        let is_new = [one, duplicate].iter().all(|status| !status.details.contains_key("replaces"));
-        if is_named && is_apart && is_new && one.cluster == duplicate.cluster {
+    for (first, original) in responses(found) {
+        for (second, duplicate) in responses(found) {
+            if !is_second_bootstrap(original, duplicate) {
+                continue;
+            }
             return Err(Failure::error(names_of(found).annotate(&format!(
                 "the endpoints belong to 2 different clusters, each with its own data: {first} knows node \
                  {0} by a different store id than the one it has at {second}. If node {0} lost its \
@@ -61,18 +52,37 @@ fn check_no_second_bootstrap(found: &[Found]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails on a split brain: two leaders do not have each other's stores as members. Up to release 0.3.0, a list of one node formed
-/// a cluster with the same id each time.
+/// Whether `duplicate` looks like a member of `original`'s cluster that lost its directory and then
+/// bootstrapped a new cluster with the same name.
+fn is_second_bootstrap(original: &NodeStatus, duplicate: &NodeStatus) -> bool {
+    let is_listed_with_other_store = original.members.iter().any(|member| {
+        member.id == duplicate.id
+            && member.address == duplicate.address
+            && member.store_id.as_ref().is_some_and(|store| *store != duplicate.store_id)
+    });
+    let cluster_ids_differ = original.cluster_id.is_some()
+        && duplicate.cluster_id.is_some()
+        && original.cluster_id != duplicate.cluster_id;
+    // A restored or recovered cluster is expected to have new stores.
+    let is_restored = [original, duplicate].iter().any(|status| status.details.contains_key("replaces"));
+    is_listed_with_other_store && cluster_ids_differ && !is_restored && original.cluster == duplicate.cluster
+}
+
+/// Whether `node` has the same store as `other`, or lists that store as a member.
+fn knows_store_of(node: &NodeStatus, other: &NodeStatus) -> bool {
+    node.store_id == other.store_id
+        || node.members.iter().any(|member| member.store_id.as_ref() == Some(&other.store_id))
+}
+
+/// Fails on a split brain: two leaders, neither of which has the other's store as a member. Up to release
+/// 0.3.0, a node list with a single node bootstrapped a cluster with the same id every time.
 fn check_no_split_brain(found: &[Found]) -> Result<(), Failure> {
-    let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
-    let leaders: Vec<_> = answered.filter(|(_, status)| status.role == "leader").collect();
-    let knows = |one: &NodeStatus, other: &NodeStatus| {
-        one.store_id == other.store_id
-            || one.members.iter().any(|member| member.store_id.as_ref() == Some(&other.store_id))
-    };
-    for (first, one) in &leaders {
-        if let Some((second, _)) = leaders.iter().find(|(_, other)| !knows(one, other) && !knows(other, one))
-        {
+    let leaders: Vec<_> = responses(found).filter(|(_, status)| status.role == "leader").collect();
+    for (first, leader) in &leaders {
+        let rival = leaders
+            .iter()
+            .find(|(_, other)| !knows_store_of(leader, other) && !knows_store_of(other, leader));
+        if let Some((second, _)) = rival {
             return Err(Failure::error(format!(
                 "{first} and {second} lead 2 different clusters with the same id: one was bootstrapped again \
                  on a new directory. Stop that node, keep its directory for the writes that it accepted, and \

@@ -1,4 +1,4 @@
-//! The options of the commands. The comment on each type of options is the help of its command.
+//! The commands' options. The doc comment on each options type is the help text of its command.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -34,16 +34,16 @@ pub struct ClusterOptions {
 }
 
 impl ClusterOptions {
-    /// A client of these endpoints.
+    /// Creates a client for these endpoints.
     ///
     /// # Errors
-    /// If the files for TLS or the token cannot be used, or an endpoint asks for TLS and there are none.
+    /// Fails if the TLS or token files cannot be used, or if an endpoint requires TLS and there are none.
     pub fn client(&self) -> Result<Client, Failure> {
         Ok(Client::new(self.access.addresses(&self.endpoints)?, self.timeout())
             .with_access(self.access.open()?))
     }
 
-    /// The time for one request.
+    /// The timeout of one request, including its retries.
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
     }
@@ -134,7 +134,7 @@ pub struct RecoverOptions {
 }
 
 impl RecoverOptions {
-    /// The same, for this `program`.
+    /// Adds `program`'s instructions for starting the node.
     pub(crate) fn for_program(self, program: &Program) -> Self {
         Self { start: Some(program.start), ..self }
     }
@@ -263,8 +263,11 @@ impl RestoreOptions {
 
     /// The restore that the flags describe. `None` if the file is only checked.
     pub fn restore(&self) -> Option<openraft_node::Restore> {
-        let restore = openraft_node::Restore::new(self.data.as_ref()?, self.id?, self.address.as_ref()?);
-        Some(self.name.iter().fold(restore, openraft_node::Restore::name).replacing(&self.replaces))
+        let mut restore = openraft_node::Restore::new(self.data.as_ref()?, self.id?, self.address.as_ref()?);
+        if let Some(name) = &self.name {
+            restore = restore.name(name);
+        }
+        Some(restore.replacing(&self.replaces))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::options::{RaiseOptions, SnapshotOptions, TransferOptions};
 use crate::output::say;
 use crate::wire::{self, ErrorBody};
 
-/// Hands leadership over.
+/// Transfers leadership to another node.
 pub async fn transfer_leader(options: TransferOptions) -> Result<(), Failure> {
     let path = path_to(wire::TRANSFER_PATH, options.to);
     let call = Call::new(Method::POST, path);
@@ -23,7 +23,7 @@ pub async fn transfer_leader(options: TransferOptions) -> Result<(), Failure> {
     options.output.show(&answer, format!("ok, node {} {what}\n", answer.from))
 }
 
-/// `path`, with the target in its query if there is one.
+/// Appends the query parameter `to`, if there is one.
 fn path_to(path: &str, to: Option<impl Display>) -> String {
     to.map_or_else(|| path.to_owned(), |to| format!("{path}?to={to}"))
 }
@@ -46,12 +46,13 @@ pub(crate) async fn raise_app_version(options: RaiseOptions) -> Result<(), Failu
     options.output.show(&answer, format!("ok, the application version is {}\n", answer["app_version"]))
 }
 
-/// Tells every endpoint to take a snapshot.
+/// Asks every endpoint to take a snapshot.
 pub async fn snapshot(options: SnapshotOptions) -> Result<(), Failure> {
     let client = options.cluster.client()?;
     let call = Call::new(Method::POST, wire::SNAPSHOT_PATH);
     let calls = client.endpoints().iter().map(|endpoint| request_snapshot(&client, endpoint, &call));
-    let (mut out, mut failed) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut failed = Vec::new();
     for answer in futures::future::join_all(calls).await {
         match answer {
             Ok(answer) => {
@@ -65,7 +66,7 @@ pub async fn snapshot(options: SnapshotOptions) -> Result<(), Failure> {
     if failed.is_empty() { Ok(()) } else { Err(Failure::error(failed.join("; "))) }
 }
 
-/// The node's answer, or the reason why it takes no snapshot.
+/// Returns the node's response, or the reason why the request failed.
 async fn request_snapshot(client: &Client, endpoint: &str, call: &Call) -> Result<SnapshotAnswer, String> {
     let answer = client.ask(endpoint, call).await.map_err(|error| error.to_string())?;
     if !answer.status.is_success() {

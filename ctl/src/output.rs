@@ -16,12 +16,12 @@ pub struct OutputOptions {
 }
 
 impl OutputOptions {
-    /// Prints `result`, or `text`, which says the same in words.
+    /// Prints `result` as JSON with `--json`, and otherwise `text`, which says the same in words.
     pub fn show(self, result: &impl Serialize, text: impl Into<Vec<u8>>) -> Result<(), Failure> {
         say(self.form(result, text)?)
     }
 
-    /// The output of [`show`](Self::show).
+    /// Returns what [`show`](Self::show) would print.
     pub fn form(self, result: &impl Serialize, text: impl Into<Vec<u8>>) -> Result<Vec<u8>, Failure> {
         if !self.json {
             return Ok(text.into());
@@ -38,7 +38,7 @@ pub fn pretty(result: &impl Serialize) -> Result<String, Failure> {
     Ok(text + "\n")
 }
 
-/// Writes `text` to standard output. This fails if that is a pipe whose reader has ended.
+/// Writes `text` to standard output. This fails if that is a pipe whose reader has exited.
 pub fn say(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     out.write_all(text.as_ref())

@@ -1,9 +1,9 @@
-//! `Program`: whose commands they are.
+//! [`Program`] describes the program that offers the commands.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-/// It is no field of [`Program`], because programs write that as a literal.
+/// This is not a field of [`Program`], because applications construct that with a struct literal.
 static JOIN_ADVICE: OnceLock<&str> = OnceLock::new();
 
 /// What the program [advises](Program::advise_to_join), if its nodes have no `--join`.
@@ -16,29 +16,28 @@ pub(crate) fn with_final_newline(text: String) -> String {
     if text.is_empty() || text.ends_with('\n') { text } else { text + "\n" }
 }
 
-/// The program whose commands these are: what differs between `raftctl` and others.
+/// Describes the program that offers the commands: everything that differs between `raftctl` and others.
 #[derive(Clone, Copy, Debug)]
 pub struct Program {
-    /// What it is called.
+    /// The program's name.
     pub name: &'static str,
-    /// The nodes that are asked if none are given, with commas between them. If there are none, the option is
-    /// required.
+    /// The default endpoints, separated by commas. Without them, `--endpoints` is required.
     pub endpoints: Option<&'static str>,
-    /// The variables from which it takes options that are not given.
+    /// The environment variables that supply options missing from the command line.
     pub environment: Environment,
     /// Returns the text that tells operators how to start a restored or recovered node. A missing final
     /// newline is added.
     pub start: fn(&Restored) -> String,
 }
 
-/// The only node of a new cluster, which was restored.
+/// The only node of a cluster that was just restored or recovered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
     /// The id of the node.
     pub id: u64,
     /// Its directory.
     pub data: PathBuf,
-    /// Where others find it.
+    /// The address at which other nodes and clients reach it.
     pub address: String,
     /// The name of its cluster.
     pub cluster: String,
@@ -60,16 +59,16 @@ pub struct Environment {
 }
 
 impl Program {
-    /// For a program whose nodes have no `--join`: where messages and help advise starting a node on a new directory with that
-    /// flag, they give this `advice` instead, such as "start it on an empty directory with --member-of".
+    /// Sets the advice for a program whose nodes have no `--join` flag. Wherever messages and help would
+    /// suggest starting a node on a new directory with that flag, they give this `advice` instead, such as
+    /// "start it on an empty directory with --member-of".
     ///
-    /// The first call counts, for the whole process. Make it before the command line is built.
+    /// Only the first call in a process has an effect. Make it before building the command line.
     pub fn advise_to_join(&self, advice: &'static str) {
         JOIN_ADVICE.get_or_init(|| advice);
     }
 
-    /// Gives every command that asks nodes the default endpoints and the environment variables of this
-    /// program.
+    /// Adds this program's default endpoints and environment variables to every command that contacts nodes.
     #[must_use]
     pub fn prepare(&self, command: clap::Command) -> clap::Command {
         let asks_nodes = command.get_arguments().any(|argument| argument.get_id() == "endpoints");

@@ -1,4 +1,4 @@
-//! `Progress`: says on a terminal what a command does, when that takes long.
+//! [`Progress`] shows on a terminal what a slow command is doing.
 
 use std::fmt;
 use std::io::{IsTerminal, Write};
@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Goes to the beginning of the line of a terminal, and clears it.
+/// The escape sequence that moves to the start of the terminal's line, and clears it.
 pub const AGAIN: &str = "\r\x1b[K";
-/// A longer line would begin a second one on a narrow terminal, which could not be cleared.
+/// A longer line would wrap on a narrow terminal, and could then not be cleared.
 const WIDTH: usize = 79;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// While this exists, the terminal has a line that says what the command does, for how long, and how fast. Nothing is
-/// written to a pipe or a file.
+/// While this exists, a line on the terminal shows what the command is doing, for how long, and how fast.
+/// Nothing is written to a pipe or a file.
 pub struct Progress(Arc<Mutex<ProgressState>>);
 
-// The lock does not say so itself. Every change is one assignment, so a panic leaves the state valid.
+// The mutex does not implement these. Every change is a single assignment, so a panic leaves the state valid.
 impl UnwindSafe for Progress {}
 impl RefUnwindSafe for Progress {}
 
@@ -32,13 +32,13 @@ struct ProgressState {
 }
 
 impl Progress {
-    /// Shows the line from the next second on, if standard error is a terminal.
+    /// Starts showing the line after one second, if standard error is a terminal.
     #[must_use]
     pub fn begin(doing: impl fmt::Display) -> Self {
         Self::begin_if(true, doing)
     }
 
-    /// The same, but nothing is shown unless `visible`.
+    /// Like [`begin`](Self::begin), but shows nothing unless `visible` is set.
     #[must_use]
     pub fn begin_if(visible: bool, doing: impl fmt::Display) -> Self {
         let doing = doing.to_string();
@@ -57,14 +57,14 @@ impl Progress {
         progress
     }
 
-    /// Sets how many bytes there are in all, if that is known, so that the line can estimate the time left.
+    /// Sets the total number of bytes, if it is known, so that the line can estimate the time left.
     #[must_use]
     pub fn of_total(self, bytes: Option<u64>) -> Self {
         self.0.lock().total_bytes = bytes;
         self
     }
 
-    /// So many more bytes are done.
+    /// Records that this many more bytes have been processed.
     pub fn add(&self, bytes: usize) {
         self.0.lock().bytes += bytes as u64;
     }
@@ -89,7 +89,7 @@ async fn show(state: Arc<Mutex<ProgressState>>) {
         }
         state.shown = true;
         eprint!("{AGAIN}{}", line(&state.doing, state.begun.elapsed(), state.bytes, state.total_bytes));
-        let _ = std::io::stderr().flush(); // Progress that cannot be shown is no reason to stop.
+        let _ = std::io::stderr().flush(); // Failing to show progress must not stop the command.
     }
 }
 
@@ -98,16 +98,16 @@ pub(crate) fn pace(time: Duration, bytes: u64, total_bytes: Option<u64>) -> Stri
     pace_at(if time.is_zero() { 0.0 } else { bytes as f64 / time.as_secs_f64() }, bytes, total_bytes)
 }
 
-/// The same for a known `rate`, in bytes per second.
+/// Like [`pace`], for a known `rate` in bytes per second.
 pub(crate) fn pace_at(rate: f64, bytes: u64, total_bytes: Option<u64>) -> String {
     let total_bytes = total_bytes.filter(|total| *total > bytes);
     let of_total = total_bytes.map(|total| format!(" of {}", total.div_ceil(1 << 20))).unwrap_or_default();
     let mut text = format!("{}{of_total} MiB", bytes >> 20);
     if rate > 0.0 {
         text += &format!(", {:.1} MiB/s", rate / f64::from(1 << 20));
-        text.extend(
-            total_bytes.map(|total| format!(", {:.0} s left", ((total - bytes) as f64 / rate).ceil())),
-        );
+        if let Some(total) = total_bytes {
+            text += &format!(", {:.0} s left", ((total - bytes) as f64 / rate).ceil());
+        }
     }
     text
 }

@@ -1,4 +1,5 @@
-//! `recover`: what is left of a cluster that has permanently lost its majority, and a new cluster from it.
+//! `recover`: shows what is left of a cluster that has permanently lost its quorum, and creates a new cluster
+//! from it.
 
 mod advice;
 
@@ -18,24 +19,24 @@ use crate::output::say;
 use crate::program::with_final_newline;
 use crate::progress::Progress;
 
-/// The page that leads an operator through it.
+/// The page of the manual that guides an operator through a recovery.
 pub const PAGE: &str = "docs/recovery.md";
 
 const OWN_SNAPSHOTS: &str = "The directory has no snapshot, so the application is assumed to keep its own.\n\
                              If it does not, the node will not start: recover another directory instead.\n";
 
-/// Shows the directories, or makes a new cluster from one.
+/// Compares the directories, or creates a new cluster from one.
 pub async fn recover(program: &str, options: RecoverOptions) -> Result<(), Failure> {
     run(program, options, None).await
 }
 
-/// Is called when a recovery is possible, before it changes anything.
+/// A hook that is called once a recovery is known to be possible, before it changes anything.
 pub type Before<'a> = &'a (dyn Fn(&Recovery) -> Result<(), Failure> + Sync);
 
-/// Does what `recover --new-cluster` does, with or without `--combine`, for a program that adds a step of its own.
+/// Runs `recover --new-cluster`, with or without `--combine`, for a program that adds a step of its own.
 ///
 /// # Errors
-/// Those of the command, and of `before`.
+/// Fails if the command or `before` fails.
 pub async fn new_cluster(
     program: &crate::Program,
     options: RecoverOptions,
@@ -44,9 +45,10 @@ pub async fn new_cluster(
     before: Before<'_>,
 ) -> Result<(), Failure> {
     let options = options.for_program(program);
-    match combines {
-        true => combine(&options, opener, before).await,
-        false => make_new_cluster(&options, opener, before).await,
+    if combines {
+        combine(&options, opener, before).await
+    } else {
+        make_new_cluster(&options, opener, before).await
     }
 }
 
@@ -56,9 +58,10 @@ pub(crate) async fn run(
     options: RecoverOptions,
     opener: Option<&StateOpener>,
 ) -> Result<(), Failure> {
-    match options.new_cluster {
-        false => compare_directories(program, &options, opener).await,
-        true => make_new_cluster(&options, opener, &|_| Ok(())).await,
+    if options.new_cluster {
+        make_new_cluster(&options, opener, &|_| Ok(())).await
+    } else {
+        compare_directories(program, &options, opener).await
     }
 }
 
@@ -76,8 +79,8 @@ fn failure(error: RecoveryError) -> Failure {
     Failure::error(error.to_string())
 }
 
-/// Reads all directories before it prints anything. If one cannot be opened, there is no advice, because that
-/// one may have the most data.
+/// Reads all directories before printing anything. If one cannot be opened, this gives no advice, because
+/// that one may have the most data.
 async fn compare_directories(
     program: &str,
     options: &RecoverOptions,
@@ -89,7 +92,8 @@ async fn compare_directories(
     }
     let compared = Comparison::of(&survivors);
     let recommendation = recommend(&survivors, &compared);
-    let (mut out, mut running) = (Vec::new(), false);
+    let mut out = Vec::new();
+    let mut running = false;
     for (position, (survivor, choice)) in survivors.iter().zip(&compared.choices).enumerate() {
         let answering = survivor.answering().await;
         running |= !answering.is_empty();
@@ -142,8 +146,8 @@ fn describe(survivor: &Survivor, answering: &[String]) -> String {
     );
     for member in &survivor.members {
         let kind = if member.voter { "voter" } else { "learner" };
-        let own = if member.id == *id { ", this node" } else { "" };
-        let _ = writeln!(text, "  member {:<8} {} ({kind}{own})", member.id, member.address);
+        let this_node = if member.id == *id { ", this node" } else { "" };
+        let _ = writeln!(text, "  member {:<8} {} ({kind}{this_node})", member.id, member.address);
     }
     text += &other_groups(&survivor.examination);
     text += &unexamined(&survivor.examination);
@@ -169,7 +173,8 @@ async fn make_new_cluster(
                 .to_owned(),
         ));
     };
-    let (survivor, mut sources) = (open(dir, options, opener).await?, Vec::new());
+    let survivor = open(dir, options, opener).await?;
+    let mut sources = Vec::new();
     for source in &options.fill_from {
         sources.push(open(source, options, opener).await?);
     }
@@ -182,7 +187,7 @@ async fn make_new_cluster(
     execute(recovery, if assumed { OWN_SNAPSHOTS } else { "" }, has_groups, None, options).await
 }
 
-/// Makes a new cluster from all directories, with each group from the one that has most of it.
+/// Creates a new cluster from all directories, taking each group from its most advanced one.
 async fn combine(
     options: &RecoverOptions,
     opener: Option<&StateOpener>,
@@ -195,12 +200,13 @@ async fn combine(
     Survivor::add_copy_of_interrupted(&mut survivors).await;
     let combination = Combination::of(&survivors).map_err(failure)?;
     let recovery = Survivor::combine(survivors, options.address.as_deref()).await.map_err(failure)?;
-    let (preamble, has_groups) = (advice::combined(&combination), !combination.groups.is_empty());
+    let preamble = advice::combined(&combination);
+    let has_groups = !combination.groups.is_empty();
     before(&recovery)?;
     execute(recovery, &preamble, has_groups, Some(&combination), options).await
 }
 
-/// Says `preamble` and what will be changed, and then changes it.
+/// Prints `preamble` and the planned changes, and then performs the recovery.
 async fn execute(
     recovery: Recovery,
     preamble: &str,
@@ -208,10 +214,12 @@ async fn execute(
     combination: Option<&Combination>,
     options: &RecoverOptions,
 ) -> Result<(), Failure> {
-    let (id, dir) = (recovery.id, &recovery.dir.clone());
+    let id = recovery.id;
+    let dir = &recovery.dir.clone();
     let announced = preamble.to_owned() + &announce(dir, &recovery);
     if options.output.json {
-        // Standard output has one object, when all is done. The terminal may be gone.
+        // Standard output is reserved for one JSON object at the end. Ignore errors: the terminal may be
+        // gone.
         let _ = std::io::stderr().write_all(announced.as_bytes());
     } else {
         say(announced)?;
@@ -275,7 +283,7 @@ fn has_purged_without_snapshots(survivor: &Survivor) -> bool {
             .all(|group| group.snapshot.is_none() && !group.snapshot_is_damaged && group.state.is_none())
 }
 
-/// What the operator is told before anything is changed. Nothing, if the directory is taken as it is.
+/// Describes the changes before they are made. Returns an empty string if the directory is used as it is.
 fn announce(dir: &Path, Recovery { changes, slot_warnings, copy, .. }: &Recovery) -> String {
     let mut text = String::new();
     if !changes.is_empty() {
@@ -292,10 +300,10 @@ fn announce(dir: &Path, Recovery { changes, slot_warnings, copy, .. }: &Recovery
     text
 }
 
-/// `path` as one word of a command line.
+/// Quotes `path` for a shell, if it needs quoting.
 pub fn for_a_shell(path: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || "/._-+,:@%".contains(c);
-    if !path.is_empty() && path.chars().all(plain) {
+    let is_plain = path.chars().all(|c| c.is_alphanumeric() || "/._-+,:@%".contains(c));
+    if !path.is_empty() && is_plain {
         return path.to_owned();
     }
     format!("'{}'", path.replace('\'', r"'\''"))

@@ -1,4 +1,4 @@
-//! `recover-groups`: shows the groups of a plan that have lost their majority, and recovers them.
+//! `recover-groups`: shows the planned groups that have lost their quorum, and recovers them.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use crate::wire::{ErrorBody, ErrorCode};
 
 /// How many groups one request names.
 const MAX_GROUPS_PER_REQUEST: usize = 200;
-/// The pause before the cluster is asked again.
+/// The pause between two polls.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long the command waits for nodes that read their replicas.
+/// How long the command waits for nodes to read their replicas.
 const READ_TIMEOUT: Duration = Duration::from_secs(600);
-/// The command ends if no further group is recovered for this time.
+/// The command gives up if no further group is recovered for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 /// Recover groups that have permanently lost their quorum.
@@ -54,7 +54,7 @@ pub(crate) struct RecoverGroupsOptions {
     lost_nodes_are_off: bool,
 }
 
-/// The cluster, and what every request tells it.
+/// A client, and the confirmation that it sends with every request.
 struct RecoveryClient {
     client: Client,
     lost_nodes_are_off: bool,
@@ -67,10 +67,9 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     for group in &found {
         output.show(group, fit_to_terminal(describe(group)))?;
     }
-    let in_words = |text: &str| if output.json { Ok(()) } else { say(fit_to_terminal(format!("{text}\n"))) };
     let lost = numbers(&found, |state| state != LostState::HasMajority);
     if lost.is_empty() {
-        return in_words("No group needs recovery. Nothing was changed.");
+        return say_unless_json(output, "No group needs recovery. Nothing was changed.");
     }
     if !accept_loss {
         let is_empty = found.iter().any(|group| group.state == LostState::NothingLeft);
@@ -79,36 +78,41 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
         } else {
             ""
         };
-        return in_words(&format!(
-            "Nothing was changed. Pass --accept-loss to recover the groups that are not refused.{empty}"
-        ));
+        return say_unless_json(
+            output,
+            &format!(
+                "Nothing was changed. Pass --accept-loss to recover the groups that are not refused.{empty}"
+            ),
+        );
     }
-    // Only what was shown as possible is requested, and no group that was shown with a survivor may be empty.
-    let goes_on = |state| {
-        matches!(state, LostState::Recoverable | LostState::UnderWay)
-            || (empty && state == LostState::NothingLeft)
-    };
-    let (requested, mut left): (Vec<_>, Vec<_>) = found.into_iter().partition(|group| goes_on(group.state));
+    // Only request what was shown as possible. A group that was shown with a survivor must never restart
+    // empty.
+    let (requested, mut left): (Vec<_>, Vec<_>) =
+        found.into_iter().partition(|group| should_request(group.state, empty));
     left.retain(|group| lost.contains(&group.group));
     let at_risk: Vec<_> = requested.iter().filter(|group| !group.slots.is_empty()).cloned().collect();
     let (donors, others) = donors_first(requested);
     let mut under_way = request_all(&cluster, donors, empty).await?;
     if !others.is_empty() {
-        // If they stall, the others must not wait. The next call reports that.
+        // If the donors stall, continue with the others anyway. The next `follow` reports the stall.
         let _ = follow(&cluster, under_way.clone()).await;
     }
     under_way.extend(request_all(&cluster, others, empty).await?);
     left.extend(follow(&cluster, under_way).await?);
     for LostGroup { group, slots, .. } in &at_risk {
         if left.iter().all(|other| other.group != *group) {
-            in_words(&format!("group {group} was recovered: slots {slots} may have lost writes"))?;
+            say_unless_json(
+                output,
+                &format!("group {group} was recovered: slots {slots} may have lost writes"),
+            )?;
         }
     }
     let done = lost.len() - left.len();
     match left.first() {
-        None => {
-            in_words(&format!("ok, recovered groups: {done}. The plan will now rebuild their other replicas"))
-        }
+        None => say_unless_json(
+            output,
+            &format!("ok, recovered groups: {done}. The plan will now rebuild their other replicas"),
+        ),
         Some(first) => Err(Failure::error(format!(
             "recovered {done} of {} groups, with {} left; {}",
             lost.len(),
@@ -118,11 +122,24 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     }
 }
 
-/// Splits off the groups that have rows of another one's slots. Slots return only to a group that is recovered by then, and
-/// even an owner that has them may have older rows.
+fn say_unless_json(output: OutputOptions, text: &str) -> Result<(), Failure> {
+    if output.json { Ok(()) } else { say(fit_to_terminal(format!("{text}\n"))) }
+}
+
+fn should_request(state: LostState, may_restart_empty: bool) -> bool {
+    match state {
+        LostState::Recoverable | LostState::UnderWay => true,
+        LostState::NothingLeft => may_restart_empty,
+        _ => false,
+    }
+}
+
+/// Splits off the donors: groups with leftover rows from the slots of a group in `groups`. Slots can only
+/// return to a donor that has already been recovered, and even an owner that has the slots may have older
+/// rows.
 fn donors_first(groups: Vec<LostGroup>) -> (Vec<LostGroup>, Vec<LostGroup>) {
     let wanted: SlotSet =
-        groups.iter().flat_map(|it| it.slots.ranges().chain(it.missing_slots.ranges())).collect();
+        groups.iter().flat_map(|group| group.slots.ranges().chain(group.missing_slots.ranges())).collect();
     groups.into_iter().partition(|group| !(&group.leftover_slots & &wanted).is_empty())
 }
 
@@ -142,28 +159,31 @@ async fn request_all(
     Ok(under_way)
 }
 
-/// Repeats `ask` while nodes read their replicas, and returns its last answer.
+/// Repeats `ask` while nodes are still reading their replicas, and returns its last result.
 async fn retry_while_pending<F>(ask: impl Fn() -> F) -> Result<Vec<LostGroup>, Failure>
 where
     F: Future<Output = Result<Vec<LostGroup>, Failure>>,
 {
-    let (begun, mut reported) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut reported = 0;
     loop {
         let found = ask().await?;
         let pending = found.iter().filter(|group| group.is_pending).count();
         if pending == 0 || begun.elapsed() >= READ_TIMEOUT {
             return Ok(found);
         }
-        if pending != std::mem::replace(&mut reported, pending) {
+        if pending != reported {
+            reported = pending;
             eprintln!("groups whose replicas are being read: {pending}");
         }
         sleep(PAUSE).await;
     }
 }
 
-/// Waits while groups are being recovered. Returns those that have no majority in the end.
+/// Waits while groups are being recovered. Returns those that still have no quorum afterwards.
 async fn follow(cluster: &RecoveryClient, mut groups: Vec<LostGroup>) -> Result<Vec<LostGroup>, Failure> {
-    let (mut left, mut since) = (usize::MAX, Instant::now());
+    let mut left = usize::MAX;
+    let mut last_progress = Instant::now();
     loop {
         groups.retain(|group| group.state != LostState::HasMajority);
         let Some(waiting) =
@@ -172,9 +192,10 @@ async fn follow(cluster: &RecoveryClient, mut groups: Vec<LostGroup>) -> Result<
             return Ok(groups);
         };
         if groups.len() < left {
-            (left, since) = (groups.len(), Instant::now());
+            left = groups.len();
+            last_progress = Instant::now();
             eprintln!("groups left: {left}");
-        } else if since.elapsed() >= STALLED_AFTER {
+        } else if last_progress.elapsed() >= STALLED_AFTER {
             let waiting = describe(waiting);
             return Err(Failure::OutcomeUnknown(format!(
                 "the recovery continues in the background; {}",
@@ -191,37 +212,42 @@ async fn follow(cluster: &RecoveryClient, mut groups: Vec<LostGroup>) -> Result<
     }
 }
 
-/// Without `groups`, this asks for all that have no majority.
+/// Queries the state of `groups` or, if that is empty, of all groups without a quorum.
 async fn query_groups(cluster: &RecoveryClient, groups: &[u64]) -> Result<Vec<LostGroup>, Failure> {
-    let queries = groups.chunks(MAX_GROUPS_PER_REQUEST).map(|some| format!("?groups={}", list(some)));
+    if groups.is_empty() {
+        return parse_groups(ask(cluster, Method::GET, "").await);
+    }
     let mut found = Vec::new();
-    for query in queries.chain(groups.is_empty().then(String::new)) {
+    for chunk in groups.chunks(MAX_GROUPS_PER_REQUEST) {
+        let query = format!("?groups={}", list(chunk));
         found.extend(parse_groups(ask(cluster, Method::GET, &query).await)?);
     }
     Ok(found)
 }
 
-/// Requests the recovery of groups, unless less is left of one than was `shown`.
+/// Encodes a group and its best survivor's log id as a URL-escaped JSON array. `None` if it has no survivor.
+fn best_survivor(lost: &LostGroup) -> Option<String> {
+    let LogId { leader_id, index } = lost.survivors.values().max()?;
+    Some(format!("%5B{}%5D", list(&[lost.group, leader_id.term, leader_id.node_id, *index])))
+}
+
+/// Requests the recovery of the `shown` groups, on condition that at least as much survives as was shown.
 async fn request_recovery(
     cluster: &RecoveryClient,
     shown: &[LostGroup],
     empty: bool,
 ) -> Result<Vec<LostGroup>, Failure> {
     let query = format!("?groups={}&accept_loss=true&empty={empty}", list(&numbers(shown, |_| true)));
-    let at_least = |lost: &LostGroup| {
-        let LogId { leader_id, index } = lost.survivors.values().max()?;
-        Some(format!("%5B{}%5D", list(&[lost.group, leader_id.term, leader_id.node_id, *index])))
+    let at_least: Vec<String> = shown.iter().filter_map(best_survivor).collect();
+    let conditional = format!("{query}&at_least=%5B{}%5D", at_least.join(","));
+    let answered = match ask(cluster, Method::POST, &conditional).await {
+        // Release 0.3.0 does not know that parameter.
+        Err(CallError::Refused(ErrorBody { code: ErrorCode::BadQuery, .. })) => {
+            ask(cluster, Method::POST, &query).await
+        }
+        answered => answered,
     };
-    let at_least: Vec<String> = shown.iter().filter_map(at_least).collect();
-    parse_groups(
-        match ask(cluster, Method::POST, &format!("{query}&at_least=%5B{}%5D", at_least.join(","))).await {
-            // Release 0.3.0 does not know that parameter.
-            Err(CallError::Refused(ErrorBody { code: ErrorCode::BadQuery, .. })) => {
-                ask(cluster, Method::POST, &query).await
-            }
-            answered => answered,
-        },
-    )
+    parse_groups(answered)
 }
 
 async fn ask(cluster: &RecoveryClient, method: Method, query: &str) -> Result<Answered, CallError> {

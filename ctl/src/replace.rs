@@ -1,4 +1,4 @@
-//! `member replace`: finds a member that can carry out the replacement, and waits until the node is back.
+//! `member replace`: finds a member that can perform the replacement, and waits until the node has rejoined.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,10 +11,11 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::client::{CallError, Client};
-use crate::endpoints::{Found, node_status, predates_release_0_3, query_statuses};
+use crate::endpoints::{Found, node_status, predates_release_0_3, query_statuses, responses};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::members::leader_status_via_follower;
+use crate::names::statuses;
 use crate::one_cluster::check_one_cluster;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
@@ -23,7 +24,7 @@ use crate::wire::{GROUPS_PATH, MEMBERS_PATH};
 
 const ABOUT: &str = "Let a node rejoin with a new store";
 
-/// The help is no comment, because it has the program's advice in it.
+/// This help is not a doc comment, because it includes the program's own advice.
 fn long_about() -> String {
     let start =
         join_advice().unwrap_or("start it afterwards on a new directory, with --join and a member's address");
@@ -41,7 +42,7 @@ fn long_about() -> String {
     )
 }
 
-/// The pause before the members are asked again whether the node is back.
+/// The pause between two checks of whether the node has rejoined.
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Args, Debug)]
@@ -68,9 +69,8 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     let client = cluster.client()?;
     let found = query_statuses(&client).await;
     check_one_cluster(&found)?;
-    let statuses = || found.iter().filter_map(|(_, status)| status.as_ref().ok());
-    let node = statuses().find(|status| status.id == id);
-    let was_listed = statuses().any(|status| status.members.iter().any(|member| member.id == id));
+    let node = statuses(&found).find(|status| status.id == id);
+    let was_listed = statuses(&found).any(|status| status.members.iter().any(|member| member.id == id));
     let mut others = other_nodes(id, &found);
     if others.is_empty()
         && let Some(members) = node.and_then(|node| {
@@ -113,10 +113,9 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     output.show(&shown, describe(id, &shown))
 }
 
-/// Whether a group names the node `id`. The answer of a replacement leaves out those of a plan.
+/// Whether any group has node `id` as a member. The response to a replacement omits planned groups.
 async fn is_in_a_group(client: &Client, found: &[Found], id: u64) -> bool {
-    let members =
-        found.iter().filter_map(|(_, status)| status.as_ref().ok()).flat_map(|status| &status.members);
+    let members = statuses(found).flat_map(|status| &status.members);
     let addresses: BTreeSet<&String> =
         members.map(|member| &member.address).chain(client.endpoints()).collect();
     let call = Call::new(Method::GET, GROUPS_PATH);
@@ -128,42 +127,45 @@ async fn is_in_a_group(client: &Client, found: &[Found], id: u64) -> bool {
     lists.flatten().any(|group| group.voters.contains(&id) || group.learners.contains(&id))
 }
 
-/// The endpoints at which a node other than `id` has answered. Nodes of this release come first.
+/// Returns the endpoints at which a node other than `id` responded. Nodes older than release 0.3.0 come last.
 fn other_nodes(id: u64, found: &[Found]) -> Vec<String> {
-    let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
-    let mut others: Vec<_> = answered.filter(|(_, status)| status.id != id).collect();
+    let mut others: Vec<_> = responses(found).filter(|(_, status)| status.id != id).collect();
     others.sort_by_key(|(_, status)| predates_release_0_3(status));
     others.into_iter().map(|(endpoint, _)| endpoint.clone()).collect()
 }
 
-/// Waits until a leader has the node `id` as a member that answers, and has committed that.
+/// Waits until a leader has node `id` as a responsive member, and has committed its admission.
 async fn until_member(client: &Client, id: u64) {
-    let is_back = async |endpoint: &String| {
-        // The term and the last entry of the leader when it first named the node. The admission is not later.
-        let mut named = None;
-        loop {
-            let mut asked = node_status(client, endpoint).await.1;
-            if let Ok(NodeStatus { leader_address: Some(leader), .. }) = &asked {
-                asked = node_status(client, leader).await.1;
-            } else if let Ok(status) = &asked
-                && let Some(leader) = leader_status_via_follower(client, status).await
-            {
-                asked = Ok(leader);
+    let watchers = client.endpoints().iter().map(|endpoint| Box::pin(until_member_via(client, endpoint, id)));
+    futures::future::select_all(watchers).await;
+}
+
+/// Like [`until_member`], but finds the leader through one `endpoint`.
+async fn until_member_via(client: &Client, endpoint: &str, id: u64) {
+    // The leader's term and last log index when it first listed the node. The admission is at or before that
+    // index.
+    let mut first_listed = None;
+    loop {
+        if let Some(status) = best_status(client, endpoint).await
+            && status.members.iter().any(|member| member.id == id && member.matched_index.is_some())
+        {
+            first_listed.take_if(|(term, _)| *term != status.term);
+            let (_, last_index) = *first_listed.get_or_insert((status.term, status.last_log_index));
+            if status.committed_index >= last_index {
+                return;
             }
-            let has_it = |status: &NodeStatus| {
-                status.members.iter().any(|member| member.id == id && member.matched_index.is_some())
-            };
-            if let Some(status) = asked.ok().filter(has_it) {
-                named.take_if(|(term, _)| *term != status.term);
-                let (_, last) = *named.get_or_insert((status.term, status.last_log_index));
-                if status.committed_index >= last {
-                    return;
-                }
-            }
-            sleep(PAUSE).await;
         }
-    };
-    futures::future::select_all(client.endpoints().iter().map(|endpoint| Box::pin(is_back(endpoint)))).await;
+        sleep(PAUSE).await;
+    }
+}
+
+/// Returns the status of the leader that `endpoint` knows, and otherwise the endpoint's own.
+async fn best_status(client: &Client, endpoint: &str) -> Option<NodeStatus> {
+    let status = node_status(client, endpoint).await.1.ok()?;
+    match &status.leader_address {
+        Some(leader) => node_status(client, leader).await.1.ok(),
+        None => leader_status_via_follower(client, &status).await.or(Some(status)),
+    }
 }
 
 fn describe(id: u64, ReplacementReport { replacement, member }: &ReplacementReport) -> String {

@@ -1,4 +1,5 @@
-//! `report`: gathers what a bug report needs. It asks only for what a monitor may see, so it has no data and no secret.
+//! `report`: gathers the details for a bug report. It only requests what a monitor may see, so the report
+//! contains no application data or secrets.
 
 use std::path::{Path, PathBuf};
 
@@ -33,12 +34,15 @@ pub(crate) struct ReportOptions {
     data: Vec<PathBuf>,
 }
 
-/// What cannot be had is a part of the report, and no failure.
+/// Anything that cannot be fetched is recorded in the report, and does not fail the command.
 pub(crate) async fn report(program: &str, options: ReportOptions) -> Result<(), Failure> {
     let client = options.cluster.client()?;
     let nodes = join_all(client.endpoints().iter().map(|endpoint| of_node(&client, endpoint))).await;
-    let (system, mut files) = (rustix::system::uname(), Map::new());
-    options.data.iter().for_each(|dir| list(dir, &mut files));
+    let system = rustix::system::uname();
+    let mut files = Map::new();
+    for dir in &options.data {
+        list(dir, &mut files);
+    }
     let system =
         [system.sysname(), system.release(), system.machine()].map(|word| word.to_string_lossy()).join(" ");
     say(pretty(&json!({
@@ -52,38 +56,48 @@ pub(crate) async fn report(program: &str, options: ReportOptions) -> Result<(), 
 }
 
 async fn of_node(client: &Client, endpoint: &str) -> Value {
-    let asked = ROUTES.map(async |route| {
-        let found = match client.ask(endpoint, &Call::new(Method::GET, format!("/node/v1/{route}"))).await {
-            Ok(answer) if route == ROUTES[0] && !answer.status.is_success() => {
-                let reason = ErrorBody::message_of(answer.status, &answer.body);
-                eprintln!("warning: {endpoint}: {reason}");
-                json!({ "error": reason })
-            }
-            Ok(answer) => serde_json::from_slice(&answer.body).unwrap_or_else(|_| {
-                String::from_utf8_lossy(&answer.body).lines().filter(|line| !line.starts_with('#')).collect()
-            }),
-            Err(error) => {
-                if route == ROUTES[0] {
-                    eprintln!("warning: {error}");
-                }
-                json!({ "error": error.to_string() })
-            }
-        };
-        (route.to_owned(), found)
-    });
+    let asked = ROUTES.map(async |route| (route.to_owned(), fetch(client, endpoint, route).await));
     join_all(asked).await.into_iter().collect()
 }
 
-/// Follows no link below `dir`.
+async fn fetch(client: &Client, endpoint: &str, route: &str) -> Value {
+    // Warn only about the first route, so that there is at most one warning per endpoint.
+    let warns = route == ROUTES[0];
+    match client.ask(endpoint, &Call::new(Method::GET, format!("/node/v1/{route}"))).await {
+        Ok(answer) if warns && !answer.status.is_success() => {
+            let reason = ErrorBody::message_of(answer.status, &answer.body);
+            eprintln!("warning: {endpoint}: {reason}");
+            json!({ "error": reason })
+        }
+        // Metrics are plain text. They become a list of lines, without the comments.
+        Ok(answer) => serde_json::from_slice(&answer.body).unwrap_or_else(|_| {
+            String::from_utf8_lossy(&answer.body).lines().filter(|line| !line.starts_with('#')).collect()
+        }),
+        Err(error) => {
+            if warns {
+                eprintln!("warning: {error}");
+            }
+            json!({ "error": error.to_string() })
+        }
+    }
+}
+
+/// Records the size of every file below `dir`, without following symbolic links.
 fn list(dir: &Path, files: &mut Map<String, Value>) {
-    let entries = std::fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let entries = entries.map_err(|error| files.insert(dir.display().to_string(), error.to_string().into()));
-    for entry in entries.unwrap_or_default() {
+    let entries = match std::fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
+        Ok(entries) => entries,
+        Err(error) => {
+            files.insert(dir.display().to_string(), error.to_string().into());
+            return;
+        }
+    };
+    for entry in entries {
         match entry.metadata() {
-            Ok(found) if found.is_dir() => list(&entry.path(), files),
-            found => drop(
-                files.insert(entry.path().display().to_string(), found.map(|found| found.len()).ok().into()),
-            ),
+            Ok(metadata) if metadata.is_dir() => list(&entry.path(), files),
+            metadata => {
+                let bytes = metadata.ok().map(|metadata| metadata.len());
+                files.insert(entry.path().display().to_string(), bytes.into());
+            }
         }
     }
 }

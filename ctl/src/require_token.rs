@@ -1,4 +1,4 @@
-//! `require-token`: makes the nodes demand the token from each other, or takes that back.
+//! `require-token`: makes the nodes require the token from each other, or lifts that requirement.
 
 use clap::Args;
 use http::Method;

@@ -16,7 +16,7 @@ use crate::output::OutputOptions;
 use crate::progress::pace_at;
 use crate::spoken::fit_to_terminal;
 
-/// The pause before the cluster is asked again.
+/// The pause between two polls.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Change the number of groups by splitting or merging them.
@@ -57,10 +57,11 @@ pub(crate) async fn resize(options: ResizeOptions) -> Result<(), Failure> {
     output.show(&state, fit_to_terminal(format!("{ok}{}", describe(&state))))
 }
 
-/// Shows the progress on standard error until the order has ended. Fails unless it was carried out.
+/// Shows the progress on standard error until the resize ends. Fails unless it reached its goal.
 async fn follow(client: &Client, goal_groups: u16, mut state: Resize) -> Result<Resize, Failure> {
-    // This only looks. Otherwise it would begin again what another operator has stopped.
-    let (get_progress, mut last_message) = (Call::new(Method::GET, RESIZE_PATH), String::new());
+    // Poll with GET. Repeating the POST would restart a resize that another operator has stopped.
+    let get_progress = Call::new(Method::GET, RESIZE_PATH);
+    let mut last_message = String::new();
     while state.goal == Some(goal_groups) && !state.is_split {
         let waiting = state.obstacle.as_ref().map(|reason| format!("; waiting: {reason}"));
         let message = format!("{}{}", work_left(&state), waiting.unwrap_or_default());
@@ -97,18 +98,22 @@ fn progress_unknown(error: CallError) -> Failure {
     ))
 }
 
-/// Why an order that is no longer open was not carried out.
+/// Explains why a resize that has ended did not reach `goal_groups`. Returns `None` if it did.
 fn failure_reason(goal_groups: u16, state: &Resize, slots: &SlotMap) -> Option<String> {
-    // A group counts from its first slot on. So only the shares tell whether the last one was filled.
+    // A group counts as soon as it has one slot, so only the shares show whether the last one was filled.
     let owners = slots.owners();
-    let lack =
-        |group: u64| (SLOTS / goal_groups).saturating_sub(owners.get(&group).map_or(0, |its| its.len()));
-    let lacking: u16 = (1..=u64::from(goal_groups)).map(lack).sum();
-    // While slots move, an obstacle belongs to that move. It may be a deletion that waits after the goal was reached.
-    match (state.goal.filter(|_| !state.is_split), state.obstacle.as_ref().filter(|_| state.moving.is_none()))
-    {
+    let mut lacking = 0;
+    for group in 1..=u64::from(goal_groups) {
+        let owned = owners.get(&group).map_or(0, |slots| slots.len());
+        lacking += (SLOTS / goal_groups).saturating_sub(owned);
+    }
+    let current_goal = if state.is_split { None } else { state.goal };
+    // While slots are moving, an obstacle belongs to that move. It may be a deletion that is still waiting
+    // after the goal was reached.
+    let obstacle = if state.moving.is_none() { state.obstacle.as_ref() } else { None };
+    match (current_goal, obstacle) {
         (Some(goal), _) => Some(format!("the resize was superseded by one with a goal of {goal}")),
-        // An obstacle is then that of a later split or removal.
+        // The goal was reached, so any obstacle belongs to a later split or removal.
         (None, _) if lacking == 0 && state.groups == goal_groups => None,
         (None, Some(reason)) => Some(format!("the resize was abandoned: {reason}")),
         (None, None) if !state.too_large.is_empty() => Some(format!(
@@ -122,19 +127,29 @@ fn failure_reason(goal_groups: u16, state: &Resize, slots: &SlotMap) -> Option<S
 
 fn describe(state: &Resize) -> String {
     let Resize { groups, goal, moving, empty_groups, too_large, emptied, obstacle, .. } = state;
-    let lines = [
-        Some(format!("groups with slots: {groups}")),
-        goal.map(|goal| format!("goal: {goal}; {}", work_left(state))),
-        moving.map(|it| {
-            format!("slots {}-{} are moving from group {} to group {}", it.first, it.last, it.from, it.to)
-        }),
-        (!empty_groups.is_empty()).then(|| format!("groups without slots: {empty_groups:?}")),
-        (!too_large.is_empty()).then(|| format!("slots {too_large} were too large to move")),
-        (!emptied.is_empty())
-            .then(|| format!("the last restore or recovery found no rows for slots {emptied}")),
-        obstacle.as_ref().map(|reason| format!("obstacle: {reason}")),
-    ];
-    lines.into_iter().flatten().map(|line| line + "\n").collect()
+    let mut text = format!("groups with slots: {groups}\n");
+    if let Some(goal) = goal {
+        text += &format!("goal: {goal}; {}\n", work_left(state));
+    }
+    if let Some(moving) = moving {
+        text += &format!(
+            "slots {}-{} are moving from group {} to group {}\n",
+            moving.first, moving.last, moving.from, moving.to
+        );
+    }
+    if !empty_groups.is_empty() {
+        text += &format!("groups without slots: {empty_groups:?}\n");
+    }
+    if !too_large.is_empty() {
+        text += &format!("slots {too_large} were too large to move\n");
+    }
+    if !emptied.is_empty() {
+        text += &format!("the last restore or recovery found no rows for slots {emptied}\n");
+    }
+    if let Some(reason) = obstacle {
+        text += &format!("obstacle: {reason}\n");
+    }
+    text
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! `status --resources`: what uses each node's disk, memory and open files, and how much is left.
 
+use std::fmt::Display;
+
 use futures::future::join_all;
 use http::{Method, StatusCode};
 use openraft_node::status::{DiskResources, FileResources, MemoryResources, Resources};
@@ -22,7 +24,8 @@ pub(crate) async fn resources(options: StatusOptions) -> Result<(), Failure> {
         .iter()
         .map(async |endpoint| tokio::join!(node_status(&client, endpoint), resources_at(&client, endpoint)));
     let (found, answers): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
-    let (names, mut failures) = (names_of(&found), Vec::new());
+    let names = names_of(&found);
+    let mut failures = Vec::new();
     for (endpoint, answer) in client.endpoints().iter().zip(answers) {
         match answer {
             Ok(resources) => {
@@ -56,16 +59,20 @@ async fn resources_at(client: &Client, endpoint: &str) -> Result<Resources, Stri
 type Row = (&'static str, String);
 
 fn describe(Resources { disk, memory, files, .. }: &Resources) -> String {
-    let unknown = || vec![("disk", "not reported by this store".to_owned())];
-    let rows = [disk.as_ref().map_or_else(unknown, disk_rows), memory_rows(memory), file_rows(files)];
-    rows.concat().iter().map(|(name, value)| format!("  {name:<18}{value}\n")).collect()
+    let mut rows = match disk {
+        Some(disk) => disk_rows(disk),
+        None => vec![("disk", "not reported by this store".to_owned())],
+    };
+    rows.extend(memory_rows(memory));
+    rows.extend(file_rows(files));
+    rows.iter().map(|(name, value)| format!("  {name:<18}{value}\n")).collect()
 }
 
 fn disk_rows(disk: &DiskResources) -> Vec<Row> {
     let mut rows = vec![
         ("disk", format!("{} free", size(disk.free_bytes))),
         ("  states", size(disk.state_bytes)),
-        ("  log", format!("{} of {}", size(disk.log_bytes), size(disk.log_share_bytes))),
+        ("  log", size_of_share(disk.log_bytes, disk.log_share_bytes)),
         ("  reserve", size(disk.reserve_bytes)),
         ("  for new data", format!("{} left", size(disk.for_new_data_bytes))),
         ("  for background", format!("{} left", size(disk.for_background_bytes))),
@@ -77,27 +84,33 @@ fn disk_rows(disk: &DiskResources) -> Vec<Row> {
 }
 
 fn memory_rows(memory: &MemoryResources) -> Vec<Row> {
-    let of = |used, share| format!("{} of {}", size(used), size(share));
     let mut rows = vec![
         ("memory", against(memory.resident_bytes.map(size), memory.limit_bytes.map(size))),
-        ("  entries", of(memory.entry_bytes, memory.entry_share_bytes)),
+        ("  entries", size_of_share(memory.entry_bytes, memory.entry_share_bytes)),
     ];
-    rows.extend(memory.table_share_bytes.map(|share| ("  table buffers", of(memory.table_bytes, share))));
-    rows.extend(memory.cache_share_bytes.map(|share| ("  caches", format!("at most {}", size(share)))));
+    if let Some(share) = memory.table_share_bytes {
+        rows.push(("  table buffers", size_of_share(memory.table_bytes, share)));
+    }
+    if let Some(share) = memory.cache_share_bytes {
+        rows.push(("  caches", format!("at most {}", size(share))));
+    }
     rows
 }
 
 fn file_rows(files: &FileResources) -> Vec<Row> {
-    let count = |count: Option<u64>| count.map(|count| count.to_string());
     vec![
-        ("open files", against(count(files.open), count(files.limit))),
-        ("  replicas", against(count(Some(files.replicas)), count(files.replica_limit))),
+        ("open files", against(files.open, files.limit)),
+        ("  replicas", against(Some(files.replicas), files.replica_limit)),
         ("  connections", format!("at most {}", files.connection_limit)),
     ]
 }
 
-fn against(used: Option<String>, limit: Option<String>) -> String {
-    let used = used.as_deref().unwrap_or("unknown");
+fn size_of_share(used_bytes: u64, share_bytes: u64) -> String {
+    format!("{} of {}", size(used_bytes), size(share_bytes))
+}
+
+fn against<T: Display>(used: Option<T>, limit: Option<T>) -> String {
+    let used = used.map_or("unknown".to_owned(), |used| used.to_string());
     limit.map_or_else(|| format!("{used}, no limit"), |limit| format!("{used} of {limit}"))
 }
 

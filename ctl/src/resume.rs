@@ -1,4 +1,4 @@
-//! `resume-cluster`: lets a node start again that has stopped because its cluster was replaced.
+//! `resume-cluster`: lets a node restart after it has stopped because its cluster was replaced.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! What the programs that run a node share. Each has its own command line, and takes from here what fits it.
+//! Building blocks for programs that run a node. Each program has its own command line, and uses what it
+//! needs.
 //!
 //! ```no_run
 //! use clap::{CommandFactory, Parser};
@@ -33,15 +34,15 @@
 //! ```
 //!
 //! - [`run()`]: starts the node, shuts it down, and starts it again after `member replace`.
-//! - [`Service`]: settings from a file and the environment besides the flags, the logs, and completions.
-//! - [`ClusterList`]: the nodes that form a cluster.
-//! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and further addresses.
+//! - [`Service`]: settings from flags, the environment and a config file; logging; and shell completions.
+//! - [`ClusterList`]: the nodes that bootstrap a cluster.
+//! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and additional addresses.
 //! - [`LimitOptions`]: `--memory-limit` and `--log-limit`.
-//! - [`Stop`]: the signals that end the program, and what systemd is told.
-//! - [`name_members_in_logs`]: names beside the ids.
+//! - [`Stop`]: the signals that end the program, and notifications to systemd.
+//! - [`name_members_in_logs`]: shows member names after their ids.
 //! - [`start_failure`], [`cannot_listen`]: why a node did not start.
 //! - [`make_room_for_connections`]: the limit on open files.
-//! - [`with_two_dashes`]: flags in the manner of Go.
+//! - [`with_two_dashes`]: Go-style flags.
 //! - [`DemoNodes`]: several nodes on one machine.
 
 mod access;

@@ -1,19 +1,19 @@
-//! How messages fit a terminal.
+//! Formats text for people: wraps it to fit a terminal, and prints times.
 
 use std::io::IsTerminal;
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// The width of a terminal that nobody has made wider.
+/// The default width of a terminal.
 pub const COLUMNS: usize = 80;
 
-/// Breaks long lines on a terminal. A program that reads the output gets whole lines.
+/// Wraps long lines if standard output is a terminal. A program that reads the output gets whole lines.
 pub(crate) fn fit_to_terminal(text: String) -> String {
     if std::io::stdout().is_terminal() { wrapped(&text) } else { text }
 }
 
-/// The text with its long lines broken at spaces. What follows a break is indented.
+/// Wraps long lines at spaces, and indents the continuation lines.
 pub fn wrapped(text: &str) -> String {
     let mut out = String::new();
     for line in text.lines() {
@@ -32,10 +32,15 @@ pub fn wrapped(text: &str) -> String {
     out
 }
 
-/// Seconds since 1970 as a date and a time in UTC, in the form of RFC 3339. That ends with the year 9999.
+/// Formats seconds since the Unix epoch as an RFC 3339 time in UTC. That format ends with the year 9999, so
+/// later times are shown as seconds.
 pub(crate) fn utc(seconds: u64) -> String {
-    let date = || OffsetDateTime::from_unix_timestamp(seconds.try_into().ok()?).ok()?.format(&Rfc3339).ok();
-    date().unwrap_or_else(|| format!("{seconds} seconds after 1970"))
+    rfc_3339(seconds).unwrap_or_else(|| format!("{seconds} seconds after 1970"))
+}
+
+fn rfc_3339(seconds: u64) -> Option<String> {
+    let time = OffsetDateTime::from_unix_timestamp(seconds.try_into().ok()?).ok()?;
+    time.format(&Rfc3339).ok()
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! `status`: asks every endpoint about itself, and shows each answer without waiting for nodes that do not
-//! answer.
+//! `status`: queries every endpoint, and shows each response without waiting for unresponsive nodes.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use crate::endpoints::{
 };
 use crate::exit::Failure;
 use crate::health::{self, Scope};
-use crate::names::names_of;
+use crate::names::{names_of, statuses};
 use crate::one_cluster::check_one_cluster;
 use crate::options::{HealthOptions, StatusOptions};
 use crate::output::{pretty, say};
@@ -24,18 +23,18 @@ use crate::progress::pace;
 use crate::spoken::fit_to_terminal;
 use crate::table::{self, Table};
 
-/// How often `--watch` shows the nodes.
+/// How often `--watch` refreshes the output.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// Prints the status of every endpoint. `program` is the name of the command with which an operator can raise
-/// the version. Fails if none answers, or if they belong to different clusters.
+/// Prints the status of every endpoint. `program` is the name to use in the advice to run `raise-version`.
+/// Fails if no endpoint responds, or if they belong to different clusters.
 pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure> {
     if options.watch {
         return watch(program, options).await;
     }
     let client = options.cluster.client()?;
-    let (answered, grace_period) =
-        (watch::Sender::new(false), RESPONSE_TIMEOUT.max(options.cluster.timeout() / 5));
+    let answered = watch::Sender::new(false);
+    let grace_period = RESPONSE_TIMEOUT.max(options.cluster.timeout() / 5);
     let asked = client.endpoints().iter();
     let asked = asked.map(|endpoint| {
         client
@@ -46,7 +45,7 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     if options.output.json {
         let end = tokio::time::Instant::now() + options.cluster.timeout();
         found = join_all(asked).await;
-        // Endpoints of different clusters have no common verdict.
+        // Endpoints in different clusters have no common health status.
         let health = match check_one_cluster(&found) {
             Ok(()) => health::quick_health(&client, &found, Some(end)).await,
             Err(_) => GroupsHealth::default(),
@@ -77,17 +76,19 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     }
 }
 
-/// One line for each snapshot in transit. If both of its ends have answered, the receiver knows better how far it is.
+/// Whether `node` reports that it is receiving `snapshot`.
+fn is_receiving(node: &NodeStatus, snapshot: &str) -> bool {
+    node.snapshot_transfers.iter().any(|transfer| !transfer.sends && transfer.snapshot == snapshot)
+}
+
+/// Formats one line for each snapshot transfer. If both ends report it, this uses the receiver's report,
+/// which is more accurate.
 fn transfers(found: &[Found]) -> String {
-    let (answered, mut text) =
-        (|| found.iter().filter_map(|(_, status)| status.as_ref().ok()), String::new());
-    for status in answered() {
+    let mut text = String::new();
+    for status in statuses(found) {
         for transfer in &status.snapshot_transfers {
-            let is_listed_by = |peer: &NodeStatus| {
-                peer.id.to_string() == transfer.peer
-                    && peer.snapshot_transfers.iter().any(|it| !it.sends && it.snapshot == transfer.snapshot)
-            };
-            if transfer.sends && answered().any(is_listed_by) {
+            let mut peers = statuses(found).filter(|peer| peer.id.to_string() == transfer.peer);
+            if transfer.sends && peers.any(|peer| is_receiving(peer, &transfer.snapshot)) {
                 continue;
             }
             let doing = if transfer.sends { "sending a snapshot to" } else { "receiving a snapshot from" };
@@ -103,7 +104,7 @@ fn transfers(found: &[Found]) -> String {
 async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure> {
     options.cluster.timeout_ms = options.cluster.timeout_ms.min(WATCH_EVERY.as_millis() as u64);
     let client = options.cluster.client()?;
-    // Goes to the top of the terminal, and clears everything below.
+    // Moves the cursor to the top of the terminal, and clears everything below it.
     let begin = if std::io::stdout().is_terminal() { "\x1b[H\x1b[J" } else { "" };
     loop {
         let asked = client.endpoints().iter().map(|endpoint| node_status(&client, endpoint));
@@ -114,15 +115,16 @@ async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure>
             + &table::version(program, &found);
         let mismatch =
             check_one_cluster(&found).err().map(|failure| format!("{failure}\n")).unwrap_or_default();
-        let verdict = health::summary_without_warnings(&client, &found).await;
-        say(format!("{begin}{}\n", fit_to_terminal(text + &mismatch + &verdict)))?;
+        let summary = health::summary_without_warnings(&client, &found).await;
+        say(format!("{begin}{}\n", fit_to_terminal(text + &mismatch + &summary)))?;
     }
 }
 
-/// The output is an array of these, so each has the verdict on the cluster. That is null if no endpoint gives one.
+/// Returns one element of the JSON array. Each repeats the cluster's health status, which is null if no
+/// endpoint reported one.
 fn json_of((endpoint, status): &Found, health: &GroupsHealth) -> serde_json::Value {
-    let (verdict, summary) = (health.verdict, health.verdict.map(|_| &health.summary));
-    let mut json = serde_json::json!({ "endpoint": endpoint, "verdict": verdict, "summary": summary });
+    let summary = health.verdict.is_some().then_some(&health.summary);
+    let mut json = serde_json::json!({ "endpoint": endpoint, "verdict": health.verdict, "summary": summary });
     match status {
         Ok(status) => json["status"] = serde_json::json!(status),
         Err(error) => json["error"] = serde_json::json!(error),

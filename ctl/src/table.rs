@@ -12,23 +12,24 @@ use openraft_node::NodeStatus;
 /// The order must stay the same, because scripts select columns by their number.
 const HEADINGS: [&str; 10] =
     ["id", "pid", "role", "term", "leader", "log", "commit", "applied", "snapshot", "address"];
-/// With the two columns that follow if members have names.
+/// The number of columns, including the two that are added if members have names.
 const ALL: usize = HEADINGS.len() + 2;
 
-/// Shows nodes a few at a time. The first ones determine how wide the columns are.
+/// Formats nodes in batches. The first batch determines the column widths.
 #[derive(Default)]
 pub struct Table {
     widths: Option<[usize; ALL]>,
-    /// The nodes that have answered so far. They know the id and the name of one that does not.
+    /// The nodes that have responded so far. They supply the id and name of a node that does not respond.
     answered: Vec<NodeStatus>,
 }
 
 impl Table {
-    /// Returns one line for each node, and below them what the nodes wait for. A node without a status has
-    /// the reason in its line.
+    /// Returns one line for each node, followed by what the nodes are waiting for and why any of them has no
+    /// status.
     pub fn lines(&mut self, nodes: &[Found]) -> String {
         self.answered.extend(statuses(nodes).cloned());
-        let (names, mut rows) = (names_in(&self.answered), Vec::new());
+        let names = names_in(&self.answered);
+        let mut rows = Vec::new();
         if self.widths.is_none() {
             rows.push(joined(HEADINGS.map(str::to_owned), names::headings(&names)));
         }
@@ -70,28 +71,31 @@ pub(crate) fn aligned<const N: usize>(row: &[String; N], widths: &[usize; N], ga
     format!("{}\n", cells.join(gap).trim_end())
 }
 
+/// Formats a number, or a dash if there is none.
+pub(crate) fn number_cell(number: Option<u64>) -> String {
+    number.map_or("-".to_owned(), |number| number.to_string())
+}
+
 fn row((endpoint, status): &Found) -> [String; HEADINGS.len()] {
-    let index = |index: Option<u64>| index.map_or("-".to_owned(), |i| i.to_string());
-    let s = match status {
-        Ok(status) => status,
-        Err(reason) => {
-            let mut row = HEADINGS.map(|_| "-".to_owned());
-            (row[2], row[9]) = (role_without_status(reason).to_owned(), endpoint.clone());
-            return row;
-        }
-    };
-    [
-        s.id.to_string(),
-        s.pid.to_string(),
-        s.role.clone(),
-        s.term.to_string(),
-        index(s.leader),
-        index(s.last_log_index),
-        index(s.committed_index),
-        index(s.applied_index),
-        index(s.snapshot_index),
-        s.address.clone(),
-    ]
+    match status {
+        Ok(status) => [
+            status.id.to_string(),
+            status.pid.to_string(),
+            status.role.clone(),
+            status.term.to_string(),
+            number_cell(status.leader),
+            number_cell(status.last_log_index),
+            number_cell(status.committed_index),
+            number_cell(status.applied_index),
+            number_cell(status.snapshot_index),
+            status.address.clone(),
+        ],
+        Err(reason) => HEADINGS.map(|heading| match heading {
+            "role" => role_without_status(reason).to_owned(),
+            "address" => endpoint.clone(),
+            _ => "-".to_owned(),
+        }),
+    }
 }
 
 /// Sentences about a node that do not fit into the table.
@@ -112,44 +116,44 @@ fn details(nodes: &[Found]) -> String {
     out
 }
 
-/// The release that the nodes run.
+/// Says which release each node runs.
 pub fn releases(nodes: &[Found]) -> String {
     let mut releases: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for status in nodes.iter().filter_map(|(_, status)| status.as_ref().ok()) {
+    for status in statuses(nodes) {
         releases.entry(&status.version).or_default().push(status.id.to_string());
     }
-    let line = |(release, ids): (&str, Vec<String>)| match &ids[..] {
-        [ids @ .., last] if !ids.is_empty() => {
-            format!("nodes {} and {last} run release {release}\n", ids.join(", "))
-        }
-        ids => format!("node {} runs release {release}\n", ids.concat()),
-    };
-    names_of(nodes).annotate(&releases.into_iter().map(line).collect::<String>())
+    let mut text = String::new();
+    for (release, ids) in releases {
+        text += &match &ids[..] {
+            [ids @ .., last] if !ids.is_empty() => {
+                format!("nodes {} and {last} run release {release}\n", ids.join(", "))
+            }
+            ids => format!("node {} runs release {release}\n", ids.concat()),
+        };
+    }
+    names_of(nodes).annotate(&text)
 }
 
-/// The version of the cluster, and whether `program` can raise it. The leader knows it; without a leader, any
-/// node that has one.
+/// Says what the cluster version is, and whether `program` can raise it. This uses the leader's report or,
+/// without a leader, that of any node that knows the version.
 pub fn version(program: &str, nodes: &[Found]) -> String {
-    let found = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
-    let Some((status, version)) = found
+    let Some((status, version)) = statuses(nodes)
         .filter_map(|status| Some((status, status.cluster_version?)))
         .max_by_key(|(status, version)| (status.leader == Some(status.id), status.term, *version))
     else {
         return String::new();
     };
-    let known = status.members.iter().map(|member| match member.id == status.id {
-        true => status.known_version,
-        false => member.known_version,
-    });
-    // `None`, of a member that has not answered, is less than any version.
+    let known = status
+        .members
+        .iter()
+        .map(|member| if member.id == status.id { status.known_version } else { member.known_version });
+    // A member that has not responded has `None`, which sorts below every version.
     let common = known.min().flatten().filter(|common| *common > version);
     let raise = common.map_or_else(String::new, |common| {
         format!("; all nodes support version {common}: run `{program} raise-version` to finish the upgrade")
     });
-    let token = match status.details.contains_key(openraft_node::api::REQUIRES_TOKEN) {
-        true => "the nodes require the token from each other\n",
-        false => "",
-    };
+    let requires_token = status.details.contains_key(openraft_node::api::REQUIRES_TOKEN);
+    let token = if requires_token { "the nodes require the token from each other\n" } else { "" };
     format!("the cluster version is {version}{raise}\n{token}")
 }
 

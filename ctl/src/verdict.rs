@@ -1,5 +1,5 @@
-//! What the result of an attempt means for a request: whether it is sent again, and to which node. The rule
-//! is that of all clients, in `openraft-client`; this adds the codes of applications, and the words.
+//! Decides after each attempt whether to retry the request, and on which node. The rules are those that all
+//! clients share, in `openraft-client`. This module adds the applications' error codes, and the messages.
 
 use openraft_client::api::{self, Code, Effect};
 use openraft_client::shared::attempts::{self, Next, Sent};
@@ -8,16 +8,16 @@ use crate::client::CallError;
 use crate::http::{Answer, HttpError};
 use crate::wire::{ErrorBody, ErrorCode};
 
-/// Whether a request may be sent again if an earlier attempt may have taken effect.
+/// Whether a request may be retried after an attempt that may have taken effect.
 #[doc(alias = "retry", alias = "idempotent")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeat {
-    /// Yes. It is a read, or it does no harm to write the same value twice.
+    /// Yes. It is a read, or a write that is safe to apply twice.
     Freely,
-    /// No. It is sent again only if it certainly had no effect.
+    /// No. It is only retried if it certainly had no effect.
     OnlyIfNotDone,
-    /// Yes. It is a write on the condition of a certain version, which it changes. So at most one attempt
-    /// takes effect. But if a later attempt finds another version, the reason may be an earlier attempt of
+    /// Yes. It is a write that is conditional on a version and changes that version, so at most one attempt
+    /// takes effect. But if a retry finds a different version, the cause may be an earlier attempt with an
     /// unknown outcome.
     WhileVersionStands,
 }
@@ -33,12 +33,12 @@ pub enum Verdict {
     Ask {
         /// The address of the leader.
         leader: String,
-        /// What the node said.
+        /// The node's message.
         reason: String,
     },
-    /// Nothing was done, because the leader has too much to do: ask it again after a pause.
+    /// Nothing was done, because the leader is overloaded: ask it again after a pause.
     Later {
-        /// What the leader said.
+        /// The leader's message.
         reason: String,
     },
     /// Ask another node.
@@ -50,8 +50,8 @@ pub enum Verdict {
     },
 }
 
-/// Decides what to do after an attempt. `unknown` says why the outcome of an earlier attempt is unknown, if
-/// there was one. Nodes never answer with a redirect of HTTP, but with `not_leader`.
+/// Decides what to do after an attempt. `unknown` is set if an earlier attempt had an unknown outcome, and
+/// says why. Nodes never send HTTP redirects: they respond with `not_leader` instead.
 pub fn judge(result: Result<Answer, HttpError>, repeat: Repeat, unknown: Option<&str>) -> Verdict {
     judge_sent(result, Sent::write(repeat != Repeat::OnlyIfNotDone, unknown.is_some()), unknown)
 }
@@ -64,7 +64,7 @@ pub(crate) fn judge_sent(result: Result<Answer, HttpError>, sent: Sent, unknown:
         Err(error @ HttpError::NotSent { .. }) => (Effect::NotTaken, without_code(error.to_string())),
         Err(error @ HttpError::NoAnswer { .. }) => (Effect::Unknown, without_code(error.to_string())),
     };
-    // Only reads are answered so.
+    // Only a read can get this error.
     let sent = if body.code == ErrorCode::NotFound { Sent::Read } else { sent };
     match attempts::next(sent, effect) {
         Next::Again | Next::AgainInDoubt => match body.leader {
@@ -76,14 +76,14 @@ pub(crate) fn judge_sent(result: Result<Answer, HttpError>, sent: Sent, unknown:
         Next::Later | Next::LaterOrStop => Verdict::Later { reason: body.message },
         Next::Stop => Verdict::Stop(CallError::Refused(body)),
         Next::StopInDoubt => {
-            let earlier = unknown.filter(|_| effect == Effect::Refused);
+            let earlier = if effect == Effect::Refused { unknown } else { None };
             Verdict::Stop(CallError::OutcomeUnknown { reason: why_unknown(body, earlier) })
         }
     }
 }
 
-/// The error in an answer, and what has become of the request. If no node has sent the answer, a proxy may
-/// have done so after it had passed the request on.
+/// Returns what happened to the request, and the error in its response. A response that is not from a node
+/// may come from a proxy that has already forwarded the request.
 fn error_in(answer: &Answer) -> (Effect, ErrorBody) {
     let Ok(body) = serde_json::from_slice::<ErrorBody>(&answer.body) else {
         return (

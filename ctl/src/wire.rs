@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::Call;
 
-/// A node that does not lead passes a request on to the leader. An application may answer `not_leader`
-/// instead if the request has this header. This client always sets it, because it finds the leader itself.
+/// A node that is not the leader normally forwards requests. If a request has this header, an application may
+/// respond with `not_leader` instead. This client always sets it, because it finds the leader itself.
 pub const LEADER_ONLY_HEADER: &str = "openraft-leader-only";
 /// The name of [`LEADER_ONLY_HEADER`] in release 0.2.0. The client sets it too, for applications that know
 /// only this one.
@@ -27,17 +27,17 @@ pub(crate) const RESOURCES_PATH: &str = "/node/v1/resources";
 pub const TRANSFER_PATH: &str = api::TRANSFER_PATH;
 /// Raises the version of the cluster.
 pub const RAISE_VERSION_PATH: &str = api::RAISE_VERSION_PATH;
-/// A member: this path, then the id of the node.
+/// The prefix of a member's routes. Append the node id.
 pub const MEMBERS_PATH: &str = api::MEMBERS_PATH;
 /// Builds a snapshot.
 pub const SNAPSHOT_PATH: &str = api::SNAPSHOT_PATH;
-/// Whether the process runs.
+/// The liveness probe.
 pub const HEALTH_PATH: &str = api::HEALTH_PATH;
-/// Whether the node can serve.
+/// The readiness probe.
 pub const READY_PATH: &str = api::READY_PATH;
-/// The state as a backup, which every node of `openraft-node` gives.
+/// Returns a backup of the state. Every `openraft-node` node serves this.
 pub const BACKUP_PATH: &str = api::BACKUP_PATH;
-/// The same, but the node does not ask the leader first, so the state may be old.
+/// Returns a backup without checking with the leader first, so the state may be stale.
 pub const STALE_BACKUP_PATH: &str = api::STALE_BACKUP_PATH;
 
 /// Adds [`LEADER_ONLY_HEADER`] to `call`, under both of its names.
@@ -46,12 +46,12 @@ pub(crate) fn leader_only(call: Call) -> Call {
     call.header(LEADER_ONLY_HEADER, "1").header(NO_FORWARD_HEADER, "1")
 }
 
-/// The kind of an error: a [`Code`] of the library, or one that the routes of an application may answer with.
-/// Programs decide by this; the message is for people.
+/// The kind of error: either one of the library's [`Code`]s, or one that an application's routes may return.
+/// Match on this rather than on the message, which is for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
-    /// A read has found nothing.
+    /// A read found nothing.
     NotFound,
     /// No such path.
     UnknownRoute,
@@ -62,17 +62,17 @@ pub enum ErrorCode {
     BadKey,
     /// The request's body is too long.
     ValueTooLarge,
-    /// The query string is not understood.
+    /// The query string is invalid.
     BadQuery,
-    /// The request's body could not be read, or not be understood by the leader.
+    /// The request's body could not be read, or the leader could not decode it.
     BadBody,
-    /// This node does not lead and was asked not to forward. Nothing was proposed.
+    /// This node is not the leader, and was asked not to forward. Nothing was proposed.
     NotLeader,
-    /// The write was certainly not proposed within its time. It may be sent again.
+    /// The write timed out before it was proposed. It is safe to retry.
     NotProposed,
     /// The node has no memory left for proposals. Nothing was proposed.
     Overloaded,
-    /// The write may have taken effect, may take effect later, or never.
+    /// The write may have taken effect, may do so later, or may never do so.
     OutcomeUnknown,
     /// A read could not be confirmed in time.
     ReadTimedOut,
@@ -80,11 +80,11 @@ pub enum ErrorCode {
     Stopped,
     /// The node is not ready to serve.
     NotReady,
-    /// The leadership was not transferred. The leader continues to lead.
+    /// The leadership transfer failed, and the leader is unchanged.
     TransferFailed,
-    /// The change of the members was refused.
+    /// The membership change was refused.
     ChangeRefused,
-    /// A conditional write has found another version than it asks for. Nothing was changed.
+    /// A conditional write found a different version than it expected. Nothing was changed.
     VersionMismatch,
     /// `If-Match` or `If-None-Match` does not hold: nothing was changed, or nothing is returned.
     PreconditionFailed,
@@ -94,7 +94,7 @@ pub enum ErrorCode {
 }
 
 impl ErrorCode {
-    /// The code of the library that has the same effect. `None` for [`Other`](Self::Other).
+    /// Returns the library's code with the same effect, or `None` for [`Other`](Self::Other).
     pub fn general(self) -> Option<Code> {
         Some(match self {
             Self::UnknownRoute => Code::UnknownRoute,
@@ -117,7 +117,7 @@ impl ErrorCode {
     }
 }
 
-/// The body of every answer with an error.
+/// The JSON body of an error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorBody {
     /// The kind.
@@ -133,7 +133,7 @@ pub struct ErrorBody {
 }
 
 impl ErrorBody {
-    /// The message of an answer with an error. Without one, its status.
+    /// Returns the message in an error response, or its status if it has none.
     pub fn message_of(status: StatusCode, body: &[u8]) -> String {
         let body = serde_json::from_slice::<Self>(body);
         body.map_or_else(|_| status.to_string(), |body| body.message)

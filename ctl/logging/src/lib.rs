@@ -1,9 +1,9 @@
-//! Logging for the programs of this workspace. It goes to standard error, at the levels that `RUST_LOG` sets,
-//! with colours on a terminal unless `NO_COLOR` is set.
+//! Logging for the programs in this workspace. Logs go to standard error, filtered by `RUST_LOG`, and are
+//! coloured on a terminal unless `NO_COLOR` is set.
 //!
-//! `RUST_LOG` takes levels and targets, such as `warn,openraft_core=debug`, but no spans or fields. These
-//! need the `env-filter` of `tracing-subscriber`, whose regular expressions would make a first build a tenth
-//! longer.
+//! `RUST_LOG` accepts levels and targets, such as `warn,openraft_core=debug`, but not spans or fields. Those
+//! need the `env-filter` feature of `tracing-subscriber`, whose regular expressions would make a first build
+//! a tenth longer.
 
 mod names;
 
@@ -23,20 +23,20 @@ const VARIABLE: &str = "RUST_LOG";
 
 static NAMES: RwLock<Names> = RwLock::new(Names::NONE);
 
-/// From now on, logs in text show these names of members after their ids, as in `node 7 (infra2)`. They replace the earlier
-/// names. Logs in JSON stay as they are.
+/// Makes text logs show these member names after their ids, as in `node 7 (infra2)`. This replaces any
+/// earlier names. JSON logs are not affected.
 pub fn set_names(names: BTreeMap<u64, String>) {
     *NAMES.write().unwrap_or_else(PoisonError::into_inner) = Names::new(names);
 }
 
-/// Adds the names to what is written. The formatter writes each event in one piece.
+/// A writer that adds the member names. It relies on the formatter writing each event in one piece.
 struct WithNames<W>(W);
 
 impl<W: Write> Write for WithNames<W> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let names = NAMES.read().unwrap_or_else(PoisonError::into_inner);
         let named = (!names.is_empty()).then(|| names.annotate(&String::from_utf8_lossy(event)));
-        // The reader of the log may be slow, and must not hold up `set_names`.
+        // The log's reader may be slow, and must not block `set_names`.
         drop(names);
         self.0.write_all(named.as_ref().map_or(event, String::as_bytes)).map(|()| event.len())
     }
@@ -46,16 +46,16 @@ impl<W: Write> Write for WithNames<W> {
     }
 }
 
-/// Starts logging to standard error, with the filter in `RUST_LOG`. If that is not set or not valid, with
-/// `otherwise`.
+/// Starts logging to standard error, with the filter in `RUST_LOG`. If that is unset or invalid, the filter
+/// is `otherwise`.
 ///
 /// # Panics
-/// If the process logs already, or `otherwise` is not understood.
+/// Panics if logging has already been started, or if `otherwise` is invalid.
 pub fn start(otherwise: &str) {
     start_as(Format::Text, otherwise);
 }
 
-/// How a line of the log looks.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Format {
@@ -65,7 +65,7 @@ pub enum Format {
     Json,
 }
 
-/// Changes the levels of a process that logs.
+/// A handle that changes the log filter at run time.
 #[derive(Clone, Debug)]
 pub struct Levels {
     filter: reload::Handle<Targets, Registry>,
@@ -73,10 +73,10 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// From now on, logs what `words` say, in the form of `RUST_LOG`. With `None`, what it logged at the start.
+    /// Sets the filter to `words`, in the syntax of `RUST_LOG`. `None` restores the initial filter.
     ///
     /// # Errors
-    /// If they are not understood. Then nothing changes.
+    /// Fails if the filter is invalid, and leaves the current one in place.
     pub fn set(&self, words: Option<&str>) -> Result<(), String> {
         let chosen = words.map_or_else(|| Ok(self.at_start.clone()), strict_targets)?;
         self.filter.reload(chosen).map_err(|error| error.to_string())
@@ -88,20 +88,11 @@ impl Levels {
 /// # Panics
 /// Like [`start`].
 pub fn start_as(format: Format, otherwise: &str) -> Levels {
-    let usual = || targets(otherwise).expect("a program's own levels are understood");
-    let at_start = match std::env::var_os(VARIABLE) {
-        None => usual(),
-        Some(words) => targets(&words.to_string_lossy()).unwrap_or_else(|wrong| {
-            eprintln!("ignoring {VARIABLE}: {wrong}; a valid example is info,openraft_core=debug");
-            usual()
-        }),
-    };
+    let at_start = initial_targets(otherwise);
     let colourless = declines_colours(std::env::var_os("NO_COLOR").as_deref());
     let (chosen, filter) = reload::Layer::new(at_start.clone());
-    let (subscriber, lines) = (
-        tracing_subscriber::registry().with(chosen),
-        tracing_subscriber::fmt::layer().with_writer(std::io::stderr),
-    );
+    let subscriber = tracing_subscriber::registry().with(chosen);
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     match format {
         Format::Text => {
             let lines = lines.with_writer(|| WithNames(io::stderr()));
@@ -112,17 +103,34 @@ pub fn start_as(format: Format, otherwise: &str) -> Levels {
     Levels { filter, at_start }
 }
 
-/// Checks words for [`Levels::set`].
+/// The filter in `RUST_LOG`, or `default` if that is unset or invalid.
+fn initial_targets(default: &str) -> Targets {
+    if let Some(filter) = std::env::var_os(VARIABLE) {
+        match targets(&filter.to_string_lossy()) {
+            Ok(targets) => return targets,
+            Err(wrong) => {
+                eprintln!("ignoring {VARIABLE}: {wrong}; a valid example is info,openraft_core=debug")
+            }
+        }
+    }
+    targets(default).expect("a program's own levels are understood")
+}
+
+/// Validates a filter for [`Levels::set`].
 ///
 /// # Errors
-/// What is wrong with them.
+/// Returns a message that says what is wrong with it.
 pub fn check(words: &str) -> Result<(), String> {
     strict_targets(words).map(drop)
 }
 
-/// In `RUST_LOG`, a word that is no level is a target. So a misspelled level turns all logging off there.
+fn is_level(word: &str) -> bool {
+    !word.trim().is_empty() && word.trim().parse::<LevelFilter>().is_ok()
+}
+
+/// Like [`targets`], but a bare word must be a level. `RUST_LOG` treats any other word as a target, so a
+/// misspelled level turns all logging off.
 fn strict_targets(words: &str) -> Result<Targets, String> {
-    let is_level = |word: &str| !word.trim().is_empty() && word.trim().parse::<LevelFilter>().is_ok();
     match words.split(',').find(|word| !word.contains('=') && !is_level(word)) {
         Some(word) => Err(format!(
             "{word:?} is not a log level; use a filter such as debug or info,openraft_core=debug"
@@ -131,14 +139,14 @@ fn strict_targets(words: &str) -> Result<Targets, String> {
     }
 }
 
-/// Whether `NO_COLOR` turns colours off. According to no-color.org, any value does that is not empty.
+/// Whether `NO_COLOR` turns colours off. According to no-color.org, any non-empty value does.
 fn declines_colours(no_color: Option<&OsStr>) -> bool {
     no_color.is_some_and(|value| !value.is_empty())
 }
 
-/// Levels and targets, divided by commas.
+/// Parses a comma-separated list of levels and targets.
 fn targets(words: &str) -> Result<Targets, String> {
-    // The parser takes `[span]` for a part of a target's name, which would silently match nothing.
+    // The parser would treat `[span]` as part of a target's name, which would silently match nothing.
     if words.contains('[') {
         return Err(format!(
             "{words:?} filters on a span or field, but only levels and targets are supported"

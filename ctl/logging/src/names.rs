@@ -1,8 +1,8 @@
-//! `Names`: puts the names of members beside their ids, in text for people.
+//! Adds members' names after their ids in human-readable text.
 
 use std::collections::BTreeMap;
 
-/// A smaller id could as well be a term, an index or a count.
+/// A smaller number could just as well be a term, an index or a count.
 const UNMISTAKABLE_FROM: u64 = 1 << 32;
 /// After these words, a small number is an id too.
 const BEFORE_AN_ID: [&str; 4] = ["node ", "id=", "leader=", "target="];
@@ -15,7 +15,7 @@ pub struct Names(BTreeMap<u64, String>);
 impl Names {
     pub(crate) const NONE: Self = Self(BTreeMap::new());
 
-    /// Empty names are left out. Characters that steer a terminal, or begin a line, are escaped as in Rust.
+    /// Ignores empty names. Terminal control characters and line breaks are escaped as in Rust.
     pub fn new(names: impl IntoIterator<Item = (u64, String)>) -> Self {
         let names = names.into_iter().filter(|(_, name)| !name.is_empty());
         Self(names.map(|(id, name)| (id, printable(&name))).collect())
@@ -36,11 +36,15 @@ impl Names {
         self.0.iter().map(|(id, name)| (*id, name.as_str()))
     }
 
-    /// `text` with the name after each id, as in `node 7 (infra2)`. An id below 2³² counts only after `node `, `id=`, `leader=`
-    /// or `target=`. What stands between backticks is a command to copy, and stays as it is. So do colours.
+    /// Returns `text` with the name after each id, as in `node 7 (infra2)`. An id below 2³² only counts after
+    /// `node `, `id=`, `leader=` or `target=`. Colours are preserved, and so is anything between backticks,
+    /// which is a command to copy.
     pub fn annotate(&self, text: &str) -> String {
-        // `seen` is what a reader sees of the text so far: it has no colours.
-        let (mut out, mut seen, mut rest, mut is_command) = (String::new(), String::new(), text, false);
+        let mut out = String::new();
+        // The text so far as a reader sees it, without colour codes.
+        let mut seen = String::new();
+        let mut rest = text;
+        let mut is_command = false;
         while let Some(first) = rest.chars().next() {
             let length = match first {
                 ESCAPE => rest.find('m').map_or(1, |last| last + 1),
@@ -53,9 +57,9 @@ impl Names {
                 '`' => is_command = !is_command,
                 '\n' => is_command = false,
                 '1'..='9' if !is_command => {
-                    out.extend(
-                        self.name_between(&seen, piece, after).into_iter().flat_map(|it| [" (", it, ")"]),
-                    );
+                    if let Some(name) = self.name_between(&seen, piece, after) {
+                        out.extend([" (", name, ")"]);
+                    }
                 }
                 _ => {}
             }
@@ -67,17 +71,23 @@ impl Names {
         out
     }
 
+    /// Returns the name for `digits`, if the surrounding text shows that they are a member's id.
     fn name_between(&self, before: &str, digits: &str, after: &str) -> Option<&str> {
         let id = digits.parse().ok()?;
         let name = self.get(id)?;
-        let is_announced =
-            |words| before.strip_suffix(words).is_some_and(|rest| !rest.ends_with(is_in_a_word));
-        // As in an address, a path or a log id.
+        // The digits may be part of something longer, such as an address, a path or a log id.
         let is_part = before.ends_with(is_in_a_word)
             || before.ends_with(JOINERS)
             || after.strip_prefix(JOINERS).unwrap_or(after).starts_with(is_in_a_word);
-        (!is_part && (id >= UNMISTAKABLE_FROM || BEFORE_AN_ID.into_iter().any(is_announced))).then_some(name)
+        (!is_part && (id >= UNMISTAKABLE_FROM || announces_id(before))).then_some(name)
     }
+}
+
+/// Whether `text` ends with one of [`BEFORE_AN_ID`] as a whole word.
+fn announces_id(text: &str) -> bool {
+    BEFORE_AN_ID
+        .into_iter()
+        .any(|prefix| text.strip_suffix(prefix).is_some_and(|rest| !rest.ends_with(is_in_a_word)))
 }
 
 const JOINERS: [char; 4] = ['.', ':', '-', '/'];
@@ -89,7 +99,7 @@ fn is_in_a_word(letter: char) -> bool {
 fn printable(name: &str) -> String {
     let mut shown = String::new();
     for letter in name.chars() {
-        // Besides the control characters, those that end a line or turn the direction of writing.
+        // Also escape the Unicode line separators and the characters that change the text direction.
         if letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
             shown.extend(letter.escape_default());
         } else {

@@ -1,4 +1,4 @@
-//! `raftctl`: an operator's commands for every cluster whose nodes run `openraft-node`.
+//! `raftctl`: the admin commands for any cluster whose nodes run `openraft-node`.
 
 use std::process::ExitCode;
 

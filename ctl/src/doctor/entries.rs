@@ -9,14 +9,21 @@ use crate::exit::Failure;
 use crate::options::DoctorOptions;
 use crate::output::say;
 
-/// Reads the value of `--entries`.
+/// Parses the value of `--entries`. Both ends are inclusive and optional.
 pub(crate) fn indexes(text: &str) -> Result<Range<u64>, String> {
     let (first, last) = text.split_once("..").unwrap_or((text, text));
-    let number =
-        |text: &str, otherwise| if text.is_empty() { Some(otherwise) } else { text.parse::<u64>().ok() };
-    let both = number(first, 0).zip(number(last, u64::MAX)).filter(|(first, last)| first <= last);
-    both.map(|(first, last)| first..last.saturating_add(1))
-        .ok_or_else(|| "expected an index or a range, such as 7, 7..20 or 7..".to_owned())
+    match (parse_index(first, 0), parse_index(last, u64::MAX)) {
+        (Some(first), Some(last)) if first <= last => Ok(first..last.saturating_add(1)),
+        _ => Err("expected an index or a range, such as 7, 7..20 or 7..".to_owned()),
+    }
+}
+
+fn parse_index(text: &str, default: u64) -> Option<u64> {
+    if text.is_empty() { Some(default) } else { text.parse().ok() }
+}
+
+fn digits(number: Option<u64>) -> usize {
+    number.unwrap_or(0).to_string().len()
 }
 
 pub(crate) async fn list(options: DoctorOptions, group: u64, indexes: Range<u64>) -> Result<(), Failure> {
@@ -31,8 +38,7 @@ pub(crate) async fn list(options: DoctorOptions, group: u64, indexes: Range<u64>
              contains"
         )));
     }
-    // After a restore or a recovery, both have sixteen digits.
-    let digits = |number: Option<u64>| number.unwrap_or(0).to_string().len();
+    // After a restore or recovery, indexes and terms have sixteen digits.
     let index_width = digits(entries.iter().map(|entry| entry.index).max()).max(10);
     let term_width = digits(entries.iter().filter_map(|entry| entry.term).max()).max(6);
     if !options.output.json {
@@ -48,15 +54,15 @@ pub(crate) async fn list(options: DoctorOptions, group: u64, indexes: Range<u64>
                 + "\n",
         )?;
     }
-    // A log that has lost its end looks whole in the list.
+    // A truncated log looks intact in the listing, so check the directory too.
     let found = Examination::read(dir).await.map_err(|error| Failure::error(error.to_string()))?;
-    match found.is_damaged() {
-        true => Err(Failure::error(format!(
+    if found.is_damaged() {
+        return Err(Failure::error(format!(
             "the directory is corrupt, so entries may be missing:\n{}",
             corruption(&found).trim_end()
-        ))),
-        false => Ok(()),
+        )));
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,19 +1,20 @@
-//! The lines in which `doctor` and `recover` show what a directory holds.
+//! Formats a directory's contents for `doctor` and `recover`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use openraft_node::{Examination, LogId};
 
-/// How many groups are named in one line, and how many lines a list has. JSON has all.
+/// How many groups one line names. The JSON output has all of them.
 const MAX_GROUPS_NAMED: usize = 12;
+/// How many lines a list shows. The JSON output has all of them.
 const MAX_LINES_LISTED: usize = 20;
 
 pub(crate) fn entry(id: Option<LogId<u64>>) -> String {
     id.map_or("none".to_owned(), |id| format!("{} (term {})", id.index, id.leader_id.term))
 }
 
-/// Names the groups with these numbers, of which there is at least one.
+/// Names the groups with these `numbers`, which must not be empty.
 pub(crate) fn groups(numbers: &[u64]) -> String {
     let named: Vec<_> = numbers.iter().take(MAX_GROUPS_NAMED).map(u64::to_string).collect();
     match numbers.len() {
@@ -23,7 +24,7 @@ pub(crate) fn groups(numbers: &[u64]) -> String {
     }
 }
 
-/// A line for each sentence, after `lead`.
+/// Formats one line for each sentence, prefixed with `lead`.
 pub(crate) fn list(lead: &str, sentences: &[String]) -> String {
     let mut text: String =
         sentences.iter().take(MAX_LINES_LISTED).map(|sentence| format!("  {lead}{sentence}\n")).collect();
@@ -33,7 +34,7 @@ pub(crate) fn list(lead: &str, sentences: &[String]) -> String {
     text
 }
 
-/// One line for each group besides the group 0.
+/// Formats one line for each group other than group 0.
 pub(crate) fn other_groups(found: &Examination) -> String {
     let mut text = String::new();
     for group in found.groups.iter().filter(|group| group.group != 0) {
@@ -49,7 +50,7 @@ pub(crate) fn other_groups(found: &Examination) -> String {
     text
 }
 
-/// Names the states on disk that were not read. Empty if there are none.
+/// Names the on-disk states that were not read. Returns an empty string if there are none.
 pub(crate) fn unexamined(found: &Examination) -> String {
     let unread =
         found.groups.iter().filter(|group| group.state.as_ref().is_some_and(|state| !state.examined));
@@ -63,20 +64,27 @@ pub(crate) fn unexamined(found: &Examination) -> String {
     )
 }
 
-/// Lists the damage. A finding that applies to several groups is listed once.
+/// Lists the corruption. A finding that applies to several groups is listed once.
 pub(crate) fn corruption(found: &Examination) -> String {
-    let mut places = BTreeMap::<&str, Vec<u64>>::new();
+    let mut groups_by_finding = BTreeMap::<&String, Vec<u64>>::new();
     for group in &found.groups {
-        group.damage.iter().for_each(|what| places.entry(what).or_default().push(group.group));
+        for finding in &group.damage {
+            if !found.damage.contains(finding) {
+                groups_by_finding.entry(finding).or_default().push(group.group);
+            }
+        }
     }
-    let mut places: Vec<_> =
-        places.into_iter().filter(|(what, _)| !found.damage.iter().any(|said| said == what)).collect();
-    places.sort_by_key(|(_, numbers)| numbers[0]);
-    let of_groups = places.into_iter().map(|(what, numbers)| match found.groups.len() {
-        1 => what.to_owned(),
-        _ => format!("{}: {what}", groups(&numbers)),
-    });
-    list("Corrupt: ", &found.damage.iter().cloned().chain(of_groups).collect::<Vec<_>>())
+    let mut group_findings: Vec<_> = groups_by_finding.into_iter().collect();
+    group_findings.sort_by_key(|(_, numbers)| numbers[0]);
+    let mut lines = found.damage.clone();
+    for (finding, numbers) in group_findings {
+        if found.groups.len() == 1 {
+            lines.push(finding.clone());
+        } else {
+            lines.push(format!("{}: {finding}", groups(&numbers)));
+        }
+    }
+    list("Corrupt: ", &lines)
 }
 
 #[cfg(test)]

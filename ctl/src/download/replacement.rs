@@ -9,24 +9,23 @@ use std::path::{Path, PathBuf};
 /// The mode of a file that holds the data of every client.
 const PRIVATE: u32 = 0o600;
 
-/// The new content of a file, in `FILE.partial`. It is removed if it is dropped before
-/// [`finish`](Self::finish).
+/// A file's new content, stored in `FILE.partial`. Dropping this before [`finish`](Self::finish) deletes it.
 pub(super) struct Replacement {
     destination: PathBuf,
     partial: PathBuf,
-    /// Locked, so that a second command does not take it for a leftover.
+    /// Locked, so that a second command does not mistake it for a leftover.
     new: File,
     finished: bool,
 }
 
 impl Replacement {
-    /// Creates the new file for `destination`, which only its owner can open from the first moment on.
+    /// Creates the new file for `destination`. From the start, only its owner can open it.
     pub(super) fn begin(destination: &Path) -> io::Result<Self> {
         let partial = destination.with_added_extension("partial");
         if let Ok(leftover) = File::open(&partial) {
             lock(&leftover)?;
         }
-        // What a killed command has left may have a wider mode, so it is not used again.
+        // A leftover from a killed command may have wider permissions, so it is not reused.
         match fs::remove_file(&partial) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -45,8 +44,8 @@ impl Replacement {
         self.new.try_clone().map(tokio::fs::File::from_std)
     }
 
-    /// Puts the new file in its place, durably. It has the owner of the file that it replaces, and no wider
-    /// mode.
+    /// Durably renames the new file to its destination. It gets the owner of the file that it replaces, and
+    /// no wider permissions.
     pub(super) fn finish(mut self) -> io::Result<()> {
         if let Ok(old) = fs::metadata(&self.destination) {
             // Only root can give a file away, and some file systems have neither modes nor owners.
@@ -57,7 +56,7 @@ impl Replacement {
         fs::rename(&self.partial, &self.destination)?;
         self.finished = true;
         match File::open(self.destination.with_file_name(".")) {
-            // A directory that this user may write and not list cannot be synced.
+            // A directory that this user can write but not list cannot be synced.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
             dir => dir?.sync_all(),
         }
@@ -67,13 +66,13 @@ impl Replacement {
 impl Drop for Replacement {
     fn drop(&mut self) {
         if !self.finished {
-            // An error of this call is dropped: the one that caused the cleanup is reported.
+            // Ignore a failure here, so that the error that caused the cleanup is reported.
             let _ = fs::remove_file(&self.partial);
         }
     }
 }
 
-/// Fails if another process has locked `file`. A file system without locks is no reason to fail.
+/// Fails if another process has locked `file`, but not if the file system does not support locks.
 fn lock(file: &File) -> io::Result<()> {
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(io::Error::other("another command is writing it")),

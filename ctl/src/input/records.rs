@@ -1,4 +1,4 @@
-//! Reads the records of CSV (RFC 4180), with any separator.
+//! Parses CSV records (RFC 4180), with any separator.
 
 use csv::ReaderBuilder;
 pub use csv::StringRecord;
@@ -6,8 +6,8 @@ pub use csv::StringRecord;
 use super::LineError;
 use super::text::last_line;
 
-/// The records in `text` that are not empty, each with the number of its first line. `separator` is ASCII. A record
-/// whose quotes do not enclose whole fields is an error.
+/// Returns the non-empty records in `text`, each with the number of its first line. `separator` must be
+/// ASCII. A record whose quotes do not enclose whole fields is an error.
 pub fn records(
     text: &str,
     separator: char,
@@ -17,12 +17,15 @@ pub fn records(
         .flexible(true)
         .delimiter(separator as u8)
         .from_reader(text.as_bytes());
-    let (mut line, mut counted) = (1, 0);
+    let mut line = 1;
+    // The byte offset up to which line breaks have been counted.
+    let mut counted = 0;
     let all = std::iter::from_fn(move || {
-        let (start, mut record) = (reader.position().byte() as usize, StringRecord::new());
+        let start = reader.position().byte() as usize;
+        let mut record = StringRecord::new();
         let more = reader.read_record(&mut record);
         let end = reader.position().byte() as usize;
-        // The text of this record may begin with the line ending of the one before.
+        // This record's text may begin with the previous record's line ending.
         let written = text[start..end].trim_start_matches(['\r', '\n']);
         line += last_line(&text.as_bytes()[counted..end - written.len()]) - 1;
         counted = end - written.len();
@@ -33,11 +36,12 @@ pub fn records(
         };
         Some(checked.map(|()| (line, record)).map_err(|reason| LineError::new(line, reason)))
     });
-    // Spreadsheets write empty rows as bare separators.
-    let is_empty = |record: &StringRecord| {
-        record.iter().all(str::is_empty) || (record.len() == 1 && record[0].trim().is_empty())
-    };
-    all.filter(move |record| !record.as_ref().is_ok_and(|(_, record)| is_empty(record)))
+    all.filter(|record| !record.as_ref().is_ok_and(|(_, record)| is_empty(record)))
+}
+
+/// Whether a record is blank, or has only separators, which is how spreadsheets write an empty row.
+fn is_empty(record: &StringRecord) -> bool {
+    record.iter().all(str::is_empty) || (record.len() == 1 && record[0].trim().is_empty())
 }
 
 /// Refuses quotes that do not enclose a whole field: the parser would guess where the field ends.
@@ -53,14 +57,17 @@ fn check_quotes(written: &str, record: &StringRecord, separator: char) -> Result
     Ok(())
 }
 
-/// The text after `field`, if `written` begins with this field in the form of RFC 4180.
+/// Returns the text after `field`, if `written` begins with that field as RFC 4180 encodes it.
 fn after_field<'a>(written: &'a str, field: &str) -> Option<&'a str> {
     let Some(mut rest) = written.strip_prefix('"') else {
-        // A quote within it, as in 5" pipe, is harmless.
-        return (!field.trim_start().starts_with('"')).then(|| written.strip_prefix(field))?;
+        // A quote inside an unquoted field, as in 5" pipe, is harmless.
+        return if field.trim_start().starts_with('"') { None } else { written.strip_prefix(field) };
     };
     for (i, part) in field.split('"').enumerate() {
-        rest = if i == 0 { rest } else { rest.strip_prefix("\"\"")? }.strip_prefix(part)?;
+        if i > 0 {
+            rest = rest.strip_prefix("\"\"")?;
+        }
+        rest = rest.strip_prefix(part)?;
     }
     rest.strip_prefix('"')
 }

@@ -1,4 +1,4 @@
-//! Normalizes the encoding and the line endings of a file, as editors, Windows and old Macs save it.
+//! Normalizes the encodings and line endings that editors, Windows and old Macs produce.
 
 use super::LineError;
 
@@ -46,14 +46,19 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>, LineError> 
     Ok(text.into_bytes())
 }
 
-/// Whether the input is UTF-16 without a byte-order mark, judged by its beginning, tabs and line endings. An
-/// export with NULs in the same places would be mistaken for it.
+/// Guesses whether the input is UTF-16 without a byte-order mark, from its first characters, tabs and line
+/// endings. An export with NULs in the same places would be mistaken for it.
 fn is_unmarked_utf_16(input: &[u8]) -> bool {
     let (units, []) = input.as_chunks::<2>() else { return false };
-    let is = |unit: &[u8; 2], low: usize| unit[low].is_ascii() && unit[low] != 0 && unit[1 - low] == 0;
-    let ends = |unit: &&[u8; 2]| unit.contains(&b'\t') || unit.contains(&b'\n');
-    units.len() > 1
-        && (0..2).any(|low| units.iter().take(2).chain(units.iter().filter(ends)).all(|unit| is(unit, low)))
+    units.len() > 1 && (looks_like_utf_16(units, 0) || looks_like_utf_16(units, 1))
+}
+
+/// Whether the first two units, and all that contain a tab or newline, are ASCII characters whose low byte is
+/// at index `low`.
+fn looks_like_utf_16(units: &[[u8; 2]], low: usize) -> bool {
+    let separators = units.iter().filter(|unit| unit.contains(&b'\t') || unit.contains(&b'\n'));
+    let mut samples = units.iter().take(2).chain(separators);
+    samples.all(|unit| unit[low].is_ascii() && unit[low] != 0 && unit[1 - low] == 0)
 }
 
 /// The whole input as a string, for formats that allow only UTF-8.
@@ -67,7 +72,7 @@ pub fn utf_8(text: &[u8]) -> Result<&str, LineError> {
     })
 }
 
-/// The number of the line, from 1, in which `text` ends.
+/// Returns the number of the line on which `text` ends, counting from 1.
 pub fn last_line(text: &[u8]) -> usize {
     1 + text.iter().filter(|byte| **byte == b'\n').count()
 }

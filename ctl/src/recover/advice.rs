@@ -1,4 +1,4 @@
-//! What `recover` advises when it only looks.
+//! The advice that `recover` prints when it runs without `--new-cluster`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,7 +11,8 @@ use crate::doctor::text::{groups, list};
 
 const NO_DIRECTORY_IS_COMPLETE: &str = "No directory is recommended: each lacks something that another has.";
 
-/// `command` is how the operator calls `recover`. `running` is whether a member of the old cluster answers.
+/// `command` is how the operator invoked `recover`. `running` is whether any member of the old cluster
+/// responds.
 pub(super) fn advice(
     command: &Command<'_>,
     survivors: &[Survivor],
@@ -47,7 +48,7 @@ pub(super) enum Recommendation {
     /// The directory with this index has all application data.
     Directory(usize),
     Combine(Box<Combination>),
-    /// A better way may exist, which this program cannot see because it cannot read the states on disk.
+    /// A better option may exist, but this program cannot tell, because it cannot read the on-disk states.
     AskApplication,
     /// Each directory loses something, and they cannot be combined.
     Choose {
@@ -55,14 +56,14 @@ pub(super) enum Recommendation {
     },
 }
 
-/// Never recommends a way that loses something while one without a loss may exist.
+/// Never recommends an option that loses data while a lossless one may exist.
 pub(super) fn recommend(survivors: &[Survivor], compared: &Comparison) -> Recommendation {
     if let Some(best) = compared.best
         && compared.choices[best].losses.is_empty()
     {
         return Recommendation::Directory(best);
     }
-    // With one group, a combination is the recovery of one directory.
+    // With only one group, combining is the same as recovering a single directory.
     let combination = (compared.groups.len() > 1).then(|| Combination::of(survivors));
     let has_unread_states = survivors.len() > 1 && survivors.iter().any(has_unread_state);
     match (combination, compared.best) {
@@ -130,7 +131,7 @@ fn one_directory(
     text + &steps(&command.of(choice), running)
 }
 
-/// How the operator calls `recover`.
+/// How the operator invoked `recover`.
 pub(super) struct Command<'a> {
     pub(super) program: &'a str,
     pub(super) own_snapshots: bool,
@@ -143,8 +144,8 @@ impl Command<'_> {
     }
 
     fn on(&self, dir: &str) -> String {
-        let own = if self.own_snapshots { " --own-snapshots" } else { "" };
-        format!("{} recover {dir} --new-cluster{own}", self.program)
+        let flag = if self.own_snapshots { " --own-snapshots" } else { "" };
+        format!("{} recover {dir} --new-cluster{flag}", self.program)
     }
 }
 
@@ -156,7 +157,7 @@ fn shell_word(dir: &Path) -> String {
     for_a_shell(&dir.display().to_string())
 }
 
-/// A line for all groups of which the same directories hold most.
+/// Lists each group's most advanced directories. Groups that have the same ones share a line.
 fn most_advanced_directories(compared: &Comparison) -> String {
     let mut by_holders = BTreeMap::<&[PathBuf], Vec<u64>>::new();
     for group in &compared.groups {
@@ -164,19 +165,22 @@ fn most_advanced_directories(compared: &Comparison) -> String {
     }
     let mut lines: Vec<_> = by_holders.into_iter().collect();
     lines.sort_by_key(|(_, numbers)| numbers[0]);
-    let line = |(holders, numbers): (&[PathBuf], Vec<u64>)| {
+    let mut text = String::from("Most advanced directories:\n");
+    for (holders, numbers) in lines {
         let holders: Vec<_> = holders.iter().map(|dir| shell_word(dir)).collect();
         let holders =
             if holders.is_empty() { "no directory has everything".to_owned() } else { holders.join(", ") };
-        format!("  {}: {holders}\n", groups(&numbers))
-    };
-    format!("Most advanced directories:\n{}", lines.into_iter().map(line).collect::<String>())
+        let _ = writeln!(text, "  {}: {holders}", groups(&numbers));
+    }
+    text
 }
 
 /// Where a combination takes each group from, and what it loses.
 pub(super) fn combined(Combination { dir, groups: sources, losses, cautions, .. }: &Combination) -> String {
     let mut by_dir = BTreeMap::<&Path, Vec<u64>>::new();
-    sources.iter().for_each(|(group, source)| by_dir.entry(source).or_default().push(*group));
+    for (group, source) in sources {
+        by_dir.entry(source).or_default().push(*group);
+    }
     let lines =
         by_dir.iter().map(|(source, numbers)| format!("  {} from {}\n", groups(numbers), shell_word(source)));
     format!(

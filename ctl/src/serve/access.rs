@@ -1,4 +1,4 @@
-//! The options that say who may use a node: certificates, token, further addresses and web pages.
+//! The options that control access to a node: certificates, token, additional addresses and web origins.
 
 use std::path::PathBuf;
 
@@ -85,8 +85,9 @@ impl AccessOptions {
         Ok(NodeAccess { credentials: Access { tls, token: token(&self.token_file)? }, options: self.clone() })
     }
 
-    /// Warns if `environment` has a token or a certificate for clients, and the node has none. The node does
-    /// not take them from there: a variable that was set for a client must not decide whom a node accepts.
+    /// Warns if the environment has a token or certificate for clients, but the node has none. The node
+    /// ignores those variables, because a setting that was meant for a client must not decide whom a node
+    /// accepts.
     pub fn warn_of_variables(&self, environment: &Environment) {
         for warning in self.ignored(environment, |variable| std::env::var_os(variable).is_some()) {
             tracing::warn!("{warning}");
@@ -98,17 +99,19 @@ impl AccessOptions {
             (environment.token_file, &self.token_file, "no token", "--token-file"),
             (environment.tls_cert, &self.tls_cert, "no TLS", "--tls-cert, --tls-key and --tls-ca"),
         ];
-        let ignored = options.into_iter().filter(|(variable, given, ..)| given.is_none() && is_set(variable));
-        let warning = |(variable, _, lacks, option)| {
-            format!(
-                "{variable} is set, but only clients read it: this node has {lacks} unless you pass {option}"
-            )
-        };
-        ignored.map(warning).collect()
+        let mut warnings = Vec::new();
+        for (variable, given, lacks, option) in options {
+            if given.is_none() && is_set(variable) {
+                warnings.push(format!(
+"{variable} is set, but only clients read it: this node has {lacks} unless you pass {option}"
+));
+            }
+        }
+        warnings
     }
 }
 
-/// The certificates, the token and the further addresses of a node. The default has none.
+/// A node's certificates, token and additional addresses. The default has none of them.
 #[derive(Clone, Debug, Default)]
 pub struct NodeAccess {
     credentials: Access,
@@ -116,7 +119,7 @@ pub struct NodeAccess {
 }
 
 impl NodeAccess {
-    /// Gives them to the node that `builder` starts.
+    /// Applies these settings to `builder`.
     #[must_use]
     pub fn guard<C: NodeTypeConfig, M>(&self, mut builder: NodeBuilder<C, M>) -> NodeBuilder<C, M> {
         if let Some(tls) = &self.credentials.tls {
@@ -134,19 +137,22 @@ impl NodeAccess {
         self.options.trust_origin.iter().fold(builder, NodeBuilder::trust_origin)
     }
 
-    /// What the node shows when the application asks other nodes.
+    /// Returns the node's credentials, for the application's own requests to other nodes.
     pub fn as_client(&self) -> Access {
         self.credentials.clone()
     }
 
-    /// From now on, SIGHUP reads the certificates and the tokens again, if there are any: see
-    /// [`Stop::reload_on_hangup`].
+    /// Makes SIGHUP reload the certificates and tokens, if there are any. See [`Stop::reload_on_hangup`].
     pub fn reload_on_hangup(&self, stop: &mut Stop) {
         let Access { tls, token } = self.credentials.clone();
         if tls.is_some() || token.is_some() {
             stop.reload_on_hangup(move || {
-                tls.iter().for_each(Tls::reload_and_log);
-                token.iter().for_each(|token| token.reload());
+                if let Some(tls) = &tls {
+                    tls.reload_and_log();
+                }
+                if let Some(token) = &token {
+                    token.reload();
+                }
             });
         }
     }

@@ -1,4 +1,4 @@
-//! The value of `--cluster`: who the nodes are and where they listen.
+//! The value of `--cluster`: the nodes' ids and addresses.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use crate::address::{AddressError, parse_address};
 
-/// The nodes that form a cluster, written as `ID=HOST:PORT,...`. Never empty, no id and no address twice.
+/// The nodes that bootstrap a cluster, written as `ID=HOST:PORT,...`. The list is never empty, and its ids
+/// and addresses are unique.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterList {
     addresses: BTreeMap<u64, String>,
@@ -24,15 +25,15 @@ pub enum ClusterListError {
     /// A part has no `=`.
     #[error("`{0}` is not of the form ID=HOST:PORT, such as 1=127.0.0.1:7101")]
     NotAPair(String),
-    /// An id is no number from 1 on.
+    /// An id is not a positive integer.
     #[error("`{0}` is not a node id; ids are positive integers")]
     BadId(String),
     /// An address is not `HOST:PORT`.
     #[error("node {id}: {reason}")]
     BadAddress {
-        /// Whose.
+        /// The node's id.
         id: u64,
-        /// Why not.
+        /// What is wrong with the address.
         reason: AddressError,
     },
     /// Two nodes have this id.
@@ -50,10 +51,10 @@ pub enum ClusterListError {
     },
 }
 
-/// Splits one `ID=HOST:PORT`, for a program that leaves all other checks to the start of its node.
+/// Splits one `ID=HOST:PORT`, for a program that leaves all other checks until its node starts.
 ///
 /// # Errors
-/// If it has no `=`, or no number before it.
+/// Fails if there is no `=`, or no number before it.
 pub fn listed_node(text: &str) -> Result<(u64, String), ClusterListError> {
     let text = text.trim();
     let (id, address) = text.split_once('=').ok_or_else(|| ClusterListError::NotAPair(text.to_owned()))?;
@@ -83,7 +84,7 @@ impl FromStr for ClusterList {
         let mut addresses: BTreeMap<u64, String> = BTreeMap::new();
         for part in text.split(',') {
             let (id, address) = listed_node(part)?;
-            // In the log, the id 0 means "no node". So no node may have it.
+            // Id 0 means "no node" in the log, so no node may use it.
             if id == 0 {
                 return Err(ClusterListError::BadId(id.to_string()));
             }

@@ -1,8 +1,8 @@
-//! The processes of a demo: this same program, each with its log in a file.
+//! Runs a demo's nodes as child processes of the current program, each with its own log file.
 //!
-//! A node stops when its standard input ends, and the demo holds the other end. So no node outlives the demo,
-//! even if it is killed. Each node has its own process group, so that Ctrl-C reaches only the demo, which
-//! then shuts them down gracefully.
+//! A node stops when its standard input is closed, and the demo holds the other end of that pipe. So no node
+//! outlives the demo, even if the demo is killed. Each node has its own process group, so that Ctrl-C reaches
+//! only the demo, which then shuts the nodes down gracefully.
 
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};
@@ -18,7 +18,7 @@ use crate::recover::for_a_shell;
 /// How long a node may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Nodes that run as processes of this program, and end with it.
+/// Nodes that run as child processes of this program, and exit with it.
 #[derive(Debug)]
 pub struct DemoNodes {
     nodes: Vec<DemoNode>,
@@ -35,26 +35,27 @@ struct DemoNode {
 }
 
 impl DemoNodes {
-    /// The file of the program that runs.
+    /// Returns the path of the running executable.
     ///
     /// # Errors
-    /// If the system does not say.
+    /// Fails if the operating system cannot report it.
     pub fn program() -> Result<PathBuf, Failure> {
         std::env::current_exe()
             .map_err(|e| Failure::error(format!("cannot find this program's executable: {e}")))
     }
 
-    /// Starts the nodes 1, 2 and so on, each with its arguments and the file for its log. They also get
+    /// Starts nodes 1, 2 and so on, each with its arguments and its log file. They also get
     /// `--stop-with-stdin`, for [`Stop::with_stdin`](super::Stop::with_stdin).
     ///
     /// # Errors
-    /// If a log cannot be opened, or a process not started.
+    /// Fails if a log file cannot be opened, or a process cannot be started.
     pub fn start(nodes: impl IntoIterator<Item = (Vec<String>, PathBuf)>) -> Result<Self, Failure> {
         let nodes = (1..).zip(nodes).map(|(id, (arguments, log))| DemoNode::start(id, &arguments, log));
         Ok(Self { nodes: nodes.collect::<Result<_, _>>()? })
     }
 
-    /// Why a node ended before there was a leader, from its log.
+    /// If a node has exited since the last check, returns a failure that quotes the last line of its log.
+    /// Call this while waiting for the first leader.
     pub fn start_failure(&mut self) -> Option<Failure> {
         let node = self.nodes.iter_mut().find_map(|node| node.newly_ended().then_some(node))?;
         let log = std::fs::read_to_string(&node.log).unwrap_or_default();
@@ -65,7 +66,7 @@ impl DemoNodes {
         Some(Failure::error(format!("node {} exited: {last} (see its log, {})", node.id, node.log.display())))
     }
 
-    /// A sentence for each node that has ended since the last call.
+    /// Returns a notice for each node that has exited since the last call.
     pub fn report_ended(&mut self) -> String {
         let mut text = String::new();
         for node in &mut self.nodes {
@@ -81,7 +82,7 @@ impl DemoNodes {
         self.nodes.iter().filter(|node| node.ended.is_some()).map(DemoNode::exit_notice).collect()
     }
 
-    /// Tells all nodes to stop, waits, and kills those that still run.
+    /// Tells all nodes to stop, waits, and kills any that are still running.
     pub async fn stop(&mut self) {
         for node in &mut self.nodes {
             drop(node.child.stdin.take());
@@ -96,13 +97,13 @@ impl DemoNodes {
 }
 
 fn command_line(program: &Path, arguments: &[String]) -> String {
-    // A list such as `1=host:1,2=host:2` needs no quotes.
-    let quoted = |word: &String| match word.split('=').all(|part| for_a_shell(part) == part) {
-        true => word.clone(),
-        false => for_a_shell(word),
-    };
-    let program = for_a_shell(&program.display().to_string());
-    [program].into_iter().chain(arguments.iter().map(quoted)).collect::<Vec<_>>().join(" ")
+    let mut words = vec![for_a_shell(&program.display().to_string())];
+    for argument in arguments {
+        // A list such as `1=host:1,2=host:2` needs no quotes.
+        let is_plain = argument.split('=').all(|part| for_a_shell(part) == part);
+        words.push(if is_plain { argument.clone() } else { for_a_shell(argument) });
+    }
+    words.join(" ")
 }
 
 impl DemoNode {
@@ -113,7 +114,7 @@ impl DemoNode {
         let child = Command::new(&program)
             .args(arguments)
             .arg("--stop-with-stdin")
-            // The service is the demo. It does not stop with one of its nodes.
+            // For systemd, the service is the demo itself, which does not stop when one of its nodes does.
             .env_remove(super::supervisor::VARIABLE)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())

@@ -1,4 +1,4 @@
-//! Why a node did not start, in words for an operator.
+//! Explains to an operator why a node did not start.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind};
@@ -7,7 +7,7 @@ use openraft_node::StartError;
 
 use crate::exit::Failure;
 
-/// The failure with which a program ends if its node does not start.
+/// Converts a node's start error into the failure that the program exits with.
 pub fn start_failure(error: StartError) -> Failure {
     match error {
         StartError::Listen { address, source } => cannot_listen(&address, &source),
@@ -15,7 +15,7 @@ pub fn start_failure(error: StartError) -> Failure {
     }
 }
 
-/// The failure of a program that cannot listen on `address`, which is `HOST:PORT`.
+/// Returns the failure, with advice, for a program that cannot listen on `address` (`HOST:PORT`).
 pub fn cannot_listen(address: &str, source: &io::Error) -> Failure {
     let advice = match source.kind() {
         ErrorKind::AddrInUse if nobody_listens(address) => {
@@ -34,21 +34,23 @@ pub fn cannot_listen(address: &str, source: &io::Error) -> Failure {
     Failure::error(format!("cannot listen on {address}: {source}; {advice}"))
 }
 
-/// Whether the system says that nothing listens on the port of `address`.
+/// Whether the kernel confirms that nothing is listening on the port of `address`.
 fn nobody_listens(address: &str) -> bool {
     let Some(port) = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) else { return false };
-    let has_listener = |table: &str| {
-        let mut sockets = BufReader::new(File::open(table).ok()?).lines().map_while(Result::ok);
-        Some(sockets.any(|socket| listens_on(&socket, port)))
-    };
     // A machine without IPv6 has only the first table.
-    has_listener("/proc/net/tcp") == Some(false) && has_listener("/proc/net/tcp6") != Some(true)
+    has_listener("/proc/net/tcp", port) == Some(false) && has_listener("/proc/net/tcp6", port) != Some(true)
 }
 
-/// Whether a line of `/proc/net/tcp` is that of a listener on `port`.
+/// Whether the socket table in the file `table` has a listener on `port`. `None` if it cannot be opened.
+fn has_listener(table: &str, port: u16) -> Option<bool> {
+    let mut sockets = BufReader::new(File::open(table).ok()?).lines().map_while(Result::ok);
+    Some(sockets.any(|socket| listens_on(&socket, port)))
+}
+
+/// Whether this line of `/proc/net/tcp` describes a listener on `port`.
 fn listens_on(socket: &str, port: u16) -> bool {
     const LISTENING: &str = "0A";
-    // A number, the local and the remote address, and the state.
+    // The fields are a number, the local address, the remote address and the state.
     let mut fields = socket.split_whitespace();
     fields.nth(1).is_some_and(|local| local.ends_with(&format!(":{port:04X}")))
         && fields.nth(1) == Some(LISTENING)

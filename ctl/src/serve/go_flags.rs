@@ -1,21 +1,24 @@
-//! Flags in the manner of Go, for programs that stand in for one written in that language.
+//! Go-style flags, for programs that are drop-in replacements for a Go program.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
-/// Turns `-name` and `-name=value` into the form with two dashes, which clap takes.
+/// Converts `-name` and `-name=value` into the form with two dashes that clap expects.
 ///
-/// `long_name` gets the name in each argument that begins with a dash, and returns that of the flag which is meant. With
-/// `None`, the argument stays as it is: it may be a short flag or a negative number.
+/// `long_name` is called with the name in each argument that begins with a dash, and returns the long flag
+/// that it stands for. If it returns `None`, the argument is unchanged: it may be a short flag or a negative
+/// number.
 pub fn with_two_dashes(
     arguments: impl IntoIterator<Item: Into<OsString>>,
     long_name: impl Fn(&str) -> Option<&str>,
 ) -> Vec<OsString> {
-    let converted = |argument: &OsString| {
-        let text = argument.to_str()?.strip_prefix('-')?.trim_start_matches('-');
-        let (name, value) = text.split_at(text.find('=').unwrap_or(text.len()));
-        Some(format!("--{}{value}", long_name(name)?).into())
-    };
-    arguments.into_iter().map(Into::into).map(|argument| converted(&argument).unwrap_or(argument)).collect()
+    let arguments = arguments.into_iter().map(Into::into);
+    arguments.map(|argument| long_form(&argument, &long_name).unwrap_or(argument)).collect()
+}
+
+fn long_form(argument: &OsStr, long_name: &dyn Fn(&str) -> Option<&str>) -> Option<OsString> {
+    let text = argument.to_str()?.strip_prefix('-')?.trim_start_matches('-');
+    let (name, value) = text.split_at(text.find('=').unwrap_or(text.len()));
+    Some(format!("--{}{value}", long_name(name)?).into())
 }
 
 #[cfg(test)]

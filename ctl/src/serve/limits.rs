@@ -17,21 +17,29 @@ pub struct LimitOptions {
 }
 
 impl LimitOptions {
-    /// Sets the limits that were given on the node that `builder` starts.
+    /// Applies the limits that were given to `builder`.
     #[must_use]
-    pub fn apply<C: NodeTypeConfig, M>(&self, builder: NodeBuilder<C, M>) -> NodeBuilder<C, M> {
-        let builder = self.memory_limit.into_iter().fold(builder, NodeBuilder::memory_limit);
-        self.log_limit.into_iter().fold(builder, NodeBuilder::log_limit)
+    pub fn apply<C: NodeTypeConfig, M>(&self, mut builder: NodeBuilder<C, M>) -> NodeBuilder<C, M> {
+        if let Some(bytes) = self.memory_limit {
+            builder = builder.memory_limit(bytes);
+        }
+        if let Some(bytes) = self.log_limit {
+            builder = builder.log_limit(bytes);
+        }
+        builder
     }
 }
 
 /// The unit is required, because other options count in MiB and a bare number would be ambiguous.
 fn parse_size(text: &str) -> Result<u64, &'static str> {
-    let in_unit = |(unit, shift): (&str, u32)| {
-        text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(1 << shift)
-    };
-    let bytes = [("MiB", 20), ("GiB", 30), ("TiB", 40)].into_iter().find_map(in_unit);
+    let units = [("MiB", 20), ("GiB", 30), ("TiB", 40)];
+    let bytes = units.into_iter().find_map(|(unit, shift)| parse_in_unit(text, unit, 1 << shift));
     bytes.filter(|bytes| *bytes > 0).ok_or("use a positive whole number of MiB, GiB or TiB, such as 512MiB")
+}
+
+fn parse_in_unit(text: &str, unit: &str, unit_bytes: u64) -> Option<u64> {
+    let count: u64 = text.strip_suffix(unit)?.trim_end().parse().ok()?;
+    count.checked_mul(unit_bytes)
 }
 
 #[cfg(test)]

@@ -1,22 +1,22 @@
-//! How many files, and so connections, the process may have open.
+//! The process's limit on open files, and therefore on connections.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// File descriptors that are reserved for the store and everything else that is no connection.
+/// The file descriptors reserved for the store, and for everything else that is not a connection.
 const OTHER_FILES: u64 = 64;
 
 /// With more connections, their buffers would take the memory that entries need.
 const MAX_CONNECTIONS: u64 = 16_384;
 
-/// Raises the soft limit on open files, which is often 1,024, as far as the hard limit allows. Returns how
-/// many connections there may be.
+/// Raises the soft limit on open files, which is often 1,024, to the hard limit. Returns how many connections
+/// the process can then afford.
 pub fn make_room_for_connections() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();
     connections(if raised { maximum } else { current })
 }
 
-/// `None` is no limit.
+/// Returns the connection limit for this limit on open `files`. `None` means unlimited.
 fn connections(files: Option<u64>) -> usize {
     let connections = files.map_or(MAX_CONNECTIONS, |files| {
         files.saturating_sub(OTHER_FILES).clamp(OTHER_FILES, MAX_CONNECTIONS)

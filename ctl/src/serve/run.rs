@@ -1,4 +1,4 @@
-//! The life of a node in its process: start, wait, shutdown, and restart.
+//! A node's life cycle within its process: start, wait, shutdown and restart.
 
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
@@ -7,14 +7,14 @@ use openraft_node::{Fatal, Node, Protocol, ReadyError};
 use super::{Stop, make_room_for_connections};
 use crate::exit::Failure;
 
-/// A node that has started, and what its program does around it. For [`run`].
+/// A started node, with the program's hooks around it. [`run`] drives it.
 pub struct Running<'a, A: Protocol> {
     node: Node<A>,
     until: LocalBoxFuture<'a, Result<Next, Failure>>,
     before_shutdown: LocalBoxFuture<'a, ()>,
 }
 
-/// What follows the shutdown of a node that has not failed.
+/// What to do after shutting down a node that has not failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Next {
@@ -25,36 +25,38 @@ pub enum Next {
 }
 
 impl<'a, A: Protocol> Running<'a, A> {
-    /// It runs until a signal comes, or until it has [stopped](Node::stopped) by itself, which is a failure.
+    /// Runs the node until a signal arrives, or until it [stops](Node::stopped) on its own, which is a
+    /// failure.
     pub fn new(node: Node<A>) -> Self {
         let watched = node.clone();
         let until = async move { Err(Failure::error(watched.stopped().await.to_string())) };
         Self { node, until: until.boxed_local(), before_shutdown: std::future::ready(()).boxed_local() }
     }
 
-    /// It runs until a signal comes, or `end` completes. That must complete with an error if the node stops by itself, as
-    /// [`failure_of`] does. After a signal, it is dropped.
+    /// Runs the node until a signal arrives or `end` completes. `end` must complete with an error if the node
+    /// stops on its own, as [`failure_of`] does. After a signal, `end` is dropped.
     #[must_use]
     pub fn until(self, end: impl Future<Output = Result<Next, Failure>> + 'a) -> Self {
         Self { until: end.boxed_local(), ..self }
     }
 
-    /// Awaits `close` before each shutdown, for example to drain a server of the program's own.
+    /// Awaits `close` before each shutdown, for example to drain the program's own server.
     #[must_use]
     pub fn before_shutdown(self, close: impl Future<Output = ()> + 'a) -> Self {
         Self { before_shutdown: close.boxed_local(), ..self }
     }
 }
 
-/// Runs the node that `start` gives until it is time to `stop`, and shuts it down gracefully.
+/// Runs the node that `start` returns until `stop` fires, and then shuts it down gracefully.
 ///
-/// It first raises the soft limit on open files to the hard limit, because a node divides its files when it starts.
+/// This first raises the soft limit on open files to the hard limit, because a node budgets its file
+/// descriptors when it starts.
 ///
-/// A node that has stopped for `member replace` is started again. That start moves the old files aside, and joins. A start may
-/// wait for other nodes, so a signal cancels it.
+/// A node that has stopped for `member replace` is restarted, which moves its old files aside and rejoins the
+/// cluster. A start may wait for other nodes, so a signal cancels it.
 ///
 /// # Errors
-/// That of `start` or of [`Running::until`], or why the node has failed.
+/// Returns the error from `start` or [`Running::until`], or the reason why the node failed.
 pub async fn run<'a, A: Protocol>(
     mut stop: Stop,
     mut start: impl AsyncFnMut() -> Result<Running<'a, A>, Failure>,
@@ -84,7 +86,8 @@ fn next(ended: Result<Next, Failure>, shutdown: Result<(), Fatal>) -> Result<Nex
     }
 }
 
-/// Completes when the node has failed, or its cluster has refused it for good. The advice calls it a `noun`, such as "node".
+/// Completes when the node has failed, or its cluster has permanently refused it. `noun` is what the advice
+/// calls it, such as "node".
 ///
 /// A removed node keeps running, because it may be added again.
 pub async fn failure_of<A: Protocol>(node: &Node<A>, noun: &str) -> Failure {

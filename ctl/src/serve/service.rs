@@ -1,4 +1,5 @@
-//! `Service`: the command line of a program that runs a node, completed from its environment and its file of settings.
+//! [`Service`] parses the command line of a program that runs a node, and fills in options from the
+//! environment and a config file.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -26,10 +27,11 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The command line of a program that runs a node.
 ///
-/// The node's options are those of the subcommand `serve`, or the program's own if it has no such subcommand. They gain
-/// `--config`, `--log-level` and `--log-format`. Each option may also be a variable, or a line in the file that `--config`
-/// names: with the prefix `SHOP_`, `--token-file` is `SHOP_TOKEN_FILE`, and `token-file = "…"` in the file. A flag comes before a
-/// variable, and that before the file. A name that is not known is an error, because it may be a misspelled guard.
+/// The node's options are those of the `serve` subcommand, or the program's own if it has no such subcommand.
+/// They gain `--config`, `--log-level` and `--log-format`. Each option can also be set in an environment
+/// variable, or in the file that `--config` names: with the prefix `SHOP_`, `--token-file` is
+/// `SHOP_TOKEN_FILE`, and `token-file = "…"` in the file. Flags override variables, which override the file.
+/// An unknown name is an error, because it may be a misspelled security option.
 ///
 /// A program with subcommands also gains `completions`.
 #[derive(Debug)]
@@ -39,23 +41,23 @@ pub struct Service {
     prefers_json: bool,
 }
 
-/// The file of settings, while the node runs.
+/// The config file, which is reloaded while the node runs.
 #[derive(Debug)]
 struct ConfigFile {
     path: PathBuf,
-    /// Whether neither a flag nor a variable sets the level.
+    /// Whether the file controls the log level, because neither a flag nor a variable sets it.
     sets_level: bool,
-    /// The settings that it may have.
+    /// The names of the settings that the file may contain.
     names: Vec<String>,
     at_start: Settings,
-    /// What it had when it was last read.
+    /// The result of the last read.
     last: Mutex<Result<Settings, String>>,
     levels: OnceLock<Levels>,
 }
 
 impl Service {
-    /// Parses `arguments`, with the variables that begin with `prefix`. Like clap, it ends the process after help or an error,
-    /// and also after completions.
+    /// Parses `arguments`, and the environment variables that begin with `prefix`. Like clap, this exits the
+    /// process after printing help or an error. It also exits after printing completions.
     pub fn parse(command: Command, prefix: &str, arguments: impl IntoIterator<Item: Into<OsString>>) -> Self {
         let mut command = with_additions(command, prefix);
         let variables =
@@ -64,14 +66,15 @@ impl Service {
         let service =
             Self::try_parse(&command, prefix, arguments, variables).unwrap_or_else(|error| error.exit());
         if let Some((COMPLETIONS, matches)) = service.matches.subcommand() {
-            let (name, mut script) = (command.get_name().to_owned(), Vec::new());
+            let name = command.get_name().to_owned();
+            let mut script = Vec::new();
             clap_complete::generate(
                 *matches.get_one::<Shell>("shell").expect("it is required"),
                 &mut command,
                 name,
                 &mut script,
             );
-            std::process::exit(i32::from(say(script).is_err()));
+            std::process::exit(if say(script).is_ok() { 0 } else { 1 });
         }
         if service.log_format() == Format::Json {
             crate::exit::report_failures_as_json();
@@ -85,7 +88,7 @@ impl Service {
         mut arguments: Vec<OsString>,
         variables: impl Iterator<Item = (String, OsString)>,
     ) -> Result<Self, clap::Error> {
-        // What is required may be in the file.
+        // Ignore errors in this first pass, because required options may come from the file.
         let given = command.clone().ignore_errors(true).try_get_matches_from(&arguments)?;
         let node = command.find_subcommand(SERVE);
         let given = match (node, given.subcommand()) {
@@ -101,18 +104,15 @@ impl Service {
         };
         let (added, file) = additions(node.unwrap_or(command), given, prefix, variables)
             .map_err(|reason| clap::Error::raw(ErrorKind::InvalidValue, reason + "\n"))?;
-        let has_additions = !added.is_empty();
-        let (flags, positionals): (Vec<_>, Vec<_>) = added.into_iter().partition(|(is_flag, _)| *is_flag);
-        let at = 1 + node.and_then(|_| arguments.iter().position(|argument| argument == SERVE)).unwrap_or(0);
-        arguments.splice(at..at, flags.into_iter().map(|(_, word)| word));
-        arguments.extend(positionals.into_iter().map(|(_, word)| word));
+        let has_additions = !added.flags.is_empty() || !added.positionals.is_empty();
+        // Flags go right after `serve`, or after the program's name if there is no such subcommand.
+        let position =
+            1 + node.and_then(|_| arguments.iter().position(|argument| argument == SERVE)).unwrap_or(0);
+        arguments.splice(position..position, added.flags);
+        arguments.extend(added.positionals);
         let matches = command.clone().try_get_matches_from(arguments).map_err(|mut error| {
-            let sources = file
-                .iter()
-                .map(|file| file.path.display().to_string())
-                .chain([format!("the variables {prefix}…")]);
-            let tip = format!("options also come from {}", sources.collect::<Vec<_>>().join(" and "));
             if has_additions {
+                let tip = other_sources_tip(file.as_ref(), prefix);
                 error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
             }
             error
@@ -120,24 +120,25 @@ impl Service {
         Ok(Self { matches, file: file.map(Arc::new), prefers_json: false })
     }
 
-    /// All that was parsed.
+    /// Returns everything that was parsed.
     pub fn matches(&self) -> &ArgMatches {
         &self.matches
     }
 
-    /// The program's own type for its command line.
+    /// Converts the parsed command line into the program's own type.
     pub fn options<T: FromArgMatches>(&self) -> T {
         T::from_arg_matches(&self.matches).unwrap_or_else(|error| error.exit())
     }
 
-    /// Starts logging at `--log-level`, or else as `RUST_LOG` says, or else as `otherwise`. From now on, the level follows
-    /// the file of settings.
+    /// Starts logging with the filter from `--log-level`, `RUST_LOG` or `otherwise`, in that order of
+    /// precedence. Later changes to the level in the config file take effect automatically.
     ///
     /// # Panics
-    /// If the process logs already, or `otherwise` is not understood.
+    /// Panics if logging has already been started, or if `otherwise` is invalid.
     pub fn start_logs(&self, otherwise: &str) {
         let levels = openraft_logs::start_as(self.log_format(), otherwise);
-        // A program with a flag of this name may have further words for levels. It has put their meaning into `otherwise`.
+        // Ignore an invalid filter. A program that defines this flag itself may accept other level names, and
+        // has already translated them into `otherwise`.
         let _ = levels.set(self.text(LOG_LEVEL));
         if let Some(file) = self.file.clone() {
             file.levels.get_or_init(|| levels);
@@ -150,8 +151,8 @@ impl Service {
         }
     }
 
-    /// Logs in JSON unless `--log-format` says otherwise. This is for a program that has another source of settings. Call it before
-    /// [`start_logs`](Self::start_logs).
+    /// Makes JSON the default for `--log-format`, for a program that has another source of settings. Call
+    /// this before [`start_logs`](Self::start_logs).
     pub fn prefer_json_logs(&mut self) {
         self.prefers_json = true;
         if self.log_format() == Format::Json {
@@ -173,7 +174,7 @@ impl Service {
         matches.try_get_one::<String>(id).ok().flatten().map(String::as_str)
     }
 
-    /// If there is a file of settings, SIGHUP reads it again at once. Call this after
+    /// Makes SIGHUP reload the config file immediately, if there is one. Call this after
     /// [`NodeAccess::reload_on_hangup`](super::NodeAccess::reload_on_hangup).
     pub fn reload_on_hangup(&self, stop: &mut Stop) {
         if let Some(file) = self.file.clone() {
@@ -182,14 +183,30 @@ impl Service {
     }
 }
 
-/// An empty value of such an option must not count as none: a template that lacks it would open the node to everybody.
+/// Whether an option protects the node. An empty value for one is an error rather than "unset", because a
+/// template that fails to fill it in would otherwise open the node to everyone.
 fn is_guard(name: &str) -> bool {
     name == CONFIG || name.starts_with("tls-") || name.starts_with("token")
 }
 
 impl ConfigFile {
+    fn open(path: PathBuf, names: Vec<String>, sets_level: bool) -> Result<Self, String> {
+        let mut file = Self {
+            path,
+            names,
+            sets_level,
+            at_start: Settings::new(),
+            last: Mutex::new(Ok(Settings::new())),
+            levels: OnceLock::new(),
+        };
+        file.at_start = file.read()?;
+        *file.last.get_mut() = Ok(file.at_start.clone());
+        Ok(file)
+    }
+
     fn read(&self) -> Result<Settings, String> {
-        let (settings, path) = (settings_file::read(&self.path)?, self.path.display());
+        let settings = settings_file::read(&self.path)?;
+        let path = self.path.display();
         for (name, values) in &settings {
             if !self.names.contains(name) {
                 return Err(format!(
@@ -228,15 +245,18 @@ impl ConfigFile {
             );
         }
         let level = now.get(LOG_LEVEL).map(|words| words.join(","));
-        match self.levels.get().filter(|_| self.sets_level).map(|levels| levels.set(level.as_deref())) {
-            Some(Ok(())) => tracing::info!(log_level = level, "reloaded the config file"),
-            Some(Err(reason)) => tracing::warn!(reason, "keeping the current log level"),
-            None => {}
+        if self.sets_level
+            && let Some(levels) = self.levels.get()
+        {
+            match levels.set(level.as_deref()) {
+                Ok(()) => tracing::info!(log_level = level, "reloaded the config file"),
+                Err(reason) => tracing::warn!(reason, "keeping the current log level"),
+            }
         }
     }
 }
 
-/// Changes the command that runs the node.
+/// Applies `change` to the command that runs the node.
 fn change_node_command(command: Command, change: impl Fn(Command) -> Command) -> Command {
     match command.find_subcommand(SERVE) {
         // `mut_subcommand` would move it to the end of the help.
@@ -246,34 +266,48 @@ fn change_node_command(command: Command, change: impl Fn(Command) -> Command) ->
     }
 }
 
-fn with_additions(command: Command, prefix: &str) -> Command {
-    let command = change_node_command(command, |node| {
-        let about_file = format!(
-            "Also read options from this TOML file, with lines such as id = 1. Options can be set in \
+/// Adds `--config`, `--log-level` and `--log-format` to the command that runs the node.
+fn with_service_options(node: Command, prefix: &str) -> Command {
+    let about_file = format!(
+        "Also read options from this TOML file, with lines such as id = 1. Options can be set in \
              environment variables too, such as {prefix}LOG_LEVEL. Flags override variables, which override \
              the file"
-        );
-        let about_level = "The log filter, such as debug or info,openraft_core=debug. Changes in the config \
+    );
+    let about_level = "The log filter, such as debug or info,openraft_core=debug. Changes in the config \
                            file apply without a restart";
-        let level = |words: &str| openraft_logs::check(words).map(|()| words.to_owned());
-        let additions = [
-            Arg::new(CONFIG)
-                .long(CONFIG)
-                .value_name("FILE")
-                .value_parser(value_parser!(PathBuf))
-                .help(about_file),
-            Arg::new(LOG_LEVEL).long(LOG_LEVEL).value_name("LEVELS").value_parser(level).help(about_level),
-            Arg::new(LOG_FORMAT)
-                .long(LOG_FORMAT)
-                .value_name("FORMAT")
-                .value_parser([PossibleValue::new("text").alias("console"), "json".into()])
-                .help("The log format"),
-        ];
-        // The program may have flags of these names already.
-        let is_new = |added: &Arg| node.get_arguments().all(|own| own.get_long() != added.get_long());
-        let additions: Vec<_> = additions.into_iter().filter(is_new).collect();
-        node.args(additions)
-    });
+    let additions = [
+        Arg::new(CONFIG)
+            .long(CONFIG)
+            .value_name("FILE")
+            .value_parser(value_parser!(PathBuf))
+            .help(about_file),
+        Arg::new(LOG_LEVEL)
+            .long(LOG_LEVEL)
+            .value_name("LEVELS")
+            .value_parser(parse_log_filter)
+            .help(about_level),
+        Arg::new(LOG_FORMAT)
+            .long(LOG_FORMAT)
+            .value_name("FORMAT")
+            .value_parser([PossibleValue::new("text").alias("console"), "json".into()])
+            .help("The log format"),
+    ];
+    // The program may already have flags with these names.
+    let additions: Vec<_> = additions
+        .into_iter()
+        .filter(|added| node.get_arguments().all(|existing| existing.get_long() != added.get_long()))
+        .collect();
+    node.args(additions)
+}
+
+fn parse_log_filter(filter: &str) -> Result<String, String> {
+    openraft_logs::check(filter)?;
+    Ok(filter.to_owned())
+}
+
+/// Adds the options and the subcommand that every service has.
+fn with_additions(command: Command, prefix: &str) -> Command {
+    let command = change_node_command(command, |node| with_service_options(node, prefix));
     if !command.has_subcommands() {
         return command;
     }
@@ -284,20 +318,59 @@ fn with_additions(command: Command, prefix: &str) -> Command {
     command.subcommand(Command::new(COMPLETIONS).about("Print a shell completion script").arg(shell))
 }
 
-/// Words for the command line, each with whether it is a flag.
-type Words = Vec<(bool, OsString)>;
+/// Reminds the user that an invalid option need not come from the command line.
+fn other_sources_tip(file: Option<&ConfigFile>, prefix: &str) -> String {
+    let mut sources = Vec::new();
+    if let Some(file) = file {
+        sources.push(file.path.display().to_string());
+    }
+    sources.push(format!("the variables {prefix}…"));
+    format!("options also come from {}", sources.join(" and "))
+}
 
-/// What the variables and the file add to the options that are `given` to `node`.
+/// The arguments that the environment and the config file add to the command line.
+#[derive(Default)]
+struct AddedArguments {
+    flags: Vec<OsString>,
+    positionals: Vec<OsString>,
+}
+
+/// Returns what the environment and the config file add to the options `given` to `node`, and that file.
 fn additions(
     node: &Command,
     given: &ArgMatches,
     prefix: &str,
     variables: impl Iterator<Item = (String, OsString)>,
-) -> Result<(Words, Option<ConfigFile>), String> {
-    let name_of = |option: &Arg| {
-        option.get_long().map_or_else(|| option.get_id().as_str().replace('_', "-"), str::to_owned)
-    };
-    let is_known = |name: &str| node.get_arguments().any(|option| name_of(option) == name);
+) -> Result<(AddedArguments, Option<ConfigFile>), String> {
+    let mut settings = settings_from_environment(node, prefix, variables)?;
+    let path =
+        given.get_one::<PathBuf>(CONFIG).cloned().or_else(|| Some(settings.get(CONFIG)?[0].clone().into()));
+    let mut file = None;
+    if let Some(path) = path {
+        let names = node.get_arguments().map(setting_name).filter(|name| name != CONFIG).collect();
+        let sets_level = !is_on_command_line(given, LOG_LEVEL) && !settings.contains_key(LOG_LEVEL);
+        let opened = ConfigFile::open(path, names, sets_level)?;
+        // The variables come last, so they override the file.
+        settings = opened.at_start.clone().into_iter().chain(settings).collect();
+        file = Some(opened);
+    }
+    Ok((to_arguments(node, given, &settings)?, file))
+}
+
+fn setting_name(option: &Arg) -> String {
+    option.get_long().map_or_else(|| option.get_id().as_str().replace('_', "-"), str::to_owned)
+}
+
+fn is_on_command_line(given: &ArgMatches, id: &str) -> bool {
+    given.value_source(id) == Some(ValueSource::CommandLine)
+}
+
+/// Collects the settings in the `variables` that begin with `prefix`.
+fn settings_from_environment(
+    node: &Command,
+    prefix: &str,
+    variables: impl Iterator<Item = (String, OsString)>,
+) -> Result<Settings, String> {
     let mut settings = Settings::new();
     for (variable, value) in variables {
         let Some(name) = variable.strip_prefix(prefix).map(|name| name.to_lowercase().replace('_', "-"))
@@ -308,7 +381,7 @@ fn additions(
             return Err(format!("the variable {variable} is empty: give it a value, or unset it"));
         } else if value.is_empty() {
             continue;
-        } else if !is_known(&name) {
+        } else if !node.get_arguments().any(|option| setting_name(option) == name) {
             return Err(format!("the variable {variable} matches no option: there is no --{name}"));
         }
         settings.insert(
@@ -316,44 +389,29 @@ fn additions(
             vec![value.into_string().map_err(|_| format!("the variable {variable} is not valid UTF-8"))?],
         );
     }
-    let is_given = |id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
-    let sets_level = !is_given(LOG_LEVEL) && !settings.contains_key(LOG_LEVEL);
-    let mut file = None;
-    if let Some(path) =
-        given.get_one::<PathBuf>(CONFIG).cloned().or_else(|| Some(settings.get(CONFIG)?[0].clone().into()))
-    {
-        let names = node.get_arguments().map(name_of).filter(|name| name != CONFIG).collect();
-        let mut read = ConfigFile {
-            path,
-            names,
-            sets_level,
-            at_start: Settings::new(),
-            last: Mutex::new(Ok(Settings::new())),
-            levels: OnceLock::new(),
-        };
-        read.at_start = read.read()?;
-        *read.last.get_mut() = Ok(read.at_start.clone());
-        settings = read.at_start.clone().into_iter().chain(settings).collect();
-        file = Some(read);
-    }
-    let mut words = Words::new();
-    for option in node.get_arguments().filter(|option| !is_given(option.get_id().as_str())) {
-        let name = name_of(option);
+    Ok(settings)
+}
+
+/// Converts `settings` into arguments, except for the options that the command line already has.
+fn to_arguments(node: &Command, given: &ArgMatches, settings: &Settings) -> Result<AddedArguments, String> {
+    let mut added = AddedArguments::default();
+    for option in node.get_arguments().filter(|option| !is_on_command_line(given, option.get_id().as_str())) {
+        let name = setting_name(option);
         let Some(values) = settings.get(&name).filter(|values| !values.is_empty()) else { continue };
         match (option.get_action(), &*values.join(",")) {
-            (_, value) if option.is_positional() => words.push((false, value.into())),
-            (ArgAction::SetTrue, "true" | "1") => words.push((true, format!("--{name}").into())),
+            (_, value) if option.is_positional() => added.positionals.push(value.into()),
+            (ArgAction::SetTrue, "true" | "1") => added.flags.push(format!("--{name}").into()),
             (ArgAction::SetTrue, "false" | "0") => {}
             (ArgAction::SetTrue, value) => {
                 return Err(format!("{name} must be true or false, not {value:?}"));
             }
             (ArgAction::Append, _) => {
-                words.extend(values.iter().map(|value| (true, format!("--{name}={value}").into())))
+                added.flags.extend(values.iter().map(|value| format!("--{name}={value}").into()))
             }
-            (_, value) => words.push((true, format!("--{name}={value}").into())),
+            (_, value) => added.flags.push(format!("--{name}={value}").into()),
         }
     }
-    Ok((words, file))
+    Ok(added)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The file of settings: TOML, with the names of the flags.
+//! Parses the config file, which is TOML with the flags' names as keys.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -8,7 +8,7 @@ use toml::{Table, Value};
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// The values of each setting, by the name of its flag. Only a list has more or fewer than one.
+/// The values of each setting, by the name of its flag. Anything but a list has exactly one.
 pub(super) type Settings = BTreeMap<String, Vec<String>>;
 
 pub(super) fn read(path: &Path) -> Result<Settings, String> {
@@ -26,11 +26,10 @@ fn parse(bytes: &[u8]) -> Result<Settings, String> {
     }
     let text = str::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8: save it in that encoding")?;
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
-        // The message would otherwise quote the line, which may be a secret in the wrong file.
-        let line = 1 + bytes[..error.span().map_or(0, |span| span.start)]
-            .iter()
-            .filter(|byte| **byte == b'\n')
-            .count();
+        // Build the message by hand: the parser's own quotes the line, which may be a secret in the wrong
+        // file.
+        let offset = error.span().map_or(0, |span| span.start);
+        let line = 1 + bytes[..offset].iter().filter(|byte| **byte == b'\n').count();
         format!(
             "line {line}: {}. Expected lines such as id = 1 and data = \"/var/lib/node\"",
             error.message()
@@ -38,24 +37,30 @@ fn parse(bytes: &[u8]) -> Result<Settings, String> {
     })?;
     let mut settings = Settings::new();
     for (name, value) in table {
-        let word = |value: Value| match value {
-            Value::String(text) => Ok(text),
-            Value::Integer(number) => Ok(number.to_string()),
-            Value::Boolean(truth) => Ok(truth.to_string()),
-            other => Err(format!(
-                "{name} is a {}: expected a string, an integer, true or false, or a list of these",
-                other.type_str()
-            )),
-        };
         let values = match value {
-            Value::Array(values) => values.into_iter().map(word).collect::<Result<_, _>>()?,
-            value => vec![word(value)?],
+            Value::Array(values) => {
+                values.into_iter().map(|value| scalar(&name, value)).collect::<Result<_, _>>()?
+            }
+            value => vec![scalar(&name, value)?],
         };
         if settings.insert(name.replace('_', "-"), values).is_some() {
             return Err(format!("{name} is set twice"));
         }
     }
     Ok(settings)
+}
+
+/// Formats one value of the setting `name` as it would appear on a command line.
+fn scalar(name: &str, value: Value) -> Result<String, String> {
+    match value {
+        Value::String(text) => Ok(text),
+        Value::Integer(number) => Ok(number.to_string()),
+        Value::Boolean(flag) => Ok(flag.to_string()),
+        other => Err(format!(
+            "{name} is a {}: expected a string, an integer, true or false, or a list of these",
+            other.type_str()
+        )),
+    }
 }
 
 #[cfg(test)]

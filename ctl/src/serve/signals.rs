@@ -9,13 +9,14 @@ use tokio::sync::oneshot;
 use super::supervisor::{self, Supervisor};
 use crate::exit::Failure;
 
-/// A start that takes longer may wait for other members, which systemd may start only after this one is ready.
+/// A start that takes longer than this is reported as ready anyway. It may be waiting for other members,
+/// which systemd may only start once this one is ready.
 const READY_AFTER: Duration = Duration::from_secs(3);
 
 /// Tells a server when to stop: on Ctrl-C, on SIGTERM, and when its terminal closes.
 ///
-/// It also tells systemd, at `NOTIFY_SOCKET`, that the service is ready and that it stops. So a unit may have `Type=notify`.
-/// Ready means that the process has started, not that its cluster has a leader.
+/// It also notifies systemd, through `NOTIFY_SOCKET`, when the service is ready and when it is stopping, so a
+/// unit can use `Type=notify`. Ready means that the process has started, not that its cluster has a leader.
 pub struct Stop {
     interrupt: Signal,
     terminate: Signal,
@@ -27,33 +28,31 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Installs the signal handlers. From now on, these signals no longer end the process by themselves.
+    /// Installs the signal handlers, so that these signals do not terminate the process directly.
     ///
     /// # Errors
-    /// If the system refuses a handler.
+    /// Fails if a handler cannot be installed.
     pub fn listen() -> Result<Self, Failure> {
-        let listen =
-            |kind| signal(kind).map_err(|e| Failure::error(format!("cannot install signal handlers: {e}")));
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         Ok(Self {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-            hangup: hangup_ends(&status).then(|| listen(SignalKind::hangup())).transpose()?,
+            interrupt: install_handler(SignalKind::interrupt())?,
+            terminate: install_handler(SignalKind::terminate())?,
+            hangup: if hangup_ends(&status) { Some(install_handler(SignalKind::hangup())?) } else { None },
             reload: None,
             stdin: None,
             supervisor: Supervisor::at(std::env::var_os(supervisor::VARIABLE)),
         })
     }
 
-    /// Also stops when standard input ends. So a process that another one has started with a pipe does not
-    /// outlive it.
+    /// Also stops when standard input is closed, so that a child process that was started with a pipe does
+    /// not outlive its parent.
     #[must_use]
     pub fn with_stdin(self) -> Self {
         Self { stdin: Some(stdin_end()), ..self }
     }
 
-    /// From now on, SIGHUP calls `reload`, as is usual for services. A process with a terminal still stops on
-    /// it.
+    /// Makes SIGHUP call `reload`, as is usual for services. A process that has a terminal still stops on
+    /// SIGHUP.
     pub fn reload_on_hangup(&mut self, reload: impl Fn() + Send + 'static) {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         if has_no_terminal(&stat) {
@@ -61,28 +60,30 @@ impl Stop {
         }
     }
 
-    /// Like [`reload_on_hangup`](Self::reload_on_hangup), but keeps what SIGHUP does so far.
+    /// Like [`reload_on_hangup`](Self::reload_on_hangup), but calls the existing callback first.
     pub(super) fn also_reload_on_hangup(&mut self, reload: impl Fn() + Send + 'static) {
         let before = self.reload.take();
         self.reload_on_hangup(move || {
-            before.iter().for_each(|before| before());
+            if let Some(before) = &before {
+                before();
+            }
             reload();
         });
     }
 
-    /// Completes when it is time to stop. May be awaited again after it was dropped unfinished.
+    /// Completes when it is time to stop. The future can be dropped, and this can then be called again.
     ///
-    /// Its first poll tells systemd that the service is ready. So put a node's start into
-    /// [`unless_wanted`](Self::unless_wanted) instead.
+    /// Its first poll notifies systemd that the service is ready, so use
+    /// [`unless_wanted`](Self::unless_wanted) while a node is starting.
     pub async fn wanted(&mut self) {
         self.supervisor.notify_ready();
         self.signalled().await;
     }
 
-    /// Awaits the `start` of a node. If it is time to stop before that has ended, drops it and returns `None`.
+    /// Awaits a node's `start`. If it is time to stop before that finishes, drops it and returns `None`.
     ///
-    /// Systemd hears that the service is ready only if the start still waits after 3 s. So it sees the failure of a start that
-    /// fails at once, for example because its port is in use.
+    /// This only notifies systemd that the service is ready if the start is still waiting after 3 seconds. So
+    /// systemd sees a start that fails immediately, for example because its port is in use.
     pub async fn unless_wanted<T>(&mut self, start: impl Future<Output = T>) -> Option<T> {
         let stopped = async {
             if tokio::time::timeout(READY_AFTER, self.signalled()).await.is_err() {
@@ -126,8 +127,12 @@ impl Stop {
     }
 }
 
-/// Whether SIGHUP ends the process with this `/proc/PID/status`. `nohup` sets it to be ignored, and a handler
-/// would undo that. If the status does not say, no handler is installed.
+fn install_handler(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|e| Failure::error(format!("cannot install signal handlers: {e}")))
+}
+
+/// Whether SIGHUP terminates the process with this `/proc/PID/status`. `nohup` makes a process ignore it, and
+/// a handler would undo that. Returns `false` if the status does not say, so that no handler is installed.
 fn hangup_ends(status: &str) -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
@@ -149,7 +154,7 @@ fn stdin_end() -> oneshot::Receiver<()> {
         let mut buffer = [0; 64];
         let mut stdin = std::io::stdin().lock();
         while stdin.read(&mut buffer).is_ok_and(|n| n > 0) {}
-        let _ = sender.send(()); // Whoever waited may have been told to stop by a signal.
+        let _ = sender.send(()); // The receiver may have already stopped because of a signal.
     });
     receiver
 }

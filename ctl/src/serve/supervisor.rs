@@ -1,4 +1,4 @@
-//! Tells systemd that the service is ready, and that it stops. The protocol is that of `sd_notify(3)`.
+//! Notifies systemd that the service is ready or stopping, using the protocol of `sd_notify(3)`.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -6,9 +6,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 pub(super) const VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// The service manager that has started this process, if it wants to be told.
+/// The service manager that started this process, if it wants notifications.
 pub(super) struct Supervisor {
-    /// `None` after a failure too, so that there is one warning.
+    /// Cleared after a failure, so that there is only one warning.
     socket: Option<OsString>,
     is_start_reported: bool,
 }
@@ -18,7 +18,7 @@ impl Supervisor {
         Self { socket: socket.filter(|socket| !socket.is_empty()), is_start_reported: false }
     }
 
-    /// Only the first call says something.
+    /// Does nothing if the service has already reported that it is ready or stopping.
     pub(super) fn notify_ready(&mut self) {
         if !std::mem::replace(&mut self.is_start_reported, true) {
             self.notify("READY=1");
@@ -42,7 +42,8 @@ impl Supervisor {
 
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
-    // A manager that does not read must not hold the node up for long. One that is busy at boot gets a moment.
+    // A manager that is not reading must not block the node for long, but one that is busy at boot gets a
+    // moment.
     sender.set_write_timeout(Some(std::time::Duration::from_secs(1)))?;
     sender.send_to_addr(state.as_bytes(), &address(socket)?).map(drop)
 }
