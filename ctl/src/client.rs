@@ -8,18 +8,19 @@ use futures::{FutureExt, StreamExt};
 use http::Method;
 use openraft_client::shared::Targets;
 use openraft_client::shared::attempts::{Sent, has_time};
-use openraft_node::HumanTime;
 use openraft_node::adapters::engine::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::access::Access;
+#[doc(inline)]
+pub use crate::call_error::CallError;
 use crate::exit::Failure;
 use crate::http::{Answer, Call, Http, HttpError};
 #[doc(inline)]
 pub use crate::verdict::Repeat;
 use crate::verdict::{self, Verdict};
-use crate::wire::{ErrorBody, ErrorCode, STATUS_PATH, leader_only};
+use crate::wire::{STATUS_PATH, leader_only};
 
 /// How long one attempt may take before the client tries another node. This is longer than a node's default
 /// write timeout, because the node's own error is more informative than a timeout.
@@ -33,53 +34,6 @@ const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// The shortest pause after a leader has answered that it is overloaded.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(200);
-
-/// Why a request has failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// A node refused the request, and every other node would too.
-    #[error("{}", .0.message)]
-    Refused(ErrorBody),
-    /// No node accepted it in time. Nothing was written.
-    #[error("no node accepted the request within {}; last response: {last}", HumanTime(*within))]
-    Unavailable {
-        /// How long the client kept trying.
-        within: Duration,
-        /// The last answer or error.
-        last: String,
-    },
-    /// The write may have taken effect, may do so later, or may never do so.
-    #[error(
-        "outcome unknown: {reason}; check whether the request took effect, or retry it if it is safe to \
-         apply twice"
-    )]
-    OutcomeUnknown {
-        /// What happened.
-        reason: String,
-    },
-}
-
-impl From<CallError> for Failure {
-    fn from(error: CallError) -> Self {
-        match &error {
-            CallError::OutcomeUnknown { .. } => Self::OutcomeUnknown(error.to_string()),
-            _ => Self::Error(error.to_string()),
-        }
-    }
-}
-
-impl CallError {
-    /// Converts the error of a request that earlier releases do not support. If the node does not know the
-    /// route, the message says that its release cannot `do_it`.
-    pub fn of_an_earlier_release(self, do_it: &str) -> Failure {
-        match self {
-            Self::Refused(ErrorBody { code: ErrorCode::UnknownRoute, .. }) => Failure::error(format!(
-                "the node runs an earlier release, which cannot {do_it}: upgrade all nodes first"
-            )),
-            error => error.into(),
-        }
-    }
-}
 
 /// Returns the pause that follows `pause`. Each one equals the first pause plus an eighth of all earlier
 /// ones, so the client's total wait is only slightly longer than the outage.

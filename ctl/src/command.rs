@@ -3,12 +3,13 @@
 
 use clap::Subcommand;
 
+use crate::commands::{Commands, Tree};
 use crate::exit::Failure;
 use crate::options::{
     BackupOptions, DoctorOptions, GoBackOptions, GroupsOptions, HealthOptions, MemberCommand, RaiseOptions,
     RecoverOptions, RestoreOptions, SnapshotOptions, StatusOptions, TransferOptions,
 };
-use crate::{Commands, Program};
+use crate::program::Program;
 
 /// Cluster administration commands.
 #[derive(Debug, Subcommand)]
@@ -45,5 +46,26 @@ impl Command {
     /// warnings.
     pub fn is_quiet(&self) -> bool {
         matches!(self, Self::Recover(_) | Self::Restore(_) | Self::Doctor(_))
+    }
+}
+
+impl From<Command> for Commands {
+    fn from(command: Command) -> Self {
+        Self(match command {
+            Command::Status(options) => Tree::Status { options, resources: false },
+            Command::Health(options) => {
+                Tree::Health { options, wait: None, whole_cluster: false, strict: false, can_stop: None }
+            }
+            Command::Groups(options) => Tree::Groups { options, change: None },
+            Command::Member(command) => Tree::Member(command.into()),
+            Command::TransferLeader(options) => Tree::TransferLeader(options),
+            Command::RaiseVersion(options) => Tree::RaiseVersion { options, of_app: false },
+            Command::Snapshot(options) => Tree::Snapshot(options),
+            Command::Backup(options) => Tree::Backup(options),
+            Command::Restore(options) => Tree::Restore(options),
+            Command::GoBack(options) => Tree::GoBack(options),
+            Command::Doctor(options) => Tree::Doctor { options, entries: None, group: None },
+            Command::Recover(options) => Tree::Recover { options, combine: false },
+        })
     }
 }

@@ -8,40 +8,36 @@ use std::time::Duration;
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 use openraft_node::StateOpener;
 
-use crate::address::parse_node_address;
 use crate::discard::{self, DiscardOptions};
 use crate::doctor::entries;
 use crate::drain::{self, DrainOptions};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
+use crate::members::{self, MemberTree};
 use crate::move_group::{self, MoveOptions};
 use crate::options::{
-    BackupOptions, ClusterOptions, DoctorOptions, ForceOption, GoBackOptions, GroupsOptions, HealthOptions,
-    MemberCommand, RaiseOptions, RecoverOptions, RestoreOptions, SnapshotOptions, StatusOptions,
-    TransferOptions,
+    BackupOptions, DoctorOptions, GoBackOptions, GroupsOptions, HealthOptions, RaiseOptions, RecoverOptions,
+    RestoreOptions, SnapshotOptions, StatusOptions, TransferOptions,
 };
-use crate::output::OutputOptions;
+use crate::program::Program;
 use crate::recover_groups::{self, RecoverGroupsOptions};
-use crate::replace::ReplaceOptions;
 use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
 use crate::resize::{self, ResizeOptions};
 use crate::resume::{self, ResumeOptions};
-use crate::{
-    Command, Program, backup, can_stop, doctor, go_back, groups, members, orders, recover, resources, status,
-};
+use crate::{backup, can_stop, doctor, go_back, groups, orders, recover, resources, status};
 
-/// The admin commands. Besides those of [`Command`], it has `discard`, `drain`, `recover-groups`, `report`,
-/// `require-token`, `resume-cluster`, `groups resize`, `groups move`, `member replace`, `status --resources`,
-/// `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
-/// `health --cluster`, `health --can-stop` and `health --wait`.
+/// The admin commands. Besides those of [`Command`](crate::Command), it has `discard`, `drain`,
+/// `recover-groups`, `report`, `require-token`, `resume-cluster`, `groups resize`, `groups move`,
+/// `member replace`, `status --resources`, `recover --combine`, `member remove --despite-groups`,
+/// `raise-version --app`, `doctor --entries`, `health --cluster`, `health --can-stop` and `health --wait`.
 #[derive(Debug)]
-pub struct Commands(Tree);
+pub struct Commands(pub(crate) Tree);
 
 // A variant without a doc comment takes its help from its options type.
 /// Cluster administration commands.
 #[derive(Debug, Subcommand)]
-enum Tree {
+pub(crate) enum Tree {
     Status {
         #[command(flatten)]
         options: StatusOptions,
@@ -122,64 +118,9 @@ enum Tree {
 
 // The subcommands of `groups`. At the top level, such common words would clash with an application's own.
 #[derive(Debug, Subcommand)]
-enum GroupsTree {
+pub(crate) enum GroupsTree {
     Resize(ResizeOptions),
     Move(MoveOptions),
-}
-
-/// The commands of `member`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum MemberTree {
-    /// List the members, as seen by the leader.
-    List {
-        #[command(flatten)]
-        cluster: ClusterOptions,
-        #[command(flatten)]
-        output: OutputOptions,
-    },
-    /// Add back a running node that was removed from this cluster, or update a member's address.
-    Add {
-        #[command(flatten)]
-        cluster: ClusterOptions,
-        #[command(flatten)]
-        output: OutputOptions,
-        /// The node's address.
-        #[arg(value_parser = parse_node_address)]
-        address: String,
-        /// Keep the node as a learner until `member promote`. By default, it becomes a voter once it has
-        /// caught up.
-        #[arg(long)]
-        learner: bool,
-    },
-    /// Remove a voter or learner. A leader transfers its leadership first.
-    ///
-    /// Refuses if a group in which the node votes would be left without a reachable majority.
-    Remove {
-        #[command(flatten)]
-        cluster: ClusterOptions,
-        #[command(flatten)]
-        output: OutputOptions,
-        /// The node's id.
-        id: u64,
-        #[command(flatten)]
-        force: ForceOption,
-        /// Remove the node even if that leaves a group without a reachable majority. The group's data may be
-        /// lost. A running node that has a planned group's only replica is still refused.
-        #[arg(long)]
-        despite_groups: bool,
-    },
-    /// Promote a learner that has caught up to voter.
-    Promote {
-        #[command(flatten)]
-        cluster: ClusterOptions,
-        #[command(flatten)]
-        output: OutputOptions,
-        /// The node's id.
-        id: u64,
-        #[command(flatten)]
-        force: ForceOption,
-    },
-    Replace(ReplaceOptions),
 }
 
 impl Commands {
@@ -201,7 +142,7 @@ impl Commands {
         self.0.run(program, Some(opener)).await
     }
 
-    /// See [`Command::is_quiet`].
+    /// See [`Command::is_quiet`](crate::Command::is_quiet).
     pub fn is_quiet(&self) -> bool {
         matches!(
             self.0,
@@ -260,44 +201,6 @@ impl Tree {
     }
 }
 
-impl From<Command> for Commands {
-    fn from(command: Command) -> Self {
-        Self(match command {
-            Command::Status(options) => Tree::Status { options, resources: false },
-            Command::Health(options) => {
-                Tree::Health { options, wait: None, whole_cluster: false, strict: false, can_stop: None }
-            }
-            Command::Groups(options) => Tree::Groups { options, change: None },
-            Command::Member(command) => Tree::Member(command.into()),
-            Command::TransferLeader(options) => Tree::TransferLeader(options),
-            Command::RaiseVersion(options) => Tree::RaiseVersion { options, of_app: false },
-            Command::Snapshot(options) => Tree::Snapshot(options),
-            Command::Backup(options) => Tree::Backup(options),
-            Command::Restore(options) => Tree::Restore(options),
-            Command::GoBack(options) => Tree::GoBack(options),
-            Command::Doctor(options) => Tree::Doctor { options, entries: None, group: None },
-            Command::Recover(options) => Tree::Recover { options, combine: false },
-        })
-    }
-}
-
-impl From<MemberCommand> for MemberTree {
-    fn from(command: MemberCommand) -> Self {
-        match command {
-            MemberCommand::List { cluster, output } => Self::List { cluster, output },
-            MemberCommand::Add { cluster, output, address, learner } => {
-                Self::Add { cluster, output, address, learner }
-            }
-            MemberCommand::Remove { cluster, output, id, force } => {
-                Self::Remove { cluster, output, id, force, despite_groups: false }
-            }
-            MemberCommand::Promote { cluster, output, id, force } => {
-                Self::Promote { cluster, output, id, force }
-            }
-        }
-    }
-}
-
 impl Subcommand for Commands {
     fn augment_subcommands(program: clap::Command) -> clap::Command {
         Tree::augment_subcommands(program)
@@ -325,6 +228,7 @@ impl FromArgMatches for Commands {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Command;
 
     fn parser<T: Subcommand>() -> clap::Command {
         T::augment_subcommands(clap::Command::new("shop"))

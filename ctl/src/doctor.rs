@@ -11,7 +11,7 @@ use self::text::{corruption, entry, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::DoctorOptions;
 use crate::progress::Progress;
-use crate::recover::for_a_shell;
+use crate::shell::for_a_shell;
 
 /// Reads the directories in turn, and shows each as soon as it has been read. Changes nothing.
 ///

@@ -6,11 +6,12 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, Stream, StreamExt};
 use http::Method;
-use openraft_node::{HumanTime, NodeStatus};
+use openraft_node::api::CLUSTER_PATH;
+use openraft_node::{FoundNode, HumanTime, NodeStatus};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::client::Client;
+use crate::client::{Client, Repeat};
 use crate::http::{Answer, Call};
 use crate::wire::{self, ErrorBody};
 
@@ -51,6 +52,15 @@ pub(crate) async fn query_statuses(client: &Client) -> Vec<Found> {
     let asked =
         client.endpoints().iter().map(|endpoint| timeout(RESPONSE_TIMEOUT, node_status(client, endpoint)));
     join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Gets the leader's status through another node, if `status` names a leader but omits its address. Nodes do
+/// that at their client address.
+pub(crate) async fn leader_status_via_follower(client: &Client, status: &NodeStatus) -> Option<NodeStatus> {
+    let leader = status.leader.filter(|leader| *leader != status.id && status.leader_address.is_none())?;
+    let answered = client.call(&Call::new(Method::GET, CLUSTER_PATH), Repeat::Freely).await.ok()?;
+    let found: Vec<FoundNode> = serde_json::from_slice(&answered.answer.body).ok()?;
+    found.into_iter().find(|node| node.id == leader)?.status.filter(|status| status.leader == Some(leader))
 }
 
 /// Whether the node runs release 0.1 or 0.2, which know nothing about other members' groups.

@@ -1,6 +1,7 @@
 //! Input for commands that read all of it before they start. `text` handles the encodings that files are
 //! commonly saved in, and `records` parses CSV.
 
+mod line_error;
 pub mod records;
 pub mod text;
 
@@ -10,25 +11,8 @@ use std::path::Path;
 
 use clap::Args;
 
+pub use self::line_error::LineError;
 use crate::exit::Failure;
-
-/// What is wrong with a line of the input.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {reason}")]
-#[non_exhaustive]
-pub struct LineError {
-    /// Counted from 1.
-    pub line: usize,
-    /// What is wrong, and how to fix it.
-    pub reason: String,
-}
-
-impl LineError {
-    /// Creates an error for this line.
-    pub fn new(line: usize, reason: impl Into<String>) -> Self {
-        Self { line, reason: reason.into() }
-    }
-}
 
 /// The limit for an input that is read into memory as a whole.
 #[derive(Args, Clone, Copy, Debug)]

@@ -61,8 +61,8 @@
 //! - `backup` takes and restores backups, which `download` fetches. `report` gathers details for a bug report.
 //! - `doctor`, `recover` and `go_back` work on the directories of stopped nodes: corruption checks, disaster
 //!   recovery and downgrades.
-//! - `verdict` decides whether the client retries. `progress` shows a progress line, and `spoken` formats text
-//!   for a terminal.
+//! - `verdict` decides whether the client retries, and `call_error` says why it gave up. `progress` shows a
+//!   progress line, `spoken` formats text for a terminal, and `shell` quotes commands to copy.
 
 // The program uses real clocks, threads and sockets. These lints are for code that runs in simulations.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -71,6 +71,7 @@ pub mod access;
 pub mod address;
 #[doc(hidden)]
 pub mod backup;
+mod call_error;
 mod can_stop;
 pub mod client;
 mod command;
@@ -113,6 +114,7 @@ mod resize;
 mod resources;
 mod resume;
 pub mod serve;
+mod shell;
 #[doc(hidden)]
 pub mod spoken;
 #[doc(hidden)]

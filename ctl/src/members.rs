@@ -1,19 +1,20 @@
 //! `member add`, `remove`, `promote` and `list`.
 
+use clap::Subcommand;
 use http::Method;
-use openraft_node::api::{AT_OTHER_ADDRESS, CLUSTER_PATH};
-use openraft_node::{FoundNode, MemberStatus, MembersAnswer, NodeStatus};
+use openraft_node::api::AT_OTHER_ADDRESS;
+use openraft_node::{MemberStatus, MembersAnswer, NodeStatus};
 use serde::Serialize;
 
+use crate::address::parse_node_address;
 use crate::client::{Answered, CallError, Client, Repeat};
-use crate::commands::MemberTree;
-use crate::endpoints::{node_status, predates_release_0_3, query_statuses};
+use crate::endpoints::{leader_status_via_follower, node_status, predates_release_0_3, query_statuses};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::{self, names_in, statuses};
-use crate::options::{ForceOption, MemberCommand};
+use crate::options::{ClusterOptions, ForceOption, MemberCommand};
 use crate::output::{OutputOptions, say};
-use crate::replace::replace;
+use crate::replace::{ReplaceOptions, replace};
 use crate::table::{aligned, joined, number_cell, widths_of};
 use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
 
@@ -21,6 +22,78 @@ use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
 const COLUMN_GAP: &str = "  ";
 /// How much of a store id the list shows, as logs do. JSON has all of it.
 const STORE_DIGITS: usize = 8;
+
+/// The commands of `member`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MemberTree {
+    /// List the members, as seen by the leader.
+    List {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+        #[command(flatten)]
+        output: OutputOptions,
+    },
+    /// Add back a running node that was removed from this cluster, or update a member's address.
+    Add {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+        #[command(flatten)]
+        output: OutputOptions,
+        /// The node's address.
+        #[arg(value_parser = parse_node_address)]
+        address: String,
+        /// Keep the node as a learner until `member promote`. By default, it becomes a voter once it has
+        /// caught up.
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Remove a voter or learner. A leader transfers its leadership first.
+    ///
+    /// Refuses if a group in which the node votes would be left without a reachable majority.
+    Remove {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+        #[command(flatten)]
+        output: OutputOptions,
+        /// The node's id.
+        id: u64,
+        #[command(flatten)]
+        force: ForceOption,
+        /// Remove the node even if that leaves a group without a reachable majority. The group's data may be
+        /// lost. A running node that has a planned group's only replica is still refused.
+        #[arg(long)]
+        despite_groups: bool,
+    },
+    /// Promote a learner that has caught up to voter.
+    Promote {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+        #[command(flatten)]
+        output: OutputOptions,
+        /// The node's id.
+        id: u64,
+        #[command(flatten)]
+        force: ForceOption,
+    },
+    Replace(ReplaceOptions),
+}
+
+impl From<MemberCommand> for MemberTree {
+    fn from(command: MemberCommand) -> Self {
+        match command {
+            MemberCommand::List { cluster, output } => Self::List { cluster, output },
+            MemberCommand::Add { cluster, output, address, learner } => {
+                Self::Add { cluster, output, address, learner }
+            }
+            MemberCommand::Remove { cluster, output, id, force } => {
+                Self::Remove { cluster, output, id, force, despite_groups: false }
+            }
+            MemberCommand::Promote { cluster, output, id, force } => {
+                Self::Promote { cluster, output, id, force }
+            }
+        }
+    }
+}
 
 /// Runs a `member` subcommand.
 pub async fn member(command: MemberCommand) -> Result<(), Failure> {
@@ -132,15 +205,6 @@ async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     let reason =
         format!("no leader is known; node {} is waiting: {}", status.id, status.waiting_for.join("; "));
     Err(Failure::error(names_in([&status]).annotate(&reason)))
-}
-
-/// Gets the leader's status through another node, if `status` names a leader but omits its address. Nodes do
-/// that at their client address.
-pub(crate) async fn leader_status_via_follower(client: &Client, status: &NodeStatus) -> Option<NodeStatus> {
-    let leader = status.leader.filter(|leader| *leader != status.id && status.leader_address.is_none())?;
-    let answered = client.call(&Call::new(Method::GET, CLUSTER_PATH), Repeat::Freely).await.ok()?;
-    let found: Vec<FoundNode> = serde_json::from_slice(&answered.answer.body).ok()?;
-    found.into_iter().find(|node| node.id == leader)?.status.filter(|status| status.leader == Some(leader))
 }
 
 /// Asks the node for its identity, and asks the cluster to admit it.

@@ -11,7 +11,7 @@ use crate::address::{parse_address, parse_endpoint_or_https, parse_node_address}
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::output::OutputOptions;
-use crate::{Program, Restored};
+use crate::program::{Program, Restored};
 
 /// How a client reaches the cluster.
 #[derive(Args, Clone, Debug)]

@@ -11,16 +11,15 @@ use std::path::Path;
 use openraft_node::{Combination, Comparison, Recovery, RecoveryError, StateOpener, Survivor};
 use serde_json::json;
 
+pub use self::advice::PAGE;
 use self::advice::{Command, Recommendation, advice, recommend};
 use crate::doctor::text::{corruption, entry, list, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::RecoverOptions;
 use crate::output::say;
-use crate::program::with_final_newline;
+use crate::program::{Program, Restored, with_final_newline};
 use crate::progress::Progress;
-
-/// The page of the manual that guides an operator through a recovery.
-pub const PAGE: &str = "docs/recovery.md";
+pub use crate::shell::for_a_shell;
 
 const OWN_SNAPSHOTS: &str = "The directory has no snapshot, so the application is assumed to keep its own.\n\
                              If it does not, the node will not start: recover another directory instead.\n";
@@ -38,7 +37,7 @@ pub type Before<'a> = &'a (dyn Fn(&Recovery) -> Result<(), Failure> + Sync);
 /// # Errors
 /// Fails if the command or `before` fails.
 pub async fn new_cluster(
-    program: &crate::Program,
+    program: &Program,
     options: RecoverOptions,
     combines: bool,
     opener: Option<&StateOpener>,
@@ -264,7 +263,7 @@ async fn execute(
 fn how_to_start(Recovery { id, dir, address, .. }: &Recovery, options: &RecoverOptions) -> String {
     match options.start.zip(openraft_node::storage_sled::owner_of(dir).ok().flatten()) {
         Some((start, (_, cluster))) => {
-            let node = crate::Restored { id: *id, data: dir.clone(), address: address.clone(), cluster };
+            let node = Restored { id: *id, data: dir.clone(), address: address.clone(), cluster };
             with_final_newline(start(&node))
         }
         None => format!(
@@ -298,27 +297,4 @@ fn announce(dir: &Path, Recovery { changes, slot_warnings, copy, .. }: &Recovery
         text += "If you have a backup with a higher log index, restore that instead.\n";
     }
     text
-}
-
-/// Quotes `path` for a shell, if it needs quoting.
-pub fn for_a_shell(path: &str) -> String {
-    let is_plain = path.chars().all(|c| c.is_alphanumeric() || "/._-+,:@%".contains(c));
-    if !path.is_empty() && is_plain {
-        return path.to_owned();
-    }
-    format!("'{}'", path.replace('\'', r"'\''"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_path_is_one_word_for_a_shell() {
-        for (path, word) in
-            [("d/1", "d/1"), ("my data", "'my data'"), ("it's", r"'it'\''s'"), ("$(x)", "'$(x)'")]
-        {
-            assert_eq!(for_a_shell(path), word);
-        }
-    }
 }

@@ -11,10 +11,11 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::client::{CallError, Client};
-use crate::endpoints::{Found, node_status, predates_release_0_3, query_statuses, responses};
+use crate::endpoints::{
+    Found, leader_status_via_follower, node_status, predates_release_0_3, query_statuses, responses,
+};
 use crate::exit::Failure;
 use crate::http::Call;
-use crate::members::leader_status_via_follower;
 use crate::names::statuses;
 use crate::one_cluster::check_one_cluster;
 use crate::options::ClusterOptions;

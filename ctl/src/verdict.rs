@@ -4,7 +4,7 @@
 use openraft_client::api::{self, Code, Effect};
 use openraft_client::shared::attempts::{self, Next, Sent};
 
-use crate::client::CallError;
+use crate::call_error::CallError;
 use crate::http::{Answer, HttpError};
 use crate::wire::{ErrorBody, ErrorCode};
 

@@ -3,7 +3,7 @@
 use csv::ReaderBuilder;
 pub use csv::StringRecord;
 
-use super::LineError;
+use super::line_error::LineError;
 use super::text::last_line;
 
 /// Returns the non-empty records in `text`, each with the number of its first line. `separator` must be

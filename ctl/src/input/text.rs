@@ -1,6 +1,6 @@
 //! Normalizes the encodings and line endings that editors, Windows and old Macs produce.
 
-use super::LineError;
+use super::line_error::LineError;
 
 const UTF_8_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 const UTF_16_LE_MARK: &[u8] = &[0xff, 0xfe];

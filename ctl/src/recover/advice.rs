@@ -6,8 +6,11 @@ use std::path::{Path, PathBuf};
 
 use openraft_node::{Choice, Combination, Comparison, RecoveryError, Survivor};
 
-use super::{PAGE, for_a_shell};
 use crate::doctor::text::{groups, list};
+use crate::shell::for_a_shell;
+
+/// The page of the manual that guides an operator through a recovery.
+pub const PAGE: &str = "docs/recovery.md";
 
 const NO_DIRECTORY_IS_COMPLETE: &str = "No directory is recommended: each lacks something that another has.";
 

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use openraft_node::{NodeBuilder, NodeTypeConfig, Tls, TlsMode};
 
-use super::Stop;
-use crate::Environment;
+use super::signals::Stop;
 use crate::access::{Access, tls, token};
 use crate::exit::Failure;
+use crate::program::Environment;
 
 /// How a node treats plaintext connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

@@ -4,7 +4,8 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use openraft_node::{Fatal, Node, Protocol, ReadyError};
 
-use super::{Stop, make_room_for_connections};
+use super::open_files::make_room_for_connections;
+use super::signals::Stop;
 use crate::exit::Failure;
 
 /// A started node, with the program's hooks around it. [`run`] drives it.

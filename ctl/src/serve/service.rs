@@ -14,8 +14,8 @@ use clap_complete::Shell;
 use openraft_logs::{Format, Levels};
 use parking_lot::Mutex;
 
-use super::Stop;
 use super::settings_file::{self, Settings};
+use super::signals::Stop;
 use crate::output::say;
 
 const SERVE: &str = "serve";
