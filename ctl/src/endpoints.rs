@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::client::{Client, Repeat};
 use crate::http::{Answer, Call};
+use crate::no_status::{NO_ANSWER_WORDS, REFUSED_WORDS};
 use crate::wire::{self, ErrorBody};
 
 /// Responses that arrive within this time are shown together, in the order of the endpoints.
@@ -20,9 +21,6 @@ pub(crate) const FIRST_BATCH_WINDOW: Duration = Duration::from_millis(300);
 /// How long a command waits for an endpoint to identify itself. The node to be removed, for example, may be
 /// hung. Once one endpoint has responded, `status` waits at least this long for the others.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
-const REFUSED_WORDS: &str = "shows no status";
-const NO_ANSWER_WORDS: &str = "gave no answer";
 
 /// An endpoint, and the status of the node there or why there is none.
 pub type Found = (String, Result<NodeStatus, String>);
@@ -115,26 +113,12 @@ pub(crate) async fn unless_silent(
     found
 }
 
-/// Whether an endpoint that has no status for this reason has answered with an error. [`Found`] is a released
-/// type and carries only text, so this module recognizes the words that it has written there.
-pub(crate) fn is_refusal(reason: &str) -> bool {
-    reason.contains(REFUSED_WORDS)
-}
-
-/// What the table shows as the role of an endpoint that has no status for this reason.
-pub(crate) fn role_without_status(reason: &str) -> &'static str {
-    match reason {
-        _ if is_refusal(reason) => "refuses",
-        _ if reason.contains(NO_ANSWER_WORDS) => "silent",
-        _ => "down",
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+    use crate::no_status::NoStatus;
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_hangs_is_waited_for_only_shortly_after_the_first_status() {
@@ -151,7 +135,9 @@ mod tests {
             after(60, status()),
         ])
         .await;
-        let roles = found.iter().map(|(_, status)| status.as_ref().err().map(|why| role_without_status(why)));
+        let roles = found
+            .iter()
+            .map(|(_, status)| status.as_ref().err().map(|why| NoStatus::from_reason(why).role()));
         assert!(roles.eq([Some("down"), None, None, Some("silent")]));
         assert_eq!(began.elapsed().as_secs(), 7);
     }

@@ -13,6 +13,7 @@ use openraft_node::adapters::Env;
 use openraft_node::network_http::Dialer;
 
 use crate::access::Access;
+use crate::no_status::NO_ANSWER_WORDS;
 
 /// The timeout for opening a connection. It is short, so that a node that is down does not delay the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -96,7 +97,7 @@ pub enum HttpError {
         cause: String,
     },
     /// The request may have arrived.
-    #[error("{target} gave no answer: {cause}")]
+    #[error("{target} {NO_ANSWER_WORDS}: {cause}")]
     NoAnswer {
         /// The node that was asked.
         target: String,

@@ -53,6 +53,7 @@
 //!
 //! - `endpoints` queries the nodes' status, `names` extracts the members' names from it, and `one_cluster`
 //!   checks that the nodes belong together. `member_arguments` resolves those names on a command line.
+//!   `no_status` classifies why an endpoint has no status.
 //! - `status` (with its `table`), `health` and `resources` inspect the nodes. `members` lists and changes the
 //!   membership, and `replace` lets a node rejoin.
 //! - `groups` lists the groups, `resize` changes their number, `move_group` places one, and `discard` drops a
@@ -96,6 +97,7 @@ mod member_arguments;
 pub mod members;
 mod move_group;
 mod names;
+mod no_status;
 mod one_cluster;
 pub mod options;
 #[doc(hidden)]

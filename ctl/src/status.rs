@@ -10,12 +10,11 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub use crate::endpoints::node_status;
-use crate::endpoints::{
-    FIRST_BATCH_WINDOW, Found, RESPONSE_TIMEOUT, in_arrival_order, is_refusal, unless_silent,
-};
+use crate::endpoints::{FIRST_BATCH_WINDOW, Found, RESPONSE_TIMEOUT, in_arrival_order, unless_silent};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
 use crate::names::{names_of, statuses};
+use crate::no_status::NoStatus;
 use crate::one_cluster::check_one_cluster;
 use crate::options::{HealthOptions, StatusOptions};
 use crate::output::{pretty, say};
@@ -63,7 +62,8 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     }
     if found.iter().all(|(_, status)| status.is_err()) {
         let mut reasons = found.iter().filter_map(|(_, status)| status.as_ref().err());
-        return Err(Failure::error(match reasons.find(|reason| is_refusal(reason)) {
+        let refusal = reasons.find(|reason| NoStatus::from_reason(reason) == NoStatus::Refused);
+        return Err(Failure::error(match refusal {
             Some(reason) => format!("no endpoint returned its status; {reason}"),
             None => "no endpoint responded; are the nodes running, and is --endpoints correct?".to_owned(),
         }));

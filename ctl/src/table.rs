@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 pub use crate::endpoints::Found;
-use crate::endpoints::role_without_status;
 use crate::names::{self, names_in, names_of, statuses};
+use crate::no_status::NoStatus;
 use crate::spoken::COLUMNS;
 use openraft_node::NodeStatus;
 
@@ -91,7 +91,7 @@ fn row((endpoint, status): &Found) -> [String; HEADINGS.len()] {
             status.address.clone(),
         ],
         Err(reason) => HEADINGS.map(|heading| match heading {
-            "role" => role_without_status(reason).to_owned(),
+            "role" => NoStatus::from_reason(reason).role().to_owned(),
             "address" => endpoint.clone(),
             _ => "-".to_owned(),
         }),
