@@ -25,10 +25,10 @@ pub enum Command {
     Member(MemberCommand),
     TransferLeader(TransferOptions),
     RaiseVersion(RaiseOptions),
+    GoBack(GoBackOptions),
     Snapshot(SnapshotOptions),
     Backup(BackupOptions),
     Restore(RestoreOptions),
-    GoBack(GoBackOptions),
     Doctor(DoctorOptions),
     Recover(RecoverOptions),
 }

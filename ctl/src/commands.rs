@@ -34,7 +34,8 @@ use crate::{backup, can_stop, doctor, go_back, groups, orders, recover, resource
 #[derive(Debug)]
 pub struct Commands(pub(crate) Tree);
 
-// A variant without a doc comment takes its help from its options type.
+// A variant without a doc comment takes its help from its options type. The help lists the variants in this
+// order, so keep those for recovery together, from `Backup` to `ResumeCluster`.
 /// Cluster administration commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Tree {
@@ -84,10 +85,10 @@ pub(crate) enum Tree {
         #[arg(long = "app")]
         of_app: bool,
     },
+    GoBack(GoBackOptions),
     Snapshot(SnapshotOptions),
     Backup(BackupOptions),
     Restore(RestoreOptions),
-    GoBack(GoBackOptions),
     Doctor {
         #[command(flatten)]
         options: DoctorOptions,
@@ -108,12 +109,12 @@ pub(crate) enum Tree {
         #[arg(long, requires = "new_cluster", conflicts_with = "fill_from")]
         combine: bool,
     },
-    RequireToken(RequireTokenOptions),
-    Drain(DrainOptions),
-    ResumeCluster(ResumeOptions),
-    Report(ReportOptions),
     RecoverGroups(RecoverGroupsOptions),
     Discard(DiscardOptions),
+    ResumeCluster(ResumeOptions),
+    Drain(DrainOptions),
+    RequireToken(RequireTokenOptions),
+    Report(ReportOptions),
 }
 
 // The subcommands of `groups`. At the top level, such common words would clash with an application's own.
