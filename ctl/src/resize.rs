@@ -191,11 +191,10 @@ mod tests {
 
     #[test]
     fn the_state_names_the_slots_that_have_stayed_or_lost_their_rows() {
-        let last_message = describe(&state(r#"{"groups":2,"too_large":[[7,7]],"emptied":[[10,19]]}"#));
+        let text = describe(&state(r#"{"groups":2,"too_large":[[7,7]],"emptied":[[10,19]]}"#));
         assert!(
-            last_message.contains("slots 7 were too large")
-                && last_message.contains("no rows for slots 10-19"),
-            "{last_message}"
+            text.contains("slots 7 were too large") && text.contains("no rows for slots 10-19"),
+            "{text}"
         );
     }
 }

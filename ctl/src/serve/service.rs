@@ -270,11 +270,11 @@ fn change_node_command(command: Command, change: impl Fn(Command) -> Command) ->
 fn with_service_options(node: Command, prefix: &str) -> Command {
     let about_file = format!(
         "Also read options from this TOML file, with lines such as id = 1. Options can be set in \
-             environment variables too, such as {prefix}LOG_LEVEL. Flags override variables, which override \
-             the file"
+         environment variables too, such as {prefix}LOG_LEVEL. Flags override variables, which override \
+         the file"
     );
     let about_level = "The log filter, such as debug or info,openraft_core=debug. Changes in the config \
-                           file apply without a restart";
+                       file apply without a restart";
     let additions = [
         Arg::new(CONFIG)
             .long(CONFIG)
@@ -343,12 +343,12 @@ fn additions(
     variables: impl Iterator<Item = (String, OsString)>,
 ) -> Result<(AddedArguments, Option<ConfigFile>), String> {
     let mut settings = settings_from_environment(node, prefix, variables)?;
+    let sets_level = !is_on_command_line(given, LOG_LEVEL) && !settings.contains_key(LOG_LEVEL);
     let path =
         given.get_one::<PathBuf>(CONFIG).cloned().or_else(|| Some(settings.get(CONFIG)?[0].clone().into()));
     let mut file = None;
     if let Some(path) = path {
         let names = node.get_arguments().map(setting_name).filter(|name| name != CONFIG).collect();
-        let sets_level = !is_on_command_line(given, LOG_LEVEL) && !settings.contains_key(LOG_LEVEL);
         let opened = ConfigFile::open(path, names, sets_level)?;
         // The variables come last, so they override the file.
         settings = opened.at_start.clone().into_iter().chain(settings).collect();
