@@ -1,4 +1,4 @@
-//! `doctor`: what directories of stopped nodes hold, and whether it is whole.
+//! `doctor`: shows what the directories of stopped nodes contain, and checks them for corruption.
 
 pub(crate) mod entries;
 pub(crate) mod text;
@@ -7,23 +7,24 @@ use std::fmt::Write as _;
 
 use openraft_node::{Examination, GroupExamination, LogFault, StateOpener};
 
-use self::text::{damage, entry, other_groups, unexamined};
+use self::text::{corruption, entry, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::DoctorOptions;
 use crate::progress::Progress;
-use crate::recover::for_a_shell;
+use crate::shell::for_a_shell;
 
-/// Reads the directories one after the other, and shows each at once. Changes nothing.
+/// Reads the directories in turn, and shows each as soon as it has been read. Changes nothing.
 ///
 /// # Errors
-/// If something is damaged, or a directory cannot be opened.
+/// Fails if anything is corrupt, or if a directory cannot be opened.
 pub async fn doctor(options: DoctorOptions) -> Result<(), Failure> {
     examine(options, None).await
 }
 
-/// The same. With `opener`, it also reads states on disk.
+/// Like [`doctor`]. With `opener`, it also reads on-disk states.
 pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>) -> Result<(), Failure> {
-    let (mut damaged, mut unread) = (Vec::new(), Vec::new());
+    let mut corrupt = Vec::new();
+    let mut unread = Vec::new();
     for dir in &options.dirs {
         let progress = Progress::begin(format_args!("reading {}", dir.display()));
         let read = Examination::read_with(dir, opener).await;
@@ -32,52 +33,60 @@ pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>
             Ok(found) => {
                 options.output.show(&found, describe(&found))?;
                 if found.is_damaged() {
-                    damaged.push(dir.display().to_string());
+                    corrupt.push(dir.display().to_string());
                 }
             }
             Err(error) => {
                 let error = error.to_string();
                 let name = dir.display().to_string();
                 // Most errors name the directory themselves.
-                let said = if error.contains(&name) { error.clone() } else { format!("{name}: {error}") };
-                options.output.show(&serde_json::json!({ "dir": dir, "error": error }), said + "\n\n")?;
+                let message = if error.contains(&name) { error.clone() } else { format!("{name}: {error}") };
+                options.output.show(&serde_json::json!({ "dir": dir, "error": error }), message + "\n\n")?;
                 unread.push(name);
             }
         }
     }
-    let found =
-        [("corrupt", damaged), ("not examined", unread)].into_iter().filter(|(_, dirs)| !dirs.is_empty());
-    let found: Vec<String> = found.map(|(what, dirs)| format!("{what}: {}", dirs.join(", "))).collect();
-    match found.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::error(found.join("; "))),
+    let mut problems = Vec::new();
+    for (problem, dirs) in [("corrupt", corrupt), ("not examined", unread)] {
+        if !dirs.is_empty() {
+            problems.push(format!("{problem}: {}", dirs.join(", ")));
+        }
     }
+    if problems.is_empty() { Ok(()) } else { Err(Failure::error(problems.join("; "))) }
 }
 
 fn describe(found: &Examination) -> String {
     let Examination { dir, id, cluster, store_id, .. } = found;
     let mut text = format!("{}: node {id} of cluster {cluster:?}, store {store_id}\n", dir.display());
-    text.extend(found.group(0).map(describe_group));
+    if let Some(group) = found.group(0) {
+        text += &describe_group(group);
+    }
     text += &other_groups(found);
     let unexamined = unexamined(found);
     text += &unexamined;
     if found.is_damaged() {
-        text += &damage(found);
+        text += &corruption(found);
         text += &advice(found);
     } else if unexamined.is_empty() {
         text += "  All checksums are valid.\n";
     } else {
         text += "  All other checksums are valid.\n";
     }
-    text.extend(found.obstacles.iter().map(|why| format!("A node cannot start on this directory: {why}\n")));
+    text.extend(
+        found.obstacles.iter().map(|reason| format!("A node cannot start on this directory: {reason}\n")),
+    );
     text + "\n"
 }
 
-/// What to do about a damaged directory. None of it destroys anything.
+fn has_fault(found: &Examination, fault: LogFault) -> bool {
+    found.groups.iter().any(|group| group.fault == Some(fault))
+}
+
+/// What to do about a corrupt directory. None of the advice destroys any data.
 fn advice(found: &Examination) -> String {
-    let (id, dir) = (found.id, for_a_shell(&found.dir.display().to_string()));
-    let has = |fault| found.groups.iter().any(|group| group.fault == Some(fault));
-    let way = if has(LogFault::Contradicted) {
+    let id = found.id;
+    let dir = for_a_shell(&found.dir.display().to_string());
+    let steps = if has_fault(found, LogFault::Contradicted) {
         "This node may have writes that the others have lost, so do not replace it. Stop\n\
          the others too, and pass all directories to `recover` to compare them."
             .to_owned()
@@ -87,7 +96,7 @@ fn advice(found: &Examination) -> String {
              recover {dir}\n\
              Or restore a backup into another directory."
         )
-    } else if has(LogFault::LostVote) || has(LogFault::SetBack) {
+    } else if has_fault(found, LogFault::LostVote) || has_fault(found, LogFault::SetBack) {
         format!(
             "This node can no longer participate in its cluster. If the others are serving,\n\
              run `member replace {id}`: the node moves its files aside and rejoins. If they\n\
@@ -100,7 +109,7 @@ fn advice(found: &Examination) -> String {
              If they have lost their quorum, see `recover`."
         )
     };
-    format!("Nothing was changed. Keep this directory.\n{way}\n")
+    format!("Nothing was changed. Keep this directory.\n{steps}\n")
 }
 
 fn describe_group(found: &GroupExamination) -> String {

@@ -1,4 +1,4 @@
-//! Copies the state of one node as it comes, for `backup` and for an application's own exports.
+//! Streams one node's state to a file or standard output, for `backup` and an application's own exports.
 
 mod replacement;
 
@@ -15,22 +15,23 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use self::replacement::Replacement;
 use crate::client::Client;
-use crate::endpoints::answering;
+use crate::endpoints::query_statuses;
 use crate::exit::Failure;
 use crate::http::{Call, Http};
 use crate::options::ClusterOptions;
 use crate::progress::Progress;
 use crate::wire::{self, ErrorBody};
 
-/// Reads a file that was just written, and says what it holds.
-type Check<T> = fn(PathBuf) -> BoxFuture<'static, Result<T, Failure>>;
+/// Verifies a file that was just written, and returns what it contains.
+type FileCheck<T> = fn(PathBuf) -> BoxFuture<'static, Result<T, Failure>>;
 
-/// Judges the endpoint that has begun to answer. If this fails, the next one is asked.
-type Vet = for<'a> fn(&'a Client, &'a str) -> BoxFuture<'a, Result<(), String>>;
+/// Checks an endpoint that has started to respond. If this fails, the next endpoint is tried.
+type EndpointCheck = for<'a> fn(&'a Client, &'a str) -> BoxFuture<'a, Result<(), String>>;
 
-/// Sends `call` to one endpoint after the other, and copies the first successful answer to the file `output`,
-/// which only its owner can read. Without `output`, or with `-`, it goes to standard output. If the transfer
-/// breaks, this fails: another node cannot continue it, because its state may be that of another log index.
+/// Sends `call` to each endpoint in turn, and copies the first successful response to the file `output`,
+/// which only its owner can read. Without `output`, or with `-`, it writes to standard output. If the
+/// transfer breaks, this fails: another node cannot resume it, because its state may be at a different log
+/// index.
 pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Path>) -> Result<(), Failure> {
     download_checked(
         &cluster.client()?,
@@ -44,33 +45,33 @@ pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Pat
     .map(drop)
 }
 
-/// Like [`download`], and a new file replaces the earlier one only if it passes `check`. Returns what `check`
-/// has found; `None` if the output is no file, and so cannot be read again.
+/// Like [`download`], but the new file only replaces an existing one if it passes `check`. Returns the result
+/// of `check`, or `None` if the output is not a regular file and so cannot be read back.
 pub(crate) async fn download_checked<T>(
     client: &Client,
-    patience: Duration,
+    timeout: Duration,
     call: &Call,
     output: Option<&Path>,
-    vet: Vet,
-    check: Check<T>,
+    check_endpoint: EndpointCheck,
+    check: FileCheck<T>,
 ) -> Result<Option<T>, Failure> {
     let output = output.filter(|file| file.as_os_str() != "-");
 
-    // A line of progress would be mixed into the data on the same terminal.
+    // A progress line would get mixed into the data if both went to the same terminal.
     let visible = output.is_some() || !std::io::stdout().is_terminal();
     let progress = Progress::begin_if(visible, "downloading the state from a node");
     let mut reasons = Vec::new();
     for endpoint in silent_ones_last(client).await {
-        match open(client.http(), endpoint, call, patience).await {
+        match open(client.http(), endpoint, call, timeout).await {
             Ok(response) if response.status().is_success() => {
-                if let Err(reason) = vet(client, endpoint).await {
+                if let Err(reason) = check_endpoint(client, endpoint).await {
                     reasons.push(reason);
                     continue;
                 }
                 let body = response.into_body();
                 return match output {
-                    Some(file) => write_file(body, patience, file, progress, check).await,
-                    None => copy(body, patience, &mut tokio::io::stdout(), &progress).await.map(|()| None),
+                    Some(file) => write_file(body, timeout, file, progress, check).await,
+                    None => copy(body, timeout, &mut tokio::io::stdout(), &progress).await.map(|()| None),
                 };
             }
             Ok(response) => {
@@ -78,8 +79,8 @@ pub(crate) async fn download_checked<T>(
                 let body = response.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
                 let reason = format!("{endpoint}: {}", ErrorBody::message_of(status, &body));
                 if status == StatusCode::UNPROCESSABLE_ENTITY {
-                    // No other node is asked: it might accept only because it does not know the reason for
-                    // the refusal.
+                    // Do not try another node: it might accept only because it does not know the reason
+                    // for the refusal.
                     return Err(Failure::error(reason));
                 }
                 reasons.push(reason);
@@ -90,80 +91,83 @@ pub(crate) async fn download_checked<T>(
     Err(Failure::error(format!("cannot download the state from any endpoint: {}", reasons.join("; "))))
 }
 
-/// The endpoints in their order, with those that do not answer soon moved to the end. A node that hangs would
-/// use up the timeout.
+/// Returns the endpoints in order, but with unresponsive ones last, because a hung node would use up the
+/// timeout.
 async fn silent_ones_last(client: &Client) -> Vec<&String> {
     let mut endpoints: Vec<_> = client.endpoints().iter().collect();
     if endpoints.len() > 1 {
-        let found = answering(client).await;
-        endpoints.sort_by_key(|endpoint| !found.iter().any(|(at, status)| at == *endpoint && status.is_ok()));
+        let found = query_statuses(client).await;
+        endpoints.sort_by_key(|endpoint| {
+            !found.iter().any(|(responder, status)| responder == *endpoint && status.is_ok())
+        });
     }
     endpoints
 }
 
-/// Waits for the head of the answer, for as long as the node answers checks of its health: a large snapshot
-/// takes long to build.
+/// Waits for the response headers for as long as the node answers liveness probes, because a large snapshot
+/// takes a long time to build.
 async fn open(
     http: &Http,
     endpoint: &str,
     call: &Call,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Response<Incoming>, String> {
-    let runs = Call::new(Method::GET, wire::HEALTH_PATH);
-    http.look_up(endpoint, patience).await;
-    let asked = http.open(endpoint, call);
-    tokio::pin!(asked);
+    let liveness_probe = Call::new(Method::GET, wire::HEALTH_PATH);
+    http.look_up(endpoint, timeout).await;
+    let response = http.open(endpoint, call);
+    tokio::pin!(response);
     loop {
-        match tokio::time::timeout(patience, &mut asked).await {
+        match tokio::time::timeout(timeout, &mut response).await {
             Ok(answer) => return answer.map_err(|error| error.to_string()),
-            Err(_) if http.call(endpoint, &runs, patience).await.is_ok() => {}
-            Err(_) => return Err(format!("{endpoint} gave no answer within {}", HumanTime(patience))),
+            Err(_) if http.call(endpoint, &liveness_probe, timeout).await.is_ok() => {}
+            Err(_) => return Err(format!("{endpoint} gave no answer within {}", HumanTime(timeout))),
         }
     }
 }
 
-/// Writes `file` as a whole: what was there before stays until the new content is complete, durable, and has
+/// Writes `file` atomically: its old content stays until the new content is complete, is durable, and has
 /// passed `check`.
 async fn write_file<T>(
     body: Incoming,
-    patience: Duration,
+    timeout: Duration,
     file: &Path,
     progress: Progress,
-    check: Check<T>,
+    check: FileCheck<T>,
 ) -> Result<Option<T>, Failure> {
     let failed = |e: io::Error| Failure::error(format!("cannot write {}: {e}", file.display()));
-    // Where a link leads is replaced, not the link.
+    // Replace a symbolic link's target, not the link itself.
     let file = &tokio::fs::canonicalize(file).await.unwrap_or_else(|_| file.to_owned());
     if tokio::fs::metadata(file).await.is_ok_and(|found| !found.is_file()) {
         // A pipe or a device holds nothing that could be lost, and cannot be replaced.
         let mut out = tokio::fs::File::options().write(true).open(file).await.map_err(failed)?;
-        return copy(body, patience, &mut out, &progress).await.map(|()| None);
+        return copy(body, timeout, &mut out, &progress).await.map(|()| None);
     }
     let replacement = Replacement::begin(file).map_err(failed)?;
-    copy(body, patience, &mut replacement.output().map_err(failed)?, &progress).await?;
+    copy(body, timeout, &mut replacement.output().map_err(failed)?, &progress).await?;
     drop(progress);
     let checked = check(replacement.path().to_owned()).await?;
     replacement.finish().map_err(failed)?;
     Ok(Some(checked))
 }
 
-/// Copies all that comes. A node from which nothing comes for `patience` counts as gone.
+fn incomplete(reason: String) -> Failure {
+    Failure::error(format!(
+        "the download is incomplete because the node stopped sending: {reason}; rerun the command"
+    ))
+}
+
+/// Copies the whole body. Fails if the node sends nothing for `timeout`.
 async fn copy(
     mut body: Incoming,
-    patience: Duration,
+    timeout: Duration,
     out: &mut (impl AsyncWrite + Unpin),
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let incomplete = |why: String| {
-        Failure::error(format!(
-            "the download is incomplete because the node stopped sending: {why}; rerun the command"
-        ))
-    };
     loop {
-        let frame = match tokio::time::timeout(patience, body.frame()).await {
+        let frame = match tokio::time::timeout(timeout, body.frame()).await {
             Ok(Some(frame)) => frame.map_err(|e| incomplete(e.to_string()))?,
             Ok(None) => break,
-            Err(_) => return Err(incomplete(format!("no data received for {}", HumanTime(patience)))),
+            Err(_) => return Err(incomplete(format!("no data received for {}", HumanTime(timeout)))),
         };
         if let Ok(chunk) = frame.into_data() {
             out.write_all(&chunk)

@@ -1,4 +1,4 @@
-//! Asks the endpoints for their status, without waiting for nodes that do not answer. Most commands begin with this.
+//! Queries the endpoints' status without waiting for unresponsive nodes. Most commands start with this.
 
 use std::time::Duration;
 
@@ -6,25 +6,29 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, Stream, StreamExt};
 use http::Method;
-use openraft_node::{HumanTime, NodeStatus};
+use openraft_node::api::CLUSTER_PATH;
+use openraft_node::{FoundNode, HumanTime, NodeStatus};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::client::Client;
+use crate::client::{Client, Repeat};
 use crate::http::{Answer, Call};
+use crate::no_status::{NO_ANSWER_WORDS, REFUSED_WORDS};
 use crate::wire::{self, ErrorBody};
 
-/// Answers that come within this time are shown together, in the order of the endpoints.
-pub(crate) const FIRST_BATCH_WITHIN: Duration = Duration::from_millis(300);
-/// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may
-/// hang. `status` waits at least as long for the other endpoints when one has answered.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
-const REFUSED_WORDS: &str = "shows no status";
-const NO_ANSWER_WORDS: &str = "gave no answer";
+/// Responses that arrive within this time are shown together, in the order of the endpoints.
+pub(crate) const FIRST_BATCH_WINDOW: Duration = Duration::from_millis(300);
+/// How long a command waits for an endpoint to identify itself. The node to be removed, for example, may be
+/// hung. Once one endpoint has responded, `status` waits at least this long for the others.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An endpoint, and the status of the node there or why there is none.
 pub type Found = (String, Result<NodeStatus, String>);
+
+/// The endpoints that returned a status, each with that status.
+pub(crate) fn responses(found: &[Found]) -> impl Iterator<Item = (&String, &NodeStatus)> {
+    found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)))
+}
 
 /// The status of one endpoint, or why there is none.
 pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<NodeStatus, String>) {
@@ -40,57 +44,66 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
     (endpoint.to_owned(), status)
 }
 
-/// The status of the endpoints that answer soon.
-pub(crate) async fn answering(client: &Client) -> Vec<Found> {
+/// Returns the status of each endpoint, omitting those that take longer than [`RESPONSE_TIMEOUT`].
+pub(crate) async fn query_statuses(client: &Client) -> Vec<Found> {
     client.look_up_all().await;
     let asked =
-        client.endpoints().iter().map(|endpoint| timeout(ANSWER_WITHIN, node_status(client, endpoint)));
+        client.endpoints().iter().map(|endpoint| timeout(RESPONSE_TIMEOUT, node_status(client, endpoint)));
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Whether the node runs a release that knows nothing of the groups of other members.
-pub(crate) fn is_of_an_earlier_release(status: &NodeStatus) -> bool {
+/// Gets the leader's status through another node, if `status` names a leader but omits its address. Nodes do
+/// that at their client address.
+pub(crate) async fn leader_status_via_follower(client: &Client, status: &NodeStatus) -> Option<NodeStatus> {
+    let leader = status.leader.filter(|leader| *leader != status.id && status.leader_address.is_none())?;
+    let answered = client.call(&Call::new(Method::GET, CLUSTER_PATH), Repeat::Freely).await.ok()?;
+    let found: Vec<FoundNode> = serde_json::from_slice(&answered.answer.body).ok()?;
+    found.into_iter().find(|node| node.id == leader)?.status.filter(|status| status.leader == Some(leader))
+}
+
+/// Whether the node runs release 0.1 or 0.2, which know nothing about other members' groups.
+pub(crate) fn predates_release_0_3(status: &NodeStatus) -> bool {
     ["0.1.", "0.2."].iter().any(|earlier| status.version.starts_with(earlier))
 }
 
-/// Returns the results of `asked`: first those that come within the time `together`, in order, and then each
-/// as it comes.
+/// Yields the results of `asked` in batches: first, in their original order, all that are ready before
+/// `batch_window` completes, and then each one as it arrives.
 pub(crate) fn in_arrival_order<T>(
     asked: impl Iterator<Item = impl Future<Output = T>>,
-    together: impl Future,
+    batch_window: impl Future,
 ) -> impl Stream<Item = Vec<T>> {
     let asked: FuturesUnordered<_> =
-        asked.enumerate().map(|(place, answer)| answer.map(move |answer| (place, answer))).collect();
-    stream::unfold((asked, Some(together)), |(mut asked, together)| async {
-        let mut group: Vec<_> = match together {
-            Some(together) => asked.by_ref().take_until(together).collect().await,
+        asked.enumerate().map(|(position, answer)| answer.map(move |answer| (position, answer))).collect();
+    stream::unfold((asked, Some(batch_window)), |(mut asked, batch_window)| async {
+        let mut batch: Vec<_> = match batch_window {
+            Some(batch_window) => asked.by_ref().take_until(batch_window).collect().await,
             None => Vec::new(),
         };
-        if group.is_empty() {
-            group.push(asked.next().await?);
+        if batch.is_empty() {
+            batch.push(asked.next().await?);
         }
-        group.sort_by_key(|(place, _)| *place);
-        Some((group.into_iter().map(|(_, answer)| answer).collect(), (asked, None)))
+        batch.sort_by_key(|(position, _)| *position);
+        Some((batch.into_iter().map(|(_, answer)| answer).collect(), (asked, None)))
     })
 }
 
-/// Awaits `asked`, but gives up `patience` after another endpoint has `answered`.
+/// Awaits `asked`, but gives up once `grace_period` has passed since another endpoint `answered`.
 pub(crate) async fn unless_silent(
     endpoint: &str,
     asked: impl Future<Output = Found>,
     answered: &watch::Sender<bool>,
-    patience: Duration,
+    grace_period: Duration,
 ) -> Found {
     let silent = async {
         let _ = answered.subscribe().wait_for(|answered| *answered).await;
-        sleep(patience).await;
+        sleep(grace_period).await;
     };
     let found = tokio::select! {
         biased;
         found = asked => found,
         () = silent => {
             let reason = format!("{endpoint} {NO_ANSWER_WORDS} within {} of the first node's \
-                                  response", HumanTime(patience));
+                                  response", HumanTime(grace_period));
             (endpoint.to_owned(), Err(reason))
         }
     };
@@ -100,33 +113,19 @@ pub(crate) async fn unless_silent(
     found
 }
 
-/// Whether an endpoint that has no status for this reason has answered with an error. [`Found`] is a released type and
-/// carries only text, so this module recognizes the words that it has written there.
-pub(crate) fn is_refusal(reason: &str) -> bool {
-    reason.contains(REFUSED_WORDS)
-}
-
-/// What the table shows as the role of an endpoint that has no status for this reason.
-pub(crate) fn role_without_status(reason: &str) -> &'static str {
-    match reason {
-        _ if is_refusal(reason) => "refuses",
-        _ if reason.contains(NO_ANSWER_WORDS) => "silent",
-        _ => "down",
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+    use crate::no_status::NoStatus;
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_hangs_is_waited_for_only_shortly_after_the_first_status() {
         let (answered, began) = (watch::Sender::new(false), tokio::time::Instant::now());
         let after = |seconds, status| {
             let asked = sleep(Duration::from_secs(seconds)).map(|()| (String::new(), status));
-            unless_silent("a:1", asked, &answered, ANSWER_WITHIN)
+            unless_silent("a:1", asked, &answered, RESPONSE_TIMEOUT)
         };
         let status = || Ok(NodeStatus::default());
         let found = join_all([
@@ -136,7 +135,9 @@ mod tests {
             after(60, status()),
         ])
         .await;
-        let roles = found.iter().map(|(_, status)| status.as_ref().err().map(|why| role_without_status(why)));
+        let roles = found
+            .iter()
+            .map(|(_, status)| status.as_ref().err().map(|why| NoStatus::from_reason(why).role()));
         assert!(roles.eq([Some("down"), None, None, Some("silent")]));
         assert_eq!(began.elapsed().as_secs(), 7);
     }
@@ -146,8 +147,8 @@ mod tests {
         let (answers, asked): (Vec<_>, Vec<_>) = (0..4).map(|_| oneshot::channel()).unzip();
         let mut answers: Vec<_> = answers.into_iter().map(Some).collect();
         let mut answer = |node: usize| answers[node].take().unwrap().send(node).unwrap();
-        let (over, together) = oneshot::channel();
-        let mut come = std::pin::pin!(in_arrival_order(asked.into_iter(), together));
+        let (over, batch_window) = oneshot::channel();
+        let mut come = std::pin::pin!(in_arrival_order(asked.into_iter(), batch_window));
         answer(2);
         assert_eq!(come.next().now_or_never(), None);
         answer(0);

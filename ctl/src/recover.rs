@@ -1,4 +1,5 @@
-//! `recover`: what is left of a cluster that has permanently lost its majority, and a new cluster from it.
+//! `recover`: shows what is left of a cluster that has permanently lost its quorum, and creates a new cluster
+//! from it.
 
 mod advice;
 
@@ -10,43 +11,43 @@ use std::path::Path;
 use openraft_node::{Combination, Comparison, Recovery, RecoveryError, StateOpener, Survivor};
 use serde_json::json;
 
+pub use self::advice::PAGE;
 use self::advice::{Command, Recommendation, advice, recommend};
-use crate::doctor::text::{damage, entry, list, other_groups, unexamined};
+use crate::doctor::text::{corruption, entry, list, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::RecoverOptions;
 use crate::output::say;
-use crate::program::with_final_newline;
+use crate::program::{Program, Restored, with_final_newline};
 use crate::progress::Progress;
-
-/// The page that leads an operator through it.
-pub const PAGE: &str = "docs/recovery.md";
+pub use crate::shell::for_a_shell;
 
 const OWN_SNAPSHOTS: &str = "The directory has no snapshot, so the application is assumed to keep its own.\n\
                              If it does not, the node will not start: recover another directory instead.\n";
 
-/// Shows the directories, or makes a new cluster from one.
+/// Compares the directories, or creates a new cluster from one.
 pub async fn recover(program: &str, options: RecoverOptions) -> Result<(), Failure> {
     run(program, options, None).await
 }
 
-/// Is called when a recovery is possible, before it changes anything.
+/// A hook that is called once a recovery is known to be possible, before it changes anything.
 pub type Before<'a> = &'a (dyn Fn(&Recovery) -> Result<(), Failure> + Sync);
 
-/// Does what `recover --new-cluster` does, with or without `--combine`, for a program that adds a step of its own.
+/// Runs `recover --new-cluster`, with or without `--combine`, for a program that adds a step of its own.
 ///
 /// # Errors
-/// Those of the command, and of `before`.
+/// Fails if the command or `before` fails.
 pub async fn new_cluster(
-    program: &crate::Program,
+    program: &Program,
     options: RecoverOptions,
     combines: bool,
     opener: Option<&StateOpener>,
     before: Before<'_>,
 ) -> Result<(), Failure> {
-    let options = options.of(program);
-    match combines {
-        true => combine(&options, opener, before).await,
-        false => make_new_cluster(&options, opener, before).await,
+    let options = options.for_program(program);
+    if combines {
+        combine(&options, opener, before).await
+    } else {
+        make_new_cluster(&options, opener, before).await
     }
 }
 
@@ -56,9 +57,10 @@ pub(crate) async fn run(
     options: RecoverOptions,
     opener: Option<&StateOpener>,
 ) -> Result<(), Failure> {
-    match options.new_cluster {
-        false => look(program, &options, opener).await,
-        true => make_new_cluster(&options, opener, &|_| Ok(())).await,
+    if options.new_cluster {
+        make_new_cluster(&options, opener, &|_| Ok(())).await
+    } else {
+        compare_directories(program, &options, opener).await
     }
 }
 
@@ -76,17 +78,22 @@ fn failure(error: RecoveryError) -> Failure {
     Failure::error(error.to_string())
 }
 
-/// Reads all directories before it prints anything. If one cannot be opened, there is no advice, because that
-/// one may have the most data.
-async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpener>) -> Result<(), Failure> {
+/// Reads all directories before printing anything. If one cannot be opened, this gives no advice, because
+/// that one may have the most data.
+async fn compare_directories(
+    program: &str,
+    options: &RecoverOptions,
+    opener: Option<&StateOpener>,
+) -> Result<(), Failure> {
     let mut survivors = Vec::new();
     for dir in &options.dirs {
         survivors.push(open(dir, options, opener).await?);
     }
     let compared = Comparison::of(&survivors);
     let recommendation = recommend(&survivors, &compared);
-    let (mut said, mut running) = (Vec::new(), false);
-    for (at, (survivor, choice)) in survivors.iter().zip(&compared.choices).enumerate() {
+    let mut out = Vec::new();
+    let mut running = false;
+    for (position, (survivor, choice)) in survivors.iter().zip(&compared.choices).enumerate() {
         let answering = survivor.answering().await;
         running |= !answering.is_empty();
         let Survivor {
@@ -103,7 +110,7 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
         } = survivor;
         let holds_most =
             compared.incomparable.is_none() && choice.obstacle.is_none() && choice.losses.is_empty();
-        let is_recommended = matches!(recommendation, Recommendation::Directory(best) if best == at);
+        let is_recommended = matches!(recommendation, Recommendation::Directory(best) if best == position);
         let fill_from: Vec<_> = choice.fill_from.iter().map(|source| source.display().to_string()).collect();
         let found = json!({
             "dir": dir.display().to_string(), "id": id, "cluster": cluster, "last_log_id": last_log_id, "committed": committed,
@@ -113,13 +120,13 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
             "changes": choice.changes, "losses": choice.losses, "cautions": choice.cautions,
             "lost_slots": choice.lost_slots, "missing_slots": choice.missing_slots,
         });
-        said.extend(options.output.form(&found, describe(survivor, &answering))?);
+        out.extend(options.output.form(&found, describe(survivor, &answering))?);
     }
     if !options.output.json {
         let command = Command { program, own_snapshots: options.own_snapshots == Some(true) };
-        said.extend(advice(&command, &survivors, &compared, recommendation, running).into_bytes());
+        out.extend(advice(&command, &survivors, &compared, recommendation, running).into_bytes());
     }
-    say(said)
+    say(out)
 }
 
 fn describe(survivor: &Survivor, answering: &[String]) -> String {
@@ -138,12 +145,12 @@ fn describe(survivor: &Survivor, answering: &[String]) -> String {
     );
     for member in &survivor.members {
         let kind = if member.voter { "voter" } else { "learner" };
-        let own = if member.id == *id { ", this node" } else { "" };
-        let _ = writeln!(text, "  member {:<8} {} ({kind}{own})", member.id, member.address);
+        let this_node = if member.id == *id { ", this node" } else { "" };
+        let _ = writeln!(text, "  member {:<8} {} ({kind}{this_node})", member.id, member.address);
     }
     text += &other_groups(&survivor.examination);
     text += &unexamined(&survivor.examination);
-    text += &damage(&survivor.examination);
+    text += &corruption(&survivor.examination);
     if survivor.unfinished {
         text += "  A recovery was started on this directory, but did not finish.\n";
     }
@@ -165,7 +172,8 @@ async fn make_new_cluster(
                 .to_owned(),
         ));
     };
-    let (survivor, mut sources) = (open(dir, options, opener).await?, Vec::new());
+    let survivor = open(dir, options, opener).await?;
+    let mut sources = Vec::new();
     for source in &options.fill_from {
         sources.push(open(source, options, opener).await?);
     }
@@ -175,10 +183,10 @@ async fn make_new_cluster(
     let has_groups = survivor.examination.groups.len() > 1;
     let recovery = survivor.prepare(options.address.as_deref(), sources).await.map_err(failure)?;
     before(&recovery)?;
-    carry_out(recovery, if assumed { OWN_SNAPSHOTS } else { "" }, has_groups, None, options).await
+    execute(recovery, if assumed { OWN_SNAPSHOTS } else { "" }, has_groups, None, options).await
 }
 
-/// Makes a new cluster from all directories, with each group from the one that has most of it.
+/// Creates a new cluster from all directories, taking each group from its most advanced one.
 async fn combine(
     options: &RecoverOptions,
     opener: Option<&StateOpener>,
@@ -191,23 +199,26 @@ async fn combine(
     Survivor::add_copy_of_interrupted(&mut survivors).await;
     let combination = Combination::of(&survivors).map_err(failure)?;
     let recovery = Survivor::combine(survivors, options.address.as_deref()).await.map_err(failure)?;
-    let (first, has_groups) = (advice::combined(&combination), !combination.groups.is_empty());
+    let preamble = advice::combined(&combination);
+    let has_groups = !combination.groups.is_empty();
     before(&recovery)?;
-    carry_out(recovery, &first, has_groups, Some(&combination), options).await
+    execute(recovery, &preamble, has_groups, Some(&combination), options).await
 }
 
-/// Says `first` and what will be changed, and then changes it.
-async fn carry_out(
+/// Prints `preamble` and the planned changes, and then performs the recovery.
+async fn execute(
     recovery: Recovery,
-    first: &str,
+    preamble: &str,
     has_groups: bool,
     combination: Option<&Combination>,
     options: &RecoverOptions,
 ) -> Result<(), Failure> {
-    let (id, dir) = (recovery.id, &recovery.dir.clone());
-    let announced = first.to_owned() + &announce(dir, &recovery);
+    let id = recovery.id;
+    let dir = &recovery.dir.clone();
+    let announced = preamble.to_owned() + &announce(dir, &recovery);
     if options.output.json {
-        // Standard output has one object, when all is done. The terminal may be gone.
+        // Standard output is reserved for one JSON object at the end. Ignore errors: the terminal may be
+        // gone.
         let _ = std::io::stderr().write_all(announced.as_bytes());
     } else {
         say(announced)?;
@@ -252,7 +263,7 @@ async fn carry_out(
 fn how_to_start(Recovery { id, dir, address, .. }: &Recovery, options: &RecoverOptions) -> String {
     match options.start.zip(openraft_node::storage_sled::owner_of(dir).ok().flatten()) {
         Some((start, (_, cluster))) => {
-            let node = crate::Restored { id: *id, data: dir.clone(), address: address.clone(), cluster };
+            let node = Restored { id: *id, data: dir.clone(), address: address.clone(), cluster };
             with_final_newline(start(&node))
         }
         None => format!(
@@ -271,7 +282,7 @@ fn has_purged_without_snapshots(survivor: &Survivor) -> bool {
             .all(|group| group.snapshot.is_none() && !group.snapshot_is_damaged && group.state.is_none())
 }
 
-/// What the operator is told before anything is changed. Nothing, if the directory is taken as it is.
+/// Describes the changes before they are made. Returns an empty string if the directory is used as it is.
 fn announce(dir: &Path, Recovery { changes, slot_warnings, copy, .. }: &Recovery) -> String {
     let mut text = String::new();
     if !changes.is_empty() {
@@ -286,27 +297,4 @@ fn announce(dir: &Path, Recovery { changes, slot_warnings, copy, .. }: &Recovery
         text += "If you have a backup with a higher log index, restore that instead.\n";
     }
     text
-}
-
-/// `path` as one word of a command line.
-pub fn for_a_shell(path: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || "/._-+,:@%".contains(c);
-    if !path.is_empty() && path.chars().all(plain) {
-        return path.to_owned();
-    }
-    format!("'{}'", path.replace('\'', r"'\''"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_path_is_one_word_for_a_shell() {
-        for (path, word) in
-            [("d/1", "d/1"), ("my data", "'my data'"), ("it's", r"'it'\''s'"), ("$(x)", "'$(x)'")]
-        {
-            assert_eq!(for_a_shell(path), word);
-        }
-    }
 }

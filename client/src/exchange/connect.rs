@@ -1,4 +1,4 @@
-//! Where connections come from.
+//! Opens connections for hyper's pool.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use openraft_network_http::Dialer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower_service::Service;
 
-use super::liveness::{Signs, Watched};
+use super::liveness::{SignsOfLife, Watched};
 
 /// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -56,7 +56,7 @@ impl Connect for Dialer {
     }
 
     fn prepare(&self, address: &str) {
-        // The first poll begins the lookup, which then runs by itself.
+        // The first poll starts the lookup, which then continues in the background.
         let _ = self.look_up(address).now_or_never();
     }
 }
@@ -83,8 +83,8 @@ impl Service<Uri> for Connector {
         async move {
             let address = uri.authority().map_or("", |authority| authority.as_str());
             let mut stream = connect.connect(address, version).await?;
-            let signs = Signs::default();
-            // HTTP/1.1 has no pings, so a node that works on an answer is silent.
+            let signs = SignsOfLife::default();
+            // HTTP/1.1 has no pings, so a node that is working on a response would look dead.
             if version == HttpVersion::Http2 {
                 stream = Box::new(Watched::new(stream, env, signs.clone()));
             }
@@ -95,7 +95,7 @@ impl Service<Uri> for Connector {
 }
 
 /// A [`Stream`] in the form that hyper's pool needs.
-pub(super) struct Opened(TokioIo<Box<dyn Stream>>, Signs);
+pub(super) struct Opened(TokioIo<Box<dyn Stream>>, SignsOfLife);
 
 impl Connection for Opened {
     fn connected(&self) -> Connected {

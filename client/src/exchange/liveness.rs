@@ -1,9 +1,9 @@
-//! Ends a connection whose other end has stopped, and keeps one that is only slow.
+//! Closes a connection whose peer has stopped, but keeps one that is merely slow.
 //!
-//! A ping of HTTP/2 waits behind the data that was written before it. So on a slow line its answer may come
-//! late although the node runs. The limits of TCP do not help either: the kernel of a stopped process still
-//! acknowledges what it gets. So pings only make the node say something, and two things count as signs of
-//! life: bytes arrive, or a write that was blocked goes on.
+//! An HTTP/2 ping queues behind the data written before it, so on a slow link its reply can be late even
+//! though the node is running. TCP timeouts do not help either, because the kernel of a stopped process still
+//! acknowledges data. So pings only serve to make the node send something, and two things count as signs of
+//! life: bytes arrive, or a blocked write makes progress.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -20,16 +20,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A node that has sent nothing for this time gets a ping.
 pub(super) const PING_AFTER: Duration = Duration::from_secs(1);
-/// The silence is counted in ticks. If this process is held up itself, that is one tick, however long it
-/// takes.
+/// Silence is measured in ticks. If this process itself stalls, that counts as one tick, however long it
+/// lasts.
 const TICK: Duration = Duration::from_millis(500);
 const SILENT_TICKS: u32 = 8;
 
 /// Counts the signs of life on one connection.
 #[derive(Clone, Default)]
-pub(super) struct Signs(Arc<AtomicU64>);
+pub(super) struct SignsOfLife(Arc<AtomicU64>);
 
-impl Signs {
+impl SignsOfLife {
     pub(super) fn count(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -40,42 +40,43 @@ pub(super) struct Watched<S> {
     stream: S,
     env: Env,
     tick: BoxFuture<'static, ()>,
-    /// How many ticks there were since the last sign of life.
-    silent: u32,
+    /// The number of ticks since the last sign of life.
+    silent_ticks: u32,
     /// Whether the last write had to wait.
     blocked: bool,
-    signs: Signs,
+    signs: SignsOfLife,
 }
 
 impl<S> Watched<S> {
-    pub(super) fn new(stream: S, env: Env, signs: Signs) -> Self {
-        Self { stream, tick: env.sleep(TICK), env, silent: 0, blocked: false, signs }
+    pub(super) fn new(stream: S, env: Env, signs: SignsOfLife) -> Self {
+        Self { stream, tick: env.sleep(TICK), env, silent_ticks: 0, blocked: false, signs }
     }
 
-    fn note_sign(&mut self) {
-        self.silent = 0;
+    fn record_sign(&mut self) {
+        self.silent_ticks = 0;
         self.signs.0.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ready when the silence has lasted too long.
     fn poll_silence<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         // The first tick may come right after the sign of life.
-        while self.silent <= SILENT_TICKS {
+        while self.silent_ticks <= SILENT_TICKS {
             ready!(self.tick.poll_unpin(cx));
             self.tick = self.env.sleep(TICK);
-            self.silent += 1;
+            self.silent_ticks += 1;
         }
         let message = format!("it has been unresponsive for {}", HumanTime(TICK * SILENT_TICKS));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
     }
 
+    /// Inspects the result of a write. One that completes after being blocked is a sign of life.
     fn written<T>(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if result.is_pending() {
             self.blocked = true;
             return self.poll_silence(cx);
         }
         if std::mem::take(&mut self.blocked) {
-            self.note_sign();
+            self.record_sign();
         }
         result
     }
@@ -91,7 +92,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         if result.is_pending() {
             return self.poll_silence(cx);
         }
-        self.note_sign();
+        self.record_sign();
         result
     }
 }

@@ -1,4 +1,4 @@
-//! The file of settings: TOML, with the names of the flags.
+//! Parses the config file, which is TOML with the flags' names as keys.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -6,30 +6,30 @@ use std::path::Path;
 
 use toml::{Table, Value};
 
-const MOST_BYTES: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// The values of each setting, by the name of its flag. Only a list has more or fewer than one.
+/// The values of each setting, by the name of its flag. Anything but a list has exactly one.
 pub(super) type Settings = BTreeMap<String, Vec<String>>;
 
 pub(super) fn read(path: &Path) -> Result<Settings, String> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(MOST_BYTES + 1).read_to_end(&mut bytes));
+    let read =
+        std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
     read.map_err(|error| error.to_string())
         .and_then(|_| parse(&bytes))
         .map_err(|reason| format!("{}: {reason}", path.display()))
 }
 
 fn parse(bytes: &[u8]) -> Result<Settings, String> {
-    if bytes.len() as u64 > MOST_BYTES {
+    if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err("the file is larger than 1 MiB, which is too large for a config file".to_owned());
     }
     let text = str::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8: save it in that encoding")?;
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
-        // The message would otherwise quote the line, which may be a secret in the wrong file.
-        let line = 1 + bytes[..error.span().map_or(0, |span| span.start)]
-            .iter()
-            .filter(|byte| **byte == b'\n')
-            .count();
+        // Build the message by hand: the parser's own quotes the line, which may be a secret in the wrong
+        // file.
+        let offset = error.span().map_or(0, |span| span.start);
+        let line = 1 + bytes[..offset].iter().filter(|byte| **byte == b'\n').count();
         format!(
             "line {line}: {}. Expected lines such as id = 1 and data = \"/var/lib/node\"",
             error.message()
@@ -37,24 +37,30 @@ fn parse(bytes: &[u8]) -> Result<Settings, String> {
     })?;
     let mut settings = Settings::new();
     for (name, value) in table {
-        let word = |value: Value| match value {
-            Value::String(text) => Ok(text),
-            Value::Integer(number) => Ok(number.to_string()),
-            Value::Boolean(truth) => Ok(truth.to_string()),
-            other => Err(format!(
-                "{name} is a {}: expected a string, an integer, true or false, or a list of these",
-                other.type_str()
-            )),
-        };
         let values = match value {
-            Value::Array(values) => values.into_iter().map(word).collect::<Result<_, _>>()?,
-            value => vec![word(value)?],
+            Value::Array(values) => {
+                values.into_iter().map(|value| scalar(&name, value)).collect::<Result<_, _>>()?
+            }
+            value => vec![scalar(&name, value)?],
         };
         if settings.insert(name.replace('_', "-"), values).is_some() {
             return Err(format!("{name} is set twice"));
         }
     }
     Ok(settings)
+}
+
+/// Formats one value of the setting `name` as it would appear on a command line.
+fn scalar(name: &str, value: Value) -> Result<String, String> {
+    match value {
+        Value::String(text) => Ok(text),
+        Value::Integer(number) => Ok(number.to_string()),
+        Value::Boolean(flag) => Ok(flag.to_string()),
+        other => Err(format!(
+            "{name} is a {}: expected a string, an integer, true or false, or a list of these",
+            other.type_str()
+        )),
+    }
 }
 
 #[cfg(test)]

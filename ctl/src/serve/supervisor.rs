@@ -1,4 +1,4 @@
-//! Tells systemd that the service is ready, and that it stops. The protocol is that of `sd_notify(3)`.
+//! Notifies systemd that the service is ready or stopping, using the protocol of `sd_notify(3)`.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -6,31 +6,31 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 pub(super) const VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// The service manager that has started this process, if it wants to be told.
+/// The service manager that started this process, if it wants notifications.
 pub(super) struct Supervisor {
-    /// `None` after a failure too, so that there is one warning.
+    /// Cleared after a failure, so that there is only one warning.
     socket: Option<OsString>,
-    knows_of_start: bool,
+    is_start_reported: bool,
 }
 
 impl Supervisor {
     pub(super) fn at(socket: Option<OsString>) -> Self {
-        Self { socket: socket.filter(|socket| !socket.is_empty()), knows_of_start: false }
+        Self { socket: socket.filter(|socket| !socket.is_empty()), is_start_reported: false }
     }
 
-    /// Only the first call says something.
-    pub(super) fn tell_ready(&mut self) {
-        if !std::mem::replace(&mut self.knows_of_start, true) {
-            self.tell("READY=1");
+    /// Does nothing if the service has already reported that it is ready or stopping.
+    pub(super) fn notify_ready(&mut self) {
+        if !std::mem::replace(&mut self.is_start_reported, true) {
+            self.notify("READY=1");
         }
     }
 
-    pub(super) fn tell_stopping(&mut self) {
-        self.knows_of_start = true;
-        self.tell("STOPPING=1");
+    pub(super) fn notify_stopping(&mut self) {
+        self.is_start_reported = true;
+        self.notify("STOPPING=1");
     }
 
-    fn tell(&mut self, state: &str) {
+    fn notify(&mut self, state: &str) {
         if let Some(socket) = &self.socket
             && let Err(error) = send(socket, state)
         {
@@ -42,7 +42,8 @@ impl Supervisor {
 
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
-    // A manager that does not read must not hold the node up for long. One that is busy at boot gets a moment.
+    // A manager that is not reading must not block the node for long, but one that is busy at boot gets a
+    // moment.
     sender.set_write_timeout(Some(std::time::Duration::from_secs(1)))?;
     sender.send_to_addr(state.as_bytes(), &address(socket)?).map(drop)
 }
@@ -78,9 +79,9 @@ pub(super) mod tests {
         for socket in [dir.path().join("notify").into(), OsString::from(format!("@{}", dir.path().display()))]
         {
             let (heard, mut supervisor) = (manager(&socket), Supervisor::at(Some(socket)));
-            supervisor.tell_ready();
-            supervisor.tell_ready();
-            supervisor.tell_stopping();
+            supervisor.notify_ready();
+            supervisor.notify_ready();
+            supervisor.notify_stopping();
             assert_eq!(heard(), ["READY=1", "STOPPING=1"]);
         }
     }
@@ -89,7 +90,7 @@ pub(super) mod tests {
     fn a_manager_that_is_not_there_is_given_up() {
         let dir = tempfile::tempdir().unwrap();
         let mut supervisor = Supervisor::at(Some(dir.path().join("none").into()));
-        supervisor.tell_ready();
+        supervisor.notify_ready();
         assert_eq!(supervisor.socket, None);
     }
 }
