@@ -22,7 +22,7 @@ pub(super) struct Certificates {
     /// A separate certificate and key for connecting to peers.
     for_dialling: Option<(PathBuf, PathBuf)>,
     /// Where the member makes its own, for clients and for peers.
-    made_in: [Option<PathBuf>; 2],
+    generated_in: [Option<PathBuf>; 2],
     years: u32,
 }
 
@@ -34,13 +34,13 @@ fn refuse_without_https(flags: &Flags, names: &[&str], urls: &str) -> Result<(),
     })
 }
 
-/// With `is_made`, the flags name none, and the path is filled in when the file is there.
-fn file_for_https(flags: &Flags, name: &str, is_made: bool) -> Result<PathBuf, String> {
-    let given = flags.text(name).or(is_made.then_some(""));
+/// With `is_generated`, the flags name none, and the path is filled in when the file is there.
+fn file_for_https(flags: &Flags, name: &str, is_generated: bool) -> Result<PathBuf, String> {
+    let given = flags.text(name).or(is_generated.then_some(""));
     given.map(PathBuf::from).ok_or_else(|| format!("an https URL needs --{name}"))
 }
 
-fn of_clients(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<TlsSettings>, String> {
+fn of_clients(flags: &Flags, is_wanted: bool, is_generated: bool) -> Result<Option<TlsSettings>, String> {
     if !is_wanted {
         let names =
             ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "client-crl-file", ALLOWED_CN];
@@ -48,8 +48,8 @@ fn of_clients(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<Tl
     }
     let version = |flag| flags.parse(flag, |text| one_of(text, &["TLS1.2", "TLS1.3"]));
     let settings = TlsSettings {
-        cert: file_for_https(flags, "cert-file", is_made)?,
-        key: file_for_https(flags, "key-file", is_made)?,
+        cert: file_for_https(flags, "cert-file", is_generated)?,
+        key: file_for_https(flags, "key-file", is_generated)?,
         ca: flags.text("trusted-ca-file").map(PathBuf::from),
         revocations: flags.text("client-crl-file").map(PathBuf::from),
         names_are_users: flags.is_on("client-cert-auth"),
@@ -67,27 +67,31 @@ fn of_clients(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<Tl
     }
 }
 
-fn of_peers(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<TlsFiles>, String> {
+fn of_peers(flags: &Flags, is_wanted: bool, is_generated: bool) -> Result<Option<TlsFiles>, String> {
     let names = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file", "peer-client-cert-auth"];
     if !is_wanted {
         return refuse_without_https(flags, &names, "--listen-peer-urls").map(|()| None);
     }
-    if is_made && (flags.text(names[2]).is_some() || flags.is_on(names[3])) {
+    if is_generated && (flags.text(names[2]).is_some() || flags.is_on(names[3])) {
         return Err(
             "--peer-auto-tls accepts any certificate: to verify peers, a member needs --peer-cert-file"
                 .to_owned(),
         );
     }
-    let [cert, key, ca] = [0, 1, 2].map(|at| file_for_https(flags, names[at], is_made));
+    let [cert, key, ca] = [0, 1, 2].map(|at| file_for_https(flags, names[at], is_generated));
     Ok(Some(TlsFiles { cert: cert?, key: key?, ca: ca? }))
 }
 
-fn for_dialling(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<(PathBuf, PathBuf)>, String> {
+fn for_dialling(
+    flags: &Flags,
+    is_wanted: bool,
+    is_generated: bool,
+) -> Result<Option<(PathBuf, PathBuf)>, String> {
     let names = ["peer-client-cert-file", "peer-client-key-file"];
     match names.map(|name| flags.text(name)) {
         [None, None] => Ok(None),
         _ if !is_wanted => refuse_without_https(flags, &names, "--listen-peer-urls").map(|()| None),
-        [Some(cert), Some(key)] if !is_made => Ok(Some((cert.into(), key.into()))),
+        [Some(cert), Some(key)] if !is_generated => Ok(Some((cert.into(), key.into()))),
         _ => Err("--peer-client-cert-file and --peer-client-key-file need each other, and --peer-cert-file"
             .to_owned()),
     }
@@ -101,7 +105,7 @@ impl Certificates {
     /// The last two say whether clients and peers have URLs with `https`.
     pub(super) fn of(flags: &Flags, data: &Path, for_clients: bool, for_peers: bool) -> Result<Self, String> {
         // As in etcd, a certificate that is given comes first.
-        let made_in =
+        let generated_in =
             [("", "client", for_clients), ("peer-", "peer", for_peers)].map(|(prefix, name, is_wanted)| {
                 let is_given = ["cert-file", "key-file"]
                     .iter()
@@ -110,13 +114,13 @@ impl Certificates {
                     .then(|| data.join("fixtures").join(name))
             });
         Ok(Self {
-            of_clients: of_clients(flags, for_clients, made_in[0].is_some())?,
+            of_clients: of_clients(flags, for_clients, generated_in[0].is_some())?,
             allowed_names: flags
                 .parse(ALLOWED_CN, |text| list(text, |name| Ok(name.to_owned())))?
                 .unwrap_or_default(),
-            of_peers: of_peers(flags, for_peers, made_in[1].is_some())?,
-            for_dialling: for_dialling(flags, for_peers, made_in[1].is_some())?,
-            made_in,
+            of_peers: of_peers(flags, for_peers, generated_in[1].is_some())?,
+            for_dialling: for_dialling(flags, for_peers, generated_in[1].is_some())?,
+            generated_in,
             years: flags
                 .parse("self-signed-cert-validity", |text| number(text, 1..=1_000))?
                 .map_or(1, |years| years as u32),
@@ -130,7 +134,7 @@ impl Certificates {
             allowed_names,
             of_peers,
             for_dialling,
-            made_in: [clients_in, peers_in],
+            generated_in: [clients_in, peers_in],
             years,
         } = &options.certificates;
         let make = |place: &Path, addresses: &[String]| {

@@ -6,15 +6,15 @@ use openraft_node::network_http::read_small_file;
 use super::flags::{SECTION, Setting};
 use super::yaml::{self, Yaml};
 
-const MOST_BYTES: u64 = 1 << 20;
+const MAX_BYTES: u64 = 1 << 20;
 /// The settings that identify a member or its data, and for which `0` is a value like any other.
 const TEXTS: [&str; 3] = ["name", "data-dir", "initial-cluster-token"];
 
 pub(super) fn read(file: &str) -> Result<Vec<Setting>, String> {
-    let text = decode(read_small_file(file.as_ref(), MOST_BYTES)?).ok_or_else(|| {
+    let text = decode(read_small_file(file.as_ref(), MAX_BYTES)?).ok_or_else(|| {
         format!("{file} is not valid UTF-8 or UTF-16. If it is Latin-1, convert it with `iconv -f latin1 -t utf-8 {}`", for_a_shell(file))
     })?;
-    parse(&text, file).map_err(|wrong| format!("{file}: {wrong}"))
+    parse(&text, file).map_err(|error| format!("{file}: {error}"))
 }
 
 fn decode(bytes: Vec<u8>) -> Option<String> {

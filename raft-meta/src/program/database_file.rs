@@ -7,7 +7,7 @@ use std::thread;
 use openraft_ctl::progress::Progress;
 use openraft_node::{BackupOrigin, StateError};
 
-use super::options::USUAL_TOKEN;
+use super::options::DEFAULT_TOKEN;
 use crate::server::{APP_VERSION, content_bytes, sealed_bytes};
 use crate::store::{Import, Imported};
 
@@ -35,7 +35,7 @@ impl DatabaseFile {
         let bytes = content_bytes(&file)?.ok_or_else(no_checksum)?;
         let origin = Import::open(&file, bytes).and_then(|mut import| match is_import {
             // Patroni leaves a member whose term is lower than one that it has seen.
-            true => Ok(BackupOrigin::elsewhere(USUAL_TOKEN, import.term()?, APP_VERSION)),
+            true => Ok(BackupOrigin::elsewhere(DEFAULT_TOKEN, import.term()?, APP_VERSION)),
             false => import
                 .origin()?
                 .ok_or_else(|| StateError::new("it was written by etcd: use `raft-meta import`")),

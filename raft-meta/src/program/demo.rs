@@ -11,7 +11,7 @@ use openraft_ctl::serve::{DemoNodes, Stop};
 use openraft_ctl::status::node_status;
 use tokio::time::sleep;
 
-const LOOKS_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
 pub(super) struct DemoOptions {
@@ -56,7 +56,7 @@ pub(super) async fn run(DemoOptions { dir, base_port }: DemoOptions) -> Result<(
 async fn show(nodes: &mut DemoNodes, clients: &[String], peers: &[String]) -> Result<(), Failure> {
     let client = Client::new(peers.to_vec(), Duration::from_secs(1));
     let statuses = loop {
-        sleep(LOOKS_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let found = join_all(peers.iter().map(|peer| node_status(&client, peer))).await;
         nodes.start_failure().map_or(Ok(()), Err)?;
         let led = found.into_iter().map(|(_, status)| status.ok().filter(|status| status.leader.is_some()));
@@ -76,7 +76,7 @@ async fn show(nodes: &mut DemoNodes, clients: &[String], peers: &[String]) -> Re
          The status page is at http://{first}/node/v1/ui. Ctrl-C stops all three.\n"
     ))?;
     loop {
-        sleep(LOOKS_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         say(nodes.report_ended())?;
     }
 }

@@ -23,7 +23,7 @@ const UNFINISHED_RESTORE: &str = "unfinished-restore";
 const REJOIN: &str = "rejoin";
 const SET_ASIDE: &str = "set-aside-";
 /// Notes on a store that are no part of it. They stay when it is set aside.
-const NOTES: [&str; 3] = ["twin", "bump-revision", "replaced-by"];
+const SIDE_FILES: [&str; 3] = ["twin", "bump-revision", "replaced-by"];
 const DATABASE_OF_ETCD: &str = "member/snap/db";
 /// A digest of etcd's database as it was when the store took its place. If etcd still runs, an import leaves the file empty, and the
 /// first start fills it.
@@ -96,7 +96,8 @@ pub(super) fn prepare(data: &Path, takeover: Option<&Takeover>) -> Result<(), Fa
         );
     }
     let had_store = listing.find(|name| name.starts_with(SET_ASIDE)).is_some();
-    if let Some(name) = listing.find(|name| is_remnant_of_store(name) || !had_store && NOTES.contains(&name))
+    if let Some(name) =
+        listing.find(|name| is_remnant_of_store(name) || !had_store && SIDE_FILES.contains(&name))
     {
         return refused(format!(
             "is not empty: it has remains of a store (found {name:?}), but the file {MARKER} is missing. \
@@ -186,17 +187,17 @@ pub(super) fn cluster_of(data: &Path) -> Result<Option<ClusterId>, OpenError> {
 
 /// Whether etcd has not run in `data` since raft-meta took its place.
 fn is_newer_than_etcd(data: &Path) -> io::Result<bool> {
-    let note = data.join(ETCD_LEFT);
+    let marker = data.join(ETCD_LEFT);
     let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else {
         // Whatever comes there later is newer than the store.
-        if note.exists() {
-            std::fs::remove_file(note)?;
+        if marker.exists() {
+            std::fs::remove_file(marker)?;
         }
         return Ok(true);
     };
     let digest = digest_of(&database)?;
-    match if_found(std::fs::read(&note))? {
-        Some(noted) if noted.is_empty() => write_note(data, ETCD_LEFT, &digest)?,
+    match if_found(std::fs::read(&marker))? {
+        Some(noted) if noted.is_empty() => write_atomically(data, ETCD_LEFT, &digest)?,
         Some(noted) if noted == digest => {}
         _ => return Ok(false),
     }
@@ -219,11 +220,11 @@ fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Replaces the file `name` in `data`, atomically and durably.
-pub(super) fn write_note(data: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let (note, unfinished) = (data.join(name), data.join(name).with_extension("part"));
+pub(super) fn write_atomically(data: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let (marker, unfinished) = (data.join(name), data.join(name).with_extension("part"));
     std::fs::write(&unfinished, content)?;
     File::open(&unfinished)?.sync_all()?;
-    std::fs::rename(unfinished, note)?;
+    std::fs::rename(unfinished, marker)?;
     File::open(data)?.sync_all()
 }
 
@@ -235,12 +236,12 @@ pub(super) async fn taking_over<T>(
 ) -> Result<T, Failure> {
     let before = Listing::of(data)?;
     take_over(data)?;
-    let mut notes = Listing::of(data)?.0;
-    notes.retain(|name| !before.has(name));
+    let mut markers = Listing::of(data)?.0;
+    markers.retain(|name| !before.has(name));
     let restored = restore.await;
     if restored.is_err() && !data.join(MARKER).exists() {
         // Without a store, a note that stays has no effect.
-        notes.iter().for_each(|name| drop(std::fs::remove_file(data.join(name))));
+        markers.iter().for_each(|name| drop(std::fs::remove_file(data.join(name))));
     }
     restored
 }
@@ -249,8 +250,8 @@ fn take_over(data: &Path) -> Result<(), Failure> {
     let note_database = || {
         let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else { return Ok(()) };
         match database.try_lock_shared() {
-            Err(TryLockError::WouldBlock) => write_note(data, ETCD_LEFT, &[]),
-            _ => write_note(data, ETCD_LEFT, &digest_of(&database)?),
+            Err(TryLockError::WouldBlock) => write_atomically(data, ETCD_LEFT, &[]),
+            _ => write_atomically(data, ETCD_LEFT, &digest_of(&database)?),
         }
     };
     note_database().map_err(|error| Failure::error(format!("{} cannot be used: {error}", data.display())))?;
@@ -273,7 +274,7 @@ pub(super) fn check_target(data: &Path) -> Result<(), Failure> {
     let listing = Listing::of(data)?;
     // The library knows which files an interrupted restore has left, and removes them.
     let is_repeated = listing.has(UNFINISHED_RESTORE);
-    let is_in_the_way = |name: &str| NOTES.contains(&name) || !is_repeated && is_remnant_of_store(name);
+    let is_in_the_way = |name: &str| SIDE_FILES.contains(&name) || !is_repeated && is_remnant_of_store(name);
     match listing.find(|name| name == MARKER).or_else(|| listing.find(is_in_the_way)) {
         None => Ok(()),
         Some(name) => Err(Failure::error(format!(

@@ -228,7 +228,7 @@ enum Kind {
     Used { value: &'static str, help: &'static str },
     Ignored,
     Discovery,
-    Refused { harmless: &'static str, why: &'static str },
+    Refused { harmless: &'static str, reason: &'static str },
 }
 
 fn all() -> impl Iterator<Item = Flag> {
@@ -242,11 +242,11 @@ fn all() -> impl Iterator<Item = Flag> {
         is_switch: value.is_empty(),
         kind: Kind::Used { value, help },
     });
-    let refused = REFUSED.iter().flat_map(move |(words, why)| {
+    let refused = REFUSED.iter().flat_map(move |(words, reason)| {
         words.split_whitespace().map(move |word| {
             let (word, harmless) =
                 word.split_once('=').unwrap_or((word, if word.starts_with('!') { "false" } else { "" }));
-            flag(word, Kind::Refused { harmless, why })
+            flag(word, Kind::Refused { harmless, reason })
         })
     });
     let discovery = DISCOVERY.split_whitespace().map(move |word| flag(word, Kind::Discovery));
@@ -445,10 +445,10 @@ impl Flags {
                 self.warnings.push(format!("{source} is ignored: raft-meta has no such setting"))
             }
             Kind::Refused { harmless, .. } if value == harmless => {}
-            Kind::Refused { why, .. } if name == "force-new-cluster" && !was_ignored => {
-                self.force_refusal = Some(format!("{source} is refused: {why}"));
+            Kind::Refused { reason, .. } if name == "force-new-cluster" && !was_ignored => {
+                self.force_refusal = Some(format!("{source} is refused: {reason}"));
             }
-            Kind::Refused { why, .. } => return Err(format!("{source} is refused: {why}")),
+            Kind::Refused { reason, .. } => return Err(format!("{source} is refused: {reason}")),
         }
         Ok(())
     }
@@ -468,10 +468,10 @@ impl Flags {
     fn set_if_valid(&mut self, flag: Flag, setting: Setting) {
         let (name, source) = (flag.name, setting.source.clone());
         let checked = self.set(flag, setting).and_then(|()| Options::of(self, |_, _| false));
-        if let Err(wrong) = checked {
+        if let Err(error) = checked {
             self.values.remove(name);
-            self.warnings.push(format!("{source} is ignored, and would stop a new member: {wrong}"));
-            self.bootstrap_refusal = Some(wrong);
+            self.warnings.push(format!("{source} is ignored, and would stop a new member: {error}"));
+            self.bootstrap_refusal = Some(error);
         }
     }
 

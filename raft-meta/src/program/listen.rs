@@ -11,7 +11,7 @@ use socket2::{Domain, Type};
 use tokio::net::{TcpListener, UnixListener, lookup_host};
 
 /// The system may allow fewer.
-const WAITING_CONNECTIONS: i32 = 4_096;
+const LISTEN_BACKLOG: i32 = 4_096;
 
 /// `0.0.0.0` and `[::]` both take IPv4 and IPv6. But `0.0.0.0` leaves IPv6 to another of `all` listeners that wants it on that port.
 /// Of a name's addresses, those of IPv4 come first.
@@ -20,25 +20,29 @@ pub(super) async fn tcp(address: &str, all: &[String]) -> Result<TcpListener, Fa
         lookup_host(address).await.map_err(|error| cannot_listen(address, &error))?.collect();
     found.sort_by_key(SocketAddr::is_ipv6);
     let mut bound = Err(ErrorKind::AddrNotAvailable.into());
-    for mut one in found {
-        let wants_ipv6 = |other: SocketAddr| other.is_ipv6() && other.port() == one.port();
-        let leaves_ipv6 = one.is_ipv4() && all.iter().filter_map(|other| other.parse().ok()).any(wants_ipv6);
-        if one.ip().is_unspecified() && !leaves_ipv6 {
-            bound = bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), one.port()));
+    for mut candidate in found {
+        let wants_ipv6 = |other: SocketAddr| other.is_ipv6() && other.port() == candidate.port();
+        let leaves_ipv6 =
+            candidate.is_ipv4() && all.iter().filter_map(|other| other.parse().ok()).any(wants_ipv6);
+        if candidate.ip().is_unspecified() && !leaves_ipv6 {
+            bound = bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), candidate.port()));
             let is_taken = bound.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
-            if is_taken && one.is_ipv4() {
-                bound = bind(one).inspect(|_| {
+            if is_taken && candidate.is_ipv4() {
+                bound = bind(candidate).inspect(|_| {
                     tracing::warn!(
                         "{address} accepts only IPv4: another listener is using that port for IPv6"
                     )
                 });
             }
             // The machine may have no IPv6.
-            one.set_ip([0; 4].into());
+            candidate.set_ip([0; 4].into());
         }
-        bound = bound.or_else(
-            |error: io::Error| if error.kind() == ErrorKind::AddrInUse { Err(error) } else { bind(one) },
-        );
+        bound =
+            bound.or_else(
+                |error: io::Error| {
+                    if error.kind() == ErrorKind::AddrInUse { Err(error) } else { bind(candidate) }
+                },
+            );
     }
     bound.map_err(|error| cannot_listen(address, &error))
 }
@@ -51,7 +55,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    socket.listen(WAITING_CONNECTIONS)?;
+    socket.listen(LISTEN_BACKLOG)?;
     TcpListener::from_std(socket.into())
 }
 
@@ -68,8 +72,8 @@ pub(super) fn unix(path: &Path) -> Result<UnixListener, Failure> {
 }
 
 /// As etcd does, this compares what the names stand for.
-pub(super) fn is_same_place(one: &str, other: &str) -> bool {
-    let [one, other] =
-        [one, other].map(|address| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>());
-    one.iter().any(|found| other.contains(found))
+pub(super) fn is_same_place(candidate: &str, other: &str) -> bool {
+    let [candidate, other] =
+        [candidate, other].map(|address| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>());
+    candidate.iter().any(|found| other.contains(found))
 }

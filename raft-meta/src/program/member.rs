@@ -18,17 +18,17 @@ use openraft_node::{Config, Node, NodeBuilder, NodeTypes, OfApp, Tls};
 use tokio::sync::Semaphore;
 
 use super::certificates::Certificates;
-use super::options::{Address, Arrival, ClientPort};
+use super::options::{Address, ClientPort, StartMode};
 use super::origin::OriginFile;
 use super::place::{is_awaited, is_expected, place_to_take, until_awaited};
 use super::takeover::{Takeover, call_expected_members};
 use super::{Options, directory, listen, member_id, split_brain, token_uses};
-use crate::server::{ClientTls, Entrance, Server, Shared, Socket, Url, peer_routes, serve_entrance};
+use crate::server::{ClientTls, Endpoint, Server, Shared, Socket, Url, peer_routes, serve_endpoint};
 use crate::store::Store;
 
 /// How many of the process's connections are for peers and operators, unless it may have only few.
 const PEER_CONNECTIONS: usize = 256;
-const PEER_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a process keeps from one start of its node to the next.
 struct Process {
@@ -70,10 +70,10 @@ pub(super) async fn run(mut options: Options, service: &Service) -> Result<(), F
     }
     service.reload_on_hangup(&mut stop);
     client_tls.iter().for_each(|tls| drop(tokio::spawn(tls.keep_loaded())));
-    let room = make_room_for_connections();
-    let peer_connections = PEER_CONNECTIONS.min(room / 2);
-    let client_connections = Arc::new(Semaphore::new(room - peer_connections));
-    let peers = Client::new(vec![options.peer_address.clone()], PEER_ANSWERS_WITHIN)
+    let max_connections = make_room_for_connections();
+    let peer_connections = PEER_CONNECTIONS.min(max_connections / 2);
+    let client_connections = Arc::new(Semaphore::new(max_connections - peer_connections));
+    let peers = Client::new(vec![options.peer_address.clone()], PEER_TIMEOUT)
         .with_access(Access { tls: peer_tls.clone(), token: None });
     if let Some(takeover) = &mut takeover {
         let Some(completed) =
@@ -140,7 +140,7 @@ impl Process {
     /// Starts the node, and the ports for its clients.
     async fn serve(&self) -> Result<Running<'_, Store>, Failure> {
         let options = &self.options;
-        let entrances = self.open_entrances().await?;
+        let endpoints = self.open_endpoints().await?;
         let number = getrandom::u64()
             .map_err(|error| Failure::error(format!("cannot generate random numbers: {error}")))?;
         let memory_bytes = options.memory_bytes.or_else(limits::memory_limit);
@@ -155,9 +155,9 @@ impl Process {
             Url { is_tls: self.peer_tls.is_some(), address: node.address().to_owned() }
         );
         let server = Server::new(node.clone(), shared.clone());
-        let ports = entrances
+        let ports = endpoints
             .into_iter()
-            .map(|entrance| serve_entrance(server.clone(), entrance, self.client_connections.clone()));
+            .map(|endpoint| serve_endpoint(server.clone(), endpoint, self.client_connections.clone()));
         let (ports, closing) = (join_all(ports), shared.clone());
         let replicated = self.takeover.as_ref().map(|takeover| takeover.until_replicated(node.clone()));
         let ports = async move {
@@ -184,8 +184,8 @@ impl Process {
             biased;
             failure = failure_of(&node, "member") => Err(failure),
             reason = guard.until_second_cluster(&node) => Err(split_brain::mark(&options.data, reason)),
-            () = until_back(&node, &shared) => Ok(Next::Restart),
-            () = until_awaited(&node, peers, options), if matches!(options.arrival, Ok(Arrival::Forms)) => Ok(Next::Restart),
+            () = until_readmitted(&node, &shared) => Ok(Next::Restart),
+            () = until_awaited(&node, peers, options), if matches!(options.start_mode, Ok(StartMode::Bootstrap)) => Ok(Next::Restart),
             never = call_expected_members(&node, peers) => never,
         }
     }
@@ -194,8 +194,8 @@ impl Process {
         split_brain::Guard { peers: &self.peers, options: &self.options, origin: &self.origin }
     }
 
-    async fn open_entrances(&self) -> Result<Vec<Entrance>, Failure> {
-        let mut entrances = Vec::new();
+    async fn open_endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
+        let mut endpoints = Vec::new();
         let all = self.options.ports.iter().filter_map(|port| match &port.address {
             Address::Tcp(address) => Some(address.clone()),
             Address::Unix(_) => None,
@@ -206,13 +206,13 @@ impl Process {
                 Address::Tcp(address) => Socket::Tcp(listen::tcp(address, &all).await?),
                 Address::Unix(path) => Socket::Unix(listen::unix(path)?),
             };
-            entrances.push(Entrance {
+            endpoints.push(Endpoint {
                 socket,
                 plain: *plain,
                 encrypted: encrypted.zip(self.client_tls.clone()),
             });
         }
-        Ok(entrances)
+        Ok(endpoints)
     }
 
     /// The builder of the node `id`, with all but the way into its cluster.
@@ -249,36 +249,36 @@ impl Process {
         // As in etcd, a directory knows whose it is, whatever the flags say. One that was restored has the id that it was given.
         let owner = owner_of(&options.data).map_err(|error| Failure::error(error.to_string()))?;
         let owner = owner.and_then(|(id, token)| Some((id.parse().ok()?, token)));
-        let (owner_id, usual_id) =
+        let (owner_id, default_id) =
             (owner.as_ref().map(|(id, _)| *id), member_id(&options.settings.name, &options.token));
-        let looks_for_place = match &options.arrival {
-            Ok(Arrival::Joins) => true,
-            Ok(Arrival::Forms) if options.others.is_empty() => false,
+        let needs_place = match &options.start_mode {
+            Ok(StartMode::Join) => true,
+            Ok(StartMode::Bootstrap) if options.others.is_empty() => false,
             // With another id, it has begun to join at an earlier start.
-            Ok(Arrival::Forms) => {
-                owner_id.is_some_and(|id| id != usual_id) || is_awaited(peers, options).await == Ok(true)
+            Ok(StartMode::Bootstrap) => {
+                owner_id.is_some_and(|id| id != default_id) || is_awaited(peers, options).await == Ok(true)
             }
             Err(_) => false,
         };
-        let place = if looks_for_place { place_to_take(peers, options, owner_id).await? } else { None };
+        let place = if needs_place { place_to_take(peers, options, owner_id).await? } else { None };
         let (is_learner, has_place) = (place.as_ref().is_some_and(|place| place.is_learner), place.is_some());
         let (id, token) = place
             .map(|place| (place.id, place.cluster))
             .or(owner)
-            .unwrap_or_else(|| (usual_id, options.token.clone()));
-        shared.note_names([(id, options.settings.name.clone())]);
+            .unwrap_or_else(|| (default_id, options.token.clone()));
+        shared.record_names([(id, options.settings.name.clone())]);
         let builder = self.builder(shared, id).await?.name(&token);
         let builder = if is_learner { builder.learner() } else { builder };
         let others = options.others.iter().map(|(name, address)| (member_id(name, &options.token), address));
-        let builder = match &options.arrival {
-            Ok(arrival) if has_place || matches!(arrival, Arrival::Joins) => {
+        let builder = match &options.start_mode {
+            Ok(start_mode) if has_place || matches!(start_mode, StartMode::Join) => {
                 builder.join(others.map(|(_, address)| address)).advertise(&options.peer_address)
             }
             Ok(_) => {
                 // A restored member has another id, and so have those that were added to it.
-                if id == usual_id {
+                if id == default_id {
                     let names = options.others.iter().map(|(name, _)| name);
-                    shared.note_names(names.map(|name| (member_id(name, &options.token), name.clone())));
+                    shared.record_names(names.map(|name| (member_id(name, &options.token), name.clone())));
                     shared.forming();
                 }
                 builder.cluster(others.chain([(id, &options.peer_address)]))
@@ -290,7 +290,7 @@ impl Process {
             Err(_) if options.others.is_empty() && matches!(owner_of(&options.data), Ok(Some(_))) => {
                 builder.cluster([(id, &options.peer_address)]).existing()
             }
-            Err(wrong) => return Err(Failure::Usage(wrong.clone())),
+            Err(error) => return Err(Failure::Usage(error.clone())),
         };
         let node = builder.start().await.map_err(start_failure)?;
         let Some(reason) = self.guard().second_cluster(&node).await else {
@@ -302,7 +302,7 @@ impl Process {
 }
 
 /// Closes the ports for clients when the member is removed, so that they go to another. Returns if it becomes a member again.
-async fn until_back(node: &Node<Store>, shared: &Shared) {
+async fn until_readmitted(node: &Node<Store>, shared: &Shared) {
     if node.raft().wait_for_event(|metrics| metrics.removed).await.is_ok() {
         tracing::warn!(
             // The script of Bitnami's chart waits for the first words.

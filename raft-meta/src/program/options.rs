@@ -13,7 +13,7 @@ use super::certificates::Certificates;
 use crate::server::{EtcdVersion, Offer, Retention, Settings, Url};
 
 /// The name of a cluster that was given none.
-pub(super) const USUAL_TOKEN: &str = "etcd-cluster";
+pub(super) const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// How a member runs. Addresses are `host:port`.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(crate) struct Options {
     /// The names and addresses of the other members.
     pub(super) others: Vec<(String, String)>,
     /// What is wrong with these flags matters only for an empty directory.
-    pub(super) arrival: Result<Arrival, String>,
+    pub(super) start_mode: Result<StartMode, String>,
     pub(super) token: String,
     pub(super) heartbeat_ms: Option<u64>,
     pub(super) election_ms: Option<u64>,
@@ -75,9 +75,9 @@ pub(super) type IsSamePlace = fn(&str, &str) -> bool;
 
 /// How a member with an empty directory gets into its cluster.
 #[derive(Debug)]
-pub(super) enum Arrival {
-    Forms,
-    Joins,
+pub(super) enum StartMode {
+    Bootstrap,
+    Join,
 }
 
 /// The node id of the member `name` in a cluster with this token. It is exact also as a number of JavaScript.
@@ -120,7 +120,7 @@ impl Options {
             .as_ref()
             .zip(listed.as_ref())
             .is_some_and(|(one, other)| one != other && !is_same_place(&one.address, &other.address));
-        let arrival = match (&others, &listed) {
+        let start_mode = match (&others, &listed) {
             (Some(_), None) => {
                 Err(format!("--initial-cluster does not list this member, whose --name is {name:?}"))
             }
@@ -131,8 +131,8 @@ impl Options {
                      {advertised}"
                 ))
             }
-            _ if !joins => Ok(Arrival::Forms),
-            (Some(others), _) if !others.is_empty() => Ok(Arrival::Joins),
+            _ if !joins => Ok(StartMode::Bootstrap),
+            (Some(others), _) if !others.is_empty() => Ok(StartMode::Join),
             _ => {
                 Err("to join an existing cluster, --initial-cluster must name another member of it. If this \
                     member was already in a cluster, check that its volume is mounted: without \
@@ -172,8 +172,8 @@ impl Options {
                 .parse("trust-origin", |text| list(text, |origin| Ok(origin.to_owned())))?
                 .unwrap_or_default(),
             others,
-            arrival,
-            token: flags.text("initial-cluster-token").unwrap_or(USUAL_TOKEN).to_owned(),
+            start_mode,
+            token: flags.text("initial-cluster-token").unwrap_or(DEFAULT_TOKEN).to_owned(),
             heartbeat_ms: flags.parse("heartbeat-interval", |text| number(text, 1..=10_000))?,
             election_ms: flags.parse("election-timeout", |text| number(text, 1..=50_000))?,
             log_level: level
@@ -191,9 +191,9 @@ impl Options {
 /// The sockets for clients, and the URLs that are advertised.
 fn clients(flags: &Flags) -> Result<(Vec<ClientPort>, Vec<String>), String> {
     let urls = |flag| flags.parse(flag, |text| list(text, client_url));
-    let usual = || client_url("http://127.0.0.1:2379").map(|url| vec![url]);
+    let defaults = || client_url("http://127.0.0.1:2379").map(|url| vec![url]);
     let (listened, mut ports) =
-        (urls("listen-client-urls")?.map_or_else(usual, Ok)?, Vec::<ClientPort>::new());
+        (urls("listen-client-urls")?.map_or_else(defaults, Ok)?, Vec::<ClientPort>::new());
     let advertised = urls("advertise-client-urls")?
         .as_ref()
         .unwrap_or(&listened)
@@ -230,7 +230,7 @@ fn client_url(text: &str) -> Result<ClientUrl, String> {
 }
 
 fn settings(flags: &Flags, name: &str, client_urls: Vec<String>) -> Result<Settings, String> {
-    let usual = Settings::default();
+    let defaults = Settings::default();
     let size =
         |flag, most: usize| flags.parse(flag, |text| number(text, 1..=most as u64).map(|size| size as usize));
     let by_revision = flags.parse("auto-compaction-mode", |text| one_of(text, &["periodic", "revision"]))?
@@ -250,20 +250,23 @@ fn settings(flags: &Flags, name: &str, client_urls: Vec<String>) -> Result<Setti
     Ok(Settings {
         name: name.to_owned(),
         client_urls,
-        token_ttl: flags.signed_token_ttl.or(token_ttl.map(Duration::from_secs)).unwrap_or(usual.token_ttl),
+        token_ttl: flags
+            .signed_token_ttl
+            .or(token_ttl.map(Duration::from_secs))
+            .unwrap_or(defaults.token_ttl),
         bcrypt_cost: flags
             .parse("bcrypt-cost", |text| number(text, 4..=31))?
-            .map_or(usual.bcrypt_cost, |cost| cost as u32),
+            .map_or(defaults.bcrypt_cost, |cost| cost as u32),
         max_request_bytes: size("max-request-bytes", Settings::MOST_REQUEST_BYTES)?
-            .unwrap_or(usual.max_request_bytes),
-        max_txn_ops: size("max-txn-ops", 1 << 20)?.unwrap_or(usual.max_txn_ops),
+            .unwrap_or(defaults.max_request_bytes),
+        max_txn_ops: size("max-txn-ops", 1 << 20)?.unwrap_or(defaults.max_txn_ops),
         progress_interval: flags
             .parse("watch-progress-notify-interval", duration)?
             .flatten()
-            .unwrap_or(usual.progress_interval),
+            .unwrap_or(defaults.progress_interval),
         retention: retention.flatten(),
         quota_bytes: quota.filter(|bytes| *bytes > 0).map(i64::unsigned_abs),
-        ..usual
+        ..defaults
     })
 }
 

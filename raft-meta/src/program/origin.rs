@@ -16,7 +16,7 @@ use openraft_node::axum::{Json, Router};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::directory::{cluster_of, write_note};
+use super::directory::{cluster_of, write_atomically};
 use crate::store::Store;
 
 pub(super) const FILE: &str = "cluster-origin";
@@ -49,7 +49,7 @@ impl Record {
     /// A failure is not fatal: the guard has rules for clusters without a record.
     fn save(&self, data: &Path) {
         let text = serde_json::to_vec(self).expect("a record is valid JSON");
-        if let Err(error) = write_note(data, FILE, &text) {
+        if let Err(error) = write_atomically(data, FILE, &text) {
             tracing::warn!(%error, "cannot record how the cluster began in {}", data.join(FILE).display());
         }
     }

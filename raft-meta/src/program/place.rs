@@ -22,9 +22,9 @@ use super::Options;
 use crate::server::{EXPECTED_PATH, Expected};
 use crate::store::Store;
 
-const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Members that start together must not wait long for each other.
-const FORMED_ONE_ANSWERS_WITHIN: Duration = Duration::from_millis(300);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 /// `member replace` leaves this file in the directory until the member has joined again. It says `waits` if no
 /// operator has written it, but the member itself, when its cluster knew it under another store.
 const REJOIN_FILE: &str = "rejoin";
@@ -85,7 +85,7 @@ pub(super) async fn place_to_take(
 /// other members of an imported cluster need no new flags. `Err` if a cluster exists, and has no place.
 pub(super) async fn is_awaited(peers: &Client, options: &Options) -> Result<bool, String> {
     let ask_one = async |peer: &str| {
-        let status = timeout(FORMED_ONE_ANSWERS_WITHIN, node_status(peers, peer)).await.ok()?.1.ok()?;
+        let status = timeout(STATUS_TIMEOUT, node_status(peers, peer)).await.ok()?.1.ok()?;
         let is_among_them = status.members.iter().any(|member| member.address == options.peer_address);
         (status.leader.is_some() && !is_among_them).then_some(())?;
         ask(peers, peer, &options.peer_address).await.ok()
@@ -107,7 +107,7 @@ pub(super) async fn free_place(peers: &Client, peer: &str, address: &str) -> Opt
 pub(super) async fn until_awaited(node: &Node<Store>, peers: &Client, options: &Options) {
     let mut has_warned = false;
     while !node.raft().is_initialized() && !options.others.is_empty() {
-        tokio::time::sleep(ASKS_AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
         match is_awaited(peers, options).await {
             Ok(true) if !node.raft().is_initialized() => return,
             Err(reason) if !std::mem::replace(&mut has_warned, true) => {
@@ -155,7 +155,7 @@ async fn expectation(peers: &Client, options: &Options) -> Result<Place, Failure
             }
         }
         rounds += 1;
-        tokio::time::sleep(ASKS_AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -6,7 +6,7 @@ use openraft_ctl::options::RecoverOptions;
 use openraft_ctl::recover::new_cluster;
 use openraft_node::{Recovery, StateOpener};
 
-use super::restore::{BUMP, say_beside};
+use super::restore::{BUMP, print_notice};
 use crate::store::Bump;
 
 pub(super) async fn run(matches: &ArgMatches, opener: &StateOpener) -> Result<(), Failure> {
@@ -18,7 +18,7 @@ pub(super) async fn run(matches: &ArgMatches, opener: &StateOpener) -> Result<()
         Bump::of(dir).order(by).map_err(failed)
     };
     new_cluster(&super::PROGRAM, options, matches.get_flag("combine"), Some(opener), &order).await?;
-    let said = match by {
+    let notice = match by {
         Some(by) => format!(
             "At its first start, the member raises the revision by {by} and marks all earlier revisions as \
              compacted.\n"
@@ -28,5 +28,5 @@ pub(super) async fn run(matches: &ArgMatches, opener: &StateOpener) -> Result<()
             number such as 1000000000 to the file `bump-revision` in its directory.\n"
             .to_owned(),
     };
-    say_beside(matches, &said)
+    print_notice(matches, &notice)
 }

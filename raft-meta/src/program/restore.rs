@@ -70,7 +70,7 @@ pub(super) fn declare(program: Command) -> Command {
 }
 
 /// Adds `text` to what a command has said: on standard error, if standard output is JSON.
-pub(super) fn say_beside(matches: &ArgMatches, text: &str) -> Result<(), Failure> {
+pub(super) fn print_notice(matches: &ArgMatches, text: &str) -> Result<(), Failure> {
     if !matches.get_flag("json") {
         return say(text);
     }
@@ -115,7 +115,7 @@ pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Fai
         false => show_restore(options, backup, how_to_start)?,
     }
     let goes_back = !is_import && bump.is_none() && data.is_some();
-    if goes_back { say_beside(matches, GONE_BACK) } else { Ok(()) }
+    if goes_back { print_notice(matches, GONE_BACK) } else { Ok(()) }
 }
 
 fn opener(amendment: Arc<Amendment>) -> StateOpener {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::directory::write_note;
+use super::directory::write_atomically;
 use crate::server::Shared;
 
 const FILE: &str = "token-uses";
@@ -21,7 +21,8 @@ pub(super) async fn keep_saved(data: PathBuf, shared: Arc<Shared>) {
         let (uses, data) = (shared.lasting_token_uses(), data.clone());
         if uses != saved {
             saved.clone_from(&uses);
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_note(&data, FILE, &uses)).await
+            if let Ok(Err(error)) =
+                tokio::task::spawn_blocking(move || write_atomically(&data, FILE, &uses)).await
             {
                 tracing::warn!(%error, "cannot save the uses of tokens, so clients may have to log in after a restart");
             }

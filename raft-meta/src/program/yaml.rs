@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use libyaml_safer::{EventData, Parser, ScalarStyle};
 
 /// The tree's size in bytes, with all aliases expanded.
-const MOST_BYTES: usize = 4 << 20;
+const MAX_BYTES: usize = 4 << 20;
 const BYTES_PER_NODE: usize = 64;
-const MOST_DEPTH: usize = 8;
+const MAX_DEPTH: usize = 8;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Yaml {
@@ -72,7 +72,7 @@ impl Reader<'_> {
                     .ok_or_else(|| format!("the anchor &{anchor} is not defined"))?;
                 let (node, bytes) = known.clone();
                 self.count(bytes)?;
-                return if depth + node.depth() > MOST_DEPTH { Err(too_deep()) } else { Ok(Some(node)) };
+                return if depth + node.depth() > MAX_DEPTH { Err(too_deep()) } else { Ok(Some(node)) };
             }
             EventData::Scalar { anchor, tag, value, style, .. } => {
                 self.count(value.len())?;
@@ -89,7 +89,7 @@ impl Reader<'_> {
     }
 
     fn items(&mut self, depth: usize) -> Result<Vec<Yaml>, String> {
-        if depth == MOST_DEPTH {
+        if depth == MAX_DEPTH {
             return Err(too_deep());
         }
         std::iter::from_fn(|| self.node(depth + 1).transpose()).collect()
@@ -97,7 +97,7 @@ impl Reader<'_> {
 
     fn count(&mut self, bytes: usize) -> Result<(), String> {
         self.bytes += bytes;
-        match self.bytes > MOST_BYTES {
+        match self.bytes > MAX_BYTES {
             true => Err("it has too many values once its aliases are expanded".to_owned()),
             false => Ok(()),
         }
@@ -105,7 +105,7 @@ impl Reader<'_> {
 }
 
 fn too_deep() -> String {
-    format!("it has more than {MOST_DEPTH} levels of nesting")
+    format!("it has more than {MAX_DEPTH} levels of nesting")
 }
 
 /// `items` has keys and values in turn.
@@ -204,7 +204,7 @@ mod tests {
             let text: String =
                 (0..random.random_range(1..12)).map(|_| *pieces.choose(random).unwrap()).collect();
             match parse(&text) {
-                Ok(tree) => assert!(tree.is_none_or(|tree| tree.depth() <= MOST_DEPTH), "{text:?}"),
+                Ok(tree) => assert!(tree.is_none_or(|tree| tree.depth() <= MAX_DEPTH), "{text:?}"),
                 Err(reason) => assert!(!reason.contains("comma follow") || text.contains(','), "{text:?}"),
             }
         }

@@ -18,7 +18,7 @@ use crate::api::{
 use crate::store::{AccountChange, AccountCommand, Action, Caller, User};
 
 /// bcrypt ignores what comes after these.
-const MOST_PASSWORD_BYTES: usize = 72;
+const MAX_PASSWORD_BYTES: usize = 72;
 
 fn draw<const BYTES: usize>() -> Result<[u8; BYTES], Error> {
     random().map_err(|error| Error::new(Code::Internal, format!("cannot generate random numbers: {error}")))
@@ -48,7 +48,7 @@ impl Server {
     }
 
     /// Counts as a use of the caller's token, unless that has expired since its stream began.
-    pub(super) fn note_use(&self) {
+    pub(super) fn record_token_use(&self) {
         self.token.into_iter().for_each(|token| _ = self.shared.admit(token));
     }
 
@@ -78,8 +78,8 @@ impl Server {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let turn = self.shared.bcrypt_turns.clone().acquire_owned().await;
-        let done = spawn_blocking(move || (work(), turn)).await;
+        let permit = self.shared.bcrypt_permits.clone().acquire_owned().await;
+        let done = spawn_blocking(move || (work(), permit)).await;
         done.map(|(result, _)| result).map_err(|_| Error::STOPPED)
     }
 
@@ -93,7 +93,7 @@ impl Server {
                 .map(Bytes::from)
                 .ok_or_else(|| Error::malformed("hashedPassword is not a base64-encoded bcrypt hash"));
         }
-        if password.len() > MOST_PASSWORD_BYTES {
+        if password.len() > MAX_PASSWORD_BYTES {
             return Err(Error::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
         }
         let (cost, salt) = (self.shared.settings.bcrypt_cost, draw()?);

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub(super) const HEAD_BYTES: usize = 256 << 10;
 
 /// A larger head only fails its own call, up to this size. Beyond it, the client is taken for hostile, as h2 does.
-const MOST_HELD_BYTES: usize = 4 * HEAD_BYTES;
+const MAX_HELD_BYTES: usize = 4 * HEAD_BYTES;
 /// HTTP/2 counts this for each field, besides its name and value.
 const BYTES_PER_FIELD: usize = 32;
 /// One byte that stands for `accept-encoding: gzip, deflate`, and what that field counts.
@@ -41,12 +41,12 @@ const PRIORITY: u8 = 0x20;
 enum Mode {
     BeforePreface,
     BeforeFirstHead,
-    Mending,
+    Rewriting,
     Passing,
 }
 
 /// Turns what a client sends into what the server reads. Without I/O.
-struct Mender {
+struct Rewriter {
     mode: Mode,
     input: BytesMut,
     /// How many bytes of `input` are frames of a head that is not complete, and what they carry.
@@ -55,7 +55,7 @@ struct Mender {
     decoder: Decoder<'static>,
 }
 
-impl Mender {
+impl Rewriter {
     fn new() -> Self {
         let mut decoder = Decoder::new();
         decoder.set_max_allowed_table_size(TABLE_BYTES);
@@ -70,7 +70,7 @@ impl Mender {
     fn take(&mut self) -> io::Result<Option<BytesMut>> {
         match (self.step(), self.mode) {
             (Some(bytes), _) => Ok(Some(bytes).filter(|bytes| !bytes.is_empty())),
-            (None, Mode::Mending) => {
+            (None, Mode::Rewriting) => {
                 Err(io::Error::new(io::ErrorKind::InvalidData, "a request has invalid headers"))
             }
             // The server says itself what is wrong, or speaks HTTP/1.
@@ -90,13 +90,13 @@ impl Mender {
                 return Some(self.input.split_to(PREFACE.len()));
             }
             Mode::BeforePreface => return PREFACE.starts_with(&self.input).then(BytesMut::new),
-            Mode::BeforeFirstHead | Mode::Mending => {}
+            Mode::BeforeFirstHead | Mode::Rewriting => {}
         }
         while let Some((&[a, b, c, kind, flags, ref stream @ ..], rest)) =
             self.input[self.held..].split_first_chunk::<FRAME_HEAD_BYTES>()
         {
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
-            if length > FRAME_BYTES || self.held > MOST_HELD_BYTES {
+            if length > FRAME_BYTES || self.held > MAX_HELD_BYTES {
                 return None;
             }
             let Some(payload) = rest.get(..length) else { break };
@@ -139,7 +139,7 @@ impl Mender {
             rewritten.truncate(pseudo_bytes);
             rewritten.resize(pseudo_bytes + HEAD_BYTES.div_ceil(FILLER.1), FILLER.0);
         }
-        self.mode = Mode::Mending;
+        self.mode = Mode::Rewriting;
         let (old, mut frames) = (self.input.split_to(std::mem::take(&mut self.held)), BytesMut::new());
         let (mut rest, mut kind, mut flags) = (&rewritten[..], HEADERS, old[4] & END_STREAM);
         while frames.is_empty() || !rest.is_empty() {
@@ -160,35 +160,35 @@ fn fragment_of(mut payload: &[u8], flags: u8) -> Option<&[u8]> {
     payload.get(if flags & PRIORITY == 0 { 0 } else { 5 }..payload.len().checked_sub(padding)?)
 }
 
-/// A connection whose input goes through a [`Mender`], for as long as that is needed.
-pub(super) struct Mended<S> {
+/// A connection whose input goes through a [`Rewriter`], for as long as that is needed.
+pub(super) struct RewritingStream<S> {
     stream: S,
-    mender: Option<Mender>,
+    rewriter: Option<Rewriter>,
     unread: BytesMut,
 }
 
-impl<S> Mended<S> {
+impl<S> RewritingStream<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self { stream, mender: Some(Mender::new()), unread: BytesMut::new() }
+        Self { stream, rewriter: Some(Rewriter::new()), unread: BytesMut::new() }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Mended<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RewritingStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, mender: place, unread } = self.get_mut();
+        let Self { stream, rewriter: place, unread } = self.get_mut();
         while unread.is_empty() {
-            let Some(mender) = place else { return Pin::new(stream).poll_read(cx, out) };
-            match mender.take()? {
+            let Some(rewriter) = place else { return Pin::new(stream).poll_read(cx, out) };
+            match rewriter.take()? {
                 Some(bytes) => *unread = bytes,
-                None if mender.mode == Mode::Passing => (*place, *unread) = (None, BytesMut::new()),
+                None if rewriter.mode == Mode::Passing => (*place, *unread) = (None, BytesMut::new()),
                 None => {
-                    let mut room = [0; 4 << 10];
-                    let mut arrived = ReadBuf::new(&mut room);
+                    let mut buffer = [0; 4 << 10];
+                    let mut arrived = ReadBuf::new(&mut buffer);
                     ready!(Pin::new(&mut *stream).poll_read(cx, &mut arrived))?;
                     if arrived.filled().is_empty() {
                         return Poll::Ready(Ok(()));
                     }
-                    mender.push(arrived.filled());
+                    rewriter.push(arrived.filled());
                 }
             }
         }
@@ -199,7 +199,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Mended<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Mended<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RewritingStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
@@ -258,12 +258,12 @@ mod tests {
 
     /// Gives `input` to a mender in pieces of any length.
     fn mended(mut input: &[u8], random: &mut SmallRng) -> io::Result<Vec<u8>> {
-        let (mut mender, mut out) = (Mender::new(), Vec::new());
+        let (mut rewriter, mut out) = (Rewriter::new(), Vec::new());
         while let Some(piece) =
             input.split_off(..input.len().min(random.random_range(1..40))).filter(|it| !it.is_empty())
         {
-            mender.push(piece);
-            while let Some(bytes) = mender.take()? {
+            rewriter.push(piece);
+            while let Some(bytes) = rewriter.take()? {
                 out.extend(bytes);
             }
         }

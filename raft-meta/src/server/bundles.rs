@@ -63,7 +63,7 @@ impl Lane {
         &self,
         write: RequestOp,
         bytes: usize,
-        tell: oneshot::Sender<Result<Outcome, Error>>,
+        tx: oneshot::Sender<Result<Outcome, Error>>,
     ) -> Option<Arc<Mutex<Bundle>>> {
         let mut last = self.last.lock();
         if let Some(mut bundle) = last.as_ref().map(|last| last.lock())
@@ -71,11 +71,11 @@ impl Lane {
             && bundle.bytes + bytes <= BUNDLE_BYTES
         {
             bundle.bytes += bytes;
-            bundle.writes.push((write, tell));
+            bundle.writes.push((write, tx));
             return None;
         }
         Some(
-            last.insert(Arc::new(Mutex::new(Bundle { writes: vec![(write, tell)], bytes, is_sent: false })))
+            last.insert(Arc::new(Mutex::new(Bundle { writes: vec![(write, tx)], bytes, is_sent: false })))
                 .clone(),
         )
     }
@@ -94,11 +94,11 @@ impl Server {
             Some(Action::Keys(write)) if under_way > ALONE && self.knows_bundles() => write,
             _ => return self.write_alone(command).await,
         };
-        let (tell, told) = oneshot::channel();
-        if let Some(bundle) = lane.add(write, bytes, tell) {
+        let (tx, rx) = oneshot::channel();
+        if let Some(bundle) = lane.add(write, bytes, tx) {
             self.shared.env.spawn("bundle", self.clone().send_bundle(bundle));
         }
-        told.await.map_err(|_| Error::TIMED_OUT.because("the member has stopped"))?
+        rx.await.map_err(|_| Error::TIMED_OUT.because("the member has stopped"))?
     }
 
     async fn write_alone(&self, command: Command) -> Result<Outcome, Error> {

@@ -34,7 +34,7 @@ pub(super) const CODES: [&str; 17] = [
 
 pub(super) struct Calls {
     /// By the path in gRPC.
-    pub(super) of_methods: BTreeMap<&'static str, Counts>,
+    pub(super) by_method: BTreeMap<&'static str, Counts>,
     pub(super) received_bytes: AtomicU64,
     pub(super) sent_bytes: AtomicU64,
 }
@@ -50,13 +50,13 @@ pub(super) struct Counts {
 
 impl Calls {
     pub(super) fn new() -> Self {
-        let of_methods = METHODS.iter().map(|method| (method.grpc, Counts::default())).collect();
-        Self { of_methods, received_bytes: AtomicU64::new(0), sent_bytes: AtomicU64::new(0) }
+        let by_method = METHODS.iter().map(|method| (method.grpc, Counts::default())).collect();
+        Self { by_method, received_bytes: AtomicU64::new(0), sent_bytes: AtomicU64::new(0) }
     }
 
-    pub(super) fn note_request(&self, method: &Method, request: &Encoded) {
+    pub(super) fn record_request(&self, method: &Method, request: &Encoded) {
         let (Encoded::Protobuf(bytes) | Encoded::Json(bytes)) = request;
-        self.of_methods[method.grpc].received.fetch_add(1, Ordering::Relaxed);
+        self.by_method[method.grpc].received.fetch_add(1, Ordering::Relaxed);
         self.received_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
     }
 }
@@ -71,12 +71,12 @@ pub(super) struct Call {
 
 impl Call {
     pub(super) fn begin(shared: &Arc<Shared>, method: &Method) -> Self {
-        shared.calls.of_methods[method.grpc].started.fetch_add(1, Ordering::Relaxed);
+        shared.calls.by_method[method.grpc].started.fetch_add(1, Ordering::Relaxed);
         Self { shared: shared.clone(), method: method.grpc, began: shared.env.now(), code: Code::Cancelled }
     }
 
-    pub(super) fn note_answer(&self, bytes: u64) {
-        self.shared.calls.of_methods[self.method].sent.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn record_answer(&self, bytes: u64) {
+        self.shared.calls.by_method[self.method].sent.fetch_add(1, Ordering::Relaxed);
         self.shared.calls.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -92,7 +92,7 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        let counts = &self.shared.calls.of_methods[self.method];
+        let counts = &self.shared.calls.by_method[self.method];
         counts.handled[self.code as usize].fetch_add(1, Ordering::Relaxed);
         counts.times.add(1, self.shared.env.now().since(self.began));
     }

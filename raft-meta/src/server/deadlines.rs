@@ -38,7 +38,7 @@ impl Deadlines {
         self.counted + if self.has_leader { now.since(self.since) } else { Duration::ZERO }
     }
 
-    pub(super) fn note_leader(&mut self, is_known: bool, now: Timestamp) {
+    pub(super) fn record_leader(&mut self, is_known: bool, now: Timestamp) {
         if is_known != self.has_leader {
             (self.counted, self.since, self.has_leader) = (self.time(now), now, is_known);
         }
@@ -114,18 +114,18 @@ mod tests {
     fn time_without_a_leader_does_not_count() {
         let mut deadlines = Deadlines::new(at(0));
         deadlines.set(1, Some(lease(1, 5)), at(1));
-        deadlines.note_leader(true, at(20));
-        deadlines.note_leader(true, at(22));
-        deadlines.note_leader(false, at(24));
+        deadlines.record_leader(true, at(20));
+        deadlines.record_leader(true, at(22));
+        deadlines.record_leader(false, at(24));
         assert_eq!(deadlines.left(1, at(99)), Some(Duration::from_secs(6)));
-        deadlines.note_leader(true, at(100));
+        deadlines.record_leader(true, at(100));
         assert_eq!((over(&deadlines, 105), over(&deadlines, 106)), (vec![], vec![1]));
     }
 
     #[test]
     fn a_snapshot_begins_the_time_only_of_leases_that_were_renewed() {
         let mut deadlines = Deadlines::new(at(0));
-        deadlines.note_leader(true, at(0));
+        deadlines.record_leader(true, at(0));
         (1..=3).for_each(|id| deadlines.set(id, Some(lease(id, 5)), at(0)));
         deadlines.replace(vec![lease(1, 5), lease(2, 6), lease(4, 7)], at(8));
         assert_eq!((over(&deadlines, 17), over(&deadlines, 18)), (vec![1], vec![1, 2, 4]));

@@ -32,11 +32,11 @@ async fn answer(server: Server, method: &'static Method, request: Request) -> Re
         ));
     }
     // base64 makes four bytes of three, and each field has its name.
-    let (most_bytes, context) = (2 * server.shared.settings.max_message_bytes(), Context::of(&request));
+    let (max_bytes, context) = (2 * server.shared.settings.max_message_bytes(), Context::of(&request));
     let timeout = timeout_of(request.headers())?;
     if !method.is_stream() {
         let deadline = timeout.map(|timeout| server.shared.env.now() + timeout);
-        let request = Encoded::Json(server.read_body(request.into_body(), most_bytes).await?);
+        let request = Encoded::Json(server.read_body(request.into_body(), max_bytes).await?);
         let (answer, mut text) = (method.ask_until(server, context, deadline, request).await?, String::new());
         answer.put_json(&mut text);
         let Some(more) = answer.more_json() else { return Ok(text.into()) };
@@ -46,7 +46,7 @@ async fn answer(server: Server, method: &'static Method, request: Request) -> Re
         ));
     }
     let requests =
-        stream::try_unfold((request.into_body().into_data_stream(), Objects::new(most_bytes)), next_request);
+        stream::try_unfold((request.into_body().into_data_stream(), Objects::new(max_bytes)), next_request);
     let mut answers = method.call_within(server, context, timeout, requests.boxed())?;
     // While the head is not sent, an error can still have its status. A client that has asked nothing yet waits for it.
     let first = answers.try_next().await?.map(Ok);
@@ -70,7 +70,7 @@ async fn next_request((mut body, mut objects): Reading) -> Result<Option<(Encode
 /// Finds where each object ends, in a text that arrives in pieces.
 pub(crate) struct Objects {
     text: BytesMut,
-    most_bytes: usize,
+    max_bytes: usize,
     /// How much of `text` was looked at. The next fields say where that ends.
     seen: usize,
     depth: usize,
@@ -79,8 +79,8 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    pub(crate) fn new(most_bytes: usize) -> Self {
-        Self { text: BytesMut::new(), most_bytes, seen: 0, depth: 0, is_in_string: false, is_escaped: false }
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { text: BytesMut::new(), max_bytes, seen: 0, depth: 0, is_in_string: false, is_escaped: false }
     }
 
     pub(crate) fn push(&mut self, bytes: &[u8]) {
@@ -92,7 +92,7 @@ impl Objects {
         while let Some(&byte) = self.text.get(self.seen) {
             self.seen += 1;
             match (byte, self.is_in_string) {
-                _ if self.seen > self.most_bytes => return Err(too_large(None, self.most_bytes)),
+                _ if self.seen > self.max_bytes => return Err(too_large(None, self.max_bytes)),
                 _ if self.is_escaped => self.is_escaped = false,
                 (b'{', false) => self.depth += 1,
                 _ if self.depth == 0 && !byte.is_ascii_whitespace() => {

@@ -57,7 +57,7 @@ async fn unary(
     timeout: Option<Duration>,
     request: Request,
 ) -> Result<Response, Error> {
-    let (context, most_bytes) = (Context::of(&request), server.shared.settings.max_message_bytes());
+    let (context, max_bytes) = (Context::of(&request), server.shared.settings.max_message_bytes());
     let deadline = timeout.map(|timeout| server.shared.env.now() + timeout);
     let has_gzip = match request.headers().get("grpc-encoding").map(HeaderValue::as_bytes) {
         None | Some(b"identity") => false,
@@ -66,12 +66,12 @@ async fn unary(
             return Err(Error::new(Code::Unimplemented, "raft-meta only supports gzip compression"));
         }
     };
-    let message = match only_message(server.read_body(request.into_body(), most_bytes + PREFIX_BYTES).await?)?
+    let message = match only_message(server.read_body(request.into_body(), max_bytes + PREFIX_BYTES).await?)?
     {
         (false, message) => message,
         // So it counts among the bodies in memory with its full size.
         (true, message) if has_gzip => {
-            server.read_body(inflate(&message, most_bytes)?.into(), most_bytes).await?
+            server.read_body(inflate(&message, max_bytes)?.into(), max_bytes).await?
         }
         (true, _) => {
             return Err(Error::new(
@@ -118,10 +118,10 @@ fn only_message(body: Bytes) -> Result<(bool, Bytes), Error> {
     }
 }
 
-fn inflate(compressed: &[u8], most_bytes: usize) -> Result<Vec<u8>, Error> {
+fn inflate(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>, Error> {
     let mut message = Vec::new();
-    match MultiGzDecoder::new(compressed).take(most_bytes as u64 + 1).read_to_end(&mut message) {
-        Ok(bytes) if bytes > most_bytes => Err(too_large(None, most_bytes)),
+    match MultiGzDecoder::new(compressed).take(max_bytes as u64 + 1).read_to_end(&mut message) {
+        Ok(bytes) if bytes > max_bytes => Err(too_large(None, max_bytes)),
         Ok(_) => Ok(message),
         Err(error) => Err(Error::new(Code::Internal, format!("the message is not valid gzip: {error}"))),
     }
@@ -156,10 +156,10 @@ impl StreamingService<Bytes> for Call {
     type Future = Ready<Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let most_bytes = self.server.shared.settings.max_message_bytes();
+        let max_bytes = self.server.shared.settings.max_message_bytes();
         let requests =
             request.into_inner().map_ok(Encoded::Protobuf).map_err(move |status| match status.code() {
-                Code::OutOfRange => too_large(None, most_bytes),
+                Code::OutOfRange => too_large(None, max_bytes),
                 code => Error::new(code, status.message()),
             });
         let answers = self.method.call_within(

@@ -16,7 +16,7 @@ use crate::store::{Action, Expiry, Store, longest_step_for, sweep_step};
 const GRACE: Duration = Duration::from_secs(3);
 /// How often the leader looks at the deadlines, and how long it waits after a write that has failed.
 const PAUSE: Duration = Duration::from_millis(100);
-const EXPIRED_AT_ONCE: usize = 256;
+const EXPIRY_BATCH_LEASES: usize = 256;
 /// How often a retention by revisions compacts.
 const COMPACTS_EVERY: Duration = Duration::from_secs(300);
 
@@ -27,7 +27,8 @@ pub(super) async fn lead(shared: Arc<Shared>, leader: Leader<Store>) {
 async fn expire(shared: &Shared, leader: &Leader<Store>) {
     shared.env.sleep(GRACE).await;
     loop {
-        let leases: Vec<_> = shared.state().deadlines.over(shared.env.now()).take(EXPIRED_AT_ONCE).collect();
+        let leases: Vec<_> =
+            shared.state().deadlines.over(shared.env.now()).take(EXPIRY_BATCH_LEASES).collect();
         if leases.is_empty() || leader.write(Action::Expire(Expiry { leases }).into()).await.is_err() {
             shared.env.sleep(PAUSE).await;
         }

@@ -9,20 +9,20 @@ use openraft_node::{Consistency, HeldView};
 use tonic::Code;
 
 use super::answers::LongRange;
-use super::turns::most_answered;
+use super::permits::max_answered_keys;
 use super::{Answer, Server};
 use crate::api::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Error, HeaderOnly, KeyValue, Op, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, ResponseOp, TxnRequest,
     TxnResponse, check,
 };
-use crate::store::{Action, Rest, Rights, Store, View, divide};
+use crate::store::{Action, Rest, Rights, Store, View, split_fault};
 
 /// A transaction that reads at most so many single keys needs no turn.
 const SHORT_READ_KEYS: usize = 16;
 /// The view of a long list ends when its client has read nothing for this time, and after the next.
-const LIST_UNREAD_FOR: Duration = Duration::from_secs(60);
-const LIST_LASTS: Duration = Duration::from_secs(600);
+const LIST_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const LIST_MAX_DURATION: Duration = Duration::from_secs(600);
 
 /// The view that a long list reads, or else why it has ended, if there was one.
 type ListView = Result<Arc<HeldView<Store>>, Option<String>>;
@@ -68,13 +68,13 @@ impl Server {
             let _room = Box::pin(self.reserve_answer(&request)).await?;
             return Ok(self.write(Action::Keys(request)).await?.response);
         }
-        let (consistency, room) = (self.consistency_of(&request).await?, self.room());
-        let is_short =
-            most_answered(&request).is_some_and(|keys| keys <= SHORT_READ_KEYS) && !compares_ranges(&request);
-        let look = move |view: &View, rights: &Rights| view.answer_within(&request, rights, room);
+        let (consistency, budget) = (self.consistency_of(&request).await?, self.answer_budget());
+        let is_short = max_answered_keys(&request).is_some_and(|keys| keys <= SHORT_READ_KEYS)
+            && !compares_ranges(&request);
+        let query = move |view: &View, rights: &Rights| view.answer_within(&request, rights, budget);
         match is_short {
-            true => self.read_as_caller(consistency, look).await,
-            false => self.scan_as_caller(consistency, look).await,
+            true => self.read_as_caller(consistency, query).await,
+            false => self.scan_as_caller(consistency, query).await,
         }
     }
 
@@ -136,8 +136,8 @@ impl Server {
             (self.consistency_of(&request).await?, request.request_range.unwrap_or_default());
         let (mut answer, rest, held) = match request.range_end.is_empty() {
             true => {
-                let look = move |view: &View, rights: &Rights| Ok(view.range(&request, rights)?.0);
-                (self.read_as_caller(consistency, look).await?, None, None)
+                let query = move |view: &View, rights: &Rights| Ok(view.range(&request, rights)?.0);
+                (self.read_as_caller(consistency, query).await?, None, None)
             }
             false => Box::pin(self.begin_list(request.into(), consistency)).await?,
         };
@@ -162,13 +162,16 @@ impl Server {
         consistency: Consistency,
     ) -> Result<(RangeResponse, Option<Rest>, Option<Arc<HeldView<Store>>>), Error> {
         let first_piece = || {
-            let (request, room) = (request.clone(), self.room());
-            move |view: &View, rights: &Rights| view.range_within(&request, rights, room)
+            let (request, budget) = (request.clone(), self.answer_budget());
+            move |view: &View, rights: &Rights| view.range_within(&request, rights, budget)
         };
         let (answer, rest) = self.scan_as_caller(consistency, first_piece()).await?;
         let Some(revision) = rest.as_ref().map(Rest::revision) else { return Ok((answer, None, None)) };
-        let Ok(held) =
-            self.node.hold_view(Consistency::Stale, LIST_UNREAD_FOR, Some(LIST_LASTS)).await.map(Arc::new)
+        let Ok(held) = self
+            .node
+            .hold_view(Consistency::Stale, LIST_IDLE_TIMEOUT, Some(LIST_MAX_DURATION))
+            .await
+            .map(Arc::new)
         else {
             return Ok((answer, rest, None));
         };
@@ -182,14 +185,15 @@ impl Server {
 
     /// When its view has ended, a list goes on in the present state, as long as that has its versions.
     async fn list_on(&self, rest: Rest, held: &mut ListView) -> Result<(Vec<KeyValue>, Option<Rest>), Error> {
-        let next_piece = |rest| move |view: &View| divide(view.list_on(rest));
+        let next_piece = |rest| move |view: &View| split_fault(view.list_on(rest));
         if let Ok(view) = held {
             match self.scan_held(view, next_piece(rest.clone())).await {
                 Ok(piece) => return piece,
                 Err(error) => *held = Err(error.reason),
             }
         }
-        let piece = self.read_in_turn(&self.shared.turns.lists, Consistency::Stale, next_piece(rest)).await?;
+        let piece =
+            self.read_with_permit(&self.shared.permits.lists, Consistency::Stale, next_piece(rest)).await?;
         piece.map_err(|compacted| match held {
             // The library's errors differ only in their text. A view that merely expired keeps etcd's error.
             Err(Some(reason)) if reason.contains("was cancelled") => {

@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use openraft_node::Consistency;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use super::{PATIENCE, Server};
+use super::{Server, WAIT_TIMEOUT};
 use crate::api::{
     Empty, Error, HeaderOnly, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -16,11 +16,11 @@ use crate::api::{
 use crate::store::{Action, Caller, Outcome, Renewal, Rights, View};
 
 /// The renewals that arrive within this time become one command, up to this many.
-const GATHERED_FOR: Duration = Duration::from_millis(3);
-const IN_A_COMMAND: usize = 4_096;
-const COMMANDS_AT_ONCE: usize = 32;
+const BATCH_WINDOW: Duration = Duration::from_millis(3);
+const MAX_RENEWALS_PER_COMMAND: usize = 4_096;
+const MAX_CONCURRENT_COMMANDS: usize = 32;
 /// How many renewals of one stream are under way. A client renews all its leases on one.
-const OF_A_STREAM: usize = 1_024;
+const MAX_RENEWALS_PER_STREAM: usize = 1_024;
 
 /// A lease, its client, and who waits for its revision and its time to live.
 type Waiting = (i64, Option<Arc<Caller>>, oneshot::Sender<Result<(i64, i64), Error>>);
@@ -33,7 +33,7 @@ pub(super) struct Renewals {
 
 impl Renewals {
     pub(super) fn new() -> Self {
-        let (sender, receiver) = mpsc::channel(IN_A_COMMAND);
+        let (sender, receiver) = mpsc::channel(MAX_RENEWALS_PER_COMMAND);
         Self { sender, receiver: Mutex::new(receiver) }
     }
 }
@@ -57,14 +57,14 @@ impl Server {
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         let LeaseTimeToLiveRequest { id, keys } = request;
-        let room = self.room();
-        let look = move |view: &View, rights: &Rights| {
-            let keys = keys.then(|| view.check_lease(id, rights).and_then(|()| view.keys_within(id, room)));
+        let budget = self.answer_budget();
+        let query = move |view: &View, rights: &Rights| {
+            let keys = keys.then(|| view.check_lease(id, rights).and_then(|()| view.keys_within(id, budget)));
             Ok((view.head().revision, view.lease(id)?, keys.transpose()?.unwrap_or_default()))
         };
         let (revision, lease, keys) = match keys {
-            true => self.scan_as_caller(Consistency::Linearizable, look).await?,
-            false => self.read_as_caller(Consistency::Linearizable, look).await?,
+            true => self.scan_as_caller(Consistency::Linearizable, query).await?,
+            false => self.read_as_caller(Consistency::Linearizable, query).await?,
         };
         let left = self.shared.state().deadlines.left(id, self.shared.env.now()).unwrap_or_default();
         let (ttl, granted_ttl) =
@@ -96,30 +96,28 @@ impl Server {
         self,
         requests: BoxStream<'static, Result<LeaseId, Error>>,
     ) -> BoxStream<'static, Result<LeaseResponse, Error>> {
-        requests.map_ok(move |lease| self.clone().renew(lease.id)).try_buffered(OF_A_STREAM).boxed()
+        requests
+            .map_ok(move |lease| self.clone().renew(lease.id))
+            .try_buffered(MAX_RENEWALS_PER_STREAM)
+            .boxed()
     }
 
     async fn renew(self, id: i64) -> Result<LeaseResponse, Error> {
-        self.note_use();
-        let (tell, told) = oneshot::channel();
-        self.shared
-            .renewals
-            .sender
-            .send((id, self.caller.clone(), tell))
-            .await
-            .map_err(|_| Error::STOPPED)?;
-        let (revision, ttl) = told.await.map_err(|_| Error::STOPPED)??;
+        self.record_token_use();
+        let (tx, rx) = oneshot::channel();
+        self.shared.renewals.sender.send((id, self.caller.clone(), tx)).await.map_err(|_| Error::STOPPED)?;
+        let (revision, ttl) = rx.await.map_err(|_| Error::STOPPED)??;
         Ok(LeaseResponse { header: self.header(revision), id, ttl })
     }
 
     pub(super) async fn write_renewals(&self) {
         let gathered = stream::unfold(self.shared.renewals.receiver.lock().await, async |mut receiver| {
             let first = receiver.recv().await?;
-            self.shared.env.sleep(GATHERED_FOR).await;
-            let more = std::iter::from_fn(|| receiver.try_recv().ok()).take(IN_A_COMMAND - 1);
+            self.shared.env.sleep(BATCH_WINDOW).await;
+            let more = std::iter::from_fn(|| receiver.try_recv().ok()).take(MAX_RENEWALS_PER_COMMAND - 1);
             Some(([first].into_iter().chain(more).collect::<Vec<_>>(), receiver))
         });
-        gathered.for_each_concurrent(COMMANDS_AT_ONCE, |waiting| self.answer_renewals(waiting)).await;
+        gathered.for_each_concurrent(MAX_CONCURRENT_COMMANDS, |waiting| self.answer_renewals(waiting)).await;
     }
 
     async fn answer_renewals(&self, waiting: Vec<Waiting>) {
@@ -129,19 +127,19 @@ impl Server {
                 waiting.iter().map(|(_, caller, _)| caller.as_deref().cloned().unwrap_or_default()).collect();
         }
         let outcome = self.write_renewal(renewal).await;
-        for (number, (.., tell)) in waiting.into_iter().enumerate() {
+        for (number, (.., tx)) in waiting.into_iter().enumerate() {
             let answer = outcome
                 .as_ref()
                 .map_err(Error::clone)
                 .and_then(|it| Ok((it.revision, it.ttls[number].clone()?)));
             // The client may have gone.
-            drop(tell.send(answer));
+            drop(tx.send(answer));
         }
     }
 
     /// A renewal needs no session to be repeated: a second one only makes the lease last longer.
     async fn write_renewal(&self, renewal: Renewal) -> Result<Outcome, Error> {
-        let end = self.shared.env.now() + PATIENCE;
+        let end = self.shared.env.now() + WAIT_TIMEOUT;
         loop {
             let leaders = self.shared.state().leaders;
             let (command, awaited) = self.shared.command(Action::Renew(renewal.clone()).into());
@@ -152,7 +150,7 @@ impl Server {
                 () = self.shared.until(|state| state.leaders != leaders) => Err(Error::TIMED_OUT.because("the leader has changed")),
             };
             match outcome {
-                Err(_) if self.shared.env.now() < end => self.shared.env.sleep(PATIENCE / 100).await,
+                Err(_) if self.shared.env.now() < end => self.shared.env.sleep(WAIT_TIMEOUT / 100).await,
                 outcome => return outcome,
             }
         }

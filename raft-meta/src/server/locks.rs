@@ -18,7 +18,7 @@ use crate::api::{
 };
 
 /// The time to live of a lease that the client has left to the server, in seconds.
-const USUAL_TTL: i64 = 60;
+const DEFAULT_TTL: i64 = 60;
 
 /// The first key of the queue `name`, in this order of their creation.
 fn queue(name: &[u8], order: SortOrder) -> RangeRequest {
@@ -96,16 +96,16 @@ impl Server {
         CampaignRequest { name, lease, value }: CampaignRequest,
     ) -> Result<CampaignResponse, Error> {
         let lease = match lease {
-            0 => self.lease_grant(LeaseGrantRequest { ttl: USUAL_TTL, id: 0 }).await?.id,
+            0 => self.lease_grant(LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id,
             given => given,
         };
         let own = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
         let key = Bytes::from([&name[..], own.as_bytes()].concat());
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
         // The write goes on if this call ends meanwhile. Then nobody takes its `Waiting`, which withdraws the key.
-        let ((tell, told), server) = (oneshot::channel(), self.clone());
-        self.shared.env.spawn("queue", async move { drop(tell.send(server.enter_queue(put).await)) });
-        let (mut waiting, rev) = told.await.map_err(|_| Error::STOPPED)??;
+        let ((tx, rx), server) = (oneshot::channel(), self.clone());
+        self.shared.env.spawn("queue", async move { drop(tx.send(server.enter_queue(put).await)) });
+        let (mut waiting, rev) = rx.await.map_err(|_| Error::STOPPED)??;
         let leader = LeaderKey { name, key, rev, lease };
         let revision = tokio::select! {
             biased;
@@ -154,16 +154,19 @@ impl Server {
                 filters: vec![Filter::NoPut.into()],
                 ..WatchCreateRequest::default()
             });
-            self.news_of(ends.into()).try_next().await?;
+            self.watch_changes(ends.into()).try_next().await?;
         }
     }
 
     /// The messages that have events, or say that a watcher has ended.
-    fn news_of(&self, watchers: Vec<WatchCreateRequest>) -> BoxStream<'static, Result<WatchResponse, Error>> {
+    fn watch_changes(
+        &self,
+        watchers: Vec<WatchCreateRequest>,
+    ) -> BoxStream<'static, Result<WatchResponse, Error>> {
         let requests = watchers
             .into_iter()
             .map(|it| Ok(WatchRequest { create_request: Some(it), ..WatchRequest::default() }));
-        let news =
+        let changes =
             self.clone().watch(stream::iter(requests).boxed()).try_filter_map(
                 async |message| match message {
                     WatchResponse { created: true, canceled: true, cancel_reason, .. } => {
@@ -172,7 +175,7 @@ impl Server {
                     message => Ok(Some(message).filter(|message| !message.created)),
                 },
             );
-        news.boxed()
+        changes.boxed()
     }
 
     /// Changes the value of a leader.
@@ -222,13 +225,13 @@ impl Server {
         let first = self.leader_at(&name, 0).await?;
         let RangeRequest { key, range_end, .. } = queue(&name, SortOrder::None);
         let start_revision = first.header.as_ref().map_or(0, |header| header.revision) + 1;
-        let news = self.news_of(vec![WatchCreateRequest {
+        let changes = self.watch_changes(vec![WatchCreateRequest {
             key,
             range_end,
             start_revision,
             ..WatchCreateRequest::default()
         }]);
-        let events = news.and_then(async |message| match message {
+        let events = changes.and_then(async |message| match message {
             WatchResponse { canceled: false, events, .. } => {
                 Ok(stream::iter(events.into_iter().filter_map(|event| event.kv).map(Ok)))
             }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use openraft_node::{Consistency, WriteError};
 
 use super::upkeep::QUOTA_ADVICE;
-use super::{PATIENCE, Server};
+use super::{Server, WAIT_TIMEOUT};
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Empty, Error, HashKvRequest,
     HashKvResponse, HeaderOnly, Member, MoveLeaderRequest, StatusResponse,
 };
 use crate::store::{Action, Head, View};
 
-const ANNOUNCES_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const ANNOUNCE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Server {
     pub(super) fn announcement(&self) -> Member {
@@ -29,7 +29,7 @@ impl Server {
     pub(super) async fn announce(&self) {
         self.raise_new_cluster().await;
         while self.node.write_and_apply(Action::Announce(self.announcement()).into()).await.is_err() {
-            self.shared.env.sleep(ANNOUNCES_AGAIN_AFTER).await;
+            self.shared.env.sleep(ANNOUNCE_RETRY_INTERVAL).await;
         }
         self.shared.change(|state| state.is_announced = true);
         tracing::info!(name = self.shared.settings.name, id = self.id(), "ready to serve client requests");
@@ -62,8 +62,8 @@ impl Server {
         let (head, file_bytes, bytes_in_use) = match self.head_if_fenced() {
             Some(head) => (head.clone(), head.used_bytes, head.used_bytes),
             None => {
-                let look = |view: &View| Ok((view.head().clone(), view.file_bytes()?, view.bytes_in_use()));
-                self.read(Consistency::Stale, look).await?
+                let query = |view: &View| Ok((view.head().clone(), view.file_bytes()?, view.bytes_in_use()));
+                self.read(Consistency::Stale, query).await?
             }
         };
         let (status, header) = (self.node.status(), self.header(head.revision));
@@ -110,7 +110,7 @@ impl Server {
                 request.action() == AlarmAction::Deactivate && request.alarm() == AlarmType::NoSpace;
             let outcome = self.write(Action::Alarm(request)).await?;
             if disarms && outcome.alarm.is_none() {
-                self.await_room().await?;
+                self.await_free_space().await?;
             }
             return Ok(AlarmResponse {
                 header: self.header(outcome.revision),
@@ -127,9 +127,9 @@ impl Server {
     }
 
     /// This member's own alarm ends only with its cause. The sweep of a compaction may be about to end it.
-    async fn await_room(&self) -> Result<(), Error> {
+    async fn await_free_space(&self) -> Result<(), Error> {
         let swept = self.shared.until(|state| state.head.is_swept_to(state.head.compacted));
-        let _ = self.shared.env.timeout(PATIENCE, swept).await;
+        let _ = self.shared.env.timeout(WAIT_TIMEOUT, swept).await;
         let advice = match (self.has_used_up_quota().await, self.node.lacks_room()) {
             (true, _) => QUOTA_ADVICE,
             (_, true) => "the disk is nearly full: free some space, or delete keys and compact",

@@ -60,7 +60,7 @@ pub fn peer_routes(node: Node<Store>) -> Router {
 type Listed = (Member, bool);
 
 /// `refusal` stands for any reason for which the library declines a change.
-fn unless_done<T>(changed: Result<T, WriteError>, refusal: Error) -> Result<(), Error> {
+fn membership_result<T>(changed: Result<T, WriteError>, refusal: Error) -> Result<(), Error> {
     changed.map(drop).map_err(|error| match error {
         WriteError::Refused { .. } => refusal.because(error),
         error => error.into(),
@@ -158,7 +158,7 @@ impl Server {
         find(&self.before_a_change().await?, id)?;
         self.write(Action::Forget(id)).await?;
         // It may have joined just now.
-        unless_done(self.node.remove_member(id).await, Error::TOO_FEW_MEMBERS)?;
+        membership_result(self.node.remove_member(id).await, Error::TOO_FEW_MEMBERS)?;
         let mut answer = self.after_a_change().await;
         answer.members.retain(|member| member.id != id);
         Ok(answer)
@@ -175,7 +175,7 @@ impl Server {
             ),
             (member, true) => {
                 let change = MembershipChange::SetNodes([(member.id, BasicNode::new(url.address))].into());
-                unless_done(self.node.change_members(change).await, Error::TOO_FEW_MEMBERS)?;
+                membership_result(self.node.change_members(change).await, Error::TOO_FEW_MEMBERS)?;
             }
         }
         Ok(self.after_a_change().await)
@@ -192,7 +192,7 @@ impl Server {
             (_, true) => {}
         }
         let promoted = self.node.change_members(MembershipChange::AddVoters([id].into())).await;
-        unless_done(promoted, Error::LEARNER_NOT_READY)?;
+        membership_result(promoted, Error::LEARNER_NOT_READY)?;
         Ok(self.after_a_change().await)
     }
 }

@@ -38,7 +38,7 @@ pub enum Encoded {
 /// How large a request may be.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestLimits {
-    pub(crate) most_bytes: usize,
+    pub(crate) max_bytes: usize,
     pub(crate) parts: PartLimit,
 }
 
@@ -47,7 +47,7 @@ impl Encoded {
         self,
         limits: RequestLimits,
     ) -> Result<M, Error> {
-        let RequestLimits { most_bytes, parts } = limits;
+        let RequestLimits { max_bytes, parts } = limits;
         match &self {
             Self::Protobuf(bytes) => parts.check_protobuf::<M>(bytes)?,
             Self::Json(text) => parts.check_json::<M>(text)?,
@@ -62,17 +62,17 @@ impl Encoded {
             }
         };
         match message.encoded_len() {
-            bytes if bytes > most_bytes => Err(too_large(Some(bytes as u64), most_bytes)),
+            bytes if bytes > max_bytes => Err(too_large(Some(bytes as u64), max_bytes)),
             _ => Ok(message),
         }
     }
 }
 
-pub(super) fn too_large(bytes: Option<u64>, most_bytes: usize) -> Error {
+pub(super) fn too_large(bytes: Option<u64>, max_bytes: usize) -> Error {
     let bytes = bytes.map_or("more".to_owned(), |bytes| bytes.to_string());
     Error::new(
         Code::ResourceExhausted,
-        format!("grpc: received message larger than max ({bytes} vs. {most_bytes})"),
+        format!("grpc: received message larger than max ({bytes} vs. {max_bytes})"),
     )
 }
 
@@ -291,14 +291,14 @@ impl Method {
         deadline: Option<Timestamp>,
         request: Encoded,
     ) -> Result<Box<dyn Answer>, Error> {
-        let Handler::Unary(carry_out) = self.handler else { panic!("{} is a stream", self.grpc) };
+        let Handler::Unary(handler) = self.handler else { panic!("{} is a stream", self.grpc) };
         let (call, shared) = (Call::begin(&server.shared, self), server.shared.clone());
-        shared.calls.note_request(self, &request);
+        shared.calls.record_request(self, &request);
         let answering = async {
             if context.needs_leader {
                 server.check_is_led()?;
             }
-            carry_out(server.serving(context.credentials).await?, request).await
+            handler(server.serving(context.credentials).await?, request).await
         };
         let answer = tokio::select! {
             biased;
@@ -307,7 +307,7 @@ impl Method {
         };
         match answer {
             Ok(answer) => {
-                call.note_answer(answer.protobuf_bytes());
+                call.record_answer(answer.protobuf_bytes());
                 call.end();
                 Ok(answer)
             }
@@ -335,7 +335,7 @@ impl Method {
     ) -> Result<Answers, Error> {
         let (shared, needs_leader) = (server.shared.clone(), context.needs_leader);
         let deadline = timeout.map(|timeout| shared.env.now() + timeout);
-        let Handler::Stream(carry_out) = self.handler else {
+        let Handler::Stream(handler) = self.handler else {
             let answer = async move {
                 let request = requests.next().await.ok_or_else(|| Error::malformed("it is empty"))??;
                 self.ask_until(server, context, deadline, request).await
@@ -346,9 +346,9 @@ impl Method {
         if needs_leader && let Err(error) = server.check_is_led() {
             return Err(call.fail(error));
         }
-        let requests = requests.inspect_ok(move |request| shared.calls.note_request(self, request)).boxed();
+        let requests = requests.inspect_ok(move |request| shared.calls.record_request(self, request)).boxed();
         let answers =
-            server.clone().serving(context.credentials).map_ok(move |server| carry_out(server, requests));
+            server.clone().serving(context.credentials).map_ok(move |server| handler(server, requests));
         let interruption = async move {
             tokio::select! {
                 biased;
@@ -365,7 +365,7 @@ impl Method {
                 };
                 match answer {
                     Ok(Some(answer)) => {
-                        call.note_answer(answer.protobuf_bytes());
+                        call.record_answer(answer.protobuf_bytes());
                         Ok(Some((answer, (answers, interruption, call))))
                     }
                     Ok(None) => {
@@ -422,9 +422,9 @@ impl Server {
     }
 
     /// Reads the whole body of a request, within the library's limits on its time and memory.
-    pub(super) async fn read_body(&self, body: Body, most_bytes: usize) -> Result<Bytes, Error> {
-        self.node.read_body(body, most_bytes as u64).await.map_err(|error| match error {
-            BodyError::TooLarge { size, .. } => too_large(size, most_bytes),
+    pub(super) async fn read_body(&self, body: Body, max_bytes: usize) -> Result<Bytes, Error> {
+        self.node.read_body(body, max_bytes as u64).await.map_err(|error| match error {
+            BodyError::TooLarge { size, .. } => too_large(size, max_bytes),
             BodyError::Overloaded { .. } => Error::TOO_MANY_REQUESTS.because(error),
             error => Error::new(Code::Cancelled, error.to_string()),
         })

@@ -37,7 +37,7 @@ impl Text {
         samples.into_iter().for_each(|(labels, value)| self.sample(name, &labels, value));
     }
 
-    fn one(&mut self, name: &str, help: &str, value: impl Display) {
+    fn single(&mut self, name: &str, help: &str, value: impl Display) {
         self.family(name, help, [(String::new(), value)]);
     }
 
@@ -90,68 +90,68 @@ impl Server {
             "Always 1. The label holds the etcd version that this member emulates.",
             version,
         );
-        text.one(
+        text.single(
             "etcd_server_has_leader",
             "1 if this member knows of a leader.",
             u8::from(self.check_leader().is_ok()),
         );
-        text.one(
+        text.single(
             "etcd_server_is_leader",
             "1 if this member is the leader.",
             u8::from(status.leader == self.id()),
         );
-        text.one("etcd_server_is_learner", "1 if this member is a learner.", u8::from(status.is_learner));
-        text.one("etcd_server_leader_changes_seen_total", "Leader changes seen by this member.", leaders);
-        text.one(
+        text.single("etcd_server_is_learner", "1 if this member is a learner.", u8::from(status.is_learner));
+        text.single("etcd_server_leader_changes_seen_total", "Leader changes seen by this member.", leaders);
+        text.single(
             "etcd_server_proposals_committed_total",
             "Index of the last entry known to be committed.",
             status.raft_index,
         );
-        text.one(
+        text.single(
             "etcd_server_proposals_applied_total",
             "Index of the last applied entry.",
             status.raft_applied_index,
         );
-        text.one(
+        text.single(
             "etcd_server_proposals_pending",
             "Writes in progress on this member.",
             shared.pending_proposals(),
         );
         let help = "Writes on this member that timed out or found no leader.";
-        text.one("etcd_server_proposals_failed_total", help, shared.failed_proposals.load(Relaxed));
-        text.one(
+        text.single("etcd_server_proposals_failed_total", help, shared.failed_proposals.load(Relaxed));
+        text.single(
             "etcd_mvcc_db_total_size_in_bytes",
             "Disk space allocated to the database file.",
             status.db_size,
         );
-        text.one(
+        text.single(
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             "Space in the database file that holds data.",
             status.db_size_in_use,
         );
         let help = "The quota or, without one, the size at which the database file would fill the disk.";
         text.family("etcd_server_quota_backend_bytes", help, self.size_limit(&status).map(unlabelled));
-        text.one(
+        text.single(
             "raft_meta_quota_used_bytes",
             "Size of the stored key versions, which counts against the quota.",
             head.used_bytes,
         );
-        text.one("etcd_debugging_mvcc_current_revision", "The current revision.", head.revision);
-        text.one(
+        text.single("etcd_debugging_mvcc_current_revision", "The current revision.", head.revision);
+        text.single(
             "etcd_debugging_mvcc_compact_revision",
             "The oldest revision that can be read.",
             head.compacted.max(0),
         );
-        text.one("etcd_debugging_mvcc_watcher_total", "Watchers on this member.", watchers);
-        text.one(
+        text.single("etcd_debugging_mvcc_watcher_total", "Watchers on this member.", watchers);
+        text.single(
             "etcd_debugging_mvcc_slow_watcher_total",
             "Watchers waiting for a history scan or for their client.",
             slow_watchers,
         );
-        text.one("raft_meta_leases", "Leases in the cluster.", leases);
+        text.single("raft_meta_leases", "Leases in the cluster.", leases);
         let help = "Duration of log syncs.";
         text.histograms("etcd_disk_wal_fsync_duration_seconds", help, node.sync_times().map(unlabelled));
-        let folds = shared.fold_times.get().map(|times| unlabelled(TimeCounts::from(&**times)));
+        let folds = shared.flush_times.get().map(|times| unlabelled(TimeCounts::from(&**times)));
         let help = "Duration of flushes of recent writes to the database file.";
         text.histograms("etcd_disk_backend_commit_duration_seconds", help, folds);
     }
@@ -180,7 +180,7 @@ impl Server {
             help,
             in_all_lanes(|lane| lane.failures + lane.breaks),
         );
-        text.one(
+        text.single(
             "etcd_network_peer_received_bytes_total",
             "Message bytes received from all peers.",
             traffic.received_bytes(),
@@ -200,7 +200,7 @@ impl Server {
                 let ((service, name), kind) = (method.names(), method.kind());
                 (
                     format!(r#"grpc_method="{name}",grpc_service="{service}",grpc_type="{kind}""#),
-                    &calls.of_methods[method.grpc],
+                    &calls.by_method[method.grpc],
                 )
             })
         };
@@ -230,12 +230,12 @@ impl Server {
             "Duration of RPCs.",
             used.map(|(labels, it)| (labels, (&it.times).into())),
         );
-        text.one(
+        text.single(
             "etcd_network_client_grpc_received_bytes_total",
             "Request bytes received from clients.",
             calls.received_bytes.load(Relaxed),
         );
-        text.one(
+        text.single(
             "etcd_network_client_grpc_sent_bytes_total",
             "Response bytes sent to gRPC clients.",
             calls.sent_bytes.load(Relaxed),
@@ -268,7 +268,7 @@ fn show_process(text: &mut Text) {
                 / TICKS_PER_SECOND,
         )
     };
-    let sum = |one: Option<f64>, other: Option<f64>| Some(one? + other?);
+    let sum = |single: Option<f64>, other: Option<f64>| Some(single? + other?);
     for (name, help, value) in [
         ("process_cpu_seconds_total", "User and system CPU time.", sum(seconds(14), seconds(15))),
         (

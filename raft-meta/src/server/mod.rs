@@ -9,7 +9,7 @@
 //! - `sessions`: why a write survives an election. `bundles`: how writes share an entry. `tokens`: who a client is.
 //!   `saving`: a saved snapshot. `seal`: its end.
 //! - `hub`: the last events, and which watchers they concern. `deadlines`: when leases end. `retention`: which history is old.
-//!   These only compute. `scans`: finds the events of watchers that lag. `turns`: keeps long reads from delaying short ones.
+//!   These only compute. `scans`: finds the events of watchers that lag. `permits`: keeps long reads from delaying short ones.
 //! - `jobs`: what the leader does by itself. `upkeep`: what every member does.
 //! - `version`: the release of etcd that it reports.
 //! - `quota`: which writes fit. `space`: deletions on a full disk. `memory`: the shares of the memory limit.
@@ -37,6 +37,7 @@ mod memory;
 mod methods;
 mod metrics;
 mod notices;
+mod permits;
 mod port;
 mod probes;
 mod quota;
@@ -50,7 +51,6 @@ mod shared;
 mod space;
 mod tls;
 mod tokens;
-mod turns;
 mod upkeep;
 mod version;
 mod watch;
@@ -66,7 +66,7 @@ use prost::Message;
 pub use self::answers::{Answer, Pieces};
 pub use self::members::{EXPECTED_PATH, Expected, peer_routes};
 pub use self::methods::{Answers, Context, Credentials, Encoded, METHODS, Method, Requests};
-pub(crate) use self::port::{Connection, Entrance, Socket, serve_entrance};
+pub(crate) use self::port::{Connection, Endpoint, Socket, serve_endpoint};
 pub use self::port::{Offer, Port, serve};
 pub(crate) use self::saving::APP_VERSION;
 pub(crate) use self::seal::content_bytes;
@@ -79,10 +79,10 @@ pub use self::version::EtcdVersion;
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::{gateway::Objects, tls::common_name, tokens::Token};
 use crate::api::{Error, ResponseHeader};
-use crate::store::{Action, Caller, Command, Fault, Outcome, Rights, Store, View, divide};
+use crate::store::{Action, Caller, Command, Fault, Outcome, Rights, Store, View, split_fault};
 
 /// How long a call waits for a member that has just started, and a write for its turn.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a write weighs besides its command. So a member has at most 4,096 sessions, and seven stay within the library's limit.
 const BYTES_PER_WRITE: usize = 4_096;
 
@@ -108,13 +108,13 @@ impl Server {
         let shared = self.shared.clone();
         let _hook = self.node.raft().on_leadership_change(move |change| {
             if let LeadershipChange::Changed { leader, .. } = change {
-                shared.note_leader(leader.is_some());
+                shared.record_leader(leader.is_some());
             }
         });
         tokio::select! {
             biased;
             () = self.shared.closed() => {}
-            _ = join5(self.announce(), self.write_renewals(), self.scan_for_watchers(), self.keep_up(), self.watch_space()) => {}
+            _ = join5(self.announce(), self.write_renewals(), self.scan_for_watchers(), self.run_upkeep(), self.watch_space()) => {}
         }
     }
 
@@ -146,12 +146,13 @@ impl Server {
     /// Writes a client's command, and returns when this member has applied it: so its client finds the write here. It waits
     /// for its turn, so that clients leave room in the log's budget for renewals.
     async fn write(&self, action: Action) -> Result<Outcome, Error> {
-        let Shared { waiting_room, writing_room, env, .. } = &*self.shared;
+        let Shared { waiting_permits, writing_permits, env, .. } = &*self.shared;
         let busy = || Error::TOO_MANY_REQUESTS.because("too many writes are in progress on this member");
         let bytes = action.encoded_len();
         let weight = u32::try_from(bytes + BYTES_PER_WRITE).map_err(|_| Error::TOO_LARGE)?;
-        let _waits = waiting_room.try_acquire_many(weight).map_err(|_| busy())?;
-        let _writes = env.timeout(PATIENCE, writing_room.acquire_many(weight)).await.map_err(|_| busy())?;
+        let _waits = waiting_permits.try_acquire_many(weight).map_err(|_| busy())?;
+        let _writes =
+            env.timeout(WAIT_TIMEOUT, writing_permits.acquire_many(weight)).await.map_err(|_| busy())?;
         let command = Command { caller: self.caller.as_deref().cloned(), ..action.into() };
         let _claim = self.claim_quota(&command).await?;
         self.write_with_others(command, bytes).await
@@ -161,25 +162,25 @@ impl Server {
     async fn read_as_caller<T: Send + 'static>(
         &self,
         consistency: Consistency,
-        look: impl FnOnce(&View, &Rights) -> Result<T, Fault> + Send + 'static,
+        query: impl FnOnce(&View, &Rights) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Error> {
-        self.read(consistency, self.as_caller(look)).await?
+        self.read(consistency, self.as_caller(query)).await?
     }
 
     fn as_caller<T, F: FnOnce(&View, &Rights) -> Result<T, Fault>>(
         &self,
-        look: F,
+        query: F,
     ) -> impl FnOnce(&View) -> Result<Result<T, Error>, StateError> + use<T, F> {
         let caller = self.caller.clone();
-        move |view| divide(view.rights(caller.as_deref()).and_then(|rights| look(view, &rights)))
+        move |view| split_fault(view.rights(caller.as_deref()).and_then(|rights| query(view, &rights)))
     }
 
     async fn read<T: Send + 'static>(
         &self,
         consistency: Consistency,
-        look: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
+        query: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Error> {
-        self.node.read_with(consistency, look).await.map_err(|error| self.read_failed(error))
+        self.node.read_with(consistency, query).await.map_err(|error| self.read_failed(error))
     }
 
     fn read_failed(&self, error: ReadError) -> Error {
@@ -189,7 +190,7 @@ impl Server {
     /// After a crash, the state is that of the last sync, which may be long ago. So what asks no leader waits until the member
     /// has caught up once.
     async fn caught_up(&self) -> Result<(), Error> {
-        let waited = self.shared.env.timeout(PATIENCE, self.shared.until(|now| now.is_announced)).await;
+        let waited = self.shared.env.timeout(WAIT_TIMEOUT, self.shared.until(|now| now.is_announced)).await;
         waited.map_err(|_| Error::NO_LEADER.because("this member has not caught up since it started"))
     }
 

@@ -19,7 +19,7 @@ pub(super) struct SharedEvent {
 }
 
 /// An event as one watcher gets it.
-pub(super) struct ToldEvent {
+pub(super) struct WatcherEvent {
     pub(super) shared: Arc<SharedEvent>,
     pub(super) has_prev_kv: bool,
 }
@@ -27,7 +27,7 @@ pub(super) struct ToldEvent {
 pub(super) struct Notice {
     /// Without events.
     pub(super) response: WatchResponse,
-    pub(super) events: Vec<ToldEvent>,
+    pub(super) events: Vec<WatcherEvent>,
 }
 
 /// The length of a field whose content has `bytes`.
@@ -54,13 +54,13 @@ impl SharedEvent {
 }
 
 /// For an event that is read from the store for one watcher.
-impl From<Event> for ToldEvent {
+impl From<Event> for WatcherEvent {
     fn from(event: Event) -> Self {
         Self { shared: SharedEvent::new(event, false), has_prev_kv: true }
     }
 }
 
-impl ToldEvent {
+impl WatcherEvent {
     pub(super) fn encoded_len(&self) -> usize {
         self.shared.lengths[usize::from(self.has_prev_kv)]
     }
@@ -90,7 +90,7 @@ impl From<WatchResponse> for Notice {
 impl Notice {
     pub(super) fn to_response(&self) -> WatchResponse {
         WatchResponse {
-            events: self.events.iter().map(ToldEvent::to_event).collect(),
+            events: self.events.iter().map(WatcherEvent::to_event).collect(),
             ..self.response.clone()
         }
     }
@@ -143,7 +143,7 @@ mod tests {
                     Event { kind: random.random_range(0..2), kv: Some(version(random)), prev_kv },
                     random.random(),
                 );
-                notice.events.push(ToldEvent {
+                notice.events.push(WatcherEvent {
                     shared: SharedEvent::new(event.clone(), random.random()),
                     has_prev_kv,
                 });

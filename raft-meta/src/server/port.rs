@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tonic::Code;
 use tower_service::Service;
 
-use super::authority::{HEAD_BYTES, Mended};
+use super::authority::{HEAD_BYTES, RewritingStream};
 use super::{ClientTls, Credentials, METHODS, Server, gateway, grpc, probes};
 use crate::api::Error;
 
@@ -36,7 +36,7 @@ const PINGED_AFTER: Duration = Duration::from_secs(60);
 const PROBED_EVERY: Duration = Duration::from_secs(15);
 /// The first byte of a connection with TLS.
 const HANDSHAKE: u8 = 0x16;
-const STREAMS_OF_A_CONNECTION: u32 = 16_384;
+const MAX_STREAMS_PER_CONNECTION: u32 = 16_384;
 /// How long the calls that are under way may take when the member closes.
 const FINISHED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -60,7 +60,7 @@ pub struct Port {
 }
 
 /// A socket for clients. It may take both plain text and TLS.
-pub(crate) struct Entrance {
+pub(crate) struct Endpoint {
     pub(crate) socket: Socket,
     pub(crate) plain: Option<Offer>,
     pub(crate) encrypted: Option<(Offer, Arc<ClientTls>)>,
@@ -131,12 +131,12 @@ async fn not_served(request: Request) -> Response {
 /// Serves a port until the member is closed. Each connection takes a permit of `connections`, which its ports share.
 pub async fn serve(server: Server, Port { listener, offer, tls }: Port, connections: Arc<Semaphore>) {
     let (plain, encrypted) = (tls.is_none().then_some(offer), tls.map(|tls| (offer, tls)));
-    serve_entrance(server, Entrance { socket: Socket::Tcp(listener), plain, encrypted }, connections).await;
+    serve_endpoint(server, Endpoint { socket: Socket::Tcp(listener), plain, encrypted }, connections).await;
 }
 
-pub(crate) async fn serve_entrance(
+pub(crate) async fn serve_endpoint(
     server: Server,
-    Entrance { socket: listener, plain, encrypted }: Entrance,
+    Endpoint { socket: listener, plain, encrypted }: Endpoint,
     connections: Arc<Semaphore>,
 ) {
     let routes_of = |offer| routes(offer).with_state(server.clone());
@@ -210,7 +210,7 @@ async fn serve_http(
     common_name: Option<Arc<str>>,
     routes: Router,
 ) {
-    let mut answers = JoinedAnswers::new(Mended::new(connection));
+    let mut answers = JoinedAnswers::new(RewritingStream::new(connection));
     let requests = answers.requests();
     let service = service_fn(move |mut request: Request<Incoming>| {
         if common_name.is_some() {
@@ -225,9 +225,9 @@ async fn serve_http(
         .keep_alive_interval(PINGED_AFTER)
         .keep_alive_timeout(PINGED_AFTER)
         .max_header_list_size(HEAD_BYTES as u32)
-        .max_concurrent_streams(STREAMS_OF_A_CONNECTION)
+        .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
         // A client whose deadline passes gives up all its calls at once.
-        .max_pending_accept_reset_streams(STREAMS_OF_A_CONNECTION as usize)
+        .max_pending_accept_reset_streams(MAX_STREAMS_PER_CONNECTION as usize)
         // A stream that is not read must leave room for the others.
         .initial_connection_window_size(8 << 20);
     let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(answers.socket()), service));

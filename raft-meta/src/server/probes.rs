@@ -109,13 +109,13 @@ impl Server {
         let is_well = |state: &super::shared::State| {
             state.is_announced && !state.is_stuck && state.deadlines.leaderless_since().is_none()
         };
-        let next = move |(server, told): (Self, Option<bool>)| async move {
-            match told {
+        let next = move |(server, reported): (Self, Option<bool>)| async move {
+            match reported {
                 Some(true) => drop(server.left_without_leader().await),
                 Some(false) => server.shared.until(is_well).await,
                 None => {}
             }
-            let serves = told.map_or_else(|| is_well(&server.shared.state()), |served| !served);
+            let serves = reported.map_or_else(|| is_well(&server.shared.state()), |served| !served);
             let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
             Some((Ok(HealthCheckResponse { status: status.into() }), (server, Some(serves))))
         };

@@ -16,7 +16,7 @@ pub(super) fn step_of(kept: Duration) -> Duration {
 }
 
 impl Revisions {
-    pub(super) fn note(&mut self, now: Timestamp, revision: i64, kept: Duration) {
+    pub(super) fn record(&mut self, now: Timestamp, revision: i64, kept: Duration) {
         self.0.push_back((now, revision));
         while self.0.get(1).is_some_and(|(then, _)| now.since(*then) >= kept) {
             self.0.pop_front();

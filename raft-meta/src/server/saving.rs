@@ -20,12 +20,12 @@ const SAVES_DATABASES: u16 = 1;
 /// The newest version that this program knows.
 pub(crate) const APP_VERSION: u16 = Command::BUNDLES;
 /// How long a client may pause.
-const UNREAD_FOR: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Most clients take no message of more than 4 MiB, and a value may be larger.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// How long a new cluster with a leader tries to raise its version. The library's own raise comes first.
-const RAISES_FOR: Duration = Duration::from_secs(10);
-const RAISES_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
+const RAISE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 type Pieces = BoxStream<'static, Result<SnapshotResponse, Error>>;
 
@@ -33,7 +33,7 @@ impl Shared {
     /// Says that this member is one of those that form a cluster, now or at an earlier start. If that cluster is new, the member raises
     /// it to the version of this program. Call this before [`Server::run`].
     pub fn forming(&self) {
-        self.is_forming.store(true, Ordering::Relaxed);
+        self.is_bootstrapping.store(true, Ordering::Relaxed);
     }
 }
 
@@ -42,7 +42,7 @@ impl Server {
     pub async fn snapshot(self, _: Empty) -> Result<Pieces, Error> {
         self.check_state()?;
         self.check_root(Consistency::Linearizable).await?;
-        let held = self.node.hold_backup(UNREAD_FOR).await;
+        let held = self.node.hold_backup(IDLE_TIMEOUT).await;
         let (held, origin) = held.map_err(|error| Error::TIMED_OUT.because(error))?;
         if origin.app_version() < SAVES_DATABASES {
             drop(held);
@@ -74,11 +74,11 @@ impl Server {
     /// older program: a member that has lost its directory also begins as if it formed one.
     pub(super) async fn raise_new_cluster(&self) {
         let (env, mut end) = (&self.shared.env, None);
-        while self.shared.is_forming.load(Ordering::Relaxed) {
+        while self.shared.is_bootstrapping.load(Ordering::Relaxed) {
             match self.is_new_cluster().await {
                 Ok(false) => return,
                 Ok(true) => {
-                    let end = *end.get_or_insert(env.now() + RAISES_FOR);
+                    let end = *end.get_or_insert(env.now() + RAISE_TIMEOUT);
                     let Err(error) = self.node.raise_app_version(Some(APP_VERSION)).await else { return };
                     if env.now() >= end {
                         return tracing::info!(
@@ -90,7 +90,7 @@ impl Server {
                 // There is no leader yet.
                 Err(_) => {}
             }
-            env.sleep(RAISES_AGAIN_AFTER).await;
+            env.sleep(RAISE_RETRY_INTERVAL).await;
         }
     }
 

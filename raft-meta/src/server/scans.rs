@@ -7,7 +7,7 @@ use openraft_node::Consistency;
 use tokio::task::yield_now;
 
 use super::Server;
-use crate::store::{Gap, Glance};
+use crate::store::{ChangedKeys, Gap};
 
 /// The pause after a sweep through the store. Watchers that arrive meanwhile share the next one.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -20,33 +20,33 @@ impl Server {
     async fn scan_ring(&self) {
         let has_lagging = self.shared.hub.lock().has_lagging();
         loop {
-            let told = has_lagging.notified();
+            let notified = has_lagging.notified();
             let has_scanned = self.shared.hub.lock().scan_ring();
-            if has_scanned { yield_now().await } else { told.await }
+            if has_scanned { yield_now().await } else { notified.await }
         }
     }
 
     async fn scan_store(&self) {
         let has_lagging = self.shared.hub.lock().has_lagging();
         loop {
-            let told = has_lagging.notified();
+            let notified = has_lagging.notified();
             if !self.shared.hub.lock().needs_store() {
-                told.await;
+                notified.await;
                 continue;
             }
-            while self.take_glance().await {}
+            while self.scan_store_once().await {}
             self.shared.env.sleep(PAUSE).await;
         }
     }
 
     /// Returns whether the sweep goes on. If the state cannot be read, the streams find that out by themselves.
-    async fn take_glance(&self) -> bool {
+    async fn scan_store_once(&self) -> bool {
         let hub = &self.shared.hub;
-        let Some((mut from, through)) = hub.lock().next_glance() else { return false };
-        match self.read(Consistency::Stale, move |view| view.glance(from, through)).await {
-            Ok(Ok(Glance { events, next })) => {
+        let Some((mut from, through)) = hub.lock().next_store_scan() else { return false };
+        match self.read(Consistency::Stale, move |view| view.changed_keys(from, through)).await {
+            Ok(Ok(ChangedKeys { events, next })) => {
                 while from < next {
-                    from = hub.lock().scan_glance((from, next), &events);
+                    from = hub.lock().scan_changed_keys((from, next), &events);
                     yield_now().await;
                 }
             }

@@ -4,7 +4,7 @@
 use openraft_node::{ClientSession, WriteError};
 use parking_lot::Mutex;
 
-use super::{PATIENCE, Server};
+use super::{Server, WAIT_TIMEOUT};
 use crate::store::Command;
 
 /// The sessions that no write uses. The one that was used last is on top, so the others can expire.
@@ -50,7 +50,7 @@ impl Server {
 
     /// The library does not repeat this when the leader changes. Another session is as good, and a lost one expires.
     async fn open_session(&self) -> Result<ClientSession, WriteError> {
-        let end = self.shared.env.now() + PATIENCE;
+        let end = self.shared.env.now() + WAIT_TIMEOUT;
         loop {
             let leaders = self.shared.state().leaders;
             let reason = tokio::select! {

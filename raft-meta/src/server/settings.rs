@@ -58,7 +58,7 @@ impl Settings {
 
     pub(crate) fn request_limits(&self) -> RequestLimits {
         RequestLimits {
-            most_bytes: self.max_message_bytes(),
+            max_bytes: self.max_message_bytes(),
             parts: PartLimit::for_operations(self.max_txn_ops),
         }
     }

@@ -20,10 +20,10 @@ use super::deadlines::Deadlines;
 use super::hub::Hub;
 use super::leases::Renewals;
 use super::memory::{Memory, WRITING_BYTES_MAX};
+use super::permits::ReadPermits;
 use super::retention::Revisions;
 use super::sessions::Sessions;
 use super::tokens::Uses;
-use super::turns::Turns;
 use super::{EtcdVersion, Settings, jobs};
 use crate::api::{Error, Member, RequestOp};
 use crate::store::{Bump, Caller, Changes, Command, Head, Lease, Observer, Outcome, Store};
@@ -31,7 +31,7 @@ use crate::store::{Bump, Caller, Changes, Command, Head, Lease, Observer, Outcom
 /// The writes of seven members together stay below this, and the rest is for renewals.
 const UNCOMMITTED_BYTES: u64 = 120 << 20;
 /// How many passwords are hashed at a time. The other processors stay free for the rest.
-const HASHED_AT_ONCE: usize = 2;
+const MAX_CONCURRENT_HASHES: usize = 2;
 /// The pause between two comparisons of the members' states. The hash is kept up to date by every write, so they cost little.
 const COMPARED_EVERY: Duration = Duration::from_secs(5);
 /// Members of release 0.3.0 compare their states with the leader's at every index that is a multiple of this.
@@ -69,17 +69,17 @@ pub struct Shared {
     pub(super) bundles: Bundles,
     pub(super) sessions: Sessions,
     pub(super) token_uses: Mutex<Uses>,
-    pub(super) bcrypt_turns: Arc<Semaphore>,
-    pub(super) waiting_room: Semaphore,
-    pub(super) writing_room: Semaphore,
-    pub(super) turns: Turns,
+    pub(super) bcrypt_permits: Arc<Semaphore>,
+    pub(super) waiting_permits: Semaphore,
+    pub(super) writing_permits: Semaphore,
+    pub(super) permits: ReadPermits,
     pub(super) calls: Calls,
     pub(super) failed_proposals: AtomicU64,
-    pub(super) fold_times: OnceLock<Arc<Durations>>,
+    pub(super) flush_times: OnceLock<Arc<Durations>>,
     /// By the ids of members, also of former ones.
     pub(crate) names: watch::Sender<BTreeMap<u64, String>>,
     pub(super) cluster_id: OnceLock<u64>,
-    pub(super) is_forming: AtomicBool,
+    pub(super) is_bootstrapping: AtomicBool,
     closing: CancellationToken,
 }
 
@@ -169,10 +169,10 @@ impl Shared {
             claimed_quota: AtomicU64::new(0),
             version: OnceLock::new(),
             answer_bytes,
-            turns: Turns::new(answer_bytes),
+            permits: ReadPermits::new(answer_bytes),
             calls: Calls::new(),
             failed_proposals: AtomicU64::new(0),
-            fold_times: OnceLock::new(),
+            flush_times: OnceLock::new(),
             names: watch::Sender::default(),
             process: process.max(1),
             counter: AtomicU64::new(0),
@@ -192,11 +192,11 @@ impl Shared {
             bundles: Bundles::default(),
             sessions: Sessions::default(),
             token_uses: Mutex::default(),
-            bcrypt_turns: Arc::new(Semaphore::new(HASHED_AT_ONCE)),
-            waiting_room: Semaphore::new(memory.waiting_bytes),
-            writing_room: Semaphore::new(memory.writing_bytes),
+            bcrypt_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)),
+            waiting_permits: Semaphore::new(memory.waiting_bytes),
+            writing_permits: Semaphore::new(memory.writing_bytes),
             cluster_id: OnceLock::new(),
-            is_forming: AtomicBool::new(false),
+            is_bootstrapping: AtomicBool::new(false),
             closing: CancellationToken::new(),
             settings,
             env,
@@ -215,7 +215,7 @@ impl Shared {
         let open = move |opening: &Opening| {
             let observer = (opening.group == 0).then(|| of_store.clone() as Arc<dyn Observer>);
             let store = Store::open(opening, of_store.settings.cache_bytes, observer)?;
-            of_store.fold_times.get_or_init(|| store.fold_times());
+            of_store.flush_times.get_or_init(|| store.flush_times());
             Ok(store.with_bump(bump.clone()))
         };
         let builder = Node::builder_on_disk(id, directory, open)
@@ -276,7 +276,7 @@ impl Shared {
     }
 
     /// Adds names of members, or changes them.
-    pub(crate) fn note_names(&self, names: impl IntoIterator<Item = (u64, String)>) {
+    pub(crate) fn record_names(&self, names: impl IntoIterator<Item = (u64, String)>) {
         self.names.send_modify(|known| known.extend(names.into_iter().filter(|(_, name)| !name.is_empty())));
     }
 
@@ -307,9 +307,9 @@ impl Shared {
         }
     }
 
-    pub(super) fn note_leader(&self, is_known: bool) {
+    pub(super) fn record_leader(&self, is_known: bool) {
         self.change(|state| {
-            state.deadlines.note_leader(is_known, self.env.now());
+            state.deadlines.record_leader(is_known, self.env.now());
             state.leaders += u64::from(is_known);
         });
     }
@@ -331,7 +331,7 @@ impl Observer for Shared {
     }
 
     fn members(&self, rows: Vec<Member>) {
-        self.note_names(rows.into_iter().map(|row| (row.id, row.name)));
+        self.record_names(rows.into_iter().map(|row| (row.id, row.name)));
     }
 
     fn replaced(&self, head: Head, leases: Vec<Lease>) {

@@ -8,7 +8,7 @@ use openraft_node::engine::{LogIdOptionExt, Timestamp};
 use super::retention::step_of;
 use super::{Retention, Server};
 
-const LOOKS_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A member is stuck when it has applied nothing for this time, although more is committed, and its log lacks some of that.
 const LOG_STUCK_AFTER: Duration = Duration::from_secs(3);
 /// The same if its log has it all. One large deletion may take long, and on all members at once.
@@ -19,34 +19,34 @@ pub(super) const QUOTA_ADVICE: &str = "the quota is used up, so puts and lease g
     members";
 
 impl Server {
-    pub(super) async fn keep_up(&self) {
-        join(self.note_revisions(), self.look_regularly()).await;
+    pub(super) async fn run_upkeep(&self) {
+        join(self.record_revisions(), self.check_periodically()).await;
     }
 
-    async fn note_revisions(&self) {
+    async fn record_revisions(&self) {
         let (shared, Some(Retention::Time(kept))) = (&self.shared, self.shared.settings.retention) else {
             return;
         };
         loop {
             {
                 let state = &mut *shared.state();
-                state.revisions.note(shared.env.now(), state.head.revision, kept);
+                state.revisions.record(shared.env.now(), state.head.revision, kept);
             }
             shared.env.sleep(step_of(kept)).await;
         }
     }
 
-    async fn look_regularly(&self) {
+    async fn check_periodically(&self) {
         let (mut standstill, mut quota_logged) = (None, None);
         loop {
-            self.shared.env.sleep(LOOKS_EVERY).await;
-            self.see_if_stuck(&mut standstill);
+            self.shared.env.sleep(CHECK_INTERVAL).await;
+            self.check_if_stuck(&mut standstill);
             self.log_quota(&mut quota_logged);
         }
     }
 
     /// `standstill` is the end of what was applied, and since when more has waited.
-    fn see_if_stuck(&self, standstill: &mut Option<(u64, Timestamp)>) {
+    fn check_if_stuck(&self, standstill: &mut Option<(u64, Timestamp)>) {
         let [applied, flushed, committed] = {
             let metrics = self.node.raft().metrics();
             let metrics = metrics.borrow();
@@ -57,8 +57,8 @@ impl Server {
             .filter(|(before, _)| *before == applied)
             .or(Some((applied, now)))
             .filter(|_| applied < committed);
-        let patience = if flushed == applied { LOG_STUCK_AFTER } else { STATE_STUCK_AFTER };
-        let is_stuck = standstill.is_some_and(|(_, since)| now.since(since) >= patience);
+        let timeout = if flushed == applied { LOG_STUCK_AFTER } else { STATE_STUCK_AFTER };
+        let is_stuck = standstill.is_some_and(|(_, since)| now.since(since) >= timeout);
         if is_stuck != self.shared.state().is_stuck {
             self.shared.change(|state| state.is_stuck = is_stuck);
             match is_stuck {

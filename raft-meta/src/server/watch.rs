@@ -19,14 +19,14 @@ use tokio::sync::Notify;
 
 use super::Server;
 use super::hub::Next;
-use super::notices::{Notice, ToldEvent};
+use super::notices::{Notice, WatcherEvent};
 use crate::api::{Error, Filter, Span, WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::store::{Gap, Rights, Selection, Use, View, divide};
+use crate::store::{Gap, Rights, Selection, Use, View, split_fault};
 
 /// The id in a message that is for no single watcher.
 const NO_WATCHER: i64 = -1;
 /// How many requests are taken from the connection at once.
-const REQUESTS_AT_ONCE: usize = 64;
+const REQUEST_BATCH: usize = 64;
 /// How long a new watcher waits until the member has what was committed before it.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 
@@ -83,7 +83,7 @@ impl Server {
             server: self,
             number,
             wake,
-            requests: Some(requests.ready_chunks(REQUESTS_AT_ONCE)),
+            requests: Some(requests.ready_chunks(REQUEST_BATCH)),
             unhandled: VecDeque::new(),
             watchers: BTreeMap::new(),
             key_bytes: 0,
@@ -147,7 +147,7 @@ impl Stream {
         }
         self.begin_round();
         if is_tick {
-            self.tell_quiet_watchers();
+            self.notify_quiet_watchers();
         }
         Ok(())
     }
@@ -181,9 +181,9 @@ impl Stream {
     /// Ends the watchers whose keys the client may no longer read.
     async fn check_rights(&mut self) -> Result<(), Error> {
         let caller = self.server.caller.clone();
-        let look =
-            move |view: &View| Ok((divide(view.rights(caller.as_deref()))?, view.head().auth_revision));
-        let (rights, seen) = self.server.read(Consistency::Stale, look).await?;
+        let query =
+            move |view: &View| Ok((split_fault(view.rights(caller.as_deref()))?, view.head().auth_revision));
+        let (rights, seen) = self.server.read(Consistency::Stale, query).await?;
         self.rights = (rights, seen.max(self.auth_revision));
         let refused = self
             .watchers
@@ -212,10 +212,11 @@ impl Stream {
         let page = match next {
             Next::Events(events, next) => Ok((events, next)),
             Next::Stored(runs, through) => {
-                let (selection, most_bytes) = (self.watchers[&id].selection.clone(), shared.answer_bytes);
-                let look = move |view: &View| view.page_of(&selection, &runs, through, most_bytes);
-                let page = self.server.read_in_turn(&shared.turns.pages, Consistency::Stale, look).await?;
-                page.map(|page| (page.events.into_iter().map(ToldEvent::from).collect(), page.next))
+                let (selection, max_bytes) = (self.watchers[&id].selection.clone(), shared.answer_bytes);
+                let query = move |view: &View| view.page_of(&selection, &runs, through, max_bytes);
+                let page =
+                    self.server.read_with_permit(&shared.permits.pages, Consistency::Stale, query).await?;
+                page.map(|page| (page.events.into_iter().map(WatcherEvent::from).collect(), page.next))
             }
         };
         match page {
@@ -250,7 +251,7 @@ impl Stream {
         self.send(WatchResponse { canceled: true, compact_revision, cancel_reason, ..self.message(id, 0) });
     }
 
-    fn send_events(&mut self, id: i64, events: Vec<ToldEvent>) {
+    fn send_events(&mut self, id: i64, events: Vec<WatcherEvent>) {
         if events.is_empty() {
             return;
         }
@@ -303,7 +304,7 @@ impl Stream {
         Ok(())
     }
 
-    fn tell_quiet_watchers(&mut self) {
+    fn notify_quiet_watchers(&mut self) {
         let (progress, hub) = (self.message(NO_WATCHER, self.revision), self.server.shared.hub.lock());
         for (id, watcher) in &mut self.watchers {
             let is_current =

@@ -6,8 +6,8 @@ use openraft_node::tables::View as Tables;
 use prost::Message;
 
 use super::Fault;
-use super::former::{ROLE, USER};
 use super::head::FORMAT_WITH_ACCOUNTS;
+use super::legacy::{ROLE, USER};
 use super::rows::{self, ROLES, USERS};
 use super::writer::Writer;
 use crate::api::{
@@ -125,10 +125,10 @@ impl Writer<'_> {
             AccountChange::AddUser(new) => {
                 refuse_if(new.name.is_empty(), Error::USER_EMPTY)?;
                 refuse_if(user(self.tables, &new.name)?.is_some(), Error::USER_EXISTS)?;
-                self.keep_user(&User { password_set_at: next, ..new.clone() });
+                self.put_user(&User { password_set_at: next, ..new.clone() });
             }
             AccountChange::SetPassword(User { name, password, .. }) => {
-                self.keep_user(&User {
+                self.put_user(&User {
                     password: password.clone(),
                     password_set_at: next,
                     ..self.user(name)?
@@ -146,18 +146,18 @@ impl Writer<'_> {
                 }
                 let Err(at) = user.roles.binary_search(role) else { return Ok(()) };
                 user.roles.insert(at, role.clone());
-                self.keep_user(&user);
+                self.put_user(&user);
             }
             AccountChange::RevokeRole(UserRevokeRoleRequest { name, role }) => {
                 spare_root(name == ROOT && role == ROOT)?;
                 let user = self.user(name)?;
                 refuse_if(!user.has_role(role), Error::ROLE_NOT_GRANTED)?;
-                self.take_role(user, role);
+                self.revoke_role(user, role);
             }
             AccountChange::AddRole(name) => {
                 refuse_if(name.is_empty(), Error::ROLE_EMPTY)?;
                 refuse_if(role(self.tables, name)?.is_some(), Error::ROLE_EXISTS)?;
-                self.keep_role(&Role { name: name.clone(), permissions: Vec::new() });
+                self.put_role(&Role { name: name.clone(), permissions: Vec::new() });
             }
             AccountChange::DeleteRole(name) => {
                 spare_root(name == ROOT)?;
@@ -166,7 +166,7 @@ impl Writer<'_> {
                 for user in
                     rows::all::<User>(self.tables, USERS)?.into_iter().filter(|user| user.has_role(name))
                 {
-                    self.take_role(user, name);
+                    self.revoke_role(user, name);
                 }
             }
             AccountChange::GrantPermission(request) => self.grant_permission(request)?,
@@ -185,7 +185,7 @@ impl Writer<'_> {
             None => role.permissions.push(new.clone()),
         }
         role.permissions.sort_by(|one, other| one.key.cmp(&other.key));
-        self.keep_role(&role);
+        self.put_role(&role);
         Ok(())
     }
 
@@ -193,7 +193,7 @@ impl Writer<'_> {
         let mut role = self.role(&request.role)?;
         let is_meant = |old: &mut Permission| old.key == request.key && old.range_end == request.range_end;
         refuse_if(role.permissions.extract_if(.., is_meant).count() == 0, Error::PERMISSION_NOT_GRANTED)?;
-        self.keep_role(&role);
+        self.put_role(&role);
         Ok(())
     }
 
@@ -205,18 +205,18 @@ impl Writer<'_> {
         Ok(role(self.tables, name)?.ok_or(Error::ROLE_NOT_FOUND)?)
     }
 
-    fn take_role(&mut self, mut user: User, role: &str) {
+    fn revoke_role(&mut self, mut user: User, role: &str) {
         user.roles.retain(|own| own != role);
-        self.keep_user(&user);
+        self.put_user(&user);
     }
 
-    pub(super) fn keep_user(&mut self, user: &User) {
+    pub(super) fn put_user(&mut self, user: &User) {
         let row = user.encode_to_vec();
         self.head.absorb(&[&[USER], user.name.as_bytes()], &row);
         self.tables.put(USERS, &user.name, row);
     }
 
-    pub(super) fn keep_role(&mut self, role: &Role) {
+    pub(super) fn put_role(&mut self, role: &Role) {
         let row = role.encode_to_vec();
         self.head.absorb(&[&[ROLE], role.name.as_bytes()], &row);
         self.tables.put(ROLES, &role.name, row);

@@ -17,7 +17,7 @@ pub(super) const ELEMENT_BYTES: usize = 16;
 pub(super) const BRANCH: u16 = 1;
 pub(super) const LEAF: u16 = 2;
 /// A tree of two children for each branch would have more leaves than any file has pages.
-const MOST_DEPTH: usize = 64;
+const MAX_DEPTH: usize = 64;
 
 pub(super) struct Bolt<R> {
     file: R,
@@ -36,12 +36,12 @@ pub(super) struct Elements<'a, R> {
     last_key: Option<Bytes>,
 }
 
-fn damaged(what: &str) -> StateError {
+fn corrupt(what: &str) -> StateError {
     StateError::new(format!("its database is corrupt: {what}"))
 }
 
 fn field<const BYTES: usize>(bytes: &[u8], at: usize) -> Result<[u8; BYTES], StateError> {
-    bytes.get(at..).and_then(<[u8]>::first_chunk).copied().ok_or_else(|| damaged("a page is truncated"))
+    bytes.get(at..).and_then(<[u8]>::first_chunk).copied().ok_or_else(|| corrupt("a page is truncated"))
 }
 
 fn length_at(bytes: &[u8], at: usize) -> Result<usize, StateError> {
@@ -87,21 +87,21 @@ impl Meta {
 impl<R: Read + Seek> Bolt<R> {
     /// The database is the first `bytes` of `file`. It is a copy that no crash has cut short, so both first pages must be whole.
     pub(super) fn open(mut file: R, bytes: u64) -> Result<Self, StateError> {
-        let first = Meta::read(&mut file, 0)?.ok_or_else(|| damaged("its first page is not valid"))?;
+        let first = Meta::read(&mut file, 0)?.ok_or_else(|| corrupt("its first page is not valid"))?;
         let second =
             Meta::read(&mut file, first.page_bytes)?.filter(|second| second.page_bytes == first.page_bytes);
-        let second = second.ok_or_else(|| damaged("its second page is not valid"))?;
+        let second = second.ok_or_else(|| corrupt("its second page is not valid"))?;
         let Meta { page_bytes, root, pages, .. } =
             if second.transaction > first.transaction { second } else { first };
         if page_bytes < 128 || pages.checked_mul(page_bytes).is_none_or(|needed| needed > bytes) {
-            return Err(damaged("it has fewer pages than its header states"));
+            return Err(corrupt("it has fewer pages than its header states"));
         }
         Ok(Self { file, page_bytes, pages, root })
     }
 
     /// The page `id` with those that continue it, and how many they are together.
     fn page(&mut self, id: u64) -> Result<(Bytes, u64), StateError> {
-        let outside = || damaged("it refers to a page that does not exist");
+        let outside = || corrupt("it refers to a page that does not exist");
         let (mut page, left) = (vec![0; HEAD_BYTES], self.pages.checked_sub(id).filter(|left| *left > 0));
         let left = left.ok_or_else(outside)?;
         self.file.seek(SeekFrom::Start(id * self.page_bytes))?;
@@ -137,8 +137,8 @@ impl<R: Read + Seek> Elements<'_, R> {
     fn advance(&mut self) -> Result<Option<(Bytes, Bytes)>, StateError> {
         while let Some((page, number)) = self.path.pop() {
             let (kind, count) = (u16::from_le_bytes(field(&page, 8)?), u16::from_le_bytes(field(&page, 10)?));
-            if kind != BRANCH && kind != LEAF || self.path.len() > MOST_DEPTH {
-                return Err(damaged("a page is not a valid tree node"));
+            if kind != BRANCH && kind != LEAF || self.path.len() > MAX_DEPTH {
+                return Err(corrupt("a page is not a valid tree node"));
             }
             if number == usize::from(count) {
                 continue;
@@ -150,7 +150,7 @@ impl<R: Read + Seek> Elements<'_, R> {
                 self.pages_left = self
                     .pages_left
                     .checked_sub(pages)
-                    .ok_or_else(|| damaged("its pages do not form a tree"))?;
+                    .ok_or_else(|| corrupt("its pages do not form a tree"))?;
                 self.path.push((child, 0));
                 continue;
             }
@@ -159,11 +159,11 @@ impl<R: Read + Seek> Elements<'_, R> {
             let value = key + length_at(&page, at + 8)?;
             let end = value + length_at(&page, at + 12)?;
             if end > page.len() {
-                return Err(damaged("a value extends past the end of its page"));
+                return Err(corrupt("a value extends past the end of its page"));
             }
             let (key, value) = (page.slice(key..value), page.slice(value..end));
             if self.last_key.replace(key.clone()).is_some_and(|last| last >= key) {
-                return Err(damaged("its keys are out of order"));
+                return Err(corrupt("its keys are out of order"));
             }
             return Ok(Some((key, value)));
         }

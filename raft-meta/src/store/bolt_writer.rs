@@ -17,7 +17,7 @@ const FREE_LIST_PAGE: u64 = 2;
 /// The flag of an element whose value names a bucket.
 const IS_BUCKET: u32 = 1;
 /// bbolt panics when it deletes below a branch with fewer children.
-const FEWEST_CHILDREN: usize = 2;
+const MIN_CHILDREN: usize = 2;
 
 pub(super) type Element = (Vec<u8>, Bytes);
 
@@ -132,7 +132,7 @@ impl BoltWriter {
         }
         let Level { elements, bytes } = &self.levels[depth];
         // A branch keeps children back, so that the last one of its level has enough with this element.
-        let (fewest, kept) = if depth == 0 { (1, 0) } else { (FEWEST_CHILDREN, FEWEST_CHILDREN - 1) };
+        let (fewest, kept) = if depth == 0 { (1, 0) } else { (MIN_CHILDREN, MIN_CHILDREN - 1) };
         if elements.len() >= fewest + kept && HEAD_BYTES + bytes + bytes_of(&element) > NODE_BYTES {
             self.pass_up(depth, elements.len() - kept);
         }
@@ -150,7 +150,7 @@ impl BoltWriter {
     }
 
     fn write_elements(&mut self, depth: usize, flags: u32, elements: &[Element]) -> u64 {
-        assert!(depth == 0 || elements.len() >= FEWEST_CHILDREN, "a branch has {} children", elements.len());
+        assert!(depth == 0 || elements.len() >= MIN_CHILDREN, "a branch has {} children", elements.len());
         let is_leaf = depth == 0;
         // The value of an element in a branch is part of its header.
         let stored_bytes = |(key, value): &Element| key.len() + if is_leaf { value.len() } else { 0 };

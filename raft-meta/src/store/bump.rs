@@ -43,7 +43,7 @@ impl Bump {
         File::open(&self.0)?.sync_all()
     }
 
-    pub(super) fn ordered(&self) -> Result<Option<i64>, StateError> {
+    pub(super) fn requested(&self) -> Result<Option<i64>, StateError> {
         let path = self.0.join(FILE);
         let unusable = |cause: String| {
             StateError::new(format!(

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::rows::{KEYS, LEASE_KEYS};
 use super::versions::Version;
-use super::{Action, Command, View, divide};
+use super::{Action, Command, View, split_fault};
 use crate::api::{Op, RequestOp, Span};
 
 const PAGE_BYTES: u64 = 4_096;
@@ -77,7 +77,7 @@ impl Command {
         let caller = self.caller.clone();
         Some(move |view: &View| {
             let rights = view.rights(caller.as_ref());
-            match divide(rights.and_then(|rights| rights.check_request(&request, &view.tables)))? {
+            match split_fault(rights.and_then(|rights| rights.check_request(&request, &view.tables)))? {
                 Ok(()) => view.cost_of_deleting(deleted_ranges(&request)),
                 Err(_) => Ok(0),
             }

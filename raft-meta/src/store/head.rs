@@ -5,7 +5,7 @@ use openraft_node::StateError;
 use openraft_node::tables::View as Tables;
 use prost::Message;
 
-use super::former::checksum;
+use super::legacy::checksum;
 use super::rows;
 use crate::api::{AlarmMember, AlarmType, Error};
 

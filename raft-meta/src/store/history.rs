@@ -11,9 +11,9 @@ use crate::api::{Event, EventType, KeyValue, Span};
 
 /// A page ends with the revision in which it has reached one of these.
 const PAGE_BYTES: usize = 512 << 10;
-const LOOKS_PER_PAGE: usize = 2_048;
+const EXAMINED_PER_PAGE: usize = 2_048;
 /// A glance ends when it has read events of this weight.
-const GLANCE_BYTES: usize = 2 << 20;
+const KEY_SCAN_BYTES: usize = 2 << 20;
 
 /// Events in a row, among which are some for a watcher.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Run {
 }
 
 /// Which keys have changed in a part of the history.
-pub(crate) struct Glance {
+pub(crate) struct ChangedKeys {
     /// Without their values.
     pub(crate) events: Vec<(Place, KeyValue)>,
     /// Where the next part begins.
@@ -72,22 +72,22 @@ pub struct Page {
     /// The first revision that the page does not cover.
     pub next: i64,
     last_seen: i64,
-    looks: usize,
+    examined: usize,
     bytes: usize,
 }
 
 impl Page {
     /// A page that ends with the revision `through`, unless it is full before.
     pub fn through(through: i64) -> Self {
-        Self { events: Vec::new(), next: through + 1, last_seen: 0, looks: 0, bytes: 0 }
+        Self { events: Vec::new(), next: through + 1, last_seen: 0, examined: 0, bytes: 0 }
     }
 
     /// Whether the page covers `revision`. Call this for each event in turn, and stop at the first `false`.
     pub fn covers(&mut self, revision: i64) -> bool {
-        if revision != self.last_seen && (self.looks >= LOOKS_PER_PAGE || self.bytes >= PAGE_BYTES) {
+        if revision != self.last_seen && (self.examined >= EXAMINED_PER_PAGE || self.bytes >= PAGE_BYTES) {
             self.next = self.next.min(revision);
         }
-        (self.last_seen, self.looks) = (revision, self.looks + 1);
+        (self.last_seen, self.examined) = (revision, self.examined + 1);
         revision < self.next
     }
 
@@ -139,7 +139,7 @@ impl View {
         selection: &Selection,
         runs: &[Run],
         through: i64,
-        most_bytes: u64,
+        max_bytes: u64,
     ) -> Result<Result<Page, Gap>, StateError> {
         let (compacted, keys, from) = (self.head().compacted, self.keys(), runs[0].first);
         if let Err(gap) = self.has_history(from, through)? {
@@ -163,7 +163,7 @@ impl View {
                 let with_prev_kv = selection.wants_prev_kv(kv) && revision > compacted;
                 page.push(keys.event(stored, with_prev_kv)?);
             }
-            if page.bytes as u64 > most_bytes.saturating_add(PAGE_BYTES as u64) {
+            if page.bytes as u64 > max_bytes.saturating_add(PAGE_BYTES as u64) {
                 return Ok(Err(Gap::TooLarge(revision)));
             }
         }
@@ -171,21 +171,25 @@ impl View {
     }
 
     /// Looks at some events from `from` on, and not beyond the revision `through`.
-    pub(crate) fn glance(&self, from: Place, through: i64) -> Result<Result<Glance, Gap>, StateError> {
+    pub(crate) fn changed_keys(
+        &self,
+        from: Place,
+        through: i64,
+    ) -> Result<Result<ChangedKeys, Gap>, StateError> {
         if let Err(gap) = self.has_history(from, through)? {
             return Ok(Err(gap));
         }
-        let (mut glance, mut bytes) = (Glance { events: Vec::new(), next: (through + 1, 0) }, 0);
+        let (mut changed_keys, mut bytes) = (ChangedKeys { events: Vec::new(), next: (through + 1, 0) }, 0);
         for stored in self.keys().events(from) {
             let Stored { place, kv, .. } = stored?;
-            if place >= glance.next || bytes >= GLANCE_BYTES {
-                glance.next = glance.next.min(place);
+            if place >= changed_keys.next || bytes >= KEY_SCAN_BYTES {
+                changed_keys.next = changed_keys.next.min(place);
                 break;
             }
             bytes += size_of::<KeyValue>() + kv.encoded_len();
-            glance.events.push((place, KeyValue { value: Bytes::new(), ..kv }));
+            changed_keys.events.push((place, KeyValue { value: Bytes::new(), ..kv }));
         }
-        Ok(Ok(glance))
+        Ok(Ok(changed_keys))
     }
 
     fn has_history(&self, from: Place, through: i64) -> Result<Result<(), Gap>, StateError> {

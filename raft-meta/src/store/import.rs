@@ -49,13 +49,13 @@ pub struct Imported {
     pub is_marked_corrupt: bool,
 }
 
-fn wrong(what: &str) -> StateError {
+fn invalid(what: &str) -> StateError {
     StateError::new(format!("it is not a valid etcd v3 database: {what}"))
 }
 
 fn number(bytes: &[u8]) -> Result<i64, StateError> {
     let number = bytes.first_chunk().map(|bytes| i64::from_be_bytes(*bytes));
-    number.filter(|number| (0..i64::MAX / 2).contains(number)).ok_or_else(|| wrong("a number is not valid"))
+    number.filter(|number| (0..i64::MAX / 2).contains(number)).ok_or_else(|| invalid("a number is not valid"))
 }
 
 fn event(name: &[u8], value: Bytes) -> Result<(Place, KeyValue), StateError> {
@@ -67,10 +67,10 @@ fn event(name: &[u8], value: Bytes) -> Result<(Place, KeyValue), StateError> {
         [b'_', position @ ..] if position.len() == 8 && kv.mod_revision == revision && kv.version > 0 => {
             (position, kv)
         }
-        _ => return Err(wrong("a key version does not match its revision")),
+        _ => return Err(invalid("a key version does not match its revision")),
     };
     let position = u32::try_from(number(position)?).ok().filter(|position| *position < u32::MAX);
-    Ok(((revision, position.ok_or_else(|| wrong("a revision has too many events"))?), kv))
+    Ok(((revision, position.ok_or_else(|| invalid("a revision has too many events"))?), kv))
 }
 
 impl Import<std::fs::File> {
@@ -88,7 +88,7 @@ impl<R: Read + Seek> Import<R> {
     pub fn open(file: R, bytes: u64) -> Result<Self, StateError> {
         let mut bolt = Bolt::open(file, bytes)?;
         for name in ["key", "meta"] {
-            bolt.bucket(name)?.ok_or_else(|| wrong(&format!("it has no bucket `{name}`")))?;
+            bolt.bucket(name)?.ok_or_else(|| invalid(&format!("it has no bucket `{name}`")))?;
         }
         let mut import = Self { bolt };
         match import.value("meta", "storageVersion")? {

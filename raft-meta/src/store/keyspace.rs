@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft_node::StateError;
 use prost::Message;
 
-use super::Room;
+use super::AnswerBudget;
 use super::rows::KEYS;
 use super::versions::{Keyspace, Version};
 use crate::api::{KeyValue, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget, Span};
@@ -45,14 +45,14 @@ impl Keyspace<'_> {
         Ok(())
     }
 
-    /// Answers a read whose revision is checked. `present` is the last revision. The answer is void if it exceeds `room`.
+    /// Answers a read whose revision is checked. `present` is the last revision. The answer is void if it exceeds `budget`.
     pub(super) fn range(
         self,
         request: &RangeRequest,
         present: i64,
-        room: &mut Room,
+        budget: &mut AnswerBudget,
     ) -> Result<RangeResponse, StateError> {
-        let (found, answer) = self.select(request, present, room)?;
+        let (found, answer) = self.select(request, present, budget)?;
         let kvs = found.into_iter().map(|(kv, version)| match request.keys_only {
             true => Ok(KeyValue { value: Bytes::new(), ..kv }),
             false => self.load(&version),
@@ -65,7 +65,7 @@ impl Keyspace<'_> {
         self,
         request: &RangeRequest,
         present: i64,
-        room: &mut Room,
+        budget: &mut AnswerBudget,
     ) -> Result<(Vec<(KeyValue, Version)>, RangeResponse), StateError> {
         let (order, target) = (request.sort_order(), request.sort_target());
         let (limit, is_in_key_order) = (request.most_keys(), request.is_in_key_order());
@@ -76,18 +76,18 @@ impl Keyspace<'_> {
         let weight = |(kv, version): &(KeyValue, Version)| {
             if has_values { version.bytes } else { kv.key.len() as u64 }
         };
-        // Also returns what is left of `room` with these keys.
-        let keep_first = |found: &mut Vec<(KeyValue, Version)>, count: usize, mut room: Room| {
+        // Also returns what is left of `budget` with these keys.
+        let keep_first = |found: &mut Vec<(KeyValue, Version)>, count: usize, mut budget: AnswerBudget| {
             match order {
                 _ if is_in_key_order => {}
-                SortOrder::Descend => found.sort_by(|(one, _), (other, _)| compare_by(target, other, one)),
-                _ => found.sort_by(|(one, _), (other, _)| compare_by(target, one, other)),
+                SortOrder::Descend => found.sort_by(|(left, _), (right, _)| compare_by(target, right, left)),
+                _ => found.sort_by(|(left, _), (right, _)| compare_by(target, left, right)),
             }
             found.truncate(count);
-            found.iter().for_each(|one| _ = room.take(weight(one)));
-            room
+            found.iter().for_each(|left| _ = budget.take(weight(left)));
+            budget
         };
-        let (mut count, mut matching, mut found, before) = (0, 0, Vec::new(), *room);
+        let (mut count, mut matching, mut found, before) = (0, 0, Vec::new(), *budget);
         // The keys between two sortings have a room of their own.
         let mut unsorted = before;
         let revision = if request.revision > 0 { request.revision } else { present };
@@ -98,20 +98,20 @@ impl Keyspace<'_> {
                     SortTarget::Value => self.load(&version)?,
                     _ => version.without_value(Bytes::copy_from_slice(key)),
                 };
-                let one = (kv, version);
-                let fits = unsorted.take(weight(&one));
-                found.push(one);
+                let left = (kv, version);
+                let fits = unsorted.take(weight(&left));
+                found.push(left);
                 matching += 1;
                 if found.len() / 2 > kept || !fits {
-                    (*room, unsorted) = (keep_first(&mut found, kept, before), before);
+                    (*budget, unsorted) = (keep_first(&mut found, kept, before), before);
                 }
             }
-            Ok(!room.is_exceeded())
+            Ok(!budget.is_exceeded())
         })?;
-        if !room.is_exceeded() {
-            *room = keep_first(&mut found, limit, before);
+        if !budget.is_exceeded() {
+            *budget = keep_first(&mut found, limit, before);
         }
-        found.retain(|_| !room.is_exceeded());
+        found.retain(|_| !budget.is_exceeded());
         let answer = RangeResponse {
             header: ResponseHeader::at(present),
             kvs: Vec::new(),
@@ -129,12 +129,12 @@ fn bounds_of(request: &RangeRequest) -> [(i64, i64); 2] {
     ]
 }
 
-fn compare_by(target: SortTarget, one: &KeyValue, other: &KeyValue) -> Ordering {
+fn compare_by(target: SortTarget, left: &KeyValue, right: &KeyValue) -> Ordering {
     match target {
-        SortTarget::Key => one.key.cmp(&other.key),
-        SortTarget::Version => one.version.cmp(&other.version),
-        SortTarget::Create => one.create_revision.cmp(&other.create_revision),
-        SortTarget::Mod => one.mod_revision.cmp(&other.mod_revision),
-        SortTarget::Value => one.value.cmp(&other.value),
+        SortTarget::Key => left.key.cmp(&right.key),
+        SortTarget::Version => left.version.cmp(&right.version),
+        SortTarget::Create => left.create_revision.cmp(&right.create_revision),
+        SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
+        SortTarget::Value => left.value.cmp(&right.value),
     }
 }

@@ -17,8 +17,8 @@ use crate::api::{Error, KeyValue, RangeRequest, RangeResponse, ResponseHeader, S
 /// A piece ends with the key at which it has this many bytes.
 const PIECE_BYTES: u64 = 256 << 10;
 /// How many counts are remembered, and how long their keys may be together.
-const COUNTS: usize = 256;
-const KEY_BYTES_OF_A_COUNT: usize = 8 << 10;
+const MAX_CACHED_COUNTS: usize = 256;
+const MAX_CACHED_KEY_BYTES: usize = 8 << 10;
 
 /// What an answer has after its first piece.
 #[derive(Clone, Debug)]
@@ -48,10 +48,10 @@ impl Counts {
     }
 
     fn keep(&self, revision: i64, start: Bytes, range_end: &[u8], count: i64) {
-        if start.len() + range_end.len() <= KEY_BYTES_OF_A_COUNT {
+        if start.len() + range_end.len() <= MAX_CACHED_KEY_BYTES {
             let mut counts = self.0.lock();
             counts.push_back((revision, Span::new(&start, &Bytes::copy_from_slice(range_end)), count));
-            if counts.len() > COUNTS {
+            if counts.len() > MAX_CACHED_COUNTS {
                 counts.pop_front();
             }
         }

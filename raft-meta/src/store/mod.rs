@@ -12,29 +12,29 @@
 //! - `writer`: carries out commands. `sweep`: deletes what a compaction has given up.
 //!   `cost`: the disk space that a deletion takes.
 //! - `accounts`: users and roles. `rights`: what they allow.
-//! - `view`: reads. `list`: long answers. `history`: the events for a watcher. `room`: the limit on an answer.
+//! - `view`: reads. `list`: long answers. `history`: the events for a watcher. `budget`: the limit on an answer.
 //! - `snapshot`: the whole state as a stream. `import`: such a stream from a snapshot of etcd, whose file `bolt` reads.
-//!   `former`: one from the database of release 0.3.0.
+//!   `legacy`: one from the database of release 0.3.0.
 //! - `export`: the state as a snapshot of etcd, whose file `bolt_writer` writes.
 //! - `bump`: the order to raise the revision after a recovery.
 
 mod accounts;
 mod bolt;
 mod bolt_writer;
+mod budget;
 mod bump;
 mod command;
 mod cost;
 mod export;
-mod former;
 mod head;
 mod history;
 mod import;
 mod keyspace;
+mod legacy;
 mod list;
 mod plan;
 mod replica;
 mod rights;
-mod room;
 mod rows;
 mod rules;
 mod snapshot;
@@ -48,17 +48,17 @@ use openraft_node::StateError;
 pub use self::accounts::{AccountChange, AccountCommand, Role, User};
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::bolt::fnv;
+pub(crate) use self::budget::AnswerBudget;
 pub use self::bump::Bump;
 pub use self::command::{Action, Command, Expiry, Renewal};
 pub(crate) use self::export::Export;
 pub use self::head::Head;
-pub(crate) use self::history::{Gap, Glance, Run};
+pub(crate) use self::history::{ChangedKeys, Gap, Run};
 pub use self::history::{Page, Selection};
 pub use self::import::{Import, Imported};
 pub use self::list::Rest;
 pub use self::replica::Store;
 pub use self::rights::{Caller, Rights, Use};
-pub(crate) use self::room::Room;
 pub use self::rows::Lease;
 pub(crate) use self::rows::Place;
 pub(crate) use self::snapshot::Amendment;
@@ -154,7 +154,7 @@ impl From<StateError> for Fault {
 }
 
 /// Keeps what is for the client apart from what is for the library.
-pub(crate) fn divide<T>(result: Result<T, Fault>) -> Result<Result<T, Error>, StateError> {
+pub(crate) fn split_fault<T>(result: Result<T, Fault>) -> Result<Result<T, Error>, StateError> {
     match result {
         Ok(answer) => Ok(Ok(answer)),
         Err(Fault::Refused(error)) => Ok(Err(error)),

@@ -47,16 +47,16 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Calls `carry_out` for each read, put and deletion, and puts their answers together. The header of a transaction is
+    /// Calls `perform` for each read, put and deletion, and puts their answers together. The header of a transaction is
     /// empty.
     pub(super) fn run(
         &self,
-        carry_out: &mut dyn FnMut(Single<'a>) -> Result<ResponseOp, StateError>,
+        perform: &mut dyn FnMut(Single<'a>) -> Result<ResponseOp, StateError>,
     ) -> Result<ResponseOp, StateError> {
         match self {
-            Self::Single(single) => carry_out(*single),
+            Self::Single(single) => perform(*single),
             Self::Txn { succeeded, steps } => {
-                let responses = steps.iter().map(|step| step.run(carry_out)).collect::<Result<_, _>>()?;
+                let responses = steps.iter().map(|step| step.run(perform)).collect::<Result<_, _>>()?;
                 Ok(TxnResponse { header: ResponseHeader::at(0), succeeded: *succeeded, responses }.into())
             }
         }
@@ -64,7 +64,7 @@ impl<'a> Step<'a> {
 }
 
 /// Gives the outermost transaction its revision.
-pub(super) fn conclude(mut response: ResponseOp, revision: i64) -> ResponseOp {
+pub(super) fn with_revision(mut response: ResponseOp, revision: i64) -> ResponseOp {
     if let Some(txn) = &mut response.response_txn {
         txn.header = ResponseHeader::at(revision);
     }

@@ -50,7 +50,7 @@ impl Store {
         self
     }
 
-    pub(crate) fn fold_times(&self) -> Arc<openraft_node::adapters::Durations> {
+    pub(crate) fn flush_times(&self) -> Arc<openraft_node::adapters::Durations> {
         self.tables.fold_times()
     }
 }

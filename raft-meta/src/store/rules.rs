@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::writer::Writer;
 use super::{
-    Amendment, Bump, Changes, Command, Head, Observer, Rights, View, divide, former, rows, snapshot,
+    Amendment, Bump, Changes, Command, Head, Observer, Rights, View, legacy, rows, snapshot, split_fault,
 };
 use crate::api::{Error, RequestOp, ResponseOp};
 
@@ -78,12 +78,12 @@ impl TableApp for Rules {
     }
 
     fn query(tables: &Tables, query: RequestOp) -> Result<Self::Answer, StateError> {
-        divide(View::of(tables.clone(), Arc::default())?.answer(&query, &Rights::ALL))
+        split_fault(View::of(tables.clone(), Arc::default())?.answer(&query, &Rights::ALL))
     }
 
     fn pass_cut(&self, tables: &mut TableWriter, _: HistoryCut) -> Result<(), StateError> {
         let bump = self.bump.lock().clone();
-        if let Some(by) = bump.as_ref().map_or(Ok(None), Bump::ordered)? {
+        if let Some(by) = bump.as_ref().map_or(Ok(None), Bump::requested)? {
             self.change(tables, |writer| writer.raise_revision(by))?;
             self.is_bumped.store(true, Ordering::Relaxed);
         }
@@ -131,6 +131,6 @@ impl TableApp for Rules {
     }
 
     fn migration(&self) -> Option<Migration> {
-        Some(Migration::new(former::FILE, former::copy_database))
+        Some(Migration::new(legacy::FILE, legacy::copy_database))
     }
 }

@@ -52,7 +52,7 @@ impl From<Content> for Row {
     }
 }
 
-fn later() -> StateError {
+fn from_later_release() -> StateError {
     StateError::new("this snapshot was written by a later release of raft-meta")
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn read_rows(
     let mut format = [0];
     input.read_exact(&mut format)?;
     if u32::from(format[0]) != FORMAT {
-        return Err(later());
+        return Err(from_later_release());
     }
     let mut has_ended = false;
     Ok(std::iter::from_fn(move || {
@@ -135,7 +135,7 @@ pub(super) fn write(view: &View, out: &mut dyn Write) -> Result<(), StateError> 
 pub fn raise_revision(input: &mut dyn Read, out: &mut dyn Write, by: i64) -> Result<i64, StateError> {
     let mut revision = 0;
     let mut raise = |mut row: Row| {
-        if let Content::Head(head) = row.content.as_mut().ok_or_else(later)? {
+        if let Content::Head(head) = row.content.as_mut().ok_or_else(from_later_release)? {
             head.raise_revision(by)?;
             revision = head.revision;
         }
@@ -178,7 +178,7 @@ pub(super) fn restore(
     Writer::run(tables, &mut Changes::default(), |writer| {
         for row in rows {
             let row = row?;
-            match row.content.ok_or_else(later)? {
+            match row.content.ok_or_else(from_later_release)? {
                 Content::Event(kv) => {
                     // Otherwise a version could be its own predecessor.
                     if place.replace((kv.mod_revision, row.position)) >= place {
@@ -190,10 +190,10 @@ pub(super) fn restore(
                     let last = writer.keys().last(&kv.key)?;
                     writer.store(&Stored::new(row.position, kv, last.as_ref()), last.as_ref());
                 }
-                Content::Lease(lease) => _ = writer.keep_lease(lease),
-                Content::Member(member) => writer.keep_member(&member),
-                Content::User(user) => writer.keep_user(&user),
-                Content::Role(role) => writer.keep_role(&role),
+                Content::Lease(lease) => _ = writer.put_lease(lease),
+                Content::Member(member) => writer.put_member(&member),
+                Content::User(user) => writer.put_user(&user),
+                Content::Role(role) => writer.put_role(&role),
                 Content::Head(head) => {
                     used_bytes = std::mem::replace(&mut writer.head, head.known()?).used_bytes
                 }

@@ -14,15 +14,15 @@ use crate::api::Error;
 /// How many events a step looks at while nobody else writes.
 pub const SWEEP_STEP: u32 = 256;
 /// The same beside few writes. Each of them waits for a step.
-const SHORTEST_STEP: u64 = 48;
+const MIN_STEP: u64 = 48;
 /// A step's deletions are in memory together.
-const LONGEST_STEP: u64 = 1 << 16;
+const MAX_STEP: u64 = 1 << 16;
 /// Until its flush, an event may take a copy of one page each of `events`, `keys` and `marks`.
 const EVENT_DISK_BYTES: u64 = 12 << 10;
 
 /// The longest step whose copied pages fit into `spare_bytes`. A [`SWEEP_STEP`] fits into the node's own reserve.
 pub(crate) fn longest_step_for(spare_bytes: u64) -> u32 {
-    (spare_bytes / EVENT_DISK_BYTES).clamp(SWEEP_STEP.into(), LONGEST_STEP) as u32
+    (spare_bytes / EVENT_DISK_BYTES).clamp(SWEEP_STEP.into(), MAX_STEP) as u32
 }
 
 /// The size of the step after the `last` one, if so many events were `written` meanwhile. A step waits behind the clients' writes,
@@ -32,7 +32,7 @@ pub(crate) fn sweep_step(last: u32, written: u64) -> u32 {
         0 => (last + last / 4).min(SWEEP_STEP).into(),
         _ => written.saturating_mul(2).min(4 * u64::from(last)),
     };
-    wanted.clamp(SHORTEST_STEP, LONGEST_STEP) as u32
+    wanted.clamp(MIN_STEP, MAX_STEP) as u32
 }
 
 impl Writer<'_> {

@@ -8,10 +8,10 @@ use openraft_node::tables::View as Tables;
 use prost::Message;
 
 use super::list::Counts;
-use super::plan::{Single, Step, conclude};
+use super::plan::{Single, Step, with_revision};
 use super::rows::{self, LEASES, Lease, MEMBERS, ROLES, USERS, number_key};
 use super::versions::Keyspace;
-use super::{Caller, Fault, Head, Rest, Rights, Role, Room, Use, User, accounts};
+use super::{AnswerBudget, Caller, Fault, Head, Rest, Rights, Role, Use, User, accounts};
 use crate::api::{Error, Member, RangeRequest, RangeResponse, RequestOp, ResponseOp, Span};
 
 /// The store at one moment. Its calls fail if the tables do.
@@ -50,68 +50,68 @@ impl View {
         request: &RangeRequest,
         rights: &Rights,
     ) -> Result<(RangeResponse, Option<Rest>), Fault> {
-        self.range_within(request, rights, Room::of(u64::MAX))
+        self.range_within(request, rights, AnswerBudget::of(u64::MAX))
     }
 
     pub(crate) fn range_within(
         &self,
         request: &RangeRequest,
         rights: &Rights,
-        mut room: Room,
+        mut budget: AnswerBudget,
     ) -> Result<(RangeResponse, Option<Rest>), Fault> {
         rights.check(Use::Read, &request.span())?;
         self.head.check_alarms(|| false)?;
         Step::Single(Single::Range(request)).check_reads(&self.head)?;
         let answer = match request.is_in_key_order() {
             true => self.list(request)?,
-            false => (self.keys().range(request, self.head.revision, &mut room)?, None),
+            false => (self.keys().range(request, self.head.revision, &mut budget)?, None),
         };
-        Ok(room.check().map(|_| answer)?)
+        Ok(budget.check().map(|_| answer)?)
     }
 
     /// Answers a read, or a transaction that has only reads, as a whole.
     pub fn answer(&self, request: &RequestOp, rights: &Rights) -> Result<ResponseOp, Fault> {
-        self.answer_within(request, rights, Room::of(u64::MAX))
+        self.answer_within(request, rights, AnswerBudget::of(u64::MAX))
     }
 
     pub(crate) fn answer_within(
         &self,
         request: &RequestOp,
         rights: &Rights,
-        mut room: Room,
+        mut budget: AnswerBudget,
     ) -> Result<ResponseOp, Fault> {
         rights.check_request(request, &self.tables)?;
         self.head.check_alarms(|| false)?;
         let step = self.keys().plan(request, self.head.revision)?;
         step.check_reads(&self.head)?;
         let response = step.run(&mut |single| match single {
-            Single::Range(range) => self.keys().range(range, self.head.revision, &mut room).map(Into::into),
+            Single::Range(range) => self.keys().range(range, self.head.revision, &mut budget).map(Into::into),
             Single::Put(_) | Single::Delete(_) => Err(StateError::new("a query cannot write")),
         })?;
-        Ok(room.check().map(|_| conclude(response, self.head.revision))?)
+        Ok(budget.check().map(|_| with_revision(response, self.head.revision))?)
     }
 
-    /// About how much the answer to a write would take now. The inner error says that it exceeds `room`.
+    /// About how much the answer to a write would take now. The inner error says that it exceeds `budget`.
     pub(crate) fn weigh_answer(
         &self,
         request: &RequestOp,
         rights: &Rights,
-        mut room: Room,
+        mut budget: AnswerBudget,
     ) -> Result<Result<u64, Error>, Fault> {
         rights.check_request(request, &self.tables)?;
         for single in self.keys().plan(request, self.head.revision)?.singles() {
             let before = match single {
                 Single::Range(range) => {
-                    self.keys().select(range, self.head.revision, &mut room)?;
+                    self.keys().select(range, self.head.revision, &mut budget)?;
                     continue;
                 }
                 Single::Put(put) if put.prev_kv => Span::of(put.key.clone()),
                 Single::Delete(delete) if delete.prev_kv => Span::new(&delete.key, &delete.range_end),
                 Single::Put(_) | Single::Delete(_) => continue,
             };
-            self.keys().scan(&before, i64::MAX, &mut |_, found| Ok(room.take(found.bytes)))?;
+            self.keys().scan(&before, i64::MAX, &mut |_, found| Ok(budget.take(found.bytes)))?;
         }
-        Ok(room.check())
+        Ok(budget.check())
     }
 
     /// What is true of the store as a whole.
@@ -144,10 +144,10 @@ impl View {
         rows::keys_of(&self.tables, lease).collect()
     }
 
-    pub(crate) fn keys_within(&self, lease: i64, mut room: Room) -> Result<Vec<Bytes>, Fault> {
-        let fits = |key: &Result<Bytes, _>| room.take(key.as_ref().map_or(0, |key| key.len() as u64));
+    pub(crate) fn keys_within(&self, lease: i64, mut budget: AnswerBudget) -> Result<Vec<Bytes>, Fault> {
+        let fits = |key: &Result<Bytes, _>| budget.take(key.as_ref().map_or(0, |key| key.len() as u64));
         let keys = rows::keys_of(&self.tables, lease).take_while(fits).collect::<Result<_, _>>()?;
-        Ok(room.check().map(|_| keys)?)
+        Ok(budget.check().map(|_| keys)?)
     }
 
     /// Fails unless the client may read each key of a lease.

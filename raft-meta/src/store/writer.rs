@@ -5,11 +5,12 @@ use openraft_node::StateError;
 use openraft_node::tables::Writer as Tables;
 use prost::Message;
 
-use super::plan::{Single, Step, conclude};
+use super::plan::{Single, Step, with_revision};
 use super::rows::{self, HEAD, LEASES, Lease, MEMBERS, number_key};
 use super::versions::{Keyspace, Stored, Version};
 use super::{
-    Action, Caller, Changes, Command, Fault, Head, Outcome, Page, Renewal, Rights, Room, Use, divide,
+    Action, AnswerBudget, Caller, Changes, Command, Fault, Head, Outcome, Page, Renewal, Rights, Use,
+    split_fault,
 };
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, DeleteRangeResponse, Error,
@@ -18,12 +19,12 @@ use crate::api::{
 };
 
 /// The bounds of a lease's time to live, in seconds.
-const LEAST_TTL: i64 = 2;
-const MOST_TTL: i64 = 9_000_000_000;
+const MIN_TTL: i64 = 2;
+const MAX_TTL: i64 = 9_000_000_000;
 /// How many alarms are kept. Clients can raise them for any member id.
-const MOST_ALARMS: usize = 256;
+const MAX_ALARMS: usize = 256;
 /// A deletion looks up this many keys at a time. Its events stay in memory until the next fold.
-const DELETED_AT_ONCE: usize = 1_024;
+const DELETE_BATCH_KEYS: usize = 1_024;
 
 pub(super) struct Writer<'a> {
     pub(super) tables: &'a mut Tables,
@@ -65,7 +66,7 @@ impl<'a> Writer<'a> {
     pub(super) fn execute(&mut self, index: u64, command: &Command) -> Result<(), StateError> {
         let is_awaited = self.changes.process == Some(command.process);
         let Some(writes) = command.bundled() else {
-            let outcome = self.carry_out(index, command, is_awaited);
+            let outcome = self.perform(index, command, is_awaited);
             return self.answer(is_awaited.then_some(command.request), outcome);
         };
         for (nth, write) in (0..).zip(writes) {
@@ -77,7 +78,8 @@ impl<'a> Writer<'a> {
 
     /// Keeps the outcome, if this process waits for `request`.
     fn answer(&mut self, request: Option<u64>, outcome: Result<Outcome, Fault>) -> Result<(), StateError> {
-        let outcome = divide(outcome)?.map(|outcome| Outcome { revision: self.head.revision, ..outcome });
+        let outcome =
+            split_fault(outcome)?.map(|outcome| Outcome { revision: self.head.revision, ..outcome });
         self.changes.answers.extend(request.map(|request| (request, outcome)));
         Ok(())
     }
@@ -96,7 +98,7 @@ impl<'a> Writer<'a> {
         Ok(Outcome { response: self.change_keys(write, is_awaited)?, ..Outcome::default() })
     }
 
-    fn carry_out(&mut self, index: u64, command: &Command, is_awaited: bool) -> Result<Outcome, Fault> {
+    fn perform(&mut self, index: u64, command: &Command, is_awaited: bool) -> Result<Outcome, Fault> {
         let later =
             || StateError::new("this command was written by a later release of raft-meta: upgrade this node");
         let (action, mut outcome) = (command.action.as_ref().ok_or_else(later)?, Outcome::default());
@@ -118,7 +120,7 @@ impl<'a> Writer<'a> {
             Action::Renew(Renewal { ids, callers }) => {
                 for (number, id) in ids.iter().enumerate() {
                     let caller = callers.get(number).filter(|caller| **caller != Caller::default());
-                    outcome.ttls.push(divide(self.renew(*id, caller, index))?);
+                    outcome.ttls.push(split_fault(self.renew(*id, caller, index))?);
                 }
             }
             Action::Expire(expiry) => {
@@ -128,7 +130,7 @@ impl<'a> Writer<'a> {
                     }
                 }
             }
-            Action::Announce(member) => self.keep_member(member),
+            Action::Announce(member) => self.put_member(member),
             Action::Alarm(request) => outcome.alarm = self.change_alarm(request),
             Action::Accounts(command) => self.change_accounts(command.change.as_ref().ok_or_else(later)?)?,
             Action::Expect(member) => self.expect(member)?,
@@ -167,11 +169,11 @@ impl<'a> Writer<'a> {
         if rows.iter().any(|row| row.id == member.id && row.peer_urls.is_empty()) {
             return Err(Error::MEMBER_NOT_FOUND.because("it has started meanwhile: ask again").into());
         }
-        self.keep_member(member);
+        self.put_member(member);
         Ok(())
     }
 
-    pub(super) fn keep_member(&mut self, member: &Member) {
+    pub(super) fn put_member(&mut self, member: &Member) {
         self.changes.has_members = true;
         self.tables.put(MEMBERS, member.id.to_be_bytes(), member.encode_to_vec());
     }
@@ -191,25 +193,25 @@ impl<'a> Writer<'a> {
         self.check_puts(&step)?;
         step.check_reads(&self.head)?;
         // Only one member answers. So the room decides what is read, and never what is written.
-        let mut room = Room::of(self.changes.room_for_answer);
+        let mut budget = AnswerBudget::of(self.changes.room_for_answer);
         let response = step.run(&mut |single| {
-            let answering = (is_awaited && !room.is_exceeded()).then_some(&mut room);
+            let answering = (is_awaited && !budget.is_exceeded()).then_some(&mut budget);
             match (single, answering) {
-                (Single::Range(range), Some(room)) => {
-                    self.keys().range(range, self.present(), room).map(Into::into)
+                (Single::Range(range), Some(budget)) => {
+                    self.keys().range(range, self.present(), budget).map(Into::into)
                 }
                 (Single::Range(_), None) => Ok(ResponseOp::default()),
-                (Single::Put(put), room) => self.put(put, room).map(Into::into),
-                (Single::Delete(delete), room) => self.delete(delete, room).map(Into::into),
+                (Single::Put(put), budget) => self.put(put, budget).map(Into::into),
+                (Single::Delete(delete), budget) => self.delete(delete, budget).map(Into::into),
             }
         })?;
         self.end_revision();
-        if room.is_exceeded() {
+        if budget.is_exceeded() {
             return Err(Error::TIMED_OUT
                 .because("the write took effect, but its answer has grown too large meanwhile")
                 .into());
         }
-        Ok(conclude(response, self.head.revision))
+        Ok(with_revision(response, self.head.revision))
     }
 
     fn check_puts(&self, step: &Step<'_>) -> Result<(), Fault> {
@@ -240,10 +242,15 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest, room: Option<&mut Room>) -> Result<PutResponse, StateError> {
+    fn put(
+        &mut self,
+        request: &PutRequest,
+        budget: Option<&mut AnswerBudget>,
+    ) -> Result<PutResponse, StateError> {
         let (revision, last) = (self.head.revision + 1, self.keys().last(&request.key)?);
         let found = last.filter(Version::is_live);
-        let is_told = room.zip(found).is_some_and(|(room, found)| request.prev_kv && room.take(found.bytes));
+        let is_told =
+            budget.zip(found).is_some_and(|(budget, found)| request.prev_kv && budget.take(found.bytes));
         let is_needed = is_told || request.ignore_value;
         let before = found.filter(|_| is_needed).map(|found| self.keys().load(&found)).transpose()?;
         let kept_value = before.as_ref().filter(|_| request.ignore_value).map(|before| before.value.clone());
@@ -262,25 +269,25 @@ impl<'a> Writer<'a> {
     fn delete(
         &mut self,
         request: &DeleteRangeRequest,
-        mut room: Option<&mut Room>,
+        mut budget: Option<&mut AnswerBudget>,
     ) -> Result<DeleteRangeResponse, StateError> {
         let (mut from, mut response) = (request.key.clone(), DeleteRangeResponse::default());
         loop {
-            let mut doomed = Vec::new();
+            let mut batch = Vec::new();
             self.keys().scan(&Span::new(&from, &request.range_end), i64::MAX, &mut |key, found| {
-                doomed.push((Bytes::copy_from_slice(key), found));
-                Ok(doomed.len() < DELETED_AT_ONCE)
+                batch.push((Bytes::copy_from_slice(key), found));
+                Ok(batch.len() < DELETE_BATCH_KEYS)
             })?;
-            let is_all = doomed.len() < DELETED_AT_ONCE;
-            for (key, found) in doomed {
-                if request.prev_kv && room.as_mut().is_some_and(|room| room.take(found.bytes)) {
+            let is_last_batch = batch.len() < DELETE_BATCH_KEYS;
+            for (key, found) in batch {
+                if request.prev_kv && budget.as_mut().is_some_and(|budget| budget.take(found.bytes)) {
                     response.prev_kvs.push(self.keys().load(&found)?);
                 }
                 self.add_deletion(key.clone(), found)?;
                 response.deleted += 1;
                 from = key;
             }
-            if is_all {
+            if is_last_batch {
                 return Ok(DeleteRangeResponse { header: ResponseHeader::at(self.present()), ..response });
             }
         }
@@ -322,26 +329,26 @@ impl<'a> Writer<'a> {
     }
 
     /// Stores a lease, and returns its time to live.
-    pub(super) fn keep_lease(&mut self, lease: Lease) -> i64 {
+    pub(super) fn put_lease(&mut self, lease: Lease) -> i64 {
         self.changes.leases.push((lease.id, Some(lease)));
         self.tables.put(LEASES, number_key(lease.id), lease.encode_to_vec());
         lease.ttl
     }
 
     fn grant(&mut self, request: &LeaseGrantRequest, index: u64) -> Result<i64, Fault> {
-        if request.ttl > MOST_TTL {
+        if request.ttl > MAX_TTL {
             return Err(Error::TTL_TOO_LARGE.into());
         }
         if self.lease(request.id)?.is_some() {
             return Err(Error::LEASE_EXISTS.into());
         }
-        Ok(self.keep_lease(Lease { id: request.id, ttl: request.ttl.max(LEAST_TTL), renewed: index }))
+        Ok(self.put_lease(Lease { id: request.id, ttl: request.ttl.max(MIN_TTL), renewed: index }))
     }
 
     /// Returns the time to live, or 0 if there is no such lease.
     fn renew(&mut self, id: i64, caller: Option<&Caller>, index: u64) -> Result<i64, Fault> {
         self.rights(caller)?.check_lease(Use::Write, id, self.tables)?;
-        Ok(self.lease(id)?.map_or(0, |lease| self.keep_lease(Lease { renewed: index, ..lease })))
+        Ok(self.lease(id)?.map_or(0, |lease| self.put_lease(Lease { renewed: index, ..lease })))
     }
 
     /// Its keys go in one revision, in their order.
@@ -367,7 +374,7 @@ impl<'a> Writer<'a> {
         match (request.action(), alarms.iter().position(|raised| *raised == alarm)) {
             (AlarmAction::Activate, Some(_)) => Some(alarm),
             (AlarmAction::Activate, None)
-                if alarm.alarm() != AlarmType::None && alarms.len() < MOST_ALARMS =>
+                if alarm.alarm() != AlarmType::None && alarms.len() < MAX_ALARMS =>
             {
                 alarms.push(alarm.clone());
                 Some(alarm)

@@ -6,7 +6,7 @@ use openraft_node::api::MEMBER_NAMES;
 use serde_json::Value;
 
 use crate::program::member_id;
-use crate::program::options::USUAL_TOKEN;
+use crate::program::options::DEFAULT_TOKEN;
 use crate::program::origin::Origin;
 
 /// One member, and its view of its cluster.
@@ -58,7 +58,7 @@ impl<'a> Member<'a> {
 
     /// An import has the default token unless it is given another.
     fn has_token_of(&self, old: &Self) -> bool {
-        self.status.cluster == old.status.cluster || self.status.cluster == USUAL_TOKEN
+        self.status.cluster == old.status.cluster || self.status.cluster == DEFAULT_TOKEN
     }
 
     /// Whether its cluster looks like a later import of the data of `old`.

@@ -24,7 +24,7 @@ use openraft_ctl::status::node_status;
 use openraft_node::Node;
 
 use self::facts::{Facts, Member};
-use self::table::Twin;
+use self::table::Conflict;
 use super::Options;
 use super::origin::{self, OriginFile};
 use crate::store::Store;
@@ -52,7 +52,7 @@ impl Guard<'_> {
         let mut was_seen = false;
         loop {
             tokio::time::sleep(ASKS_EVERY).await;
-            match self.check(node, |twin| twin == Twin::Newer { takes_over: true }).await {
+            match self.check(node, |conflict| conflict == Conflict::Newer { takes_over: true }).await {
                 Some(reason) if was_seen => return reason,
                 // It may be about to refuse its own start.
                 seen => was_seen = seen.is_some(),
@@ -62,7 +62,7 @@ impl Guard<'_> {
 
     /// Returns the first reason for which `counts` is true. Only a sole member asks the peers in `--initial-cluster`,
     /// because the flag may still name machines that left long ago.
-    async fn check(&self, node: &Node<Store>, counts: fn(Twin) -> bool) -> Option<String> {
+    async fn check(&self, node: &Node<Store>, counts: fn(Conflict) -> bool) -> Option<String> {
         let status = node.status();
         let own_id = status.cluster_id.as_deref()?;
         let own = Member::of(&status, Some(&self.options.settings.name), self.origin.of(node).await);
@@ -84,9 +84,9 @@ impl Guard<'_> {
             let (origin, name) =
                 (origin::ask(self.peers, address, other_id).await, listed.get(address).copied());
             let other = Member::of(&other, facts::name_of(&other, other.id).or(name), origin);
-            let (rule, twin) = Twin::of(&Facts::of(&own, &other, name));
-            tracing::debug!(address, rule, ?twin, "a peer is in another cluster");
-            Some(twin.filter(|twin| counts(*twin))?.reason(name.unwrap_or(address)))
+            let (rule, conflict) = Conflict::of(&Facts::of(&own, &other, name));
+            tracing::debug!(address, rule, twin = ?conflict, "a peer is in another cluster");
+            Some(conflict.filter(|conflict| counts(*conflict))?.reason(name.unwrap_or(address)))
         });
         asked.collect::<FuturesUnordered<_>>().filter_map(ready).next().await
     }

@@ -5,7 +5,7 @@ use crate::program::origin::Origin;
 
 /// Why a member must not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Twin {
+pub(super) enum Conflict {
     /// It is the only member of its cluster, and a peer in `--initial-cluster` is in another one. Each member answers
     /// before it asks, so of two such members at least one notices the other.
     OfLoneMember,
@@ -19,24 +19,27 @@ pub(super) struct Rule {
     pub(super) name: &'static str,
     applies: fn(&Facts<'_>) -> bool,
     /// The outcome for a member of a larger cluster.
-    with_peers: Option<Twin>,
+    with_peers: Option<Conflict>,
     /// The outcome for a sole member.
-    alone: Option<Twin>,
+    alone: Option<Conflict>,
 }
 
-const SERVE: Option<Twin> = None;
-const LONE: Option<Twin> = Some(Twin::OfLoneMember);
-const OLDER: Option<Twin> = Some(Twin::Older);
-const NEWER: Option<Twin> = Some(Twin::Newer { takes_over: false });
-const TAKES_OVER: Option<Twin> = Some(Twin::Newer { takes_over: true });
+const SERVE: Option<Conflict> = None;
+const LONE: Option<Conflict> = Some(Conflict::OfLoneMember);
+const OLDER: Option<Conflict> = Some(Conflict::Older);
+const NEWER: Option<Conflict> = Some(Conflict::Newer { takes_over: false });
+const TAKES_OVER: Option<Conflict> = Some(Conflict::Newer { takes_over: true });
 
 /// The first rule that applies decides.
 pub(super) const RULES: [Rule; 13] = [
     // That member stops when it sees this one.
     Rule {
         name: "leftover of the cluster that this import succeeds",
-        applies: |it| {
-            it.other_lists_own && it.other_is_passive && it.own.may_be_imported() && it.own_succeeds_other
+        applies: |facts| {
+            facts.other_lists_own
+                && facts.other_is_passive
+                && facts.own.may_be_imported()
+                && facts.own_succeeds_other
         },
         with_peers: SERVE,
         alone: SERVE,
@@ -44,48 +47,53 @@ pub(super) const RULES: [Rule; 13] = [
     // For a sole member, this means that members which were meant for one cluster have each formed their own.
     Rule {
         name: "both bootstrapped, and the flags name the peer",
-        applies: |it| it.own.is_bootstrapped() && it.other.is_bootstrapped() && it.other_matches_flags,
+        applies: |facts| {
+            facts.own.is_bootstrapped() && facts.other.is_bootstrapped() && facts.other_matches_flags
+        },
         with_peers: SERVE,
         alone: LONE,
     },
     // Both began empty, so neither has the other's data.
     Rule {
         name: "both bootstrapped",
-        applies: |it| it.own.is_bootstrapped() && it.other.is_bootstrapped(),
+        applies: |facts| facts.own.is_bootstrapped() && facts.other.is_bootstrapped(),
         with_peers: SERVE,
         alone: SERVE,
     },
     // The library stops the old cluster.
     Rule {
         name: "restored or recovered",
-        applies: |it| it.one_replaces_the_other,
+        applies: |facts| facts.one_replaces_the_other,
         with_peers: SERVE,
         alone: LONE,
     },
     // An installer may have run that restore unasked, so it must not stop a cluster that works.
     Rule {
         name: "later takeover",
-        applies: |it| it.other.origin == Some(Origin::TakenOver) && it.other_has_higher_term,
+        applies: |facts| facts.other.origin == Some(Origin::TakenOver) && facts.other_has_higher_term,
         with_peers: SERVE,
         alone: LONE,
     },
     Rule {
         name: "bootstrapped stranger",
-        applies: |it| it.other.origin == Some(Origin::Bootstrapped) && !it.other_lists_own,
+        applies: |facts| facts.other.origin == Some(Origin::Bootstrapped) && !facts.other_lists_own,
         with_peers: SERVE,
         alone: LONE,
     },
     // This cluster may have been imported from a snapshot of that one.
     Rule {
         name: "bootstrapped predecessor",
-        applies: |it| it.other.origin == Some(Origin::Bootstrapped) && it.other.has_assigned_id,
+        applies: |facts| facts.other.origin == Some(Origin::Bootstrapped) && facts.other.has_assigned_id,
         with_peers: OLDER,
         alone: LONE,
     },
     Rule {
         name: "unrecorded stranger with founders and another token",
-        applies: |it| {
-            it.other.is_bootstrapped() && it.own.has_founder && !it.other_lists_own && !it.other_has_own_token
+        applies: |facts| {
+            facts.other.is_bootstrapped()
+                && facts.own.has_founder
+                && !facts.other_lists_own
+                && !facts.other_has_own_token
         },
         with_peers: SERVE,
         alone: LONE,
@@ -93,29 +101,34 @@ pub(super) const RULES: [Rule; 13] = [
     // It may only have lost its directory, which must not stop the others.
     Rule {
         name: "peer with the id of its flags",
-        applies: |it| !it.other.may_be_imported(),
+        applies: |facts| !facts.other.may_be_imported(),
         with_peers: SERVE,
         alone: LONE,
     },
     // From here on, the peer may be in an import. That takes its first term from the clock, so terms order the two.
-    Rule { name: "earlier import", applies: |it| !it.other_has_higher_term, with_peers: OLDER, alone: LONE },
+    Rule {
+        name: "earlier import",
+        applies: |facts| !facts.other_has_higher_term,
+        with_peers: OLDER,
+        alone: LONE,
+    },
     Rule {
         name: "later import that has no leader or is not a successor",
-        applies: |it| !it.other_has_leader || !it.other_succeeds_own,
+        applies: |facts| !facts.other_has_leader || !facts.other_succeeds_own,
         with_peers: NEWER,
         alone: NEWER,
     },
     // A cluster that has shrunk to one member may still list machines that now serve others.
     Rule {
         name: "later import beside a bootstrapped cluster",
-        applies: |it| !it.own.has_clock_term && !it.own.may_be_imported(),
+        applies: |facts| !facts.own.has_clock_term && !facts.own.may_be_imported(),
         with_peers: TAKES_OVER,
         alone: NEWER,
     },
     Rule { name: "later import", applies: |_| true, with_peers: TAKES_OVER, alone: TAKES_OVER },
 ];
 
-impl Twin {
+impl Conflict {
     /// Returns the name of the rule that decides, and its outcome.
     pub(super) fn of(facts: &Facts<'_>) -> (&'static str, Option<Self>) {
         let rule = RULES.iter().find(|rule| (rule.applies)(facts)).expect("the last rule always applies");

@@ -6,9 +6,9 @@ use openraft_node::api::MEMBER_NAMES;
 use serde_json::json;
 
 use super::facts::{Facts, Member};
-use super::table::{RULES, Twin};
+use super::table::{Conflict, RULES};
 use crate::program::member_id;
-use crate::program::options::USUAL_TOKEN;
+use crate::program::options::DEFAULT_TOKEN;
 use crate::program::origin::Origin;
 
 /// A member in a test case. All members are called "name" and have the same address, unless a case changes that.
@@ -26,7 +26,7 @@ fn import(time: u64) -> Side {
         term: LEAST_TERM_AFTER_CUT + time,
         leader: Some(1),
         members: vec![serde_json::from_value(member).unwrap(); 3],
-        cluster: USUAL_TOKEN.to_owned(),
+        cluster: DEFAULT_TOKEN.to_owned(),
         cluster_id: Some(time.to_string()),
         ..NodeStatus::default()
     };
@@ -96,9 +96,9 @@ impl Side {
 
 #[test]
 fn each_rule_decides_its_cases() {
-    let (lone, older) = (Some(Twin::OfLoneMember), Some(Twin::Older));
+    let (lone, older) = (Some(Conflict::OfLoneMember), Some(Conflict::Older));
     let (newer, takes_over) =
-        (Some(Twin::Newer { takes_over: false }), Some(Twin::Newer { takes_over: true }));
+        (Some(Conflict::Newer { takes_over: false }), Some(Conflict::Newer { takes_over: true }));
     let cases = [
         (
             "leftover of the cluster that this import succeeds",
@@ -210,7 +210,7 @@ fn each_rule_decides_its_cases() {
         for (case, (own, other, outcome)) in cases.into_iter().enumerate() {
             let [own, other] =
                 [&own, &other].map(|side| Member::of(&side.status, Some(side.name), side.origin));
-            assert_eq!(Twin::of(&Facts::of(&own, &other, Some("name"))), (rule, outcome), "case {case}");
+            assert_eq!(Conflict::of(&Facts::of(&own, &other, Some("name"))), (rule, outcome), "case {case}");
         }
     }
 }

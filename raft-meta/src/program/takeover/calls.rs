@@ -15,13 +15,13 @@ use crate::server::Expected;
 use crate::store::Store;
 
 const CALLS_EVERY: Duration = Duration::from_secs(1);
-const MOST_ROUNDS: usize = 8;
+const MAX_CONCURRENT_ROUNDS: usize = 8;
 
 /// Never completes.
 pub(in crate::program) async fn call_expected_members<T>(node: &Node<Store>, peers: &Client) -> T {
     // Rounds overlap, so that an address which hangs does not delay the calls to the others.
     let rounds = stream::repeat(CALLS_EVERY).then(tokio::time::sleep);
-    rounds.for_each_concurrent(MOST_ROUNDS, |()| call_once(node, peers).map(drop)).await;
+    rounds.for_each_concurrent(MAX_CONCURRENT_ROUNDS, |()| call_once(node, peers).map(drop)).await;
     std::future::pending().await
 }
 

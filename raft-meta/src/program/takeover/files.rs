@@ -9,10 +9,10 @@ use openraft_ctl::exit::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::wal::{self, EtcdMember, RestoredLog};
-use crate::program::directory::write_note;
+use crate::program::directory::write_atomically;
 use crate::store::Import;
 
-const NOTE: &str = "raft-meta-takeover";
+const RECORD_FILE: &str = "raft-meta-takeover";
 /// A store from elsewhere has been started in this directory, so etcd's data in it is older.
 const SUPERSEDED: &str = "raft-meta-superseded";
 /// Renaming `snap` to this is the step after which the data is never converted again.
@@ -23,7 +23,8 @@ const LOG_BYTES: u64 = 1 << 20;
 
 /// What a member has learned and decided about its restored directory. This is a stored format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::program) struct Note {
+#[serde(expecting = "struct Note")] // The name that parse errors show.
+pub(in crate::program) struct TakeoverRecord {
     /// Of the data and the member list.
     pub(super) digest: String,
     /// This member's own peer address, and the names and addresses of the others.
@@ -65,17 +66,17 @@ impl EtcdFiles {
         self.0.join("snap/db")
     }
 
-    pub(super) fn note(&self) -> Result<Option<Note>, Failure> {
-        match fs::read(self.0.join(NOTE)) {
+    pub(super) fn record(&self) -> Result<Option<TakeoverRecord>, Failure> {
+        match fs::read(self.0.join(RECORD_FILE)) {
             Err(error) if [ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&error.kind()) => Ok(None),
             text => text.and_then(|text| Ok(Some(serde_json::from_slice(&text)?))).map_err(|error| {
-                Failure::error(format!("{} cannot be read: {error}", self.0.join(NOTE).display()))
+                Failure::error(format!("{} cannot be read: {error}", self.0.join(RECORD_FILE).display()))
             }),
         }
     }
 
-    pub(super) fn save(&self, note: &Note) -> Result<(), Failure> {
-        write_note(&self.0, NOTE, &serde_json::to_vec(note).expect("a note is valid JSON"))
+    pub(super) fn save(&self, record: &TakeoverRecord) -> Result<(), Failure> {
+        write_atomically(&self.0, RECORD_FILE, &serde_json::to_vec(record).expect("a note is valid JSON"))
             .map_err(self.failed())
     }
 
@@ -84,9 +85,9 @@ impl EtcdFiles {
         !self.database().exists()
     }
 
-    /// Whether the files are from a restore that came after the takeover of this `note`.
-    pub(super) fn is_restored_again(&self, note: &Note) -> bool {
-        note.has_retired && !self.is_retired() && self.log().is_some()
+    /// Whether the files are from a restore that came after the takeover of this `record`.
+    pub(super) fn is_restored_again(&self, record: &TakeoverRecord) -> bool {
+        record.has_retired && !self.is_retired() && self.log().is_some()
     }
 
     fn log(&self) -> Option<RestoredLog> {
@@ -130,15 +131,15 @@ impl EtcdFiles {
                 "the restored data in {} is ignored, because there is a store beside it",
                 self.0.display()
             );
-            write_note(&self.0, SUPERSEDED, &[]).map_err(self.failed())?;
+            write_atomically(&self.0, SUPERSEDED, &[]).map_err(self.failed())?;
         }
         Ok(())
     }
 
     /// Moves etcd's files to where neither etcd nor a later takeover finds them. Call it again after a crash. The empty `wal`
     /// stays, because RKE2 tells an initialized member by it.
-    pub(super) fn retire(&self, note: &mut Note) -> Result<(), Failure> {
-        if note.has_retired {
+    pub(super) fn retire(&self, record: &mut TakeoverRecord) -> Result<(), Failure> {
+        if record.has_retired {
             return Ok(());
         }
         let (retired, wal) = (self.0.join(RETIRED), self.0.join("wal"));
@@ -154,8 +155,8 @@ impl EtcdFiles {
             Ok(())
         };
         steps().map_err(self.failed())?;
-        note.has_retired = true;
-        self.save(note)
+        record.has_retired = true;
+        self.save(record)
     }
 }
 
@@ -166,6 +167,9 @@ mod tests {
     #[test]
     fn the_note_of_release_0_5_0_is_read() {
         let text = r#"{"digest":"ab","address":"a:1","others":[["b","b:1"]],"old_peers":["c:1"],"ids":[7,8],"reserved":[7,8],"lacks_voters":"9f","has_retired":true}"#;
-        assert_eq!(serde_json::to_string(&serde_json::from_str::<Note>(text).unwrap()).unwrap(), text);
+        assert_eq!(
+            serde_json::to_string(&serde_json::from_str::<TakeoverRecord>(text).unwrap()).unwrap(),
+            text
+        );
     }
 }

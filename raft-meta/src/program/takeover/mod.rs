@@ -25,10 +25,10 @@ use openraft_node::{Node, Tls};
 pub(super) use self::calls::call_expected_members;
 use self::decide::Stage;
 pub(super) use self::files::EtcdFiles;
-use self::files::{Note, Restored};
+use self::files::{Restored, TakeoverRecord};
 use self::waiting::Waiting;
 use self::wal::EtcdMember;
-use super::options::Arrival;
+use super::options::StartMode;
 use super::{Options, directory, listen};
 use crate::server::Url;
 use crate::store::Store;
@@ -39,15 +39,15 @@ const PATH: &str = "/raft-meta/v1/takeover";
 /// A directory that etcd's tool has restored, now or before an earlier start.
 pub(super) struct Takeover {
     files: EtcdFiles,
-    note: Note,
+    record: TakeoverRecord,
     /// Until etcd's files are retired.
     restored: Option<Restored>,
 }
 
 /// Whether the store in `data` is the one that the takeover with this note has made.
-fn has_converted(data: &Path, note: &Note) -> bool {
+fn has_converted(data: &Path, record: &TakeoverRecord) -> bool {
     let owner = owner_of(data).ok().flatten().and_then(|(id, _)| id.parse::<u64>().ok());
-    owner.is_some() && owner.as_ref() == note.ids.first()
+    owner.is_some() && owner.as_ref() == record.ids.first()
 }
 
 fn urls_of(member: &EtcdMember) -> impl Iterator<Item = Url> {
@@ -58,9 +58,9 @@ impl Takeover {
     /// Looks at the directory, and completes `options` from it. It writes nothing.
     pub(super) fn find(options: &mut Options) -> Result<Option<Self>, Failure> {
         let files = EtcdFiles::of(&options.data);
-        let takeover = match files.note()? {
-            Some(note) if files.is_retired() => Self { files, note, restored: None },
-            Some(note) if files.is_restored_again(&note) => {
+        let takeover = match files.record()? {
+            Some(record) if files.is_retired() => Self { files, record, restored: None },
+            Some(record) if files.is_restored_again(&record) => {
                 return Err(Failure::error(format!(
                     "{} was taken over earlier, and another restore has since been copied into it. To start from that restore, use \
                      an empty directory for it. To keep this member's data, delete member/snap and the files in member/wal. Nothing \
@@ -68,9 +68,11 @@ impl Takeover {
                     options.data.display()
                 )));
             }
-            note => {
-                let may_begin = match &note {
-                    Some(note) => !directory::has_store(&options.data) || has_converted(&options.data, note),
+            record => {
+                let may_begin = match &record {
+                    Some(record) => {
+                        !directory::has_store(&options.data) || has_converted(&options.data, record)
+                    }
                     None => !directory::has_had_store(&options.data),
                 };
                 let Some(restored) = may_begin.then(|| files.restored()).transpose()?.flatten() else {
@@ -79,25 +81,26 @@ impl Takeover {
                 let (address, others) = addresses(&restored, options)?;
                 Self {
                     files,
-                    note: Note { address, others, ..note.unwrap_or_default() },
+                    record: TakeoverRecord { address, others, ..record.unwrap_or_default() },
                     restored: Some(restored),
                 }
             }
         };
-        if !options.has_peer_address || listen::is_same_place(&options.peer_address, &takeover.note.address) {
-            options.peer_address.clone_from(&takeover.note.address);
+        if !options.has_peer_address || listen::is_same_place(&options.peer_address, &takeover.record.address)
+        {
+            options.peer_address.clone_from(&takeover.record.address);
         }
         Ok(Some(takeover))
     }
 
     /// Whether a conversion has begun, and so may have left an unfinished restore.
     pub(super) fn is_converting(&self) -> bool {
-        self.restored.is_some() && !self.note.ids.is_empty()
+        self.restored.is_some() && !self.record.ids.is_empty()
     }
 
     /// Whether `--force-new-cluster` would change nothing. RKE2 passes it after its restore.
     pub(super) async fn is_alone(&self, data: &Path) -> bool {
-        self.note.others.is_empty()
+        self.record.others.is_empty()
             && (self.restored.is_some() || directory::member_count(data).await == Some(1))
     }
 
@@ -110,29 +113,29 @@ impl Takeover {
     ) -> Result<(), Failure> {
         match self.restored.take() {
             Some(restored) => {
-                self.note =
-                    Waiting::new(options, peers, &self.files, restored, self.note.clone()).run(tls).await?;
+                self.record =
+                    Waiting::new(options, peers, &self.files, restored, self.record.clone()).run(tls).await?;
                 tracing::info!(
                     "etcd's files are now in member/taken-over, which you can delete once the cluster is healthy"
                 );
             }
-            None => self.files.retire(&mut self.note)?,
+            None => self.files.retire(&mut self.record)?,
         }
-        if has_converted(&options.data, &self.note) {
+        if has_converted(&options.data, &self.record) {
             return Ok(());
         }
         // From here on, this directory can only join. It never bootstraps, whatever the flags say.
         if !directory::is_new(&options.data) && !options.others.is_empty() {
             return Ok(());
         }
-        let old_peers = self.note.old_peers.iter().map(|address| (String::new(), address.clone()));
-        for (name, address) in self.note.others.iter().cloned().chain(old_peers) {
+        let old_peers = self.record.old_peers.iter().map(|address| (String::new(), address.clone()));
+        for (name, address) in self.record.others.iter().cloned().chain(old_peers) {
             if options.others.iter().all(|(_, known)| *known != address) {
                 options.others.push((name, address));
             }
         }
-        options.arrival = match options.others.is_empty() {
-            false => Ok(Arrival::Joins),
+        options.start_mode = match options.others.is_empty() {
+            false => Ok(StartMode::Join),
             true => Err(format!(
                 "the data that etcd restored into {} was taken over earlier, and the store is now missing. Put it back, restore a \
                  newer snapshot, or join a running cluster",
@@ -146,7 +149,10 @@ impl Takeover {
     pub(super) fn route(&self) -> Router {
         Router::new().route(
             PATH,
-            get(Json(Stage::Converted { digest: self.note.digest.clone(), ids: self.note.reserved.clone() })),
+            get(Json(Stage::Converted {
+                digest: self.record.digest.clone(),
+                ids: self.record.reserved.clone(),
+            })),
         )
     }
 

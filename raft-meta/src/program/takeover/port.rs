@@ -14,9 +14,9 @@ use tower_service::Service;
 
 use crate::server::Connection;
 
-const MOST_CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 /// Peers ask short questions, and connect again.
-const CONNECTION_LASTS: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until it is dropped, which also closes all connections.
 pub(super) async fn serve(listeners: Vec<TcpListener>, tls: Option<ServerTls>, routes: Router) {
@@ -25,9 +25,9 @@ pub(super) async fn serve(listeners: Vec<TcpListener>, tls: Option<ServerTls>, r
         let accepted = select_all(listeners.iter().map(|listener| Box::pin(listener.accept()))).await.0;
         while connections.try_join_next().is_some() {}
         match accepted {
-            Ok((stream, _)) if connections.len() < MOST_CONNECTIONS => {
+            Ok((stream, _)) if connections.len() < MAX_CONNECTIONS => {
                 connections.spawn(tokio::time::timeout(
-                    CONNECTION_LASTS,
+                    CONNECTION_TIMEOUT,
                     answer(stream, tls.clone(), routes.clone()),
                 ));
             }

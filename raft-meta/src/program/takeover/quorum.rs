@@ -6,23 +6,23 @@ use std::time::Duration;
 use openraft_node::Node;
 use tokio::time::{Instant, sleep};
 
-use super::files::{EtcdFiles, Note};
+use super::files::{EtcdFiles, TakeoverRecord};
 use crate::server::Expected;
 use crate::store::Store;
 
-const LOOKS_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const WARNS_EVERY: Duration = Duration::from_secs(30);
 
 pub(super) async fn until_reached(files: EtcdFiles, node: Node<Store>) {
-    let Ok(Some(mut note @ Note { lacks_voters: Some(_), .. })) = files.note() else { return };
-    let (cluster, mut members) = (note.lacks_voters.take(), note.others.len() + 1);
+    let Ok(Some(mut record @ TakeoverRecord { lacks_voters: Some(_), .. })) = files.record() else { return };
+    let (cluster, mut members) = (record.lacks_voters.take(), record.others.len() + 1);
     tracing::info!("clients are served once {} of the restored members have the data", members / 2 + 1);
     let mut warned = Instant::now();
     loop {
         // An import or a recovery has replaced the store.
         let is_elsewhere = node.status().cluster_id.is_some_and(|id| Some(id) != cluster);
         if is_elsewhere || committed_voters(&node) > members / 2 {
-            return files.save(&note).unwrap_or_else(|failure| tracing::warn!("{failure}"));
+            return files.save(&record).unwrap_or_else(|failure| tracing::warn!("{failure}"));
         }
         if warned.elapsed() >= WARNS_EVERY {
             warned = Instant::now();
@@ -35,7 +35,7 @@ pub(super) async fn until_reached(files: EtcdFiles, node: Node<Store>) {
                 members = members.min(now.members.iter().map(|(id, ..)| id).collect::<BTreeSet<_>>().len());
             }
         }
-        sleep(LOOKS_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

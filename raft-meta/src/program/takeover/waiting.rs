@@ -23,7 +23,7 @@ use tokio::task::block_in_place;
 use tokio::time::Instant;
 
 use super::decide::{self, Next, Peer, Stage};
-use super::files::{EtcdFiles, Note, Restored};
+use super::files::{EtcdFiles, Restored, TakeoverRecord};
 use super::{PATH, has_converted, port};
 use crate::api::Member;
 use crate::program::origin::{Origin, record};
@@ -37,18 +37,18 @@ const LOGS_EVERY: Duration = Duration::from_secs(30);
 const LISTENS_FOR: Duration = Duration::from_secs(4);
 const LISTENS_FOR_ELECTION_TIMEOUTS: u32 = 4;
 /// `Restore::replacing` takes no more.
-const MOST_REPLACED: usize = 16;
+const MAX_REPLACED: usize = 16;
 
 /// What the port tells the peers, and has heard from them.
 #[derive(Default)]
-struct Board {
+struct PortState {
     is_ready: bool,
     old_peers: BTreeSet<String>,
     old_clusters: BTreeSet<ClusterId>,
 }
 
-impl Board {
-    fn hear_of(&mut self, peers: Vec<String>) {
+impl PortState {
+    fn add_old_peers(&mut self, peers: Vec<String>) {
         let known = self.old_peers.len();
         self.old_peers.extend(peers);
         self.is_ready &= self.old_peers.len() == known;
@@ -70,34 +70,34 @@ pub(super) struct Waiting<'a> {
     restored: Restored,
     /// The other listed members, by address.
     listed: BTreeMap<String, u64>,
-    note: Note,
-    board: Arc<Mutex<Board>>,
+    record: TakeoverRecord,
+    port_state: Arc<Mutex<PortState>>,
 }
 
 impl<'a> Waiting<'a> {
-    /// `options` and `note` already have this member's address and the list.
+    /// `options` and `record` already have this member's address and the list.
     pub(super) fn new(
         options: &'a Options,
         peers: &'a Client,
         files: &'a EtcdFiles,
         restored: Restored,
-        note: Note,
+        record: TakeoverRecord,
     ) -> Self {
         let ids = restored.members.iter().map(|member| member.id).filter(|id| *id != restored.own.id);
-        let listed = note.others.iter().map(|(_, address)| address.clone()).zip(ids).collect();
-        let board = Board { old_peers: note.old_peers.clone(), ..Board::default() };
-        Self { options, peers, files, restored, listed, note, board: Arc::new(Mutex::new(board)) }
+        let listed = record.others.iter().map(|(_, address)| address.clone()).zip(ids).collect();
+        let port_state = PortState { old_peers: record.old_peers.clone(), ..PortState::default() };
+        Self { options, peers, files, restored, listed, record, port_state: Arc::new(Mutex::new(port_state)) }
     }
 
     /// Returns when etcd's files are retired.
-    pub(super) async fn run(mut self, tls: Option<&Tls>) -> Result<Note, Failure> {
+    pub(super) async fn run(mut self, tls: Option<&Tls>) -> Result<TakeoverRecord, Failure> {
         let digest = block_in_place(|| self.digest()).map_err(|error| self.refused(error))?;
-        if digest != self.note.digest && has_converted(&self.options.data, &self.note) {
+        if digest != self.record.digest && has_converted(&self.options.data, &self.record) {
             return Err(self.refused(
                 "the directory has a store from an earlier restore. Restore into an empty directory",
             ));
         }
-        self.note.digest = digest;
+        self.record.digest = digest;
         let mut listeners = Vec::new();
         for address in &self.options.listen_peers {
             listeners.push(listen::tcp(address, &self.options.listen_peers).await?);
@@ -105,10 +105,10 @@ impl<'a> Waiting<'a> {
         let mut serving = tokio::task::JoinSet::new();
         serving.spawn(port::serve(listeners, tls.map(Tls::for_own_server), self.routes()));
         self.until_decided().await?;
-        self.files.save(&self.note)?;
-        self.files.retire(&mut self.note)?;
+        self.files.save(&self.record)?;
+        self.files.retire(&mut self.record)?;
         serving.shutdown().await;
-        Ok(self.note)
+        Ok(self.record)
     }
 
     fn refused(&self, error: impl std::fmt::Display) -> Failure {
@@ -135,22 +135,24 @@ impl<'a> Waiting<'a> {
 
     fn routes(&self) -> Router {
         let (name, token) = (&*self.options.settings.name, &*self.options.token);
-        let (board, member, digest) = (self.board.clone(), self.restored.own.id, self.note.digest.clone());
-        let stage = async move || Json(Stage::Waiting { member, digest, is_ready: board.lock().is_ready });
-        let board = self.board.clone();
+        let (port_state, member, digest) =
+            (self.port_state.clone(), self.restored.own.id, self.record.digest.clone());
+        let stage =
+            async move || Json(Stage::Waiting { member, digest, is_ready: port_state.lock().is_ready });
+        let port_state = self.port_state.clone();
         let claimed = move |cluster_id, others| {
-            let mut board = board.lock();
-            board.old_clusters.insert(cluster_id);
-            board.hear_of(others);
+            let mut port_state = port_state.lock();
+            port_state.old_clusters.insert(cluster_id);
+            port_state.add_old_peers(others);
         };
         // A member with listed peers asks those. A forgotten `member add` of an unrelated cluster must not capture it.
-        let (board, is_alone) = (self.board.clone(), self.listed.is_empty());
+        let (port_state, is_alone) = (self.port_state.clone(), self.listed.is_empty());
         let called = async move |body: Bytes| {
             if is_alone && let Ok(peers) = serde_json::from_slice(&body) {
-                board.lock().hear_of(peers);
+                port_state.lock().add_old_peers(peers);
             }
         };
-        vacancy_routes((token, member_id(name, token), name), &self.note.address, claimed)
+        vacancy_routes((token, member_id(name, token), name), &self.record.address, claimed)
             .route(PATH, get(stage).post(called))
     }
 
@@ -164,13 +166,14 @@ impl<'a> Waiting<'a> {
             if self.remember_old_peers()? {
                 continue;
             }
-            let next = decide::next(&self.note.digest, has_listened, &peers);
-            self.board.lock().is_ready = matches!(next, Next::Agreed | Next::Wait { is_ready: true, .. });
+            let next = decide::next(&self.record.digest, has_listened, &peers);
+            self.port_state.lock().is_ready =
+                matches!(next, Next::Agreed | Next::Wait { is_ready: true, .. });
             let reason = match next {
                 Next::Agreed if self.restored.own != self.restored.members[0] => {
                     format!("{} converts the data", self.restored.members[0].name)
                 }
-                Next::Agreed if has_converted(data, &self.note) => {
+                Next::Agreed if has_converted(data, &self.record) => {
                     return block_in_place(|| self.prepare_to_lead());
                 }
                 // That may take long, so the peers are asked again afterwards.
@@ -183,7 +186,7 @@ impl<'a> Waiting<'a> {
             };
             if logged.as_ref().is_none_or(|(last, at)| *last != reason || at.elapsed() >= LOGS_EVERY) {
                 tracing::warn!(
-                    peer_address = self.note.address,
+                    peer_address = self.record.address,
                     "this restored member does not serve yet: {reason}"
                 );
                 logged = Some((reason, Instant::now()));
@@ -195,12 +198,12 @@ impl<'a> Waiting<'a> {
     /// A leader stops calling once it has removed this member, so its members are remembered across restarts. Returns whether there
     /// are new ones.
     fn remember_old_peers(&mut self) -> Result<bool, Failure> {
-        let mut heard = self.board.lock().old_peers.clone();
-        heard.remove(&self.note.address);
-        let has_new = heard != self.note.old_peers;
+        let mut reported = self.port_state.lock().old_peers.clone();
+        reported.remove(&self.record.address);
+        let has_new = reported != self.record.old_peers;
         if has_new {
-            self.note.old_peers = heard;
-            self.files.save(&self.note)?;
+            self.record.old_peers = reported;
+            self.files.save(&self.record)?;
         }
         Ok(has_new)
     }
@@ -208,8 +211,8 @@ impl<'a> Waiting<'a> {
     async fn ask_peers(&self) -> Vec<Peer> {
         let flagged = self.options.others.iter().map(|(_, address)| address);
         let mut addresses: BTreeSet<_> =
-            self.listed.keys().chain(flagged).chain(&self.note.old_peers).collect();
-        addresses.remove(&self.note.address);
+            self.listed.keys().chain(flagged).chain(&self.record.old_peers).collect();
+        addresses.remove(&self.record.address);
         join_all(addresses.into_iter().map(|address| self.ask(address))).await
     }
 
@@ -220,14 +223,14 @@ impl<'a> Waiting<'a> {
         let mut place = None;
         if let Some((status, cluster_id)) = status.zip(cluster_id) {
             if status.leader.is_some() {
-                place = place::free_place(self.peers, address, &self.note.address).await;
+                place = place::free_place(self.peers, address, &self.record.address).await;
             }
-            let mut board = self.board.lock();
-            if status.members.iter().any(|member| member.address == self.note.address) {
-                board.old_clusters.insert(ClusterId(cluster_id));
+            let mut port_state = self.port_state.lock();
+            if status.members.iter().any(|member| member.address == self.record.address) {
+                port_state.old_clusters.insert(ClusterId(cluster_id));
             }
             if status.leader == Some(status.id) && place.is_none() {
-                board.old_peers.extend(status.members.into_iter().map(|member| member.address));
+                port_state.old_peers.extend(status.members.into_iter().map(|member| member.address));
             }
         }
         // This follows the question for a place, so that the digest of a new cluster is never missed.
@@ -235,7 +238,7 @@ impl<'a> Waiting<'a> {
         Peer {
             address: address.to_owned(),
             listed: self.listed.get(address).copied(),
-            is_old: self.note.old_peers.contains(address),
+            is_old: self.record.old_peers.contains(address),
             place: place.filter(|_| answer.is_ok()),
             stage: answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok()),
             cluster: cluster_id.map(ClusterId),
@@ -244,15 +247,15 @@ impl<'a> Waiting<'a> {
 
     fn prepare_to_lead(&mut self) -> Result<(), Failure> {
         let cluster = directory::cluster_of(&self.options.data).map_err(|error| self.refused(error))?;
-        self.note.lacks_voters = cluster.filter(|_| !self.listed.is_empty()).map(|id| id.to_string());
-        self.note.reserved.clone_from(&self.note.ids);
+        self.record.lacks_voters = cluster.filter(|_| !self.listed.is_empty()).map(|id| id.to_string());
+        self.record.reserved.clone_from(&self.record.ids);
         record(&self.options.data, Origin::TakenOver);
         Ok(())
     }
 
     /// A store that this member has converted has never served, and gives way.
     fn prepare_to_join(&mut self, restored: Option<(ClusterId, Vec<u64>)>) -> Result<(), Failure> {
-        if has_converted(&self.options.data, &self.note) {
+        if has_converted(&self.options.data, &self.record) {
             set_aside(&self.options.data).map_err(|error| Failure::error(error.to_string()))?;
         }
         directory::remove_unfinished_restore(&self.options.data)?;
@@ -263,8 +266,8 @@ impl<'a> Waiting<'a> {
             ),
         }
         let (cluster, reserved) = restored.unzip();
-        (self.note.ids, self.note.reserved) = (Vec::new(), reserved.unwrap_or_default());
-        self.note.lacks_voters = cluster.map(|id| id.to_string());
+        (self.record.ids, self.record.reserved) = (Vec::new(), reserved.unwrap_or_default());
+        self.record.lacks_voters = cluster.map(|id| id.to_string());
         Ok(())
     }
 
@@ -274,15 +277,16 @@ impl<'a> Waiting<'a> {
         let random = |error| Failure::error(format!("cannot generate random numbers: {error}"));
         // etcd derives the same ids at every restore. These are new, and exact also as numbers of JavaScript.
         let ids = self.restored.members.iter().map(|_| getrandom::u64().map(|id| id >> 11 | 1));
-        self.note.ids = ids.collect::<Result<_, _>>().map_err(random)?;
-        self.files.save(&self.note)?;
+        self.record.ids = ids.collect::<Result<_, _>>().map_err(random)?;
+        self.files.save(&self.record)?;
 
         let is_tls = self.options.settings.peers_use_tls;
-        let expected = self.note.others.iter().zip(&self.note.ids[1..]).map(|((_, address), id)| Member {
-            id: *id,
-            peer_urls: vec![Url { is_tls, address: address.clone() }.to_string()],
-            ..Member::default()
-        });
+        let expected =
+            self.record.others.iter().zip(&self.record.ids[1..]).map(|((_, address), id)| Member {
+                id: *id,
+                peer_urls: vec![Url { is_tls, address: address.clone() }.to_string()],
+                ..Member::default()
+            });
         let (expected, mut key): (Vec<_>, _) = (expected.collect(), vec![0; 32]);
         getrandom::fill(&mut key).map_err(random)?;
         let open = || {
@@ -295,10 +299,11 @@ impl<'a> Waiting<'a> {
         let (origin, import) = open().map_err(|error| self.refused(error))?;
 
         let data = &self.options.data;
-        let replaced: Vec<_> = self.board.lock().old_clusters.iter().copied().take(MOST_REPLACED).collect();
+        let replaced: Vec<_> =
+            self.port_state.lock().old_clusters.iter().copied().take(MAX_REPLACED).collect();
         let opener =
             StateOpener::new(|opening: &Opening| Store::open(opening, Settings::default().cache_bytes, None));
-        let restore = Restore::new(data, self.note.ids[0], &self.note.address).name(&self.options.token);
+        let restore = Restore::new(data, self.record.ids[0], &self.record.address).name(&self.options.token);
         directory::share(data)?;
         let writing = restore.replacing(&replaced).into_states(&opener).write_state(&origin, move |out| {
             let found = import.write_expecting(expected, key.into(), out)?;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::store::{Place, Run};
 
 /// A run goes on across fewer events of other keys than these. Passing them costs less than a search.
-const NEAR: u64 = 8;
+const MAX_RUN_GAP: u64 = 8;
 
 #[derive(Default)]
 pub(super) struct Backlog {
@@ -18,24 +18,25 @@ pub(super) struct Backlog {
     /// Up to this revision, the runs may have any number of other events.
     pub(super) rough_through: i64,
     /// The number of its last event among all that were looked at.
-    last_look: u64,
+    last_sequence: u64,
 }
 
 impl Backlog {
-    /// Notes its next event, which was the `look`th. If that would be a run too many, the backlog is full instead.
-    pub(super) fn note(&mut self, place: Place, look: u64, most_runs: usize) {
-        let (has_room, is_near) = (self.runs.len() < most_runs, look - self.last_look <= NEAR);
+    /// Notes its next event, which was the `sequence`th. If that would be a run too many, the backlog is full instead.
+    pub(super) fn record(&mut self, place: Place, sequence: u64, max_runs: usize) {
+        let (has_capacity, is_near) =
+            (self.runs.len() < max_runs, sequence - self.last_sequence <= MAX_RUN_GAP);
         match self.runs.back_mut() {
             // Only whole revisions are sent, so one must always fit.
-            Some(run) if is_near || !has_room && run.last.0 == place.0 => run.last = place,
-            _ if has_room => self.runs.push_back(Run { first: place, last: place }),
+            Some(run) if is_near || !has_capacity && run.last.0 == place.0 => run.last = place,
+            _ if has_capacity => self.runs.push_back(Run { first: place, last: place }),
             _ => (self.unseen, self.is_full) = (Some(place), true),
         }
-        self.last_look = look;
+        self.last_sequence = sequence;
     }
 
     /// Its events from `first` on and up to the revision `through` can be found only in the store.
-    pub(super) fn note_roughly(&mut self, first: Place, through: i64) {
+    pub(super) fn record_roughly(&mut self, first: Place, through: i64) {
         self.runs.push_back(Run { first, last: (through, u32::MAX) });
         self.rough_through = through;
     }
@@ -56,14 +57,14 @@ impl Backlog {
     }
 
     /// It has got all events before the revision `next`. Returns whether it was full, and has room again.
-    pub(super) fn pass(&mut self, next: i64, most_runs: usize) -> bool {
+    pub(super) fn pass(&mut self, next: i64, max_runs: usize) -> bool {
         while self.runs.pop_front_if(|run| run.last.0 < next).is_some() {}
         match self.runs.front_mut() {
             Some(run) => run.first = run.first.max((next, 0)),
             None => self.runs.shrink_to(4),
         }
-        let has_room = self.is_full && self.runs.len() <= most_runs / 2;
-        self.is_full &= !has_room;
-        has_room
+        let has_capacity = self.is_full && self.runs.len() <= max_runs / 2;
+        self.is_full &= !has_capacity;
+        has_capacity
     }
 }

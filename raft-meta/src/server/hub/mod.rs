@@ -19,17 +19,17 @@ use tokio::sync::Notify;
 
 use self::backlog::Backlog;
 use self::spans::{Spans, WatcherId};
-use super::notices::{SharedEvent, ToldEvent};
+use super::notices::{SharedEvent, WatcherEvent};
 use crate::api::{Event, KeyValue};
 use crate::store::{Head, Page, Place, Run, Selection};
 
 /// How many runs all watchers have together, about, and the bounds on the share of each.
-const RUNS: usize = 1 << 20;
-const RUNS_OF_A_WATCHER: (usize, usize) = (4, 4_096);
+const TOTAL_RUNS: usize = 1 << 20;
+const RUNS_PER_WATCHER: (usize, usize) = (4, 4_096);
 /// A step of a scan ends when it has looked at so many events and watchers. Writes wait for its lock.
-const LOOKS_IN_A_STEP: usize = 16_384;
+const MAX_CHECKS_PER_STEP: usize = 16_384;
 /// An event is encoded in advance for so many watchers. That doubles its room in the ring.
-const ENCODED_FOR: usize = 4;
+const MIN_WATCHERS_TO_ENCODE: usize = 4;
 
 const FIRST_WATCHER: WatcherId = (0, i64::MIN);
 
@@ -41,7 +41,7 @@ pub(super) struct Hub {
     ring: VecDeque<(Place, Arc<SharedEvent>)>,
     ring_from: i64,
     ring_bytes: usize,
-    most_ring_bytes: usize,
+    max_ring_bytes: usize,
     watching: Watching,
     /// Where the scans of the ring and of the store go on. Each sweeps upwards, and then returns to the oldest watcher.
     ring_cursor: Place,
@@ -61,7 +61,7 @@ struct Watching {
     /// How many runs they may have together.
     runs: usize,
     /// How many events were looked at.
-    looks: u64,
+    examined: u64,
     /// Is told when a watcher begins to lag.
     has_lagging: Arc<Notify>,
 }
@@ -84,7 +84,7 @@ struct Stream {
 /// What a watcher gets next.
 pub(super) enum Next {
     /// These events are all before this revision.
-    Events(Vec<ToldEvent>, i64),
+    Events(Vec<WatcherEvent>, i64),
     /// These runs are in the store, and are whole up to this revision.
     Stored(Vec<Run>, i64),
 }
@@ -103,8 +103,8 @@ impl Stream {
 }
 
 impl Watching {
-    fn most_runs(&self) -> usize {
-        (self.runs / self.watchers.len().max(1)).clamp(RUNS_OF_A_WATCHER.0, RUNS_OF_A_WATCHER.1)
+    fn max_runs(&self) -> usize {
+        (self.runs / self.watchers.len().max(1)).clamp(RUNS_PER_WATCHER.0, RUNS_PER_WATCHER.1)
     }
 
     /// Lets `change` move a watcher's backlog, and files the watcher accordingly.
@@ -131,15 +131,15 @@ impl Watching {
     }
 
     /// Tells the current watchers of a new event. Returns how many want it.
-    fn tell(&mut self, place: Place, kv: &KeyValue) -> usize {
-        let (most_runs, mut full, mut told) = (self.most_runs(), Vec::new(), 0);
-        self.looks += 1;
+    fn notify_current(&mut self, place: Place, kv: &KeyValue) -> usize {
+        let (max_runs, mut full, mut told) = (self.max_runs(), Vec::new(), 0);
+        self.examined += 1;
         for id in self.current.near(&kv.key) {
             let Watcher { selection, start, backlog } = self.watchers.get_mut(&id).expect("it is known");
             if place.0 >= *start && selection.wants(kv) {
                 told += 1;
                 let was_empty = backlog.is_empty();
-                backlog.note(place, self.looks, most_runs);
+                backlog.record(place, self.examined, max_runs);
                 full.extend(backlog.is_full.then_some(id));
                 if was_empty {
                     self.streams
@@ -160,20 +160,20 @@ impl Watching {
         events: impl Iterator<Item = (Place, &'a KeyValue)>,
         revision: i64,
     ) -> Place {
-        let (most_runs, mut looks, mut next) = (self.most_runs(), 0, end);
+        let (max_runs, mut examined, mut next) = (self.max_runs(), 0, end);
         for (place, kv) in events {
-            if looks >= LOOKS_IN_A_STEP {
+            if examined >= MAX_CHECKS_PER_STEP {
                 next = place;
                 break;
             }
-            (self.looks, looks) = (self.looks + 1, looks + 1);
+            (self.examined, examined) = (self.examined + 1, examined + 1);
             for id in self.lagging.near(&kv.key) {
                 let Watcher { selection, backlog, .. } = self.watchers.get_mut(&id).expect("it is known");
                 let is_unseen = backlog.unseen.is_some_and(|unseen| (from..=place).contains(&unseen));
                 if is_unseen && !backlog.is_full && selection.wants(kv) {
-                    backlog.note(place, self.looks, most_runs);
+                    backlog.record(place, self.examined, max_runs);
                 }
-                looks += 1;
+                examined += 1;
             }
         }
         let passed: Vec<_> =
@@ -204,7 +204,7 @@ impl Watching {
 }
 
 impl Hub {
-    pub(super) fn new(most_ring_bytes: usize) -> Self {
+    pub(super) fn new(max_ring_bytes: usize) -> Self {
         let Head { revision, compacted, .. } = Head::first();
         Self {
             revision,
@@ -213,8 +213,8 @@ impl Hub {
             ring: VecDeque::new(),
             ring_from: revision + 1,
             ring_bytes: 0,
-            most_ring_bytes,
-            watching: Watching { runs: RUNS, ..Watching::default() },
+            max_ring_bytes,
+            watching: Watching { runs: TOTAL_RUNS, ..Watching::default() },
             ring_cursor: (0, 0),
             store_cursor: (0, 0),
             last_stream: 0,
@@ -223,7 +223,7 @@ impl Hub {
 
     /// Lowers the number of runs that all watchers share.
     pub(super) fn with_runs(mut self, runs: usize) -> Self {
-        self.watching.runs = runs.min(RUNS);
+        self.watching.runs = runs.min(TOTAL_RUNS);
         self
     }
 
@@ -255,12 +255,13 @@ impl Hub {
         for event in events {
             let kv = event.kv.as_ref().expect("the store gives each event its version");
             place = (kv.mod_revision, if kv.mod_revision == place.0 { place.1 + 1 } else { 0 });
-            let is_encoded = self.watching.tell(place, kv) >= ENCODED_FOR && Tuning::EncodeEventsOnce.is_on();
+            let is_encoded = self.watching.notify_current(place, kv) >= MIN_WATCHERS_TO_ENCODE
+                && Tuning::EncodeEventsOnce.is_on();
             let event = SharedEvent::new(event, is_encoded);
             self.ring_bytes += event.weight();
             self.ring.push_back((place, event));
         }
-        while let Some((place, oldest)) = self.ring.pop_front_if(|_| self.ring_bytes > self.most_ring_bytes) {
+        while let Some((place, oldest)) = self.ring.pop_front_if(|_| self.ring_bytes > self.max_ring_bytes) {
             self.ring_bytes -= oldest.weight();
             self.ring_from = place.0 + 1;
         }
@@ -312,7 +313,7 @@ impl Hub {
     }
 
     /// Where the scan of the store goes on, and up to which revision. After `None`, the next sweep begins.
-    pub(super) fn next_glance(&mut self) -> Option<(Place, i64)> {
+    pub(super) fn next_store_scan(&mut self) -> Option<(Place, i64)> {
         let from = self.watching.first_unseen(self.store_cursor..(self.ring_from, 0));
         self.store_cursor = from.unwrap_or((0, 0));
         Some((from?, self.revision))
@@ -324,7 +325,11 @@ impl Hub {
     }
 
     /// Takes one step through `events`, which are all from `from` to before `end`. Returns where it has stopped.
-    pub(super) fn scan_glance(&mut self, (from, end): (Place, Place), events: &[(Place, KeyValue)]) -> Place {
+    pub(super) fn scan_changed_keys(
+        &mut self,
+        (from, end): (Place, Place),
+        events: &[(Place, KeyValue)],
+    ) -> Place {
         let events = events[events.partition_point(|(place, _)| *place < from)..]
             .iter()
             .map(|(place, kv)| (*place, kv));
@@ -339,7 +344,7 @@ impl Hub {
         let lost: Vec<_> = self.watching.unseen.range(..((compacted, 0), FIRST_WATCHER)).copied().collect();
         for (unseen, id) in lost {
             self.watching.change(id, |backlog| {
-                backlog.note_roughly(unseen, unseen.0);
+                backlog.record_roughly(unseen, unseen.0);
                 (backlog.unseen, backlog.is_full) = (Some((unseen.0 + 1, 0)), true);
             });
         }
@@ -362,7 +367,7 @@ impl Hub {
                 break;
             }
             if selection.wants(kv) {
-                let told = ToldEvent { shared: event.clone(), has_prev_kv: selection.wants_prev_kv(kv) };
+                let told = WatcherEvent { shared: event.clone(), has_prev_kv: selection.wants_prev_kv(kv) };
                 page.count(told.encoded_len());
                 events.push(told);
             }
@@ -372,9 +377,9 @@ impl Hub {
 
     /// A watcher has got its events before the revision `next`.
     pub(super) fn pass(&mut self, id: WatcherId, next: i64) {
-        let most_runs = self.watching.most_runs();
+        let max_runs = self.watching.max_runs();
         let backlog = &mut self.watching.watchers.get_mut(&id).expect("it is known").backlog;
-        match backlog.pass(next, most_runs) {
+        match backlog.pass(next, max_runs) {
             true => self.watching.change(id, |_| {}),
             false => self.watching.streams.get_mut(&id.0).expect("it is open").settle(id.1, backlog),
         }
@@ -415,7 +420,7 @@ impl Hub {
         self.watching.watchers.insert(id, Watcher { selection, start, backlog: Backlog::default() });
         self.watching.change(id, |backlog| match start <= revision {
             // The store finds the history of one key without a scan.
-            true if is_single => backlog.note_roughly((start, 0), revision),
+            true if is_single => backlog.record_roughly((start, 0), revision),
             true => backlog.unseen = Some((start, 0)),
             false => {}
         });

@@ -53,12 +53,12 @@ impl Bench {
 
     /// Looks at so many events of the store, if a watcher lags there.
     fn glance(&mut self, count: usize) {
-        let Some((mut from, through)) = self.hub.next_glance() else { return };
+        let Some((mut from, through)) = self.hub.next_store_scan() else { return };
         let end = self.after(from).get(count).map_or((through + 1, 0), |(place, _)| *place);
         let events: Vec<_> = self.after(from).iter().take(count).cloned().collect();
         self.reads += events.len();
         while from < end {
-            from = self.hub.scan_glance((from, end), &events);
+            from = self.hub.scan_changed_keys((from, end), &events);
         }
     }
 

@@ -87,12 +87,12 @@ impl SignatureVerificationAlgorithm for Ecdsa {
                 })
             };
         }
-        let verdict = match self.0 {
+        let verified = match self.0 {
             Curve::P256 => verify_on!(p256),
             Curve::P384 => verify_on!(p384),
             Curve::P521 => verify_on!(p521),
         };
-        verdict.map_err(|_| InvalidSignature)
+        verified.map_err(|_| InvalidSignature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {

@@ -14,7 +14,7 @@ const DAY_S: u64 = 24 * 3_600;
 /// A certificate that ends within this time is replaced.
 const RENEWED_WITHIN_S: u64 = 30 * DAY_S;
 /// A date in a certificate has four digits for the year.
-const MOST_YEARS: u32 = 1_000;
+const MAX_YEARS: u32 = 1_000;
 
 /// The files of a certificate and its key in `directory`. They are made for `hosts` and for `years`, unless usable
 /// ones are there that do not end soon.
@@ -59,7 +59,7 @@ fn make(hosts: &[String], years: u32, now: u64) -> Result<(String, String), rcge
     let date = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
     // The clock of a client may be behind.
     params.not_before = date(now.saturating_sub(DAY_S));
-    params.not_after = date(now + u64::from(years.clamp(1, MOST_YEARS)) * 365 * DAY_S);
+    params.not_after = date(now + u64::from(years.clamp(1, MAX_YEARS)) * 365 * DAY_S);
     params.extended_key_usages = vec![ServerAuth, ClientAuth];
     // Without a common name, which would be a user.
     params.distinguished_name = DistinguishedName::new();

@@ -1,4 +1,4 @@
-//! `Room`: the limit on an answer that is built in memory.
+//! `AnswerBudget`: the limit on an answer that is built in memory.
 
 use tonic::Code;
 
@@ -6,14 +6,14 @@ use crate::api::{Error, KeyValue};
 
 /// What an answer has taken so far. Once that is too much, the reads for it end, and it is not sent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Room {
-    most_bytes: u64,
+pub(crate) struct AnswerBudget {
+    max_bytes: u64,
     bytes: u64,
 }
 
-impl Room {
-    pub(crate) fn of(most_bytes: u64) -> Self {
-        Self { most_bytes, bytes: 0 }
+impl AnswerBudget {
+    pub(crate) fn of(max_bytes: u64) -> Self {
+        Self { max_bytes, bytes: 0 }
     }
 
     /// Counts one key with so many bytes. Returns whether it fits.
@@ -23,7 +23,7 @@ impl Room {
     }
 
     pub(super) fn is_exceeded(&self) -> bool {
-        self.bytes > self.most_bytes
+        self.bytes > self.max_bytes
     }
 
     /// Returns what the answer takes, if it fits.
@@ -32,7 +32,7 @@ impl Room {
             format!(
                 "the answer would take more than {} bytes of the member's memory, and nothing was written: give a limit, leave out \
                  prev_kv, read the range in the order of its keys and outside a transaction, or raise --max-answer-bytes",
-                self.most_bytes
+                self.max_bytes
             )
         };
         if self.is_exceeded() { Err(Error::new(Code::FailedPrecondition, refusal())) } else { Ok(self.bytes) }

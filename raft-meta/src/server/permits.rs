@@ -5,18 +5,18 @@ use std::sync::Arc;
 use openraft_node::{Consistency, HeldView, StateError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot};
 
-use super::{PATIENCE, Server};
+use super::{Server, WAIT_TIMEOUT};
 use crate::api::{Error, Op, RequestOp};
-use crate::store::{Fault, Rights, Room, Store, View, divide};
+use crate::store::{AnswerBudget, Fault, Rights, Store, View, split_fault};
 
-const LISTS_AT_ONCE: usize = 6;
-const PAGES_AT_ONCE: usize = 3;
+const MAX_CONCURRENT_LISTS: usize = 6;
+const MAX_CONCURRENT_PAGES: usize = 3;
 /// A write is not weighed if its answer has at most so many keys, as those of Kubernetes and of locks have.
 const UNWEIGHED_KEYS: usize = 2;
 /// The answers to writes are counted in these. A smaller one is not counted.
 const ANSWER_UNIT_BYTES: u64 = 1 << 20;
 
-pub(super) struct Turns {
+pub(super) struct ReadPermits {
     /// For all reads of many keys.
     pub(super) lists: Arc<Semaphore>,
     /// For the events of watchers.
@@ -25,19 +25,19 @@ pub(super) struct Turns {
     answers: Semaphore,
 }
 
-impl Turns {
+impl ReadPermits {
     pub(super) fn new(answer_bytes: u64) -> Self {
         Self {
-            lists: Semaphore::new(LISTS_AT_ONCE).into(),
-            pages: Semaphore::new(PAGES_AT_ONCE).into(),
+            lists: Semaphore::new(MAX_CONCURRENT_LISTS).into(),
+            pages: Semaphore::new(MAX_CONCURRENT_PAGES).into(),
             answers: Semaphore::new((answer_bytes / ANSWER_UNIT_BYTES).min(u32::MAX.into()) as usize),
         }
     }
 }
 
 /// How many keys the answer to `request` has at most, if that can be said without a look at the store.
-pub(super) fn most_answered(request: &RequestOp) -> Option<usize> {
-    let of_all = |branch: &[RequestOp]| branch.iter().map(most_answered).sum::<Option<usize>>();
+pub(super) fn max_answered_keys(request: &RequestOp) -> Option<usize> {
+    let of_all = |branch: &[RequestOp]| branch.iter().map(max_answered_keys).sum::<Option<usize>>();
     match request.op()? {
         Op::Range(range) => range.range_end.is_empty().then_some(1),
         Op::Delete(delete) if delete.prev_kv => delete.range_end.is_empty().then_some(1),
@@ -48,38 +48,40 @@ pub(super) fn most_answered(request: &RequestOp) -> Option<usize> {
 }
 
 /// The work keeps its turn, because it goes on if its caller gives up.
-fn with_turn<T>(turn: OwnedSemaphorePermit, look: impl FnOnce(&View) -> T) -> impl FnOnce(&View) -> T {
+fn holding_permit<T>(
+    permit: OwnedSemaphorePermit,
+    query: impl FnOnce(&View) -> T,
+) -> impl FnOnce(&View) -> T {
     move |view| {
-        let _turn = turn;
-        look(view)
+        let _permit = permit;
+        query(view)
     }
 }
 
 impl Server {
-    pub(super) fn room(&self) -> Room {
-        Room::of(self.shared.answer_bytes)
+    pub(super) fn answer_budget(&self) -> AnswerBudget {
+        AnswerBudget::of(self.shared.answer_bytes)
     }
 
-    /// Like [`read`](Self::read), in one of `turns`.
-    pub(super) async fn read_in_turn<T: Send + 'static>(
+    /// Like [`read`](Self::read), in one of `permits`.
+    pub(super) async fn read_with_permit<T: Send + 'static>(
         &self,
-        turns: &Arc<Semaphore>,
+        permits: &Arc<Semaphore>,
         consistency: Consistency,
-        look: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
+        query: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Error> {
         self.node.confirm_read(consistency).await.map_err(|error| self.read_failed(error))?;
         let server = self.clone();
-        self.in_turn(
-            turns,
-            |turn| async move { server.read(Consistency::Stale, with_turn(turn, look)).await },
-        )
+        self.spawn_with_permit(permits, |permit| async move {
+            server.read(Consistency::Stale, holding_permit(permit, query)).await
+        })
         .await
     }
 
     /// A task waits for the turn and uses it. Nobody polls a stream whose client does not read, so that would keep a turn for ever.
-    fn in_turn<T, F, R>(
+    fn spawn_with_permit<T, F, R>(
         &self,
-        turns: &Arc<Semaphore>,
+        permits: &Arc<Semaphore>,
         read: R,
     ) -> impl Future<Output = Result<T, Error>> + use<T, F, R>
     where
@@ -87,43 +89,43 @@ impl Server {
         F: Future<Output = Result<T, Error>> + Send,
         R: FnOnce(OwnedSemaphorePermit) -> F + Send + 'static,
     {
-        let ((mut tell, told), turns) = (oneshot::channel(), turns.clone());
+        let ((mut tx, rx), permits) = (oneshot::channel(), permits.clone());
         self.shared.env.spawn("read", async move {
-            let turn = tokio::select! {
+            let permit = tokio::select! {
                 biased;
-                () = tell.closed() => return,
-                turn = turns.acquire_owned() => turn.expect("it is never closed"),
+                () = tx.closed() => return,
+                permit = permits.acquire_owned() => permit.expect("it is never closed"),
             };
             // The caller may have given up.
-            drop(tell.send(read(turn).await));
+            drop(tx.send(read(permit).await));
         });
-        async { told.await.map_err(|_| Error::STOPPED)? }
+        async { rx.await.map_err(|_| Error::STOPPED)? }
     }
 
     /// Like [`read_as_caller`](Self::read_as_caller), for many keys.
     pub(super) async fn scan_as_caller<T: Send + 'static>(
         &self,
         consistency: Consistency,
-        look: impl FnOnce(&View, &Rights) -> Result<T, Fault> + Send + 'static,
+        query: impl FnOnce(&View, &Rights) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Error> {
-        self.read_in_turn(&self.shared.turns.lists, consistency, self.as_caller(look)).await?
+        self.read_with_permit(&self.shared.permits.lists, consistency, self.as_caller(query)).await?
     }
 
     /// Reads many keys of a view that is held. The read starts at once, before its result is awaited.
     pub(super) fn scan_held<T, L>(
         &self,
         held: &Arc<HeldView<Store>>,
-        look: L,
+        query: L,
     ) -> impl Future<Output = Result<T, Error>> + use<T, L>
     where
         T: Send + 'static,
         L: FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     {
         let (server, held) = (self.clone(), held.clone());
-        let read = |turn| async move {
-            held.look(with_turn(turn, look)).await.map_err(|error| server.read_failed(error))
+        let read = |permit| async move {
+            held.look(holding_permit(permit, query)).await.map_err(|error| server.read_failed(error))
         };
-        self.in_turn(&self.shared.turns.lists, read)
+        self.spawn_with_permit(&self.shared.permits.lists, read)
     }
 
     /// Refuses a write whose answer would be too large, before it is proposed. Otherwise, waits until there is room for that.
@@ -131,20 +133,23 @@ impl Server {
         &self,
         request: &RequestOp,
     ) -> Result<Option<SemaphorePermit<'_>>, Error> {
-        if most_answered(request).is_some_and(|keys| keys <= UNWEIGHED_KEYS) {
+        if max_answered_keys(request).is_some_and(|keys| keys <= UNWEIGHED_KEYS) {
             return Ok(None);
         }
-        let (request, room, caller) = (request.clone(), self.room(), self.caller.clone());
+        let (request, budget, caller) = (request.clone(), self.answer_budget(), self.caller.clone());
         // Whatever else is wrong with it, the log decides.
-        let look = move |view: &View| {
-            let weighed =
-                view.rights(caller.as_deref()).and_then(|rights| view.weigh_answer(&request, &rights, room));
-            Ok(divide(weighed)?.unwrap_or(Ok(0)))
+        let query = move |view: &View| {
+            let weighed = view
+                .rights(caller.as_deref())
+                .and_then(|rights| view.weigh_answer(&request, &rights, budget));
+            Ok(split_fault(weighed)?.unwrap_or(Ok(0)))
         };
-        let weighed = self.read_in_turn(&self.shared.turns.lists, Consistency::Linearizable, look).await;
+        let weighed =
+            self.read_with_permit(&self.shared.permits.lists, Consistency::Linearizable, query).await;
         let not_written = |error: Error| Error::NO_LEADER.because(format!("nothing was written: {error}"));
         let units = u32::try_from(weighed.map_err(not_written)?? / ANSWER_UNIT_BYTES).unwrap_or(u32::MAX);
-        let reserved = self.shared.env.timeout(PATIENCE, self.shared.turns.answers.acquire_many(units)).await;
+        let reserved =
+            self.shared.env.timeout(WAIT_TIMEOUT, self.shared.permits.answers.acquire_many(units)).await;
         let busy = || {
             Error::TOO_MANY_REQUESTS
                 .because("too many writes with large responses are in progress on this member")
