@@ -1,7 +1,7 @@
 //! `meta-load`: the clients of `raft-meta/bench/compare.sh`, for raft-meta and for etcd alike.
 //!
-//! Each client has one request under way. The program prints one line: a rate, the 99th percentile and the greatest of
-//! the times in milliseconds, and the count behind the rate.
+//! Each client has one request in flight. The program prints one line: the rate, the 99th percentile and the
+//! maximum of the latency in milliseconds, and the count from which the rate was computed.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // It measures real time.
 
 mod wire;
@@ -16,7 +16,7 @@ use raft_meta::api::*;
 
 use self::wire::{Connection, Failure};
 
-/// Clients share so many connections.
+/// The number of connections that the clients share.
 const CONNECTIONS: usize = 10;
 const COMPACTED_EVERY: Duration = Duration::from_millis(500);
 
@@ -96,24 +96,26 @@ fn watch_of_all(prev_kv: bool) -> WatchRequest {
 }
 
 impl Options {
-    /// One client, until `end`. Returns the time of each request.
+    /// Runs one client until `end`. Returns the latency of each request.
     async fn client(
         self,
         number: usize,
         mut connection: Connection,
         end: Instant,
     ) -> Result<Vec<Duration>, Failure> {
-        let (value, mut times, mut seen) = (Bytes::from(vec![b'v'; self.value_bytes]), Vec::new(), 0);
+        let value = Bytes::from(vec![b'v'; self.value_bytes]);
+        let mut times = Vec::new();
+        let mut seen = 0;
         let put = |key| PutRequest { key, value: value.clone(), ..PutRequest::default() };
         for round in (number..).step_by(self.clients) {
             let began = Instant::now();
-            // The step is a prime, so neighbours in time are none in the store.
+            // The stride is prime, so consecutive requests use keys that are far apart.
             let spread = key(round * 7_919 % self.keys);
             match self.load {
                 Load::Fill if 100 * round >= self.keys => break,
                 Load::Fill => {
                     let success = (100 * round..self.keys.min(100 * round + 100))
-                        .map(|at| put(key(at)).into())
+                        .map(|index| put(key(index)).into())
                         .collect();
                     connection
                         .call::<Empty>("KV/Txn", TxnRequest { success, ..TxnRequest::default() })
@@ -127,7 +129,8 @@ impl Options {
                     found.kvs.first().ok_or("a key is missing")?;
                 }
                 Load::Txn => {
-                    let (key, target) = (key(number), CompareTarget::Mod.into());
+                    let key = key(number);
+                    let target = CompareTarget::Mod.into();
                     let txn = TxnRequest {
                         compare: vec![Compare {
                             key: key.clone(),
@@ -139,7 +142,8 @@ impl Options {
                         failure: vec![RangeRequest { key, ..RangeRequest::default() }.into()],
                     };
                     let mut answer: TxnResponse = connection.call("KV/Txn", txn).await?;
-                    let found = answer.responses.pop().and_then(|it| it.response_range?.kvs.pop());
+                    let found =
+                        answer.responses.pop().and_then(|response| response.response_range?.kvs.pop());
                     seen = found.map_or(revision_of(answer.header), |kv| kv.mod_revision);
                 }
                 _ => _ = connection.call::<Empty>("KV/Put", put(spread)).await?,
@@ -158,18 +162,22 @@ impl Options {
     }
 
     async fn list(&self, mut connection: Connection) -> Result<usize, Failure> {
-        let (mut request, mut keys) = (RangeRequest { limit: self.page, ..all() }, 0);
+        let mut request = RangeRequest { limit: self.page, ..all() };
+        let mut keys = 0;
         loop {
             let page: RangeResponse = connection.call("KV/Range", request.clone()).await?;
             keys += page.kvs.len();
-            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(keys) };
+            let last = match page.kvs.last() {
+                Some(last) if page.more => last,
+                _ => return Ok(keys),
+            };
             request.key = [&last.key[..], &[0]].concat().into();
             request.revision =
                 if request.revision == 0 { revision_of(page.header) } else { request.revision };
         }
     }
 
-    /// Returns when each watcher has had each event.
+    /// Returns once every watcher has received every event.
     async fn watch(&self, connections: &[Connection]) -> Result<usize, Failure> {
         let requests = vec![watch_of_all(false); self.clients / CONNECTIONS];
         let mut streams = Vec::new();
@@ -207,8 +215,8 @@ impl Options {
 
     async fn watched_clients(&self, connections: &[Connection]) -> Result<Vec<Duration>, Failure> {
         let mut connection = Connection::open(&self.target).await?;
-        let (mut stream, seen) =
-            (connection.begin("Watch/Watch", &[watch_of_all(true)]).await?, Cell::new(0));
+        let mut stream = connection.begin("Watch/Watch", &[watch_of_all(true)]).await?;
+        let seen = Cell::new(0);
         stream.next::<Empty>().await?;
         let reading = async {
             while let Some(event) = stream.next::<WatchResponse>().await?.events.pop() {
@@ -217,7 +225,8 @@ impl Options {
             Err("the watcher was canceled".into())
         };
         let writing = async {
-            let (times, last) = (self.clients(connections).await?, present_revision(connection).await?);
+            let times = self.clients(connections).await?;
+            let last = present_revision(connection).await?;
             while seen.get() < last {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -251,7 +260,8 @@ impl Options {
 
     async fn compact(&self, mut connection: Connection) -> Result<Vec<Duration>, Failure> {
         let revision = present_revision(connection.clone()).await?;
-        let (writer, mut times) = (Self { clients: 1, seconds: 0.05, ..self.clone() }, Vec::new());
+        let writer = Self { clients: 1, seconds: 0.05, ..self.clone() };
+        let mut times = Vec::new();
         let request = CompactionRequest { revision, physical: true };
         let connections = [connection.clone()];
         let compacting = tokio::spawn(async move { connection.call::<Empty>("KV/Compact", request).await });
@@ -268,20 +278,30 @@ impl Options {
     }
 }
 
+fn counted(times: Vec<Duration>) -> (usize, Vec<Duration>) {
+    (times.len(), times)
+}
+
+fn millis_at(times: &[Duration], index: usize) -> f64 {
+    times.get(index).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
+}
+
 // One thread leaves the other core to the servers.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
-    let (options, start) = (Options::parse(), Instant::now());
+    let options = Options::parse();
+    let start = Instant::now();
     while options.load == Load::First
         && let Err(failure) = options.first_read().await
     {
-        (start.elapsed().as_secs() < 600).then_some(()).ok_or(failure)?;
+        if start.elapsed().as_secs() >= 600 {
+            return Err(failure);
+        }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let until_first = start.elapsed();
     let connections = try_join_all((0..CONNECTIONS).map(|_| Connection::open(&options.target))).await?;
     let began = Instant::now();
-    let counted = |times: Vec<Duration>| (times.len(), times);
     let (count, mut times) = match options.load {
         Load::First => (0, vec![until_first]),
         Load::List => (options.list(connections[0].clone()).await?, vec![began.elapsed()]),
@@ -293,11 +313,10 @@ async fn main() -> Result<(), Failure> {
     };
     let rate = count as f64 / began.elapsed().as_secs_f64();
     times.sort_unstable();
-    let millis = |at: usize| times.get(at).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3);
     println!(
         "{rate:.0} {:.2} {:.2} {count}",
-        millis(times.len() * 99 / 100),
-        millis(times.len().saturating_sub(1))
+        millis_at(&times, times.len() * 99 / 100),
+        millis_at(&times, times.len().saturating_sub(1))
     );
     Ok(())
 }

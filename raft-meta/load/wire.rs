@@ -1,4 +1,4 @@
-//! A connection in gRPC.
+//! A minimal gRPC client connection.
 
 use std::convert::Infallible;
 
@@ -77,7 +77,7 @@ impl Connection {
 }
 
 impl Answers {
-    /// Returns whether the call goes on.
+    /// Reads the next frame. Returns whether the call continues.
     async fn fill(&mut self) -> Result<bool, Failure> {
         match self.body.frame().await.transpose()?.map(Frame::into_data) {
             Some(Ok(data)) => self.read.put(data),
@@ -89,7 +89,9 @@ impl Answers {
 
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<A, Failure> {
         while self.read.len() < 5 || self.read.len() < 5 + (&self.read[1..]).get_u32() as usize {
-            self.fill().await?.then_some(()).ok_or("the call ended without a response")?;
+            if !self.fill().await? {
+                return Err("the call ended without a response".into());
+            }
         }
         let length = (&self.read.split_to(5)[1..]).get_u32() as usize;
         Ok(A::decode(self.read.split_to(length).freeze())?)

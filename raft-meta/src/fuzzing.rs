@@ -32,23 +32,23 @@ const REQUESTS: [(u8, &str); 6] = [
     (b'a', r#"{"action":"ACTIVATE","memberID":"3","alarm":"NOSPACE"}"#),
 ];
 
-/// Decodes a request, and returns both of its forms.
+/// Decodes a request, and returns its protobuf and JSON encodings.
 fn forms(kind: u8, request: Encoded) -> Result<(Vec<u8>, String), String> {
     fn of<M: Message + Default + Json + 'static>(
         request: Encoded,
-        look: fn(&M),
+        inspect: fn(&M),
     ) -> Result<(Vec<u8>, String), String> {
         let message: M = request
             .decode(crate::server::Settings::default().request_limits())
             .map_err(|error| error.to_string())?;
-        look(&message);
+        inspect(&message);
         Ok((message.encode_to_vec(), message.to_json()))
     }
     match kind {
         b'o' => of::<RequestOp>(request, |request| {
             if check(request, 128).is_ok() {
-                let (alone, bundle) =
-                    (Command::from(Action::Keys(request.clone())), Command::bundle(vec![request.clone()]));
+                let alone = Command::from(Action::Keys(request.clone()));
+                let bundle = Command::bundle(vec![request.clone()]);
                 assert_eq!([&alone, &bundle].map(Command::needed_version), [0, Command::BUNDLES]);
                 for command in [alone, bundle] {
                     assert_eq!(
@@ -77,10 +77,11 @@ const PROTOBUF: Decoder = Decoder {
         Ok([vec![kind], forms(kind, Encoded::Protobuf(Bytes::copy_from_slice(body)))?.0].concat())
     },
     seeds: || {
-        let seed = |(kind, text): (u8, &'static str)| {
-            [vec![kind], forms(kind, Encoded::Json(text.into())).expect("it is valid").0].concat()
-        };
-        REQUESTS.map(seed).into()
+        REQUESTS
+            .map(|(kind, text)| {
+                [vec![kind], forms(kind, Encoded::Json(text.into())).expect("it is valid").0].concat()
+            })
+            .into()
     },
     guarded: false,
     // gRPC states the length of a message. Its fields come in any order, and each may be missing.
@@ -95,7 +96,8 @@ const JSON: Decoder = Decoder {
     name: "meta_json",
     decode: |input| {
         let (&kind, body) = input.split_first().ok_or("nothing")?;
-        let (mut objects, mut again) = (Objects::new(usize::MAX), vec![kind]);
+        let mut objects = Objects::new(usize::MAX);
+        let mut again = vec![kind];
         for piece in body.chunks(7) {
             objects.push(piece);
             while let Some(object) = objects.take().map_err(|error| error.to_string())? {
@@ -207,10 +209,10 @@ const IMPORT: Decoder = Decoder {
     // Limits: SHA-256 first; page ids and lengths; each page once; keys in order.
     name: "meta_import",
     decode: |input| {
-        let read = || {
-            Import::open(Cursor::new(input), input.len() as u64)?.write(Bytes::new(), &mut std::io::sink())
-        };
-        read().map(|_| input.to_vec()).map_err(|error| error.to_string())
+        Import::open(Cursor::new(input), input.len() as u64)
+            .and_then(|import| import.write(Bytes::new(), &mut std::io::sink()))
+            .map(|_| input.to_vec())
+            .map_err(|error| error.to_string())
     },
     seeds: || vec![small_database()],
     guarded: false,
@@ -219,28 +221,30 @@ const IMPORT: Decoder = Decoder {
     memory_per_byte: 200,
 };
 
-/// Six pages of 128 bytes: two that name the root, the root, and a branch with two leaves.
-fn small_database() -> Vec<u8> {
-    let page = |id: u64, kind: u16, count: u16, body: &[u8]| {
-        [&id.to_le_bytes()[..], &kind.to_le_bytes(), &count.to_le_bytes(), &[0; 4], body].concat()
-    };
-    let leaf = |id, elements: &[(&[u8], &[u8])]| {
-        let (mut heads, mut content) = (Vec::new(), Vec::new());
-        for (number, (key, value)) in elements.iter().enumerate() {
-            let distance = 16 * (elements.len() - number) + content.len();
-            heads.extend(
-                [0, distance, key.len(), value.len()]
-                    .into_iter()
-                    .flat_map(|field| (field as u32).to_le_bytes()),
-            );
-            content.extend([*key, *value].concat());
+fn page(id: u64, kind: u16, count: u16, body: &[u8]) -> Vec<u8> {
+    [&id.to_le_bytes()[..], &kind.to_le_bytes(), &count.to_le_bytes(), &[0; 4], body].concat()
+}
+
+fn leaf(id: u64, elements: &[(&[u8], &[u8])]) -> Vec<u8> {
+    let mut headers = Vec::new();
+    let mut content = Vec::new();
+    for (index, (key, value)) in elements.iter().enumerate() {
+        let distance = 16 * (elements.len() - index) + content.len();
+        for field in [0, distance, key.len(), value.len()] {
+            headers.extend((field as u32).to_le_bytes());
         }
-        page(id, 2, elements.len() as u16, &[heads, content].concat())
-    };
-    let meta = |id| {
-        let fields = [2 << 32 | 0xED0C_DAED, 128, 2, 0, 0, 6, id].map(u64::to_le_bytes).concat();
-        page(id, 4, 0, &[&fields[..], &fnv(&fields).to_le_bytes()].concat())
-    };
+        content.extend([*key, *value].concat());
+    }
+    page(id, 2, elements.len() as u16, &[headers, content].concat())
+}
+
+fn meta(id: u64) -> Vec<u8> {
+    let fields = [2 << 32 | 0xED0C_DAED, 128, 2, 0, 0, 6, id].map(u64::to_le_bytes).concat();
+    page(id, 4, 0, &[&fields[..], &fnv(&fields).to_le_bytes()].concat())
+}
+
+/// Six pages of 128 bytes: two meta pages, the root, and a branch with two leaves.
+fn small_database() -> Vec<u8> {
     let inline = [&[0; 16][..], &leaf(0, &[])].concat();
     let pages = [
         meta(0),

@@ -30,25 +30,25 @@ messages! {
 
     /// A token, which every member accepts.
     AuthenticateResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// For the metadata `token`, or the header `authorization`.
         #[prost(string, tag = "2")] token: String,
     }
 
-    /// Whether clients must say who they are.
+    /// The authentication status.
     AuthStatusResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
-        /// They must.
+        /// Whether authentication is enabled.
         #[prost(bool, tag = "2")] enabled: bool,
-        /// Rises with each change of that, of a user and of a role.
+        /// Increases whenever `enabled`, a user or a role changes.
         #[prost(uint64, tag = "3")] auth_revision: u64 = "authRevision",
     }
 
     /// How a user logs in.
     UserOptions {
-        /// Only with a certificate.
+        /// The user can only log in with a certificate.
         #[prost(bool, tag = "1")] no_password: bool,
     }
 
@@ -60,11 +60,11 @@ messages! {
         #[prost(string, tag = "2")] password: String,
         /// How it logs in.
         #[prost(message, optional, tag = "3")] options: Option<UserOptions>,
-        /// In the place of `password`: its hash by bcrypt, in base64.
+        /// An alternative to `password`: its bcrypt hash, in base64.
         #[prost(string, tag = "4")] hashed_password: String = "hashedPassword",
     }
 
-    /// Gives a user another password, which ends its tokens.
+    /// Changes a user's password, which invalidates its tokens.
     UserChangePasswordRequest {
         /// The user.
         #[prost(string, tag = "1")] name: String,
@@ -86,7 +86,7 @@ messages! {
         #[prost(string, tag = "1")] role: String,
     }
 
-    /// Gives a role to a user.
+    /// Grants a role to a user.
     UserGrantRoleRequest {
         /// The user.
         #[prost(string, tag = "1")] user: String,
@@ -94,7 +94,7 @@ messages! {
         #[prost(string, tag = "2")] role: String,
     }
 
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     UserRevokeRoleRequest {
         /// The user.
         #[prost(string, tag = "1")] name: String,
@@ -102,7 +102,7 @@ messages! {
         #[prost(string, tag = "2")] role: String,
     }
 
-    /// Gives a permission to a role. It replaces one for the same keys.
+    /// Grants a permission to a role, replacing any permission for the same key range.
     RoleGrantPermissionRequest {
         /// The role.
         #[prost(string, tag = "1")] name: String,
@@ -110,7 +110,7 @@ messages! {
         #[prost(message, optional, tag = "2")] perm: Option<Permission>,
     }
 
-    /// Takes the permission for exactly these keys from a role.
+    /// Revokes a role's permission for exactly this key range.
     RoleRevokePermissionRequest {
         /// The role.
         #[prost(string, tag = "1")] role: String,
@@ -122,31 +122,31 @@ messages! {
 
     /// All users.
     UsersResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
-        /// In the order of their names.
+        /// Sorted by name.
         #[prost(string, repeated, tag = "2")] users: Vec<String>,
     }
 
     /// All roles, or those of a user.
     RolesResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
-        /// In the order of their names.
+        /// Sorted by name.
         #[prost(string, repeated, tag = "2")] roles: Vec<String>,
     }
 
     /// The permissions of a role.
     RoleGetResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
-        /// In the order of their first keys.
+        /// Sorted by start key.
         #[prost(message, repeated, tag = "2")] perm: Vec<Permission>,
     }
 }
 
 impl Permission {
-    /// The keys that it is for.
+    /// The key range that it covers.
     pub fn span(&self) -> Span {
         Span::new(&self.key, &self.range_end)
     }

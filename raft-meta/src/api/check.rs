@@ -1,17 +1,17 @@
-//! What is refused without a look at the store. The node that is asked does this, so the log has only such requests.
+//! Validates requests without reading the store. The receiving node does this, so the log only holds valid ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Error, Op, RequestOp, SortOrder, SortTarget, TxnRequest};
 
-/// How many transactions may be inside one another. Every decoder can read this many, also inside a command of the log.
+/// How deeply transactions may be nested. Every decoder can read this depth, even inside a log command.
 pub const MAX_NESTING: usize = 32;
 
-/// Checks a read, a put, a deletion or a transaction. Along each way into a transaction, the longest lists may have
-/// `max_operations` together.
+/// Checks a read, a put, a deletion or a transaction. Along each path through nested transactions, the longest
+/// lists of all levels may have at most `max_operations` elements in total.
 ///
 /// # Errors
-/// The first rule that it breaks, in the order in which etcd looks.
+/// The first rule that it breaks, in the order in which etcd checks them.
 pub fn check(request: &RequestOp, max_operations: usize) -> Result<(), Error> {
     check_form(request, max_operations, MAX_NESTING)?;
     if let Some(Op::Txn(txn)) = request.op() {
@@ -63,8 +63,8 @@ struct Writes<'a> {
 type End<'a> = (&'a [u8], bool);
 
 impl<'a> Writes<'a> {
-    /// Refuses two puts of a key, and a put into a deleted range. Like etcd, it misses a deletion that has no end, and one
-    /// that is nested and comes after a nested put. The store carries those out in their order.
+    /// Refuses two puts of one key, and a put into a deleted range. Like etcd, it overlooks an open-ended
+    /// deletion, and a nested deletion that follows a nested put. The store executes those in order.
     fn of(branch: &'a [RequestOp]) -> Result<Self, Error> {
         let mut writes = Self::default();
         for delete in branch.iter().filter_map(|op| op.request_delete_range.as_ref()) {
@@ -76,15 +76,18 @@ impl<'a> Writes<'a> {
             writes.delete(&delete.key, end);
         }
         for txn in branch.iter().filter_map(|op| op.request_txn.as_ref()) {
-            let (one, other) = (Self::of(&txn.success)?, Self::of(&txn.failure)?);
-            one.puts.union(&other.puts).try_for_each(|key| writes.put(key))?;
-            one.deleted.into_iter().chain(other.deleted).for_each(|(start, end)| writes.delete(start, end));
+            let success = Self::of(&txn.success)?;
+            let failure = Self::of(&txn.failure)?;
+            success.puts.union(&failure.puts).try_for_each(|key| writes.put(key))?;
+            for (start, end) in success.deleted.into_iter().chain(failure.deleted) {
+                writes.delete(start, end);
+            }
         }
         branch.iter().filter_map(|op| op.request_put.as_ref()).try_for_each(|put| writes.put(&put.key))?;
         Ok(writes)
     }
 
-    /// The deleted range that has `key`.
+    /// The deleted range that contains `key`.
     fn around(&self, key: &'a [u8]) -> Option<(&'a [u8], End<'a>)> {
         let (start, end) = self.deleted.range::<&[u8], _>(..=key).next_back()?;
         ((key, false) < *end).then_some((start, *end))

@@ -9,12 +9,12 @@ enumerations! {
     AlarmAction { Get = 0 "GET", Activate = 1 "ACTIVATE", Deactivate = 2 "DEACTIVATE", }
     /// `NOSPACE` refuses what adds data. `CORRUPT` refuses all reads and writes.
     AlarmType { None = 0 "NONE", NoSpace = 1 "NOSPACE", Corrupt = 2 "CORRUPT", }
-    /// How a server stands, in gRPC's own check of health.
+    /// The status in the standard gRPC health check.
     ServingStatus { Unknown = 0 "UNKNOWN", Serving = 1 "SERVING", NotServing = 2 "NOT_SERVING", }
 }
 
 messages! {
-    /// A node of the cluster. Name and client URLs are empty until it has run.
+    /// A node of the cluster. Its name and client URLs are empty until it has started.
     Member {
         /// Its node id.
         #[prost(uint64, tag = "1")] id: u64 = "ID",
@@ -24,53 +24,53 @@ messages! {
         #[prost(string, repeated, tag = "3")] peer_urls: Vec<String> = "peerURLs",
         /// Where clients reach it.
         #[prost(string, repeated, tag = "4")] client_urls: Vec<String> = "clientURLs",
-        /// It has no vote.
+        /// Whether it is a learner, which does not vote.
         #[prost(bool, tag = "5")] is_learner: bool = "isLearner",
     }
 
     /// Asks for the members.
     MemberListRequest {
-        /// The node asks the leader first.
+        /// Whether the node confirms the read with the leader first.
         #[prost(bool, tag = "1")] linearizable: bool,
     }
 
-    /// Adds a member that does not run yet.
+    /// Adds a member that has not started yet.
     MemberAddRequest {
-        /// Its one URL for peers.
+        /// Its peer URL. There must be exactly one.
         #[prost(string, repeated, tag = "1")] peer_urls: Vec<String> = "peerURLs",
-        /// It gets no vote until it is promoted.
+        /// Whether it joins as a learner, which does not vote until it is promoted.
         #[prost(bool, tag = "2")] is_learner: bool = "isLearner",
     }
 
-    /// The member may be started.
+    /// The response to adding a member, which may then be started.
     MemberAddResponse {
-        /// Who answers.
+        /// The responding member.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
-        /// The new one.
+        /// The new member.
         #[prost(message, optional, tag = "2")] member: Option<Member>,
-        /// All, with the new one.
+        /// All members, including the new one.
         #[prost(message, repeated, tag = "3")] members: Vec<Member>,
     }
 
-    /// Names a member to remove or to promote, or gives it another URL.
+    /// Names a member to remove or to promote, or changes its peer URL.
     MemberChangeRequest {
         /// The member.
         #[prost(uint64, tag = "1")] id: u64 = "ID",
-        /// Its new URL for peers.
+        /// Its new peer URL.
         #[prost(string, repeated, tag = "2")] peer_urls: Vec<String> = "peerURLs",
     }
 
     /// The members.
     MemberListResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
-        /// In the order of their ids.
+        /// Sorted by id.
         #[prost(message, repeated, tag = "2")] members: Vec<Member>,
     }
 
-    /// What a member says of itself.
+    /// The status of a member.
     StatusResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// [`ETCD_VERSION`](super::ETCD_VERSION).
         #[prost(string, tag = "2")] version: String,
@@ -88,7 +88,7 @@ messages! {
         #[prost(string, repeated, tag = "8")] errors: Vec<String>,
         /// The part of the file that holds rows.
         #[prost(int64, tag = "9")] db_size_in_use: i64 = "dbSizeInUse",
-        /// It has no vote.
+        /// Whether it is a learner, which does not vote.
         #[prost(bool, tag = "10")] is_learner: bool = "isLearner",
     }
 
@@ -104,9 +104,9 @@ messages! {
 
     /// A downgrade of etcd. This server never has one.
     DowngradeInfo {
-        /// Whether one is under way.
+        /// Whether a downgrade is in progress.
         #[prost(bool, tag = "1")] enabled: bool,
-        /// To which release.
+        /// The target release.
         #[prost(string, tag = "2")] target_version: String = "targetVersion",
     }
 
@@ -116,17 +116,17 @@ messages! {
         #[prost(int64, tag = "4")] hash_revision: i64,
     }
 
-    /// Lists, raises or ends alarms.
+    /// Lists, raises or clears alarms.
     AlarmRequest {
-        /// Which of these.
+        /// The action to take.
         #[prost(enumeration = "AlarmAction", tag = "1")] action: i32 as AlarmAction,
-        /// Whose alarm is raised or ended.
+        /// The member whose alarm is raised or cleared.
         #[prost(uint64, tag = "2")] member_id: u64 = "memberID",
         /// Its kind. `NONE` lists all kinds.
         #[prost(enumeration = "AlarmType", tag = "3")] alarm: i32 as AlarmType,
     }
 
-    /// An alarm. It holds for the whole cluster.
+    /// An alarm. It applies to the whole cluster.
     AlarmMember {
         /// The member that has caused it.
         #[prost(uint64, tag = "1")] member_id: u64 = "memberID",
@@ -134,15 +134,15 @@ messages! {
         #[prost(enumeration = "AlarmType", tag = "2")] alarm: i32 as AlarmType,
     }
 
-    /// The alarms that were listed, raised or ended.
+    /// The alarms that were listed, raised or cleared.
     AlarmResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// In the order in which they were raised.
         #[prost(message, repeated, tag = "2")] alarms: Vec<AlarmMember>,
     }
 
-    /// Asks the leader to hand over.
+    /// Asks the leader to transfer leadership.
     MoveLeaderRequest {
         /// The voter that should lead.
         #[prost(uint64, tag = "1")] target_id: u64 = "targetID",
@@ -154,9 +154,9 @@ messages! {
         #[prost(int64, tag = "1")] revision: i64,
     }
 
-    /// Members with the same `compact_revision` have the same hash. It is not that of etcd.
+    /// Members with the same `compact_revision` have the same hash. It differs from etcd's hash.
     HashKvResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// The hash.
         #[prost(uint32, tag = "2")] hash: u32,
@@ -166,21 +166,21 @@ messages! {
 
     /// A piece of a backup.
     SnapshotResponse {
-        /// Always 0: the length is not known in advance.
+        /// How many bytes of the database follow, not counting the checksum. Always 0 in the old format.
         #[prost(uint64, tag = "2")] remaining_bytes: u64,
         /// Its bytes.
         #[prost(bytes = "bytes", tag = "3")] blob: Bytes,
     }
 
-    /// gRPC's own check of health.
+    /// The standard gRPC health check.
     HealthCheckRequest {
         /// Such as `etcdserverpb.KV`. Empty for the whole member.
         #[prost(string, tag = "1")] service: String,
     }
 
-    /// The answer to gRPC's own check of health.
+    /// The response to the standard gRPC health check.
     HealthCheckResponse {
-        /// As `/readyz` has it.
+        /// Whether the member is ready to serve.
         #[prost(enumeration = "ServingStatus", tag = "1")] status: i32 as ServingStatus,
     }
 }

@@ -8,11 +8,11 @@ use tonic::Code;
 /// Why a call is refused or has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// The code of gRPC.
+    /// The gRPC status code.
     pub code: Code,
-    /// etcd's client recognizes an error by the whole of this text.
+    /// The text, which etcd's client compares in full to recognize an error.
     pub message: Cow<'static, str>,
-    /// What the node can say besides, for people. It travels in the header `raft-meta-reason`.
+    /// Further detail for humans. It is sent in the header `raft-meta-reason`.
     pub reason: Option<String>,
 }
 

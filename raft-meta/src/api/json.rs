@@ -1,7 +1,7 @@
 //! The JSON form of messages, and the macros that declare a message with both of its forms.
 //!
-//! Numbers of 64 bits are strings, bytes are base64, enumerations are names, and defaults are left out. Input may also have plain
-//! numbers, names in camel case, `null`, and unknown fields.
+//! 64-bit numbers are strings, bytes are base64, enumerations are names, and default values are omitted.
+//! Input may also contain plain numbers, camel-case names, `null` and unknown fields.
 
 use std::fmt::Write;
 
@@ -29,8 +29,8 @@ pub trait Json: Sized {
     }
 }
 
-/// Declares messages. A field that is an enumeration names it after `as`; one with another name in JSON has that after `=`.
-/// Of the fields after `=> one of`, JSON may have only one.
+/// Declares messages. In a field, `as` names its enumeration, and `=` gives a different JSON name. JSON input
+/// may set only one of the fields after `=> one of`.
 macro_rules! messages {
     ($($(#[$about:meta])* $name:ident {
         $($(#[$of_field:meta])* $field:ident: $kind:ty $(as $names:ident)? $(= $json:literal)?,)*
@@ -127,7 +127,9 @@ fn camel_case(name: &str) -> String {
 fn write_list<T>(items: &[T], out: &mut String, write: impl Fn(&T, &mut String)) {
     out.push('[');
     for (number, item) in items.iter().enumerate() {
-        out.push_str(if number == 0 { "" } else { "," });
+        if number > 0 {
+            out.push(',');
+        }
         write(item, out);
     }
     out.push(']');
@@ -194,11 +196,14 @@ numbers!(i64, u64);
 
 /// Some languages write 30 as `30.0`. From 2^53 on, such a number may have been rounded.
 fn whole(number: &serde_json::Number) -> Option<i128> {
-    let exact = || number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < 2_f64.powi(53));
-    number.as_i128().or_else(|| exact().map(|float| float as i128))
+    if let Some(integer) = number.as_i128() {
+        return Some(integer);
+    }
+    let float = number.as_f64()?;
+    (float.fract() == 0.0 && float.abs() < 2_f64.powi(53)).then_some(float as i128)
 }
 
-/// It is exact as a number of JavaScript, so it needs no quotes.
+/// JavaScript numbers represent it exactly, so it needs no quotes.
 impl Json for u32 {
     fn write_json(&self, out: &mut String) {
         out.push_str(&self.to_string());

@@ -7,7 +7,7 @@ use super::Span;
 enumerations! {
     /// The order of an answer. Without one, it is ascending.
     SortOrder { None = 0 "NONE", Ascend = 1 "ASCEND", Descend = 2 "DESCEND", }
-    /// By what an answer is sorted.
+    /// The field by which an answer is sorted.
     SortTarget { Key = 0 "KEY", Version = 1 "VERSION", Create = 2 "CREATE", Mod = 3 "MOD", Value = 4 "VALUE", }
     /// How the stored field must relate to the given one.
     Relation { Equal = 0 "EQUAL", Greater = 1 "GREATER", Less = 2 "LESS", NotEqual = 3 "NOT_EQUAL", }
@@ -16,7 +16,7 @@ enumerations! {
 }
 
 messages! {
-    /// The head of an answer. Inside a transaction, it has only the revision.
+    /// The header of a response. Inside a transaction, it has only the revision.
     ResponseHeader {
         /// The library's cluster id, folded to 64 bits.
         #[prost(uint64, tag = "1")] cluster_id: u64,
@@ -32,15 +32,15 @@ messages! {
     KeyValue {
         /// Never empty.
         #[prost(bytes = "bytes", tag = "1")] key: Bytes,
-        /// When the key began to exist.
+        /// The revision that created the key.
         #[prost(int64, tag = "2")] create_revision: i64,
-        /// When this version was written.
+        /// The revision that wrote this version.
         #[prost(int64, tag = "3")] mod_revision: i64,
         /// Counts the puts since `create_revision`, from 1.
         #[prost(int64, tag = "4")] version: i64,
         /// Any bytes.
         #[prost(bytes = "bytes", tag = "5")] value: Bytes,
-        /// The key ends with this lease. 0 is none.
+        /// The lease that the key is attached to, or 0.
         #[prost(int64, tag = "6")] lease: i64,
     }
 
@@ -50,39 +50,39 @@ messages! {
         #[prost(bytes = "bytes", tag = "1")] key: Bytes,
         /// See [`Span`].
         #[prost(bytes = "bytes", tag = "2")] range_end: Bytes,
-        /// The most keys in the answer, if it is positive.
+        /// If positive, the maximum number of keys to return.
         #[prost(int64, tag = "3")] limit: i64,
-        /// Reads the past, if it is positive.
+        /// If positive, the revision at which to read.
         #[prost(int64, tag = "4")] revision: i64,
         /// The direction.
         #[prost(enumeration = "SortOrder", tag = "5")] sort_order: i32 as SortOrder,
         /// The field to sort by.
         #[prost(enumeration = "SortTarget", tag = "6")] sort_target: i32 as SortTarget,
-        /// The node answers from what it has, and asks no leader.
+        /// The node answers from its local state, without consulting the leader.
         #[prost(bool, tag = "7")] serializable: bool,
-        /// Leaves the values out.
+        /// Omits the values.
         #[prost(bool, tag = "8")] keys_only: bool,
-        /// Leaves all but `count` out.
+        /// Returns only `count`.
         #[prost(bool, tag = "9")] count_only: bool,
-        /// Leaves out keys that were last written earlier. As in the next three, 0 is no bound.
+        /// Omits keys that were last written earlier. In all four filters, 0 means no bound.
         #[prost(int64, tag = "10")] min_mod_revision: i64,
-        /// Leaves out keys that were last written later.
+        /// Omits keys that were last written later.
         #[prost(int64, tag = "11")] max_mod_revision: i64,
-        /// Leaves out keys that were created earlier.
+        /// Omits keys that were created earlier.
         #[prost(int64, tag = "12")] min_create_revision: i64,
-        /// Leaves out keys that were created later.
+        /// Omits keys that were created later.
         #[prost(int64, tag = "13")] max_create_revision: i64,
     }
 
     /// The keys that were read.
     RangeResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// In the order that was asked for.
         #[prost(message, repeated, tag = "2")] kvs: Vec<KeyValue>,
-        /// Whether the limit has cut the answer.
+        /// Whether the limit truncated the answer.
         #[prost(bool, tag = "3")] more: bool,
-        /// The keys in the range, whatever the limit and the bounds on revisions are.
+        /// The number of keys in the range, regardless of the limit and the revision filters.
         #[prost(int64, tag = "4")] count: i64,
     }
 
@@ -100,7 +100,7 @@ messages! {
         #[prost(bytes = "bytes", tag = "2")] value: Bytes,
         /// The new lease, or 0.
         #[prost(int64, tag = "3")] lease: i64,
-        /// Asks for the version before.
+        /// Requests the previous version.
         #[prost(bool, tag = "4")] prev_kv: bool,
         /// Keeps the value. The key must exist.
         #[prost(bool, tag = "5")] ignore_value: bool,
@@ -108,11 +108,11 @@ messages! {
         #[prost(bool, tag = "6")] ignore_lease: bool,
     }
 
-    /// The key is written.
+    /// The response to a put.
     PutResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
-        /// The version before, if there was one and it was asked for.
+        /// The previous version, if there was one and it was requested.
         #[prost(message, optional, tag = "2")] prev_kv: Option<KeyValue>,
     }
 
@@ -122,15 +122,15 @@ messages! {
         #[prost(bytes = "bytes", tag = "1")] key: Bytes,
         /// See [`Span`].
         #[prost(bytes = "bytes", tag = "2")] range_end: Bytes,
-        /// Asks for what is deleted.
+        /// Requests the deleted versions.
         #[prost(bool, tag = "3")] prev_kv: bool,
     }
 
-    /// The keys are deleted.
+    /// The response to a deletion.
     DeleteRangeResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
-        /// How many there were.
+        /// How many keys were deleted.
         #[prost(int64, tag = "2")] deleted: i64,
         /// Their last versions, if these were asked for.
         #[prost(message, repeated, tag = "3")] prev_kvs: Vec<KeyValue>,
@@ -160,7 +160,8 @@ messages! {
         #[prost(message, optional, boxed, tag = "4")] response_txn: Option<Box<TxnResponse>>,
     }
 
-    /// A condition on all keys of a range. If the field that `target` names is not set, it counts as zero or empty.
+    /// A condition on all keys of a range. If the field that `target` names is not set, it counts as zero or
+    /// empty.
     Compare {
         /// What must hold.
         #[prost(enumeration = "Relation", tag = "1")] result: i32 as Relation,
@@ -182,7 +183,7 @@ messages! {
         #[prost(bytes = "bytes", tag = "64")] range_end: Bytes,
     } => one of [version, create_revision, mod_revision, value, lease]
 
-    /// Carries out one of two lists of operations, in one revision.
+    /// Executes one of two lists of operations, in one revision.
     TxnRequest {
         /// The conditions. All see the store as it was before the outermost transaction.
         #[prost(message, repeated, tag = "1")] compare: Vec<Compare>,
@@ -192,17 +193,17 @@ messages! {
         #[prost(message, repeated, tag = "3")] failure: Vec<RequestOp>,
     }
 
-    /// What a transaction has done.
+    /// The response to a transaction.
     TxnResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// Whether all conditions held.
         #[prost(bool, tag = "2")] succeeded: bool,
-        /// One for each operation that was carried out.
+        /// One for each operation that was executed.
         #[prost(message, repeated, tag = "3")] responses: Vec<ResponseOp>,
     }
 
-    /// Gives up the history before a revision.
+    /// Compacts the history before a revision.
     CompactionRequest {
         /// The oldest revision that can still be read and watched.
         #[prost(int64, tag = "1")] revision: i64,
@@ -210,9 +211,9 @@ messages! {
         #[prost(bool, tag = "2")] physical: bool,
     }
 
-    /// The answer to each call that has nothing else to say.
+    /// A response that consists only of a header.
     HeaderOnly {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
     }
 }
@@ -281,7 +282,7 @@ impl RangeRequest {
         Span::new(&self.key, &self.range_end)
     }
 
-    /// Its limit.
+    /// Its limit on the number of keys, or `usize::MAX` if it has none.
     pub fn most_keys(&self) -> usize {
         usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::ResponseHeader;
 
 messages! {
-    /// Makes a lease.
+    /// Grants a lease.
     LeaseGrantRequest {
         /// How long it lasts after each renewal. Less than 2 counts as 2.
         #[prost(int64, tag = "1")] ttl: i64 = "TTL",
@@ -15,7 +15,7 @@ messages! {
 
     /// The answer to a grant and to a renewal.
     LeaseResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// The lease.
         #[prost(int64, tag = "2")] id: i64 = "ID",
@@ -37,25 +37,25 @@ messages! {
         #[prost(bool, tag = "2")] keys: bool,
     }
 
-    /// How a lease stands.
+    /// The status of a lease.
     LeaseTimeToLiveResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// The lease.
         #[prost(int64, tag = "2")] id: i64 = "ID",
-        /// What is left. -1 if it is gone.
+        /// The remaining time, or -1 if the lease does not exist.
         #[prost(int64, tag = "3")] ttl: i64 = "TTL",
-        /// What a renewal gives it.
+        /// The time to live that was granted, which each renewal restores.
         #[prost(int64, tag = "4")] granted_ttl: i64 = "grantedTTL",
-        /// The keys that end with it.
+        /// The keys attached to it.
         #[prost(bytes = "bytes", repeated, tag = "5")] keys: Vec<Bytes>,
     }
 
     /// All leases.
     LeaseLeasesResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
-        /// In the order of their ids.
+        /// In order of expiry.
         #[prost(message, repeated, tag = "2")] leases: Vec<LeaseId>,
     }
 }

@@ -15,15 +15,15 @@ messages! {
 
     /// The lock is held.
     LockResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// Exists as long as it is held.
         #[prost(bytes = "bytes", tag = "2")] key: Bytes,
     }
 
-    /// Gives up a lock.
+    /// Releases a lock.
     UnlockRequest {
-        /// That of the [`LockResponse`].
+        /// The key from the [`LockResponse`].
         #[prost(bytes = "bytes", tag = "1")] key: Bytes,
     }
 
@@ -43,15 +43,15 @@ messages! {
         #[prost(bytes = "bytes", tag = "1")] name: Bytes,
         /// Exists as long as it leads.
         #[prost(bytes = "bytes", tag = "2")] key: Bytes,
-        /// When that key was created. Each later leader has a greater one.
+        /// The key's creation revision. Each later leader has a higher one.
         #[prost(int64, tag = "3")] rev: i64,
-        /// That of the key.
+        /// The lease of that key.
         #[prost(int64, tag = "4")] lease: i64,
     }
 
     /// The client leads.
     CampaignResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// The proof.
         #[prost(message, optional, tag = "2")] leader: Option<LeaderKey>,
@@ -73,7 +73,7 @@ messages! {
 
     /// Who leads.
     LeaderResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// Its key and value.
         #[prost(message, optional, tag = "2")] kv: Option<KeyValue>,

@@ -1,12 +1,12 @@
-//! The protocol. Names, numbers and types are those of etcd 3.6, and `RangeStream` is that of 3.7.
+//! The protocol. Names, field numbers and types match etcd 3.6, plus `RangeStream` from 3.7.
 //!
 //! # Layout
 //!
-//! - `kv`, `watch`, `lease`, `cluster`, `auth`, `lock`: the messages. They are written with the macros of `json`, which also give
-//!   them their JSON form.
+//! - `kv`, `watch`, `lease`, `cluster`, `auth`, `lock`: the messages. They are written with the macros of
+//!   `json`, which also give them their JSON form.
 //! - `error`: the errors, whose texts clients compare.
-//! - `check`: what is refused without a look at the store. `parts`: what is refused before it is decoded.
-//! - `span`: the keys that a request means.
+//! - `check`: validation that needs no store. `parts`: limits that are checked before a request is decoded.
+//! - `span`: the key range of a request.
 
 #[macro_use]
 mod json;
@@ -35,6 +35,6 @@ pub(crate) use parts::PartLimit;
 pub use span::Span;
 pub use watch::*;
 
-/// The release of etcd whose answers this server gives, and reports by default. Clients choose features by it, and read it as
-/// three numbers.
+/// The etcd release that this server emulates, and reports by default. Clients parse it as three numbers, and
+/// choose features by it.
 pub const ETCD_VERSION: &str = "3.6.14";

@@ -1,9 +1,9 @@
-//! `Span`: the keys that a request means.
+//! The key range of a request.
 
 use bytes::Bytes;
 
-/// The keys that `key` and `range_end` of a request mean. An empty end means `key` alone, and a single zero byte all keys
-/// from `key` on. Any other end is the first key that is not meant.
+/// The range that a request's `key` and `range_end` describe. An empty end selects only `key`, and a single zero
+/// byte selects all keys from `key` on. Any other end is exclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     start: Bytes,
@@ -21,7 +21,7 @@ impl Span {
         Self { start: key, end: Bytes::new() }
     }
 
-    /// The least key behind it, if there is one.
+    /// The smallest key after the span, if there is one.
     pub fn end(&self) -> Option<Bytes> {
         match self.is_single() {
             true => Some([&self.start[..], &[0]].concat().into()),
@@ -29,22 +29,22 @@ impl Span {
         }
     }
 
-    /// The least key that it can have.
+    /// The smallest key that it can contain.
     pub fn start(&self) -> &Bytes {
         &self.start
     }
 
-    /// Whether it means one key.
+    /// Whether it is a single key.
     pub fn is_single(&self) -> bool {
         self.end.is_empty()
     }
 
-    /// Whether it has all keys from its start on.
+    /// Whether it has no upper bound.
     pub fn is_open(&self) -> bool {
         self.end[..] == [0]
     }
 
-    /// Whether it means `key`.
+    /// Whether it contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self.is_single() {
             true => self.start == key,
@@ -52,15 +52,21 @@ impl Span {
         }
     }
 
-    /// Bytes with which each of its keys begins.
+    /// A prefix that all its keys share.
     pub fn common_prefix(&self) -> Bytes {
         if self.is_single() {
             return self.start.clone();
         }
-        let shared = self.start.iter().zip(&self.end).take_while(|(one, other)| one == other).count();
+        if self.is_open() {
+            return self.start.slice(..0);
+        }
+        let shared = self.start.iter().zip(&self.end).take_while(|(start, end)| start == end).count();
         // Clients ask for a prefix by adding 1 to its last byte.
-        let is_prefix = matches!((self.start.get(shared), &self.end[shared..]), (Some(last), [next]) if last.checked_add(1) == Some(*next));
-        self.start.slice(..if self.is_open() { 0 } else { shared + usize::from(is_prefix) })
+        let is_prefix = match (self.start.get(shared), &self.end[shared..]) {
+            (Some(last), [next]) => last.checked_add(1) == Some(*next),
+            _ => false,
+        };
+        self.start.slice(..if is_prefix { shared + 1 } else { shared })
     }
 }
 

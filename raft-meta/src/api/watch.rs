@@ -18,7 +18,7 @@ messages! {
         #[prost(enumeration = "EventType", tag = "1")] kind: i32 as EventType = "type",
         /// The new version.
         #[prost(message, optional, tag = "2")] kv: Option<KeyValue>,
-        /// The version at the revision before, if it was asked for and is not compacted.
+        /// The version at the previous revision, if it was asked for and is not compacted.
         #[prost(message, optional, tag = "3")] prev_kv: Option<KeyValue>,
     }
 
@@ -26,7 +26,7 @@ messages! {
     WatchRequest {
         /// Adds a watcher.
         #[prost(message, optional, tag = "1")] create_request: Option<WatchCreateRequest>,
-        /// Ends one.
+        /// Cancels a watcher.
         #[prost(message, optional, tag = "2")] cancel_request: Option<WatchCancelRequest>,
         /// Asks up to which revision the stream has had all events.
         #[prost(message, optional, tag = "3")] progress_request: Option<Empty>,
@@ -40,27 +40,27 @@ messages! {
         #[prost(bytes = "bytes", tag = "2")] range_end: Bytes,
         /// The first revision of interest. 0 is the next one.
         #[prost(int64, tag = "3")] start_revision: i64,
-        /// Asks for the revision now and then, while there are no events.
+        /// Requests periodic progress notifications while there are no events.
         #[prost(bool, tag = "4")] progress_notify: bool,
-        /// What is left out.
+        /// The kinds of events to omit.
         #[prost(enumeration = "Filter", repeated, tag = "5")] filters: Vec<i32> as Filter,
-        /// Asks for the version before each event.
+        /// Requests the previous version with each event.
         #[prost(bool, tag = "6")] prev_kv: bool,
-        /// Its name on this stream. With 0, the server chooses.
+        /// Its id on this stream. With 0, the server chooses.
         #[prost(int64, tag = "7")] watch_id: i64,
         /// Allows a large revision to come in several messages.
         #[prost(bool, tag = "8")] fragment: bool,
     }
 
-    /// The end of a watcher.
+    /// Cancels a watcher.
     WatchCancelRequest {
-        /// Which one.
+        /// The id of the watcher.
         #[prost(int64, tag = "1")] watch_id: i64,
     }
 
     /// What the server sends on the stream. Without events and flags, it reports progress.
     WatchResponse {
-        /// Who answers, and at which revision.
+        /// The responding member and its revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
         /// The watcher. -1 stands for the whole stream, or for a watcher that was refused.
         #[prost(int64, tag = "2")] watch_id: i64,

@@ -1,4 +1,4 @@
-//! `Certificates`: what the flags say about TLS, for clients and for peers.
+//! The TLS configuration for clients and peers, as given by the flags.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,17 +16,17 @@ const ALLOWED_CN: &str = "client-cert-allowed-cn";
 #[derive(Debug)]
 pub(super) struct Certificates {
     of_clients: Option<TlsSettings>,
-    /// If there are any, a client's certificate must have one of these common names.
+    /// If this is not empty, a client's certificate must have one of these common names.
     allowed_names: Vec<String>,
     of_peers: Option<TlsFiles>,
     /// A separate certificate and key for connecting to peers.
     for_dialling: Option<(PathBuf, PathBuf)>,
-    /// Where the member makes its own, for clients and for peers.
+    /// Where the member generates self-signed certificates, for clients and for peers.
     generated_in: [Option<PathBuf>; 2],
     years: u32,
 }
 
-/// An operator who gives one of these believes that the port is protected.
+/// Refuses TLS flags without an https URL, because the operator would believe that the port is protected.
 fn refuse_without_https(flags: &Flags, names: &[&str], urls: &str) -> Result<(), String> {
     let given = names.iter().find(|name| flags.text(name).is_some_and(|value| value != "false"));
     given.map_or(Ok(()), |name| {
@@ -34,7 +34,7 @@ fn refuse_without_https(flags: &Flags, names: &[&str], urls: &str) -> Result<(),
     })
 }
 
-/// With `is_generated`, the flags name none, and the path is filled in when the file is there.
+/// If the certificate is generated, the flag may be missing, and the path is filled in once the file exists.
 fn file_for_https(flags: &Flags, name: &str, is_generated: bool) -> Result<PathBuf, String> {
     let given = flags.text(name).or(is_generated.then_some(""));
     given.map(PathBuf::from).ok_or_else(|| format!("an https URL needs --{name}"))
@@ -46,7 +46,6 @@ fn of_clients(flags: &Flags, is_wanted: bool, is_generated: bool) -> Result<Opti
             ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "client-crl-file", ALLOWED_CN];
         return refuse_without_https(flags, &names, "one of --listen-client-urls").map(|()| None);
     }
-    let version = |flag| flags.parse(flag, |text| one_of(text, &["TLS1.2", "TLS1.3"]));
     let settings = TlsSettings {
         cert: file_for_https(flags, "cert-file", is_generated)?,
         key: file_for_https(flags, "key-file", is_generated)?,
@@ -54,8 +53,8 @@ fn of_clients(flags: &Flags, is_wanted: bool, is_generated: bool) -> Result<Opti
         revocations: flags.text("client-crl-file").map(PathBuf::from),
         names_are_users: flags.is_on("client-cert-auth"),
         versions: [
-            version("tls-min-version")? != Some("TLS1.3"),
-            version("tls-max-version")? != Some("TLS1.2"),
+            tls_version(flags, "tls-min-version")? != Some("TLS1.3"),
+            tls_version(flags, "tls-max-version")? != Some("TLS1.2"),
         ],
     };
     if settings.ca.is_none() && flags.text(ALLOWED_CN).is_some() {
@@ -65,6 +64,10 @@ fn of_clients(flags: &Flags, is_wanted: bool, is_generated: bool) -> Result<Opti
         true => Err("--client-cert-auth and --client-crl-file need --trusted-ca-file".to_owned()),
         false => Ok(Some(settings)),
     }
+}
+
+fn tls_version(flags: &Flags, name: &str) -> Result<Option<&'static str>, String> {
+    flags.parse(name, |text| one_of(text, &["TLS1.2", "TLS1.3"]))
 }
 
 fn of_peers(flags: &Flags, is_wanted: bool, is_generated: bool) -> Result<Option<TlsFiles>, String> {
@@ -78,7 +81,7 @@ fn of_peers(flags: &Flags, is_wanted: bool, is_generated: bool) -> Result<Option
                 .to_owned(),
         );
     }
-    let [cert, key, ca] = [0, 1, 2].map(|at| file_for_https(flags, names[at], is_generated));
+    let [cert, key, ca] = [0, 1, 2].map(|index| file_for_https(flags, names[index], is_generated));
     Ok(Some(TlsFiles { cert: cert?, key: key?, ca: ca? }))
 }
 
@@ -101,18 +104,28 @@ fn host_of(address: &str) -> String {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']).to_owned()
 }
 
+/// Whether the flags with this prefix ask for a self-signed certificate. As in etcd, a given certificate wins.
+fn wants_self_signed(flags: &Flags, prefix: &str) -> bool {
+    let is_given =
+        ["cert-file", "key-file"].iter().any(|file| flags.text(&format!("{prefix}{file}")).is_some());
+    !is_given && flags.is_on(&format!("{prefix}auto-tls"))
+}
+
+/// Returns the files of a self-signed certificate in `dir`, and generates them for `addresses` if necessary.
+fn generate(options: &Options, dir: &Path, addresses: &[String]) -> Result<(PathBuf, PathBuf), Failure> {
+    directory::share(&options.data)?;
+    let mut hosts: Vec<_> = addresses.iter().map(|address| host_of(address)).collect();
+    hosts.extend(["localhost", "127.0.0.1", "::1"].map(String::from));
+    self_signed(dir, &hosts, options.certificates.years).map_err(Failure::error)
+}
+
 impl Certificates {
-    /// The last two say whether clients and peers have URLs with `https`.
+    /// `for_clients` and `for_peers` say whether those have any `https` URLs.
     pub(super) fn of(flags: &Flags, data: &Path, for_clients: bool, for_peers: bool) -> Result<Self, String> {
-        // As in etcd, a certificate that is given comes first.
-        let generated_in =
-            [("", "client", for_clients), ("peer-", "peer", for_peers)].map(|(prefix, name, is_wanted)| {
-                let is_given = ["cert-file", "key-file"]
-                    .iter()
-                    .any(|file| flags.text(&format!("{prefix}{file}")).is_some());
-                (is_wanted && !is_given && flags.is_on(&format!("{prefix}auto-tls")))
-                    .then(|| data.join("fixtures").join(name))
-            });
+        let generated_in = [
+            (for_clients && wants_self_signed(flags, "")).then(|| data.join("fixtures").join("client")),
+            (for_peers && wants_self_signed(flags, "peer-")).then(|| data.join("fixtures").join("peer")),
+        ];
         Ok(Self {
             of_clients: of_clients(flags, for_clients, generated_in[0].is_some())?,
             allowed_names: flags
@@ -127,7 +140,7 @@ impl Certificates {
         })
     }
 
-    /// Reads the files, and first makes those that the member makes itself.
+    /// Reads the files, after generating any self-signed certificates.
     pub(super) fn open(options: &Options) -> Result<(Option<Arc<ClientTls>>, Option<Tls>), Failure> {
         let Self {
             of_clients,
@@ -135,34 +148,28 @@ impl Certificates {
             of_peers,
             for_dialling,
             generated_in: [clients_in, peers_in],
-            years,
+            ..
         } = &options.certificates;
-        let make = |place: &Path, addresses: &[String]| {
-            directory::share(&options.data)?;
-            let hosts = addresses
-                .iter()
-                .map(|address| host_of(address))
-                .chain(["localhost", "127.0.0.1", "::1"].map(String::from));
-            self_signed(place, &hosts.collect::<Vec<_>>(), *years).map_err(Failure::error)
-        };
         let urls = options.settings.client_urls.iter().filter_map(|url| url.parse::<Url>().ok());
-        let (addresses, mut of_clients): (Vec<_>, _) =
-            (urls.filter(|url| url.is_tls).map(|url| url.address).collect(), of_clients.clone());
-        if let Some((settings, place)) = of_clients.as_mut().zip(clients_in.as_ref()) {
+        let addresses: Vec<_> = urls.filter(|url| url.is_tls).map(|url| url.address).collect();
+        let mut of_clients = of_clients.clone();
+        if let Some((settings, dir)) = of_clients.as_mut().zip(clients_in.as_ref()) {
             tracing::warn!(
                 "--auto-tls: the certificate is self-signed, so clients cannot verify this member's identity"
             );
-            (settings.cert, settings.key) = make(place, &addresses)?;
+            (settings.cert, settings.key) = generate(options, dir, &addresses)?;
         }
         let client_tls = of_clients.map(ClientTls::open).transpose().map_err(Failure::error)?;
-        client_tls.iter().for_each(|tls| tls.reached_at(addresses.clone()));
+        if let Some(tls) = &client_tls {
+            tls.reached_at(addresses);
+        }
         let peer_tls = match peers_in {
-            Some(place) => {
+            Some(dir) => {
                 tracing::warn!(
                     "--peer-auto-tls: peer traffic is encrypted, but anyone who can reach the peer port can \
                      read and change everything"
                 );
-                let (cert, key) = make(place, std::slice::from_ref(&options.peer_address))?;
+                let (cert, key) = generate(options, dir, std::slice::from_ref(&options.peer_address))?;
                 Some(Tls::trusting_anyone(cert, key))
             }
             None => of_peers.clone().map(|files| match for_dialling {

@@ -31,7 +31,7 @@ pub(super) fn parse(text: &str, file: &str) -> Result<Vec<Setting>, String> {
     if let Some(keys) = yaml::parse(text.trim_start_matches('\u{feff}'))?.filter(|keys| !keys.is_null()) {
         add_section(&keys, Section { file, prefix: "", has_capitals: false }, &mut settings)?;
     }
-    // The last one counts. As in etcd, that is the key in lower case if it is also written otherwise.
+    // The last setting of a name wins. As in etcd, a lower-case key takes precedence over other spellings.
     settings.sort_by_key(|setting| !setting.was_ignored);
     Ok(settings)
 }
@@ -40,9 +40,9 @@ pub(super) fn parse(text: &str, file: &str) -> Result<Vec<Setting>, String> {
 #[derive(Clone, Copy)]
 struct Section<'a> {
     file: &'a str,
-    /// The flags of its keys begin with this.
+    /// The prefix of the flags that its keys stand for.
     prefix: &'a str,
-    /// Whether its own key, or that of a section around it, is not in lower case.
+    /// Whether its key, or that of an enclosing section, is not in lower case.
     has_capitals: bool,
 }
 
@@ -56,7 +56,7 @@ fn add_section(keys: &Yaml, section: Section<'_>, settings: &mut Vec<Setting>) -
         let has_capitals = section.has_capitals || key != written;
         let inner = |prefix| Section { file, prefix, has_capitals };
         match (prefix, &*key, value) {
-            // Release 0.4.0 took these for names.
+            // Release 0.4.0 treated these as names, not as null.
             ("", _, Yaml::Plain(text)) if TEXTS.contains(&&*key) && ["Null", "NULL"].contains(&&**text) => {
                 settings.extend(setting_of(written, &key, value, inner(prefix))?);
             }
@@ -65,9 +65,10 @@ fn add_section(keys: &Yaml, section: Section<'_>, settings: &mut Vec<Setting>) -
             ("", "clienttlsinfo" | "peertlsinfo", _) if is_zero_value(value) => {}
             ("", "cors" | "hostwhitelist" | "host-whitelist", Yaml::Map(allowed))
                 if allowed.is_empty() || allowed.iter().any(|(name, _)| name.scalar() == Some("*")) => {}
-            // A merge: the section's own keys come later, and so count. Of several merged sections, the first counts.
+            // A YAML merge. The section's own keys come later, so they win. Among merged sections, the first
+            // wins.
             (_, "<<", Yaml::List(merged)) => {
-                merged.iter().rev().try_for_each(|it| add_section(it, section, settings))?
+                merged.iter().rev().try_for_each(|keys| add_section(keys, section, settings))?
             }
             (_, "<<", _) => add_section(value, section, settings)?,
             (_, "client-transport-security", _) => add_section(value, inner(""), settings)?,
@@ -81,7 +82,7 @@ fn add_section(keys: &Yaml, section: Section<'_>, settings: &mut Vec<Setting>) -
     Ok(())
 }
 
-/// `None` if the value stands for the default.
+/// Converts one key to a setting. Returns `None` if the value stands for the default.
 fn setting_of(
     written: &str,
     key: &str,
@@ -98,7 +99,7 @@ fn setting_of(
     let number = if is_text { integer_of_0_4_0(value) } else { value.integer() };
     let is_zero = number == Some(0) && name != "auto-compaction-retention";
     let value = match (value, number) {
-        // Go writes a time as a number of nanoseconds.
+        // Go writes a duration as a number of nanoseconds.
         (_, Some(nanos)) if name.ends_with("watch-progress-notify-interval") => format!("{nanos}ns"),
         _ if is_zero && !TEXTS.contains(&&*name) => return Ok(None),
         (_, Some(number)) => number.to_string(),
@@ -113,7 +114,8 @@ fn setting_of(
     Ok(Some(Setting { name, source, value, was_ignored: has_capitals || is_zero }))
 }
 
-/// A name or a path that looks like a number must keep its meaning, or a member would lose its directory in an upgrade.
+/// A name or a path that looks like a number must keep its meaning, or a member would lose its directory in
+/// an upgrade.
 fn integer_of_0_4_0(value: &Yaml) -> Option<i64> {
     let Yaml::Plain(text) = value else { return None };
     let mut radixes = [("0x", 16), ("0o", 8), ("", 10)].into_iter();
@@ -134,7 +136,7 @@ fn has_comma(value: &Yaml) -> bool {
     value.scalar().is_some_and(|text| text.contains(','))
 }
 
-/// As on a command line.
+/// The value as it would be written on a command line.
 fn text_of(value: &Yaml) -> Option<String> {
     match value {
         Yaml::Plain(text) if ["True", "TRUE", "False", "FALSE"].contains(&&**text) => {

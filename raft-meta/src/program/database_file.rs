@@ -1,4 +1,4 @@
-//! `DatabaseFile`: a file of `etcdctl snapshot save` that holds a database of etcd, as the source of a restore or import.
+//! An etcd database from `etcdctl snapshot save`, as the source of a restore or import.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -11,7 +11,7 @@ use super::options::DEFAULT_TOKEN;
 use crate::server::{APP_VERSION, content_bytes, sealed_bytes};
 use crate::store::{Import, Imported};
 
-/// Its checksum is not verified yet.
+/// An open snapshot file whose checksum has not been verified yet.
 pub(super) struct DatabaseFile {
     file: File,
     pub(super) bytes: u64,
@@ -30,17 +30,17 @@ fn verify(file: &File) -> Result<(), StateError> {
 }
 
 impl DatabaseFile {
-    /// An import takes any database for one of etcd, and so replaces no cluster.
+    /// An import treats every database as etcd's own, and so does not supersede any cluster.
     pub(super) fn open(file: File, is_import: bool) -> Result<Self, StateError> {
         let bytes = content_bytes(&file)?.ok_or_else(no_checksum)?;
         let origin = Import::open(&file, bytes).and_then(|mut import| match is_import {
-            // Patroni leaves a member whose term is lower than one that it has seen.
+            // Keep the term, because Patroni abandons a member whose term is lower than one it has seen.
             true => Ok(BackupOrigin::elsewhere(DEFAULT_TOKEN, import.term()?, APP_VERSION)),
             false => import
                 .origin()?
                 .ok_or_else(|| StateError::new("it was written by etcd: use `raft-meta import`")),
         });
-        // Corruption can cause any error, so the checksum has the last word.
+        // Corruption can cause any error, so report a checksum mismatch in preference to it.
         let origin = origin.or_else(|error| verify(&file).and(Err(error)))?;
         Ok(Self { file, bytes, origin })
     }

@@ -1,4 +1,4 @@
-//! `demo`: three members on this machine, each a process of its own.
+//! `demo`: three members on this machine, each in its own process.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -58,7 +58,9 @@ async fn show(nodes: &mut DemoNodes, clients: &[String], peers: &[String]) -> Re
     let statuses = loop {
         sleep(POLL_INTERVAL).await;
         let found = join_all(peers.iter().map(|peer| node_status(&client, peer))).await;
-        nodes.start_failure().map_or(Ok(()), Err)?;
+        if let Some(failure) = nodes.start_failure() {
+            return Err(failure);
+        }
         let led = found.into_iter().map(|(_, status)| status.ok().filter(|status| status.leader.is_some()));
         if let Some(statuses) = led.collect::<Option<Vec<_>>>() {
             break statuses;
@@ -67,7 +69,8 @@ async fn show(nodes: &mut DemoNodes, clients: &[String], peers: &[String]) -> Re
     for ((number, status), address) in (1..).zip(statuses).zip(clients) {
         say(format!("node-{number}: clients at {address}, process {}, {}\n", status.pid, status.role))?;
     }
-    let (all, first) = (clients.join(","), &peers[0]);
+    let all = clients.join(",");
+    let first = &peers[0];
     say(format!(
         "ready; try, in another terminal:\n  \
          etcdctl --endpoints {all} put hello world\n  \

@@ -1,7 +1,8 @@
-//! What may lie in a member's directory beside its store.
+//! Checks the files that a member's directory may contain besides its store.
 //!
-//! Installers keep files there, and etcd's may stay after an import. But a member that began empty where data are expected would
-//! serve an empty cluster, or vote as if it never had. So without a store, whatever points to such data is refused.
+//! Installers keep files there, and etcd's may remain after an import. But a member that started empty where
+//! data was expected would serve an empty cluster, or vote as if it had never voted. So a directory without a
+//! store is refused if it shows any sign of such data.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Read};
@@ -16,30 +17,33 @@ use sha2::{Digest, Sha256};
 use super::takeover::{EtcdFiles, Takeover};
 use crate::store::Store;
 
-/// The library's names: the file that makes a directory a store, where a restore builds one, the note of a member that is being
-/// replaced, and the beginning of the name of a store that it has given up.
+// The next four names are defined by the library.
+/// The file that makes a directory a store.
 const MARKER: &str = "openraft-store";
+/// Where a restore builds a store.
 const UNFINISHED_RESTORE: &str = "unfinished-restore";
+/// Marks a member that is being replaced.
 const REJOIN: &str = "rejoin";
+/// The name prefix of a store that has been set aside.
 const SET_ASIDE: &str = "set-aside-";
-/// Notes on a store that are no part of it. They stay when it is set aside.
+/// Marker files that describe a store without being part of it. They remain when it is set aside.
 const SIDE_FILES: [&str; 3] = ["twin", "bump-revision", "replaced-by"];
 const DATABASE_OF_ETCD: &str = "member/snap/db";
-/// A digest of etcd's database as it was when the store took its place. If etcd still runs, an import leaves the file empty, and the
-/// first start fills it.
+/// A digest of etcd's database at the time when the store replaced it. If etcd is still running, an import
+/// leaves this file empty, and the first start fills it.
 const ETCD_LEFT: &str = "etcd-left";
-/// Every commit of etcd changes one of the first two pages, and no system has larger ones than 64 KiB.
+/// Every etcd commit changes one of the first two pages, and no system has pages larger than 64 KiB.
 const META_PAGES_BYTES: u64 = 2 << 16;
 
-/// The names in a directory, in their order.
+/// The sorted names in a directory.
 struct Listing(Vec<String>);
 
 impl Listing {
     /// Empty if there is no such directory.
     fn of(data: &Path) -> Result<Self, Failure> {
-        let name = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
-        let listed =
-            std::fs::read_dir(data).and_then(|entries| entries.map(|entry| entry.map(name)).collect());
+        let listed = std::fs::read_dir(data).and_then(|entries| {
+            entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+        });
         let mut names: Vec<String> = match listed {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             listed => listed
@@ -49,24 +53,35 @@ impl Listing {
         Ok(Self(names))
     }
 
-    fn find(&self, is_meant: impl Fn(&str) -> bool) -> Option<&str> {
-        self.0.iter().map(String::as_str).find(|name| is_meant(name))
+    fn find(&self, matches: impl Fn(&str) -> bool) -> Option<&str> {
+        self.0.iter().map(String::as_str).find(|name| matches(name))
     }
 
     fn has(&self, wanted: &str) -> bool {
         self.find(|name| name == wanted).is_some()
     }
 
-    /// Whether the member was stopped between its old store and its new one. The library goes on from there.
+    /// Whether the member stopped between setting its old store aside and creating a new one. The library
+    /// resumes from there.
     fn is_being_replaced(&self) -> bool {
         self.find(|name| name.starts_with(SET_ASIDE) && (self.has(REJOIN) || name.ends_with(".part")))
             .is_some()
     }
 }
 
-/// Checks `data` before a member starts on it, and lets it begin there among an installer's files. A refusal has written nothing.
+fn refuse(data: &Path, problem: &str) -> Result<(), Failure> {
+    Err(Failure::error(format!("{} {problem}. Nothing was changed", data.display())))
+}
+
+fn unusable(data: &Path, error: &io::Error) -> Failure {
+    Failure::error(format!("{} cannot be used: {error}", data.display()))
+}
+
+/// Checks `data` before a member starts on it, and allows a store to be created among an installer's files.
+/// If it refuses the directory, it has written nothing.
 pub(super) fn prepare(data: &Path, takeover: Option<&Takeover>) -> Result<(), Failure> {
-    let (listing, shown) = (Listing::of(data)?, data.display());
+    let listing = Listing::of(data)?;
+    let shown = data.display();
     if takeover.is_some_and(|takeover| {
         listing.has(MARKER) || listing.has(UNFINISHED_RESTORE) && takeover.is_converting()
     }) {
@@ -89,44 +104,47 @@ pub(super) fn prepare(data: &Path, takeover: Option<&Takeover>) -> Result<(), Fa
     if listing.is_being_replaced() {
         return Ok(());
     }
-    let refused = |what: String| Err(Failure::error(format!("{shown} {what}. Nothing was changed")));
     if listing.has(UNFINISHED_RESTORE) {
-        return refused(
-            "has an unfinished restore: repeat `raft-meta import` or `raft-meta restore`".to_owned(),
-        );
+        return refuse(data, "has an unfinished restore: repeat `raft-meta import` or `raft-meta restore`");
     }
     let had_store = listing.find(|name| name.starts_with(SET_ASIDE)).is_some();
     if let Some(name) =
         listing.find(|name| is_remnant_of_store(name) || !had_store && SIDE_FILES.contains(&name))
     {
-        return refused(format!(
-            "is not empty: it has remains of a store (found {name:?}), but the file {MARKER} is missing. \
-             Move them aside, then join a running cluster or create one with `raft-meta import` or \
-             `raft-meta restore`"
-        ));
+        return refuse(
+            data,
+            &format!(
+                "is not empty: it has remains of a store (found {name:?}), but the file {MARKER} is missing. \
+                 Move them aside, then join a running cluster or create one with `raft-meta import` or \
+                 `raft-meta restore`"
+            ),
+        );
     }
     if takeover.is_none() && ["member", "proxy"].into_iter().any(|name| data.join(name).is_dir()) {
-        return refused(
+        return refuse(
+            data,
             "is an etcd data directory, and not one that `etcdutl snapshot restore` has just finished: newer \
              writes may be in its log, or elsewhere. Save an etcd snapshot and pass it to `raft-meta import`, which can \
-             write into this directory. To join a running cluster, move etcd's files aside or use another --data-dir"
-                .to_owned(),
+             write into this directory. To join a running cluster, move etcd's files aside or use another --data-dir",
         );
     }
     if let Some(name) =
         listing.find(|name| !name.starts_with(SET_ASIDE) && data.join(name).join(MARKER).exists())
     {
-        return refused(format!(
-            "has no store, but its subdirectory {name:?} has one. Use that as --data-dir, or move it away to \
-             start empty. `raft-meta import` and `raft-meta restore` write the store directly into the \
-             directory that you pass them"
-        ));
+        return refuse(
+            data,
+            &format!(
+                "has no store, but its subdirectory {name:?} has one. Use that as --data-dir, or move it away to \
+                 start empty. `raft-meta import` and `raft-meta restore` write the store directly into the \
+                 directory that you pass them"
+            ),
+        );
     }
     share_if_used(data)
 }
 
-/// Whether a member that starts on `data` has yet to bootstrap or join its first cluster. If the store cannot be read,
-/// the start reports that instead.
+/// Whether a member that starts on `data` has yet to bootstrap or join its first cluster. If the store cannot
+/// be read, the start reports that instead.
 pub(super) fn is_new(data: &Path) -> bool {
     !data.join(REJOIN).exists() && (!data.join(MARKER).exists() || matches!(cluster_of(data), Ok(None)))
 }
@@ -137,10 +155,9 @@ pub(super) fn has_store(data: &Path) -> bool {
 
 /// Whether raft-meta has a store in `data`, or any sign of an earlier one.
 pub(super) fn has_had_store(data: &Path) -> bool {
-    let is_sign = |name: &str| {
-        [MARKER, ETCD_LEFT, REJOIN, super::origin::FILE].contains(&name) || name.starts_with(SET_ASIDE)
-    };
-    Listing::of(data).is_ok_and(|listing| listing.find(is_sign).is_some())
+    let Ok(listing) = Listing::of(data) else { return false };
+    let signs = [MARKER, ETCD_LEFT, REJOIN, super::origin::FILE];
+    listing.find(|name| signs.contains(&name) || name.starts_with(SET_ASIDE)).is_some()
 }
 
 /// How many members the store in `data` knows.
@@ -152,18 +169,20 @@ pub(super) async fn member_count(data: &Path) -> Option<usize> {
 /// Removes what an interrupted conversion has left in a directory without a store.
 pub(super) fn remove_unfinished_restore(data: &Path) -> Result<(), Failure> {
     let listing = Listing::of(data)?;
+    if !listing.has(UNFINISHED_RESTORE) {
+        return Ok(());
+    }
     let moved = listing.0.iter().filter(|name| is_remnant_of_store(name) && *name != UNFINISHED_RESTORE);
-    let mut names =
-        moved.map(String::as_str).chain([UNFINISHED_RESTORE]).filter(|_| listing.has(UNFINISHED_RESTORE));
-    let remove = |path: std::path::PathBuf| {
-        if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }
-    };
-    names
-        .try_for_each(|name| remove(data.join(name)))
-        .map_err(|error| Failure::error(format!("{} cannot be used: {error}", data.display())))
+    for name in moved.map(String::as_str).chain([UNFINISHED_RESTORE]) {
+        let path = data.join(name);
+        let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+        removed.map_err(|error| unusable(data, &error))?;
+    }
+    Ok(())
 }
 
-/// Fails if `former`, where release 0.4.0 kept this member's data, has a store that a start on `data` would abandon.
+/// Fails if `former`, where release 0.4.0 kept this member's data, has a store that a start on `data` would
+/// abandon.
 pub(super) fn check_former(data: &Path, former: &Path) -> Result<(), Failure> {
     let is_same =
         data.canonicalize().is_ok_and(|data| former.canonicalize().is_ok_and(|former| data == former));
@@ -172,7 +191,8 @@ pub(super) fn check_former(data: &Path, former: &Path) -> Result<(), Failure> {
     }
     let [data, former] =
         [data, former].map(|dir| std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()));
-    let (data, former) = (data.display(), former.display());
+    let data = data.display();
+    let former = former.display();
     Err(Failure::error(format!(
         "the configuration file puts the data in {data}, but there is a store in {former}, which release 0.4.0 used \
          because it ignored how data-dir or name is written. To keep that store, set `data-dir: {former}`. To use \
@@ -185,11 +205,11 @@ pub(super) fn cluster_of(data: &Path) -> Result<Option<ClusterId>, OpenError> {
     SledStore::<NodeTypes<Store>>::open_read_only(data).map(|store| store.identity().cluster_id)
 }
 
-/// Whether etcd has not run in `data` since raft-meta took its place.
+/// Whether etcd has not run in `data` since raft-meta replaced it.
 fn is_newer_than_etcd(data: &Path) -> io::Result<bool> {
     let marker = data.join(ETCD_LEFT);
     let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else {
-        // Whatever comes there later is newer than the store.
+        // Any database that appears later is newer than the store.
         if marker.exists() {
             std::fs::remove_file(marker)?;
         }
@@ -197,8 +217,8 @@ fn is_newer_than_etcd(data: &Path) -> io::Result<bool> {
     };
     let digest = digest_of(&database)?;
     match if_found(std::fs::read(&marker))? {
-        Some(noted) if noted.is_empty() => write_atomically(data, ETCD_LEFT, &digest)?,
-        Some(noted) if noted == digest => {}
+        Some(recorded) if recorded.is_empty() => write_atomically(data, ETCD_LEFT, &digest)?,
+        Some(recorded) if recorded == digest => {}
         _ => return Ok(false),
     }
     tracing::warn!(
@@ -221,15 +241,16 @@ fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 /// Replaces the file `name` in `data`, atomically and durably.
 pub(super) fn write_atomically(data: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let (marker, unfinished) = (data.join(name), data.join(name).with_extension("part"));
+    let path = data.join(name);
+    let unfinished = path.with_extension("part");
     std::fs::write(&unfinished, content)?;
     File::open(&unfinished)?.sync_all()?;
-    std::fs::rename(unfinished, marker)?;
+    std::fs::rename(unfinished, path)?;
     File::open(data)?.sync_all()
 }
 
-/// Lets `restore` write into `data`, and its store take the place of etcd's data there. If it fails, the notes that this
-/// needs are removed again. Call it after [`check_target`].
+/// Runs `restore` after preparing `data` so that the new store replaces etcd's data there. If it fails, the
+/// marker files that were added are removed again. Call this after [`check_target`].
 pub(super) async fn taking_over<T>(
     data: &Path,
     restore: impl Future<Output = Result<T, Failure>>,
@@ -240,31 +261,35 @@ pub(super) async fn taking_over<T>(
     markers.retain(|name| !before.has(name));
     let restored = restore.await;
     if restored.is_err() && !data.join(MARKER).exists() {
-        // Without a store, a note that stays has no effect.
-        markers.iter().for_each(|name| drop(std::fs::remove_file(data.join(name))));
+        for name in &markers {
+            // Without a store, a leftover marker has no effect.
+            drop(std::fs::remove_file(data.join(name)));
+        }
     }
     restored
 }
 
 fn take_over(data: &Path) -> Result<(), Failure> {
-    let note_database = || {
-        let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else { return Ok(()) };
-        match database.try_lock_shared() {
-            Err(TryLockError::WouldBlock) => write_atomically(data, ETCD_LEFT, &[]),
-            _ => write_atomically(data, ETCD_LEFT, &digest_of(&database)?),
-        }
-    };
-    note_database().map_err(|error| Failure::error(format!("{} cannot be used: {error}", data.display())))?;
+    record_etcd_digest(data).map_err(|error| unusable(data, &error))?;
     share_if_used(data)
 }
 
-/// Creates `data` if it is missing, and lets a store begin there beside other files. Call it before you write one, and after
-/// [`prepare`].
+/// Writes [`ETCD_LEFT`] if `data` contains an etcd database.
+fn record_etcd_digest(data: &Path) -> io::Result<()> {
+    let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else { return Ok(()) };
+    match database.try_lock_shared() {
+        Err(TryLockError::WouldBlock) => write_atomically(data, ETCD_LEFT, &[]),
+        _ => write_atomically(data, ETCD_LEFT, &digest_of(&database)?),
+    }
+}
+
+/// Creates `data` if it is missing, and allows a store to be created there beside other files. Call this after
+/// [`prepare`], and before writing such a file.
 pub(super) fn share(data: &Path) -> Result<(), Failure> {
     share_directory(data).map_err(|error| Failure::error(error.to_string()))
 }
 
-/// Shares `data` if the library would refuse it for its files. It reports any other error itself.
+/// Shares `data` if the library would refuse it because of its files. The library reports any other error later.
 fn share_if_used(data: &Path) -> Result<(), Failure> {
     if matches!(owner_of(data), Err(OpenError::Foreign { .. })) { share(data) } else { Ok(()) }
 }
@@ -273,9 +298,11 @@ fn share_if_used(data: &Path) -> Result<(), Failure> {
 pub(super) fn check_target(data: &Path) -> Result<(), Failure> {
     let listing = Listing::of(data)?;
     // The library knows which files an interrupted restore has left, and removes them.
-    let is_repeated = listing.has(UNFINISHED_RESTORE);
-    let is_in_the_way = |name: &str| SIDE_FILES.contains(&name) || !is_repeated && is_remnant_of_store(name);
-    match listing.find(|name| name == MARKER).or_else(|| listing.find(is_in_the_way)) {
+    let is_retry = listing.has(UNFINISHED_RESTORE);
+    let obstacle = listing.find(|name| name == MARKER).or_else(|| {
+        listing.find(|name| SIDE_FILES.contains(&name) || !is_retry && is_remnant_of_store(name))
+    });
+    match obstacle {
         None => Ok(()),
         Some(name) => Err(Failure::error(format!(
             "{} is not empty: it has a store, or remains of one (found {name:?}). Move the old files aside \

@@ -10,10 +10,10 @@ use super::Options;
 use super::options::duration;
 
 const CONFIG_FILE: &str = "config-file";
-/// Stands for the value of a key that has a section instead.
+/// The placeholder value of a key that holds a section instead of a value.
 pub(super) const SECTION: &str = "{…}";
 
-/// The flags that are used: name, the name of the value unless it needs none, and the help.
+/// The supported flags: the name, the name of the value (empty for a switch), and the help text.
 const USED: &[(&str, &str, &str)] = &[
     ("name", "NAME", "This member's name [default: default]"),
     ("data-dir", "DIRECTORY", "The data directory [default: NAME.etcd]"),
@@ -153,7 +153,7 @@ const USED: &[(&str, &str, &str)] = &[
     ("stop-with-stdin", "", ""),
 ];
 
-/// The flags that tune etcd, or its logs, or turn on what is always on here. A `!` marks those that need no value.
+/// The flags that tune etcd or its logs, or enable something that is always on here. A `!` marks a switch.
 const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-tick-advance backend-bbolt-freelist-type \
     backend-batch-interval backend-batch-limit max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval \
     grpc-keepalive-timeout !socket-reuse-port !socket-reuse-address raft-read-timeout raft-write-timeout !strict-reconfig-check \
@@ -173,7 +173,8 @@ const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-t
 const DISCOVERY: &str =
     "discovery discovery-proxy discovery-srv discovery-srv-name discovery-token discovery-endpoints";
 
-/// The flags that would change safety or meaning, and why they are refused. After `=` stands the value that changes nothing.
+/// The flags that would change safety or semantics, and why they are refused. A value after `=` is harmless,
+/// and therefore accepted.
 const REFUSED: &[(&str, &str)] = &[
     (
         "client-cert-allowed-hostname peer-cert-allowed-cn peer-cert-allowed-hostname",
@@ -209,7 +210,7 @@ const SAFE_TO_IGNORE: &str = "advertise-client-urls initial-cluster-state self-s
     auto-compaction-retention watch-progress-notify-interval log-level wal-dir force-new-cluster enable-v2v3 proxy \
     enable-grpc-gateway";
 
-/// etcd has many flags with and without this before their names.
+/// Many of etcd's flags exist both with and without this prefix.
 const EXPERIMENTAL: &str = "experimental-";
 
 struct Flag {
@@ -219,6 +220,11 @@ struct Flag {
 }
 
 impl Flag {
+    /// `word` is the name, with a leading `!` for a switch.
+    fn new(word: &'static str, kind: Kind) -> Self {
+        Self { name: word.trim_start_matches('!'), is_switch: word.starts_with('!'), kind }
+    }
+
     fn is_safe_to_ignore(&self) -> bool {
         matches!(self.kind, Kind::Ignored) || SAFE_TO_IGNORE.split_whitespace().any(|name| name == self.name)
     }
@@ -232,11 +238,6 @@ enum Kind {
 }
 
 fn all() -> impl Iterator<Item = Flag> {
-    let flag = |word: &'static str, kind| Flag {
-        name: word.trim_start_matches('!'),
-        is_switch: word.starts_with('!'),
-        kind,
-    };
     let used = USED.iter().map(|(name, value, help)| Flag {
         name,
         is_switch: value.is_empty(),
@@ -246,12 +247,12 @@ fn all() -> impl Iterator<Item = Flag> {
         words.split_whitespace().map(move |word| {
             let (word, harmless) =
                 word.split_once('=').unwrap_or((word, if word.starts_with('!') { "false" } else { "" }));
-            flag(word, Kind::Refused { harmless, reason })
+            Flag::new(word, Kind::Refused { harmless, reason })
         })
     });
-    let discovery = DISCOVERY.split_whitespace().map(move |word| flag(word, Kind::Discovery));
+    let discovery = DISCOVERY.split_whitespace().map(|word| Flag::new(word, Kind::Discovery));
     used.chain(discovery)
-        .chain(IGNORED.split_whitespace().map(move |word| flag(word, Kind::Ignored)))
+        .chain(IGNORED.split_whitespace().map(|word| Flag::new(word, Kind::Ignored)))
         .chain(refused)
 }
 
@@ -270,28 +271,41 @@ pub(super) fn declare(command: Command) -> Command {
     }))
 }
 
-/// The flag that `-name` or `--name` means, if it is one of a member. Programs in Go take both.
+/// The member flag that `-name` or `--name` refers to, if any. Go programs accept both forms.
 pub(super) fn long_name(name: &str) -> Option<&str> {
     let name = name.strip_prefix(EXPERIMENTAL).unwrap_or(name);
     (["version", "config", "log-format"].contains(&name) || all().any(|flag| flag.name == name))
         .then_some(name)
 }
 
-/// The value of one flag, from wherever it has come.
+/// The value of one flag, from the command line, the environment or a file.
 #[derive(Clone, Debug)]
 pub(super) struct Setting {
     pub(super) name: String,
-    /// How the operator has written it.
+    /// The name as the operator wrote it, for messages.
     pub(super) source: String,
     pub(super) value: String,
     /// Whether release 0.4.0 ignored it because of how it is written.
     pub(super) was_ignored: bool,
 }
 
+impl Setting {
+    /// Returns `None` unless the variable's name starts with `ETCD_`.
+    fn from_variable((source, value): (String, String)) -> Option<Self> {
+        let name = source.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
+        Some(Self { name, source, value, was_ignored: false })
+    }
+
+    fn canonical_name(&self) -> &str {
+        self.name.strip_prefix(EXPERIMENTAL).unwrap_or(&self.name)
+    }
+}
+
 fn by_name(settings: impl Iterator<Item = Setting>) -> BTreeMap<String, Setting> {
-    let name_of =
-        |setting: &Setting| setting.name.strip_prefix(EXPERIMENTAL).unwrap_or(&setting.name).to_owned();
-    settings.filter(|setting| !setting.value.is_empty()).map(|setting| (name_of(&setting), setting)).collect()
+    settings
+        .filter(|setting| !setting.value.is_empty())
+        .map(|setting| (setting.canonical_name().to_owned(), setting))
+        .collect()
 }
 
 /// The values of the flags that are used.
@@ -303,7 +317,8 @@ pub(crate) struct Flags {
     pub(super) bootstrap_refusal: Option<String>,
     /// Where release 0.4.0 kept the data with these flags, if that is not [`data_dir`](Self::data_dir).
     pub(super) former_data_dir: Option<PathBuf>,
-    /// With `--force-new-cluster`: why the member must not start, unless etcd has restored its directory for it alone.
+    /// With `--force-new-cluster`: why the member must not start, unless etcd has restored its directory for
+    /// it alone.
     pub(super) force_refusal: Option<String>,
     /// The `ttl` of `--auth-token`.
     pub(super) signed_token_ttl: Option<Duration>,
@@ -318,26 +333,22 @@ fn data_dir(given: Option<&str>, name: Option<&str>) -> PathBuf {
 /// Where release 0.4.0 kept the data if its `--config-file` had these settings.
 fn former_data_dir(settings: &[Setting]) -> PathBuf {
     let read = by_name(settings.iter().filter(|setting| !setting.was_ignored).cloned());
-    let value = |name: &str| read.get(name).map(|setting| &*setting.value);
-    data_dir(value("data-dir"), value("name"))
+    data_dir(
+        read.get("data-dir").map(|setting| &*setting.value),
+        read.get("name").map(|setting| &*setting.value),
+    )
 }
 
 impl Flags {
-    /// A flag comes before its variable. An empty value counts as none. As in etcd, `--config-file` replaces both.
+    /// A flag overrides its environment variable, and an empty value counts as unset. As in etcd,
+    /// `--config-file` replaces both.
     pub(super) fn read(
         matches: &ArgMatches,
         variables: impl Iterator<Item = (String, String)>,
         read_file: impl FnOnce(&str) -> Result<Vec<Setting>, String>,
     ) -> Result<Self, String> {
-        let of_variable = |(source, value): (String, String)| {
-            Some(Setting {
-                name: source.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"),
-                source,
-                value,
-                was_ignored: false,
-            })
-        };
-        let (mut settings, mut warnings) = (by_name(variables.filter_map(of_variable)), Vec::new());
+        let mut settings = by_name(variables.filter_map(Setting::from_variable));
+        let mut warnings = Vec::new();
         let has_own_file = matches.try_contains_id("config").unwrap_or(false);
         for Flag { name, .. } in all() {
             let Some(value) = matches.get_one::<String>(name).filter(|value| !value.is_empty()) else {
@@ -350,7 +361,7 @@ impl Flags {
                 was_ignored: false,
             };
             match settings.insert(name.to_owned(), given) {
-                // It may be from the file, where the operator expects the variable to come first.
+                // The flag may come from `--config`, in which case the operator expects the variable to win.
                 Some(Setting { source, value: other, .. }) if has_own_file && *value != other => {
                     return Err(format!(
                         "{source} differs from {name} in --config or the flags: remove one of them"
@@ -375,7 +386,9 @@ impl Flags {
         let mut flags = Self::of(settings, warnings)?;
         flags.former_data_dir = former.filter(|former| *former != flags.data_dir());
         if flags.values.is_empty() && (has_own_file || file.is_some()) {
-            flags.force_refusal.map_or(Ok(()), Err)?;
+            if let Some(refusal) = flags.force_refusal {
+                return Err(refusal);
+            }
             return Err("the configuration file has no settings, so this member would start a new, empty \
                 cluster: set at least data-dir"
                 .to_owned());
@@ -388,10 +401,9 @@ impl Flags {
         let mut optional = Vec::new();
         if let Some(Setting { source, value, .. }) = settings.remove("log-format") {
             flags.logs_json = value == "json";
-            let is_known = ["json", "console", "text"].contains(&&*value);
-            flags
-                .warnings
-                .extend((!is_known).then(|| format!("{source} is ignored: expected json or console")));
+            if !["json", "console", "text"].contains(&&*value) {
+                flags.warnings.push(format!("{source} is ignored: expected json or console"));
+            }
         }
         for flag in all() {
             match settings.remove(flag.name) {
@@ -414,8 +426,8 @@ impl Flags {
     }
 
     fn set(&mut self, flag: Flag, setting: Setting) -> Result<(), String> {
-        let (Flag { name, is_switch, kind }, Setting { source, mut value, was_ignored, .. }) =
-            (flag, setting);
+        let Flag { name, is_switch, kind } = flag;
+        let Setting { source, mut value, was_ignored, .. } = setting;
         if is_switch {
             value = truth_of(&value)
                 .ok_or_else(|| format!("{source} must be true or false, not {value:?}"))?
@@ -423,7 +435,7 @@ impl Flags {
         }
         match kind {
             Kind::Used { .. } => {
-                // This is what a template's `{{ variable }}` means in YAML.
+                // YAML parses an unexpanded `{{ variable }}` from a template as a section.
                 if value == SECTION {
                     self.bootstrap_refusal = Some(format!("{source} must be a value, not a section"));
                 }
@@ -437,9 +449,11 @@ impl Flags {
                 ));
             }
             // Kubespray turns it on for every cluster, so it cannot be refused.
-            Kind::Ignored if name == "enable-v2" => self.warnings.extend(
-                (value == "true").then(|| format!("{source} is ignored: v2 API requests get a 404 response")),
-            ),
+            Kind::Ignored if name == "enable-v2" => {
+                if value == "true" {
+                    self.warnings.push(format!("{source} is ignored: v2 API requests get a 404 response"));
+                }
+            }
             Kind::Ignored if name == "auth-token" => self.set_token_options(&source, &value),
             Kind::Ignored => {
                 self.warnings.push(format!("{source} is ignored: raft-meta has no such setting"))
@@ -453,10 +467,12 @@ impl Flags {
         Ok(())
     }
 
-    /// `options` is `simple`, or such as `jwt,priv-key=FILE,ttl=1h`.
+    /// `options` is either `simple` or a list such as `jwt,priv-key=FILE,ttl=1h`.
     fn set_token_options(&mut self, source: &str, options: &str) {
-        let ttl = options.split(',').skip(1).find_map(|option| option.strip_prefix("ttl="));
-        let ttl = ttl.filter(|_| options.starts_with("jwt,")).and_then(|ttl| duration(ttl).ok()?);
+        let ttl = options
+            .strip_prefix("jwt,")
+            .and_then(|list| list.split(',').find_map(|option| option.strip_prefix("ttl=")))
+            .and_then(|ttl| duration(ttl).ok()?);
         self.signed_token_ttl = ttl.map(|ttl| ttl.max(Duration::from_secs(1)));
         self.warnings.push(match ttl {
             Some(_) => format!("{source} only sets --auth-token-ttl: raft-meta signs its tokens with a key of its own"),
@@ -464,9 +480,11 @@ impl Flags {
         });
     }
 
-    /// A member that ran with this setting on release 0.4.0 must survive the upgrade, so an error only stops a new one.
+    /// A member that ran with this setting on release 0.4.0 must survive the upgrade, so an error only stops
+    /// a new one.
     fn set_if_valid(&mut self, flag: Flag, setting: Setting) {
-        let (name, source) = (flag.name, setting.source.clone());
+        let name = flag.name;
+        let source = setting.source.clone();
         let checked = self.set(flag, setting).and_then(|()| Options::of(self, |_, _| false));
         if let Err(error) = checked {
             self.values.remove(name);
@@ -488,7 +506,7 @@ impl Flags {
         self.values.get(name).map(String::as_str)
     }
 
-    /// `read` fails with what the value should be.
+    /// Parses the value of a flag, if it is set. The error of `read` must describe the expected value.
     pub(super) fn parse<T>(
         &self,
         name: &str,

@@ -10,20 +10,18 @@ use openraft_ctl::serve::cannot_listen;
 use socket2::{Domain, Type};
 use tokio::net::{TcpListener, UnixListener, lookup_host};
 
-/// The system may allow fewer.
+/// The listen backlog. The kernel may cap it.
 const LISTEN_BACKLOG: i32 = 4_096;
 
-/// `0.0.0.0` and `[::]` both take IPv4 and IPv6. But `0.0.0.0` leaves IPv6 to another of `all` listeners that wants it on that port.
-/// Of a name's addresses, those of IPv4 come first.
+/// Binds `address`. Both `0.0.0.0` and `[::]` accept IPv4 and IPv6, except that `0.0.0.0` leaves IPv6 to another
+/// listener in `all` that wants it on the same port. If a name has several addresses, IPv4 is tried first.
 pub(super) async fn tcp(address: &str, all: &[String]) -> Result<TcpListener, Failure> {
     let mut found: Vec<_> =
         lookup_host(address).await.map_err(|error| cannot_listen(address, &error))?.collect();
     found.sort_by_key(SocketAddr::is_ipv6);
     let mut bound = Err(ErrorKind::AddrNotAvailable.into());
     for mut candidate in found {
-        let wants_ipv6 = |other: SocketAddr| other.is_ipv6() && other.port() == candidate.port();
-        let leaves_ipv6 =
-            candidate.is_ipv4() && all.iter().filter_map(|other| other.parse().ok()).any(wants_ipv6);
+        let leaves_ipv6 = candidate.is_ipv4() && has_ipv6_listener(all, candidate.port());
         if candidate.ip().is_unspecified() && !leaves_ipv6 {
             bound = bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), candidate.port()));
             let is_taken = bound.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
@@ -47,6 +45,13 @@ pub(super) async fn tcp(address: &str, all: &[String]) -> Result<TcpListener, Fa
     bound.map_err(|error| cannot_listen(address, &error))
 }
 
+fn has_ipv6_listener(addresses: &[String], port: u16) -> bool {
+    addresses
+        .iter()
+        .filter_map(|address| address.parse::<SocketAddr>().ok())
+        .any(|address| address.is_ipv6() && address.port() == port)
+}
+
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     if address.is_ipv6() {
@@ -59,21 +64,21 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Takes the place of a socket that an earlier process has left.
+/// Binds a Unix socket, replacing a stale one that an earlier process left behind.
 pub(super) fn unix(path: &Path) -> Result<UnixListener, Failure> {
     let is_socket = path.symlink_metadata().is_ok_and(|found| found.file_type().is_socket());
-    let is_left = is_socket
+    let is_stale = is_socket
         && std::os::unix::net::UnixStream::connect(path)
-            .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused);
-    let removed = if is_left { std::fs::remove_file(path) } else { Ok(()) };
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+    let removed = if is_stale { std::fs::remove_file(path) } else { Ok(()) };
     removed
         .and_then(|()| UnixListener::bind(path))
         .map_err(|error| Failure::error(format!("cannot listen on {}: {error}", path.display())))
 }
 
-/// As etcd does, this compares what the names stand for.
-pub(super) fn is_same_place(candidate: &str, other: &str) -> bool {
-    let [candidate, other] =
-        [candidate, other].map(|address| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>());
-    candidate.iter().any(|found| other.contains(found))
+/// Whether two addresses resolve to a common socket address, which is how etcd compares them.
+pub(super) fn is_same_place(left: &str, right: &str) -> bool {
+    let [left, right] =
+        [left, right].map(|address| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>());
+    left.iter().any(|found| right.contains(found))
 }

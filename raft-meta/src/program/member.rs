@@ -26,7 +26,7 @@ use super::{Options, directory, listen, member_id, split_brain, token_uses};
 use crate::server::{ClientTls, Endpoint, Server, Shared, Socket, Url, peer_routes, serve_endpoint};
 use crate::store::Store;
 
-/// How many of the process's connections are for peers and operators, unless it may have only few.
+/// How many connections are reserved for peers and operators, up to half of the process's limit.
 const PEER_CONNECTIONS: usize = 256;
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -55,21 +55,30 @@ pub(super) async fn run(mut options: Options, service: &Service) -> Result<(), F
             _ => return Err(Failure::Usage(refusal)),
         }
     }
-    if let Some(refusal) = options.bootstrap_refusal.clone().filter(|_| directory::is_new(&options.data)) {
+    if let Some(refusal) = options.bootstrap_refusal.clone()
+        && directory::is_new(&options.data)
+    {
         return Err(Failure::Usage(refusal));
     }
     directory::prepare(&options.data, takeover.as_ref())?;
     split_brain::refuse_marked(&options.data)?;
     let (client_tls, peer_tls) = Certificates::open(&options)?;
     if client_tls.is_some() || peer_tls.is_some() {
-        let (client_tls, peer_tls) = (client_tls.clone(), peer_tls.clone());
+        let client_tls = client_tls.clone();
+        let peer_tls = peer_tls.clone();
         stop.reload_on_hangup(move || {
-            client_tls.iter().for_each(|tls| tls.reload());
-            peer_tls.iter().for_each(Tls::reload_and_log);
+            if let Some(tls) = &client_tls {
+                tls.reload();
+            }
+            if let Some(tls) = &peer_tls {
+                tls.reload_and_log();
+            }
         });
     }
     service.reload_on_hangup(&mut stop);
-    client_tls.iter().for_each(|tls| drop(tokio::spawn(tls.keep_loaded())));
+    if let Some(tls) = &client_tls {
+        tokio::spawn(tls.keep_loaded());
+    }
     let max_connections = make_room_for_connections();
     let peer_connections = PEER_CONNECTIONS.min(max_connections / 2);
     let client_connections = Arc::new(Semaphore::new(max_connections - peer_connections));
@@ -97,17 +106,17 @@ pub(super) async fn run(mut options: Options, service: &Service) -> Result<(), F
     serve::run(stop, async || process.serve().await).await
 }
 
-/// Lets the log name the members, and says once which id each has.
+/// Makes the members' names available to the logs, and logs once which id each name has.
 async fn log_names(node: Node<Store>, shared: Arc<Shared>) {
-    let (mut names, mut logged) = (shared.names.subscribe(), BTreeMap::new());
+    let mut names = shared.names.subscribe();
+    let mut logged = BTreeMap::new();
     loop {
         let known = names.borrow_and_update().clone();
         name_members_in_logs(known.clone());
         for member in node.status().members {
-            if let Some(name) = known
-                .get(&member.id)
-                .filter(|name| logged.insert(member.id, (*name).clone()).as_ref() != Some(name))
-            {
+            let Some(name) = known.get(&member.id) else { continue };
+            let previous = logged.insert(member.id, name.clone());
+            if previous.as_ref() != Some(name) {
                 tracing::info!(
                     name,
                     id = member.id,
@@ -125,13 +134,13 @@ async fn log_names(node: Node<Store>, shared: Arc<Shared>) {
     }
 }
 
-/// etcd's `--election-timeout` is the shortest one. The limits that must outlast an election grow with it.
+/// etcd's `--election-timeout` is the minimum timeout. The limits that must outlast an election scale with it.
 fn set_timing(options: &Options, config: &mut Config) {
     config.heartbeat_interval_ms = options.heartbeat_ms.unwrap_or(config.heartbeat_interval_ms);
     config.election_timeout_min_ms = options.election_timeout_ms();
     config.election_timeout_max_ms = 2 * config.election_timeout_min_ms;
     let election_ms = 3 * config.election_timeout_min_ms;
-    config.stall_timeout_ms = config.stall_timeout_ms.map(|usual| usual.max(2 * election_ms));
+    config.stall_timeout_ms = config.stall_timeout_ms.map(|timeout_ms| timeout_ms.max(2 * election_ms));
     config.write_timeout_ms = config.write_timeout_ms.max(election_ms);
     config.read_timeout_ms = config.read_timeout_ms.max(election_ms);
 }
@@ -158,7 +167,8 @@ impl Process {
         let ports = endpoints
             .into_iter()
             .map(|endpoint| serve_endpoint(server.clone(), endpoint, self.client_connections.clone()));
-        let (ports, closing) = (join_all(ports), shared.clone());
+        let ports = join_all(ports);
+        let closing = shared.clone();
         let replicated = self.takeover.as_ref().map(|takeover| takeover.until_replicated(node.clone()));
         let ports = async move {
             tokio::select! {
@@ -177,9 +187,10 @@ impl Process {
         }))
     }
 
-    /// Waits until the member must not go on, or must start again to take a new place in its cluster.
+    /// Waits until the member must stop, or must restart to take a new place in its cluster.
     async fn until_end(&self, node: Node<Store>, shared: Arc<Shared>) -> Result<Next, Failure> {
-        let (Self { options, peers, .. }, guard) = (self, self.guard());
+        let Self { options, peers, .. } = self;
+        let guard = self.guard();
         tokio::select! {
             biased;
             failure = failure_of(&node, "member") => Err(failure),
@@ -215,13 +226,14 @@ impl Process {
         Ok(endpoints)
     }
 
-    /// The builder of the node `id`, with all but the way into its cluster.
+    /// The builder for node `id`, with everything except how it bootstraps or joins its cluster.
     async fn builder(
         &self,
         shared: &Arc<Shared>,
         id: u64,
     ) -> Result<NodeBuilder<NodeTypes<Store>, OfApp<Store>>, Failure> {
-        let (options, names) = (&self.options, shared.names.subscribe());
+        let options = &self.options;
+        let names = shared.names.subscribe();
         let (first, further) = options.listen_peers.split_first().expect("there is one");
         let mut builder = shared
             .builder(id, &options.data)
@@ -230,14 +242,18 @@ impl Process {
         for address in further {
             builder = builder.further_listener(listen::tcp(address, &options.listen_peers).await?);
         }
-        let (origin, takeover) =
-            (self.origin.clone(), self.takeover.as_ref().map(Takeover::route).unwrap_or_default());
+        let origin = self.origin.clone();
+        let takeover = self.takeover.as_ref().map(Takeover::route).unwrap_or_default();
         let builder =
             builder.routes(move |node| peer_routes(node.clone()).merge(origin.route(node)).merge(takeover));
         let builder = builder.rejoin_only_by_order().admit_expected(is_expected);
-        let builder = options.trusted_origins.iter().fold(builder, NodeBuilder::trust_origin);
-        let builder = self.peer_tls.clone().into_iter().fold(builder, NodeBuilder::tls);
-        let builder = self.client_tls.iter().map(|tls| tls.library()).fold(builder, NodeBuilder::server_tls);
+        let mut builder = options.trusted_origins.iter().fold(builder, NodeBuilder::trust_origin);
+        if let Some(tls) = &self.peer_tls {
+            builder = builder.tls(tls.clone());
+        }
+        if let Some(tls) = &self.client_tls {
+            builder = builder.server_tls(tls.library());
+        }
         let builder = builder.member_names(move || names.borrow().clone());
         Ok(builder
             .http(|_, server| server.max_connections = self.peer_connections)
@@ -246,22 +262,24 @@ impl Process {
 
     async fn start(&self, shared: &Arc<Shared>) -> Result<Node<Store>, Failure> {
         let Self { options, peers, .. } = self;
-        // As in etcd, a directory knows whose it is, whatever the flags say. One that was restored has the id that it was given.
+        // As in etcd, the id in the directory overrides the flags. A restored directory has the id that the
+        // restore assigned.
         let owner = owner_of(&options.data).map_err(|error| Failure::error(error.to_string()))?;
         let owner = owner.and_then(|(id, token)| Some((id.parse().ok()?, token)));
-        let (owner_id, default_id) =
-            (owner.as_ref().map(|(id, _)| *id), member_id(&options.settings.name, &options.token));
+        let owner_id = owner.as_ref().map(|(id, _)| *id);
+        let default_id = member_id(&options.settings.name, &options.token);
         let needs_place = match &options.start_mode {
             Ok(StartMode::Join) => true,
             Ok(StartMode::Bootstrap) if options.others.is_empty() => false,
-            // With another id, it has begun to join at an earlier start.
+            // A different id means that it began to join at an earlier start.
             Ok(StartMode::Bootstrap) => {
                 owner_id.is_some_and(|id| id != default_id) || is_awaited(peers, options).await == Ok(true)
             }
             Err(_) => false,
         };
         let place = if needs_place { place_to_take(peers, options, owner_id).await? } else { None };
-        let (is_learner, has_place) = (place.as_ref().is_some_and(|place| place.is_learner), place.is_some());
+        let is_learner = place.as_ref().is_some_and(|place| place.is_learner);
+        let has_place = place.is_some();
         let (id, token) = place
             .map(|place| (place.id, place.cluster))
             .or(owner)
@@ -286,7 +304,7 @@ impl Process {
             Err(_) if matches!(directory::cluster_of(&options.data), Ok(Some(_))) => {
                 builder.cluster([(id, &options.peer_address)])
             }
-            // The node says why it cannot start, for example on a damaged directory.
+            // Let the node report why it cannot start, for example because the directory is corrupt.
             Err(_) if options.others.is_empty() && matches!(owner_of(&options.data), Ok(Some(_))) => {
                 builder.cluster([(id, &options.peer_address)]).existing()
             }
@@ -301,7 +319,8 @@ impl Process {
     }
 }
 
-/// Closes the ports for clients when the member is removed, so that they go to another. Returns if it becomes a member again.
+/// Closes the client ports when the member is removed, so that clients switch to another one. Returns if it is
+/// readmitted.
 async fn until_readmitted(node: &Node<Store>, shared: &Shared) {
     if node.raft().wait_for_event(|metrics| metrics.removed).await.is_ok() {
         tracing::warn!(

@@ -1,15 +1,15 @@
-//! The program: with flags like etcd's it is a member, and with a command it is a tool.
+//! The `raft-meta` binary. With etcd-style flags it runs a member, and with a subcommand it is an admin tool.
 //!
 //! # Layout
 //!
 //! - `flags`: etcd's flags and variables, and which of them are used, ignored or refused.
-//!   `config_file`: the same in a file, which `yaml` reads.
-//! - `options`: what the used ones mean. `certificates`: those about TLS. `listen`: binds their addresses.
-//! - `member`: the process of a member. `directory`: what may lie beside its store. `place`: under which id it joins.
-//!   `origin`: how its cluster began. `split_brain`: when it must not serve. `demo`: three members.
-//!   `takeover`: a start on a directory that etcd's tool has restored. `token_uses`: what it remembers of tokens.
-//! - `restore`: a new cluster from a backup, or from a snapshot of etcd, which `database_file` reads.
-//!   `recover`: one from what is left of the old one.
+//!   `config_file`: the same settings in a file, which `yaml` parses.
+//! - `options`: interprets the flags. `certificates`: the TLS flags. `listen`: binds the addresses.
+//! - `member`: the process of a member. `directory`: the files beside its store. `place`: the id under which it
+//!   joins. `origin`: how its cluster began. `split_brain`: when it must not serve. `demo`: three local members.
+//!   `takeover`: starts on a directory that `etcdutl` restored. `token_uses`: saves when tokens were last used.
+//! - `restore`: creates a cluster from a backup, or from an etcd snapshot, which `database_file` reads.
+//!   `recover`: creates one from the remains of the old cluster.
 #![allow(clippy::disallowed_methods)] // Processes keep real time.
 
 mod certificates;
@@ -109,7 +109,9 @@ async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
             service.prefer_json_logs();
         }
         service.start_logs(options.log_level);
-        flags.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in &flags.warnings {
+            tracing::warn!("{warning}");
+        }
         return member::run(options, &service).await;
     }
     service.start_logs("warn");
@@ -135,7 +137,8 @@ async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
     }
 }
 
-/// What a member makes of a command line and an environment. In the place of a `--config-file` stands its content.
+/// Parses a command line and an environment as a member would. The value of `--config-file` is taken as the
+/// file's content.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn understand(line: &str, variables: &[(&str, &str)]) -> Result<(Options, Vec<String>), String> {
     let arguments =
@@ -148,6 +151,8 @@ pub(crate) fn understand(line: &str, variables: &[(&str, &str)]) -> Result<(Opti
         variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
         |text| config_file::parse(text, "the file"),
     )?;
-    flags.force_refusal.clone().map_or(Ok(()), Err)?;
+    if let Some(refusal) = &flags.force_refusal {
+        return Err(refusal.clone());
+    }
     Ok((Options::of(&flags, |_, _| false)?, flags.warnings))
 }

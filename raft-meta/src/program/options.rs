@@ -1,4 +1,4 @@
-//! `Options`: what the flags mean.
+//! Interprets the flags of a member.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -12,7 +12,7 @@ use super::Flags;
 use super::certificates::Certificates;
 use crate::server::{EtcdVersion, Offer, Retention, Settings, Url};
 
-/// The name of a cluster that was given none.
+/// The default cluster name.
 pub(super) const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// How a member runs. Addresses are `host:port`.
@@ -36,11 +36,11 @@ pub(crate) struct Options {
     pub(super) listen_peers: Vec<String>,
     pub(super) trusted_origins: Vec<String>,
     pub(super) peer_address: String,
-    /// Whether a flag states that address. Otherwise it is only where the member listens.
+    /// Whether a flag sets that address explicitly. Otherwise it is derived from the listen address.
     pub(super) has_peer_address: bool,
     /// The names and addresses of the other members.
     pub(super) others: Vec<(String, String)>,
-    /// What is wrong with these flags matters only for an empty directory.
+    /// An error here only matters if the directory is empty.
     pub(super) start_mode: Result<StartMode, String>,
     pub(super) token: String,
     pub(super) heartbeat_ms: Option<u64>,
@@ -63,24 +63,25 @@ pub(super) enum Address {
     Unix(PathBuf),
 }
 
-/// Unlike peers, clients may also come through a socket of Unix.
+/// Unlike peers, clients may also connect through a Unix socket.
 struct ClientUrl {
     text: String,
     is_tls: bool,
     address: Address,
 }
 
-/// Whether two addresses are those of one place.
+/// Whether two addresses refer to the same endpoint.
 pub(super) type IsSamePlace = fn(&str, &str) -> bool;
 
-/// How a member with an empty directory gets into its cluster.
+/// How a member with an empty directory enters its cluster.
 #[derive(Debug)]
 pub(super) enum StartMode {
     Bootstrap,
     Join,
 }
 
-/// The node id of the member `name` in a cluster with this token. It is exact also as a number of JavaScript.
+/// The node id of the member `name` in a cluster with this token. It has 53 bits, so JavaScript numbers
+/// represent it exactly.
 pub fn member_id(name: &str, token: &str) -> u64 {
     let hash = Sha256::digest([token, "\0", name].concat());
     (hash[..8].iter().fold(0, |id: u64, byte| id << 8 | u64::from(*byte)) >> 11).max(1)
@@ -98,8 +99,6 @@ impl Options {
         let listeners: Vec<Url> = flags
             .parse("listen-peer-urls", |text| list(text, str::parse))?
             .unwrap_or_else(|| vec![Url { is_tls: false, address: "127.0.0.1:2380".to_owned() }]);
-        let is_loopback =
-            |url: &&Url| url.address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
         let listen_peers = listeners.iter().find(|url| !is_loopback(url)).unwrap_or(&listeners[0]);
         let of_peers =
             others.iter().flatten().map(|(_, url)| url).chain(&listed).chain(&advertised).chain(&listeners);
@@ -111,43 +110,22 @@ impl Options {
         }
         let joins = flags.parse("initial-cluster-state", |text| one_of(text, &["new", "existing"]))?
             == Some("existing");
-        let level = flags.parse("log-level", |text| match text.contains('=') {
-            // `Service` sets the levels of targets.
-            true => Ok("info"),
-            false => one_of(&text.to_lowercase(), &["debug", "info", "warn", "error", "panic", "fatal"]),
-        })?;
-        let differs = advertised
-            .as_ref()
-            .zip(listed.as_ref())
-            .is_some_and(|(one, other)| one != other && !is_same_place(&one.address, &other.address));
-        let start_mode = match (&others, &listed) {
-            (Some(_), None) => {
-                Err(format!("--initial-cluster does not list this member, whose --name is {name:?}"))
-            }
-            // After `etcdctl member update`, the list is out of date.
-            (_, Some(listed)) if let Some(advertised) = advertised.as_ref().filter(|_| differs) => {
-                Err(format!(
-                    "--initial-cluster lists {name} at {listed}, but --initial-advertise-peer-urls is \
-                     {advertised}"
-                ))
-            }
-            _ if !joins => Ok(StartMode::Bootstrap),
-            (Some(others), _) if !others.is_empty() => Ok(StartMode::Join),
-            _ => {
-                Err("to join an existing cluster, --initial-cluster must name another member of it. If this \
-                    member was already in a cluster, check that its volume is mounted: without \
-                    --initial-cluster-state existing, it could form a second cluster"
-                    .to_owned())
-            }
-        };
+        let log_level = log_level(flags)?;
+        let differs = advertised.as_ref().zip(listed.as_ref()).is_some_and(|(advertised, listed)| {
+            advertised != listed && !is_same_place(&advertised.address, &listed.address)
+        });
+        let conflicting = if differs { advertised.as_ref() } else { None };
+        let start_mode = start_mode(name, joins, others.as_deref(), listed.as_ref(), conflicting);
         let others: Vec<_> = others.into_iter().flatten().map(|(name, url)| (name, url.address)).collect();
         let has_peer_address = listed.is_some() || advertised.is_some();
-        // All members must form with the same list, so its spelling counts.
-        let own = if differs { advertised } else { listed.or(advertised) }
+        // All members must bootstrap with the same list, so prefer the spelling in that list.
+        let peer_address = if differs { advertised } else { listed.or(advertised) }
             .unwrap_or_else(|| listen_peers.clone())
             .address;
-        let anywhere =
-            own.parse::<SocketAddr>().ok().filter(|own| own.ip().is_unspecified() && others.is_empty());
+        let wildcard = peer_address
+            .parse::<SocketAddr>()
+            .ok()
+            .filter(|address| address.ip().is_unspecified() && others.is_empty());
         let data = flags.data_dir();
         let has_encrypted = ports.iter().any(|port| port.encrypted.is_some());
         Ok(Self {
@@ -163,10 +141,11 @@ impl Options {
                 Some("3.5") => EtcdVersion::V3_5,
                 _ => EtcdVersion::V3_6,
             },
-            has_peer_address: has_peer_address && anywhere.is_none(),
+            has_peer_address: has_peer_address && wildcard.is_none(),
             ports,
-            // A member that is alone needs an address only for the operator's commands.
-            peer_address: anywhere.map_or(own, |own| format!("{}:{}", Ipv4Addr::LOCALHOST, own.port())),
+            // A sole member only needs an address for the operator's commands.
+            peer_address: wildcard
+                .map_or(peer_address, |address| format!("{}:{}", Ipv4Addr::LOCALHOST, address.port())),
             listen_peers: listeners.into_iter().map(|url| url.address).collect(),
             trusted_origins: flags
                 .parse("trust-origin", |text| list(text, |origin| Ok(origin.to_owned())))?
@@ -176,32 +155,80 @@ impl Options {
             token: flags.text("initial-cluster-token").unwrap_or(DEFAULT_TOKEN).to_owned(),
             heartbeat_ms: flags.parse("heartbeat-interval", |text| number(text, 1..=10_000))?,
             election_ms: flags.parse("election-timeout", |text| number(text, 1..=50_000))?,
-            log_level: level
-                .map_or("info", |level| if matches!(level, "panic" | "fatal") { "error" } else { level }),
+            log_level,
             stops_with_stdin: flags.is_on("stop-with-stdin"),
         })
     }
 
-    /// The shortest one.
+    /// The minimum election timeout.
     pub(super) fn election_timeout_ms(&self) -> u64 {
         self.election_ms.unwrap_or(5 * self.heartbeat_ms.unwrap_or(Config::default().heartbeat_interval_ms))
     }
 }
 
+/// Decides how the member `name` would enter its cluster. `listed` is its own URL in `--initial-cluster`, and
+/// `others` is the rest of that list. `conflicting` is its advertised URL, if that contradicts `listed`.
+fn start_mode(
+    name: &str,
+    joins: bool,
+    others: Option<&[(String, Url)]>,
+    listed: Option<&Url>,
+    conflicting: Option<&Url>,
+) -> Result<StartMode, String> {
+    match (others, listed) {
+        (Some(_), None) => {
+            Err(format!("--initial-cluster does not list this member, whose --name is {name:?}"))
+        }
+        // After `etcdctl member update`, the list is out of date.
+        (_, Some(listed)) if let Some(advertised) = conflicting => Err(format!(
+            "--initial-cluster lists {name} at {listed}, but --initial-advertise-peer-urls is \
+             {advertised}"
+        )),
+        _ if !joins => Ok(StartMode::Bootstrap),
+        (Some(others), _) if !others.is_empty() => Ok(StartMode::Join),
+        _ => Err("to join an existing cluster, --initial-cluster must name another member of it. If this \
+                  member was already in a cluster, check that its volume is mounted: without \
+                  --initial-cluster-state existing, it could form a second cluster"
+            .to_owned()),
+    }
+}
+
+fn log_level(flags: &Flags) -> Result<&'static str, String> {
+    let level = flags.parse("log-level", |text| match text.contains('=') {
+        // `Service` sets the levels of targets.
+        true => Ok("info"),
+        false => one_of(&text.to_lowercase(), &["debug", "info", "warn", "error", "panic", "fatal"]),
+    })?;
+    Ok(match level {
+        None => "info",
+        Some("panic" | "fatal") => "error",
+        Some(level) => level,
+    })
+}
+
+fn is_loopback(url: &Url) -> bool {
+    url.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
+}
+
 /// The sockets for clients, and the URLs that are advertised.
 fn clients(flags: &Flags) -> Result<(Vec<ClientPort>, Vec<String>), String> {
-    let urls = |flag| flags.parse(flag, |text| list(text, client_url));
-    let defaults = || client_url("http://127.0.0.1:2379").map(|url| vec![url]);
-    let (listened, mut ports) =
-        (urls("listen-client-urls")?.map_or_else(defaults, Ok)?, Vec::<ClientPort>::new());
-    let advertised = urls("advertise-client-urls")?
+    let listened = match parse_client_urls(flags, "listen-client-urls")? {
+        Some(urls) => urls,
+        None => vec![client_url("http://127.0.0.1:2379")?],
+    };
+    let mut ports = Vec::<ClientPort>::new();
+    let advertised = parse_client_urls(flags, "advertise-client-urls")?
         .as_ref()
         .unwrap_or(&listened)
         .iter()
         .map(|url| url.text.clone())
         .collect();
-    let for_all = listened.into_iter().chain(urls("listen-client-http-urls")?.unwrap_or_default());
-    let for_probes = urls("listen-metrics-urls")?.into_iter().flatten().map(|url| (url, Offer::Probes));
+    let for_all =
+        listened.into_iter().chain(parse_client_urls(flags, "listen-client-http-urls")?.unwrap_or_default());
+    let for_probes = parse_client_urls(flags, "listen-metrics-urls")?
+        .into_iter()
+        .flatten()
+        .map(|url| (url, Offer::Probes));
     for (ClientUrl { is_tls, address, .. }, offer) in
         for_all.map(|url| (url, Offer::Everything)).chain(for_probes)
     {
@@ -209,9 +236,18 @@ fn clients(flags: &Flags) -> Result<(Vec<ClientPort>, Vec<String>), String> {
             Some(known) => &mut ports[known],
             None => ports.push_mut(ClientPort { address, plain: None, encrypted: None }),
         };
-        if is_tls { &mut port.encrypted } else { &mut port.plain }.get_or_insert(offer);
+        let served = if is_tls { &mut port.encrypted } else { &mut port.plain };
+        served.get_or_insert(offer);
     }
     Ok((ports, advertised))
+}
+
+fn parse_client_urls(flags: &Flags, name: &str) -> Result<Option<Vec<ClientUrl>>, String> {
+    flags.parse(name, |text| list(text, client_url))
+}
+
+fn parse_size(flags: &Flags, name: &str, max: usize) -> Result<Option<usize>, String> {
+    flags.parse(name, |text| number(text, 1..=max as u64).map(|size| size as usize))
 }
 
 fn client_url(text: &str) -> Result<ClientUrl, String> {
@@ -231,8 +267,6 @@ fn client_url(text: &str) -> Result<ClientUrl, String> {
 
 fn settings(flags: &Flags, name: &str, client_urls: Vec<String>) -> Result<Settings, String> {
     let defaults = Settings::default();
-    let size =
-        |flag, most: usize| flags.parse(flag, |text| number(text, 1..=most as u64).map(|size| size as usize));
     let by_revision = flags.parse("auto-compaction-mode", |text| one_of(text, &["periodic", "revision"]))?
         == Some("revision");
     let retention = flags.parse("auto-compaction-retention", |text| match number(text, 0..=1 << 40) {
@@ -242,7 +276,7 @@ fn settings(flags: &Flags, name: &str, client_urls: Vec<String>) -> Result<Setti
         Ok(hours) => Ok(Some(Retention::Time(Duration::from_secs(hours * 3_600)))),
         Err(_) => Ok(duration(text)?.map(Retention::Time)),
     })?;
-    // etcd takes a negative quota for none.
+    // As in etcd, a negative quota means no quota.
     let quota = flags.parse("quota-backend-bytes", |text| {
         text.parse::<i64>().map_err(|_| "expected a number of bytes".to_owned())
     })?;
@@ -257,9 +291,9 @@ fn settings(flags: &Flags, name: &str, client_urls: Vec<String>) -> Result<Setti
         bcrypt_cost: flags
             .parse("bcrypt-cost", |text| number(text, 4..=31))?
             .map_or(defaults.bcrypt_cost, |cost| cost as u32),
-        max_request_bytes: size("max-request-bytes", Settings::MOST_REQUEST_BYTES)?
+        max_request_bytes: parse_size(flags, "max-request-bytes", Settings::MOST_REQUEST_BYTES)?
             .unwrap_or(defaults.max_request_bytes),
-        max_txn_ops: size("max-txn-ops", 1 << 20)?.unwrap_or(defaults.max_txn_ops),
+        max_txn_ops: parse_size(flags, "max-txn-ops", 1 << 20)?.unwrap_or(defaults.max_txn_ops),
         progress_interval: flags
             .parse("watch-progress-notify-interval", duration)?
             .flatten()
@@ -279,32 +313,44 @@ pub(super) fn one_of(text: &str, words: &[&'static str]) -> Result<&'static str,
 }
 
 pub(super) fn number(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
-    let wanted = || format!("expected a whole number from {} to {}", range.start(), range.end());
-    text.parse().ok().filter(|number| range.contains(number)).ok_or_else(wanted)
+    match text.parse() {
+        Ok(number) if range.contains(&number) => Ok(number),
+        _ => Err(format!("expected a whole number from {} to {}", range.start(), range.end())),
+    }
 }
 
-/// A time as Go writes it, such as `1h30m` or `0.5s`. `None` for zero.
-pub(super) fn duration(text: &str) -> Result<Option<Duration>, String> {
-    let wanted = || "expected a duration such as 500ms, 5s or 1h30m, up to ten years".to_owned();
-    let is_digit = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let (mut rest, mut seconds) = (if text == "0" { "" } else { text }, 0.0);
+fn is_decimal_char(letter: char) -> bool {
+    letter.is_ascii_digit() || letter == '.'
+}
+
+/// Adds up the parts of a Go duration, in seconds.
+fn parse_seconds(text: &str) -> Option<f64> {
+    const UNITS: [(&str, f64); 7] =
+        [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3_600.0)];
+    let mut rest = if text == "0" { "" } else { text };
+    let mut seconds = 0.0;
     while !rest.is_empty() {
-        let (amount, after) = rest.split_at(rest.find(|letter| !is_digit(letter)).unwrap_or(rest.len()));
-        let (unit, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
-        let units =
-            [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3_600.0)];
-        let (_, unit) = units.into_iter().find(|(name, _)| *name == unit).ok_or_else(wanted)?;
-        (rest, seconds) = (after, seconds + amount.parse::<f64>().map_err(|_| wanted())? * unit);
+        let (amount, after) =
+            rest.split_at(rest.find(|letter| !is_decimal_char(letter)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_decimal_char).unwrap_or(after.len()));
+        let (_, unit_seconds) = UNITS.into_iter().find(|(name, _)| *name == unit)?;
+        seconds += amount.parse::<f64>().ok()? * unit_seconds;
+        rest = after;
     }
-    let time = Duration::try_from_secs_f64(seconds)
-        .ok()
+    Some(seconds)
+}
+
+/// Parses a duration in Go's syntax, such as `1h30m` or `0.5s`. Returns `None` for zero.
+pub(super) fn duration(text: &str) -> Result<Option<Duration>, String> {
+    let time = parse_seconds(text)
+        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
         .filter(|time| time.as_secs() <= 3_660 * 86_400)
-        .ok_or_else(wanted)?;
-    // A shorter time would keep a member busy with nothing else.
+        .ok_or("expected a duration such as 500ms, 5s or 1h30m, up to ten years")?;
+    // With a shorter interval, a member would have no time for anything else.
     Ok((!time.is_zero()).then_some(time.max(Duration::from_millis(10))))
 }
 
-/// Templates often leave a comma at the end.
+/// Parses a comma-separated list. Empty items are skipped, because templates often leave a trailing comma.
 pub(super) fn list<T>(text: &str, read: impl FnMut(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
     let items = text
         .split(',')

@@ -1,8 +1,9 @@
 //! The record of how a member's cluster began.
 //!
-//! The record never changes, so it needs no log entry and is not part of the replicated state. Each member keeps it in a
-//! file beside its store. `import` writes that file, a member writes it when its membership shows a bootstrap, and later
-//! members copy it from a peer. Restores and recoveries need none, because the library lists the clusters they replace.
+//! The record never changes, so it needs no log entry and is not part of the replicated state. Each member
+//! keeps it in a file beside its store. `import` writes that file, a member writes it when its membership
+//! shows a bootstrap, and later members copy it from a peer. Restores and recoveries need none, because the
+//! library lists the clusters they replace.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,7 +31,7 @@ pub(super) enum Origin {
     Bootstrapped,
     /// It began with a snapshot, and cannot know which other clusters hold the same data.
     Imported,
-    /// The same, from a directory that etcd's tool had restored. Nobody may have asked for that.
+    /// Like `Imported`, but from a directory that `etcdutl` restored. An installer may have done that unasked.
     TakenOver,
 }
 
@@ -115,7 +116,7 @@ impl OriginFile {
 
     async fn keep(&self, record: Record) {
         let earlier = self.record.lock().replace(record.clone());
-        // Several peers may answer at once.
+        // Several peers may answer concurrently. Only the first answer is saved.
         if earlier.is_none_or(|earlier| earlier.cluster_id != record.cluster_id) {
             let data = self.data.clone();
             drop(tokio::task::spawn_blocking(move || record.save(&data)).await);
@@ -123,8 +124,8 @@ impl OriginFile {
     }
 }
 
-/// Whether a current member was admitted in term 0, which only a bootstrap does. A membership from before this member's
-/// own admission does not count: it may be from the history that a recovery kept.
+/// Whether a current member was admitted in term 0, which only a bootstrap does. A membership from before
+/// this member's own admission does not count: it may be from the history that a recovery kept.
 fn has_bootstrap_member(node: &Node<Store>) -> bool {
     let stored = node.raft().metrics().borrow().membership.clone();
     stored.membership.knows(&node.raft().replica())

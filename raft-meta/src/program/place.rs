@@ -1,7 +1,8 @@
-//! Under which id a member joins a cluster that exists.
+//! Finds the id under which a member joins an existing cluster.
 //!
-//! A member asks only for a place that `member add` has made, and looks for it at each start until it has joined.
-//! Otherwise a member that was removed would come back by itself. The members check again when they admit it.
+//! A member only asks for a place that `member add` has created, and looks it up at each start until it has
+//! joined. Otherwise a removed member would come back automatically. The cluster checks again when it admits
+//! the member.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,11 +26,11 @@ use crate::store::Store;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Members that start together must not wait long for each other.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
-/// `member replace` leaves this file in the directory until the member has joined again. It says `waits` if no
-/// operator has written it, but the member itself, when its cluster knew it under another store.
+/// `member replace` leaves this file in the directory until the member has rejoined. It contains `waits` if the
+/// member wrote it itself, because its cluster knew it under another store id.
 const REJOIN_FILE: &str = "rejoin";
 
-/// What the cluster has for this member's address.
+/// The cluster's entry for this member's address.
 pub(super) struct Place {
     pub(super) id: u64,
     /// The cluster's name.
@@ -39,25 +40,24 @@ pub(super) struct Place {
     taken_by: Option<String>,
 }
 
-/// The place in which this member joins. `owner` is the id that an earlier start has written into the directory.
-/// `None` if the directory says itself how the member goes on.
+/// The place that this member takes. `owner` is the id that an earlier start wrote into the directory. Returns
+/// `None` if the directory alone determines how the member continues.
 pub(super) async fn place_to_take(
     peers: &Client,
     options: &Options,
     owner: Option<u64>,
 ) -> Result<Option<Place>, Failure> {
-    let note = std::fs::read(options.data.join(REJOIN_FILE)).ok();
-    let waits = |note: &[u8]| serde_json::from_slice::<Value>(note).is_ok_and(|note| note["waits"] == true);
+    let rejoin_marker = std::fs::read(options.data.join(REJOIN_FILE)).ok();
     let own_store = match owner {
         None => None,
         Some(_) => match read_store(&options.data).await {
             // A duplicate may have been killed while it replaced its store.
-            found if note.as_deref().is_some_and(waits) => {
-                found.map(|(own, _)| own.replica.store_id.to_string())
+            found if rejoin_marker.as_deref().is_some_and(is_waiting) => {
+                found.map(|(identity, _)| identity.replica.store_id.to_string())
             }
-            // Once it has been admitted, a removal counts for more than the earlier `member replace`.
-            Some((own, false)) if own.cluster_id.is_some() || note.is_none() => {
-                Some(own.replica.store_id.to_string())
+            // Once it has been admitted, a removal overrides the earlier `member replace`.
+            Some((identity, false)) if identity.cluster_id.is_some() || rejoin_marker.is_none() => {
+                Some(identity.replica.store_id.to_string())
             }
             _ => return Ok(None),
         },
@@ -81,16 +81,28 @@ pub(super) async fn place_to_take(
     Ok(Some(place))
 }
 
-/// For a member that is told to form a cluster: whether one exists already, and `member add` has made a place for it there. So the
-/// other members of an imported cluster need no new flags. `Err` if a cluster exists, and has no place.
+fn is_waiting(rejoin_marker: &[u8]) -> bool {
+    serde_json::from_slice::<Value>(rejoin_marker).is_ok_and(|marker| marker["waits"] == true)
+}
+
+/// Asks `peer` for the place of the member at `address`. Returns `None` unless the peer answers, and is in a
+/// cluster that has a leader and no member at that address.
+async fn ask_running_cluster(peers: &Client, peer: &str, address: &str) -> Option<Result<Place, Failure>> {
+    let status = timeout(STATUS_TIMEOUT, node_status(peers, peer)).await.ok()?.1.ok()?;
+    let is_member = status.members.iter().any(|member| member.address == address);
+    if status.leader.is_none() || is_member {
+        return None;
+    }
+    ask(peers, peer, address).await.ok()
+}
+
+/// For a member whose flags say to bootstrap: whether a cluster already exists in which `member add` has
+/// created a place for it. This lets the other members of an imported cluster keep their flags. Returns `Err`
+/// if a cluster exists but has no such place.
 pub(super) async fn is_awaited(peers: &Client, options: &Options) -> Result<bool, String> {
-    let ask_one = async |peer: &str| {
-        let status = timeout(STATUS_TIMEOUT, node_status(peers, peer)).await.ok()?.1.ok()?;
-        let is_among_them = status.members.iter().any(|member| member.address == options.peer_address);
-        (status.leader.is_some() && !is_among_them).then_some(())?;
-        ask(peers, peer, &options.peer_address).await.ok()
-    };
-    let places = join_all(options.others.iter().map(|(_, peer)| ask_one(peer))).await;
+    let asking =
+        options.others.iter().map(|(_, peer)| ask_running_cluster(peers, peer, &options.peer_address));
+    let places = join_all(asking).await;
     match places.into_iter().flatten().max_by_key(Result::is_ok) {
         Some(Err(failure)) => Err(failure.to_string()),
         place => Ok(place.and_then(Result::ok).is_some_and(|place| place.taken_by.is_none())),
@@ -103,14 +115,15 @@ pub(super) async fn free_place(peers: &Client, peer: &str, address: &str) -> Opt
     place.taken_by.is_none().then_some(place.id)
 }
 
-/// Completes when `node` still tries to form its cluster, and [is awaited](is_awaited) in one.
+/// Completes when `node` is still trying to bootstrap, and [is awaited](is_awaited) by an existing cluster.
 pub(super) async fn until_awaited(node: &Node<Store>, peers: &Client, options: &Options) {
     let mut has_warned = false;
     while !node.raft().is_initialized() && !options.others.is_empty() {
         tokio::time::sleep(RETRY_INTERVAL).await;
         match is_awaited(peers, options).await {
             Ok(true) if !node.raft().is_initialized() => return,
-            Err(reason) if !std::mem::replace(&mut has_warned, true) => {
+            Err(reason) if !has_warned => {
+                has_warned = true;
                 tracing::warn!(
                     reason,
                     "a member in --initial-cluster already belongs to a cluster: this member will join it \
@@ -123,21 +136,23 @@ pub(super) async fn until_awaited(node: &Node<Store>, peers: &Client, options: &
     std::future::pending().await
 }
 
-/// Whether the member `id` has a row. `member add` makes one, and `member remove` takes it back unless the member has run.
-/// So one that has run can come back by `member replace`.
+/// Whether member `id` has a row. `member add` creates it, and `member remove` only deletes it if the member
+/// never ran. So a member that has run can come back through `member replace`.
 pub(super) async fn is_expected(node: Node<Store>, id: u64) -> Result<bool, ReadError> {
     let rows = node.read_with(Consistency::Linearizable, |view| view.members()).await?;
     Ok(rows.iter().any(|row| row.id == id))
 }
 
-/// The identity of the store in `data`, and whether it has a membership. If it cannot be read, the start says why.
+/// The identity of the store in `data`, and whether it has a membership. If the store cannot be read,
+/// starting the node reports why.
 async fn read_store(data: &Path) -> Option<(Identity<u64>, bool)> {
     let store = SledStore::<NodeTypes<Store>>::open_read_only(data).ok()?;
     let is_empty = store.membership(0).await.ok()?.membership.is_empty();
     Some((store.identity(), !is_empty))
 }
 
-/// This waits for an answer: a learner that joined without one would become a voter.
+/// Asks the peers for this member's place until one answers. A learner that joined without an answer would
+/// become a voter.
 async fn expectation(peers: &Client, options: &Options) -> Result<Place, Failure> {
     let mut rounds = 0_u64;
     loop {
@@ -159,7 +174,7 @@ async fn expectation(peers: &Client, options: &Options) -> Result<Place, Failure
     }
 }
 
-/// What `peer` says of the member at `address`, or why it says nothing.
+/// Asks `peer` for the place of the member at `address`. The outer error means that it gave no usable answer.
 async fn ask(peers: &Client, peer: &str, address: &str) -> Result<Result<Place, Failure>, String> {
     let before = node_status(peers, peer).await.1.map(|status| status.members).unwrap_or_default();
     let answer =
@@ -179,11 +194,14 @@ async fn ask(peers: &Client, peer: &str, address: &str) -> Result<Result<Place, 
         ))));
     };
     let after = node_status(peers, peer).await.1?.members;
-    let store_in = |members: Vec<MemberStatus>| members.into_iter().find(|member| member.id == id)?.store_id;
-    let taken_by = store_in(after);
-    // Otherwise a member that is removed just now would look like one that is expected.
-    if taken_by != store_in(before) {
+    let taken_by = store_id_of(after, id);
+    // Without this check, a member that is being removed right now would look like an expected one.
+    if taken_by != store_id_of(before, id) {
         return Err("the membership is changing".to_owned());
     }
     Ok(Ok(Place { id, cluster, is_learner, taken_by }))
+}
+
+fn store_id_of(members: Vec<MemberStatus>, id: u64) -> Option<String> {
+    members.into_iter().find(|member| member.id == id)?.store_id
 }

@@ -13,11 +13,12 @@ pub(super) async fn run(matches: &ArgMatches, opener: &StateOpener) -> Result<()
     let options =
         RecoverOptions::from_arg_matches(matches).map_err(|error| Failure::Usage(error.to_string()))?;
     let by = matches.get_one::<i64>(BUMP).copied();
-    let order = |Recovery { dir, .. }: &Recovery| {
-        let failed = |error| Failure::error(format!("{} cannot be written: {error}", dir.display()));
-        Bump::of(dir).order(by).map_err(failed)
+    let request_bump = |Recovery { dir, .. }: &Recovery| {
+        Bump::of(dir)
+            .order(by)
+            .map_err(|error| Failure::error(format!("{} cannot be written: {error}", dir.display())))
     };
-    new_cluster(&super::PROGRAM, options, matches.get_flag("combine"), Some(opener), &order).await?;
+    new_cluster(&super::PROGRAM, options, matches.get_flag("combine"), Some(opener), &request_bump).await?;
     let notice = match by {
         Some(by) => format!(
             "At its first start, the member raises the revision by {by} and marks all earlier revisions as \

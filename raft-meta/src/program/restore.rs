@@ -1,6 +1,7 @@
-//! `restore` and `import`: the first directory of a new cluster, from a backup or from a snapshot of etcd.
+//! `restore` and `import`, which create the first directory of a new cluster from a backup or an etcd snapshot.
 //!
-//! The library loads the data straight into the tables, and no member can start on them before the file's checksum is verified.
+//! The library loads the data straight into the tables, and no member can start on them before the file's
+//! checksum is verified.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -59,7 +60,7 @@ pub(super) fn declare(program: Command) -> Command {
                  store",
             )
         }),
-        // Only the first start knows the revision, and must not find the sum too great.
+        // The revision is not known until the first start, so limit the amount to keep the sum in range.
         "recover" => command.arg(
             bump.clone()
                 .requires("new_cluster")
@@ -69,7 +70,7 @@ pub(super) fn declare(program: Command) -> Command {
     })
 }
 
-/// Adds `text` to what a command has said: on standard error, if standard output is JSON.
+/// Prints `text` after a command's output. It goes to standard error if standard output is JSON.
 pub(super) fn print_notice(matches: &ArgMatches, text: &str) -> Result<(), Failure> {
     if !matches.get_flag("json") {
         return say(text);
@@ -80,8 +81,8 @@ pub(super) fn print_notice(matches: &ArgMatches, text: &str) -> Result<(), Failu
 
 /// How to start a member that is alone in a new cluster.
 pub(super) fn how_to_start(node: &Restored) -> String {
-    let (data, address) =
-        (for_a_shell(&node.data.display().to_string()), for_a_shell(&format!("http://{}", node.address)));
+    let data = for_a_shell(&node.data.display().to_string());
+    let address = for_a_shell(&format!("http://{}", node.address));
     format!(
         "Start it with\n  raft-meta --data-dir {data} --listen-peer-urls {address} --initial-cluster-state existing\n\
          and also pass its --name and client URLs. Add each other member with `etcdctl member add`, then\n\
@@ -92,8 +93,11 @@ pub(super) fn how_to_start(node: &Restored) -> String {
 pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Failure> {
     let options =
         RestoreOptions::from_arg_matches(matches).map_err(|error| Failure::Usage(error.to_string()))?;
-    let (bump, data) = (matches.get_one::<i64>(BUMP).copied(), options.data().map(Path::to_owned));
-    data.as_deref().map_or(Ok(()), check_target)?;
+    let bump = matches.get_one::<i64>(BUMP).copied();
+    let data = options.data().map(Path::to_owned);
+    if let Some(data) = &data {
+        check_target(data)?;
+    }
     let input = Input { name: options.file(), data: data.as_deref(), is_import, is_bumped: bump.is_some() };
     let source = block_in_place(|| input.open()).map_err(|error| input.refused(error))?;
     let amendment = Arc::new(Amendment { bump, ..Amendment::default() });
@@ -103,7 +107,7 @@ pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Fai
         }
         None => input.check(source, &amendment).await?,
     };
-    if let Some(data) = data.as_deref().filter(|_| is_import) {
+    if is_import && let Some(data) = &data {
         block_in_place(|| record(data, Origin::Imported));
     }
     if bump.is_some() {
@@ -134,10 +138,10 @@ struct Input<'a> {
     is_bumped: bool,
 }
 
-/// What that file has turned out to be.
+/// The kind of file that the input turned out to be.
 enum Source {
     Database(Box<DatabaseFile>),
-    /// A backup of the library, and what keeps its path valid.
+    /// A backup in the library's format, and the temporary file that keeps its path valid, if any.
     Backup(PathBuf, Option<Temporary>),
 }
 
@@ -157,10 +161,10 @@ impl Input<'_> {
 
     fn open(&self) -> Result<Source, StateError> {
         let _progress = Progress::begin(format_args!("reading {}", self.name.display()));
-        // A check of a plain backup reads it once, and must work where there is no room for a copy.
+        // Checking a plain backup reads it only once, and must work without free space for a copy.
         let is_copied = self.is_piped() && (self.is_import || self.is_bumped || self.data.is_some());
         let mut copy = is_copied.then(|| Temporary::copy_of(self.path(), self.data)).transpose()?;
-        match inspect(copy.as_ref().map_or(self.path(), |it| &it.path))? {
+        match inspect(copy.as_ref().map_or(self.path(), |copy| &copy.path))? {
             Some((file, true)) => {
                 return Ok(Source::Database(DatabaseFile::open(file, self.is_import)?.into()));
             }
@@ -168,14 +172,15 @@ impl Input<'_> {
             Some((file, false)) => copy = unseal(file, self.data)?.or(copy),
             None => {}
         }
-        Ok(Source::Backup(copy.as_ref().map_or(self.path(), |it| &it.path).to_owned(), copy))
+        Ok(Source::Backup(copy.as_ref().map_or(self.path(), |copy| &copy.path).to_owned(), copy))
     }
 
     async fn restore(&self, source: Source, restore: Restore) -> Result<Backup, Failure> {
         match source {
             Source::Backup(path, _copy) => read_into(restore, &path).await,
             Source::Database(database) => {
-                let (origin, progress) = (database.origin.clone(), self.progress(&database));
+                let origin = database.origin.clone();
+                let progress = self.progress(&database);
                 restore.write_state(&origin, move |out| database.write(out, progress)).await.map_err(
                     |error| match error {
                         BackupError::State { reason } => self.refused(reason),
@@ -209,10 +214,11 @@ impl Input<'_> {
         Ok(backup)
     }
 
-    /// A backup with the content of a database.
+    /// Converts a database to a temporary backup.
     fn convert(&self, database: DatabaseFile) -> Result<Temporary, StateError> {
-        let (mut backup, origin, progress) =
-            (Temporary::near(None)?, database.origin.clone(), self.progress(&database));
+        let mut backup = Temporary::near(None)?;
+        let origin = database.origin.clone();
+        let progress = self.progress(&database);
         Backup::write_state_from(&origin, &mut backup.file, |out| database.write(out, progress))?;
         Ok(backup)
     }
@@ -222,8 +228,8 @@ impl Input<'_> {
     }
 }
 
-/// A file that the library can open by a path. Where the system allows that, it has no name, so a process that is killed leaves no
-/// copy of the data behind.
+/// A temporary file that the library can open by path. Where the system allows it, the file is unnamed, so
+/// that a killed process leaves no copy of the data behind.
 struct Temporary {
     file: File,
     path: PathBuf,
@@ -231,7 +237,8 @@ struct Temporary {
 }
 
 impl Temporary {
-    /// It lies in or beside the new directory if it can: the usual place for temporary files may be small.
+    /// Creates the file in or beside the new directory if possible, because the system's temporary directory may
+    /// be small.
     fn near(data: Option<&Path>) -> io::Result<Self> {
         let beside = data.and_then(Path::parent).map(|parent| Path::new(".").join(parent));
         let others: Vec<PathBuf> = beside.into_iter().chain([std::env::temp_dir()]).collect();
@@ -258,18 +265,19 @@ impl Temporary {
     }
 }
 
-/// The file, if it is an ordinary one, and whether it is a database of etcd's kind.
+/// Opens `path` if it is a regular file. Also returns whether it is an etcd database.
 fn inspect(path: &Path) -> io::Result<Option<(File, bool)>> {
     if !path.metadata()?.is_file() {
         return Ok(None);
     }
-    let (mut file, mut first) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut first = Vec::new();
     (&file).take(20).read_to_end(&mut first)?;
     file.rewind()?;
     Ok(Some((file, Import::recognizes(&first))))
 }
 
-/// The backup inside a file of `etcdctl snapshot save` that has the old form. `None` if it is no such file.
+/// Extracts the backup from an old-format file of `etcdctl snapshot save`. Returns `None` for any other file.
 fn unseal(mut file: File, data: Option<&Path>) -> Result<Option<Temporary>, StateError> {
     let Some(last_block) = sealed_bytes(&file)?.and_then(|bytes| bytes.checked_sub(BLOCK_BYTES)) else {
         return Ok(None);

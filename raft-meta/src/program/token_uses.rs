@@ -1,4 +1,5 @@
-//! Keeps the last use of each token in a file, so that a token in use survives a restart and an expired one does not return.
+//! Keeps the last use of each token in a file, so that a token in use survives a restart and an expired one
+//! does not return.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,10 +16,12 @@ pub(super) fn load(data: &Path, shared: &Shared) {
 
 /// Saves the uses regularly, and once more when the member closes.
 pub(super) async fn keep_saved(data: PathBuf, shared: Arc<Shared>) {
-    let (mut saved, mut is_closed) = (Vec::new(), false);
+    let mut saved = Vec::new();
+    let mut is_closed = false;
     while !is_closed {
         is_closed = tokio::time::timeout(shared.token_uses_saved_every(), shared.closed()).await.is_ok();
-        let (uses, data) = (shared.lasting_token_uses(), data.clone());
+        let uses = shared.lasting_token_uses();
+        let data = data.clone();
         if uses != saved {
             saved.clone_from(&uses);
             if let Ok(Err(error)) =

@@ -1,10 +1,11 @@
-//! Reads YAML 1.1 into a tree of bounded size. The parser is a port of libyaml, like etcd's, so both accept the same files.
+//! Reads YAML 1.1 into a tree of bounded size. The parser is a port of libyaml, like etcd's, so both accept
+//! the same files.
 
 use std::collections::BTreeMap;
 
 use libyaml_safer::{EventData, Parser, ScalarStyle};
 
-/// The tree's size in bytes, with all aliases expanded.
+/// The maximum size of the tree, with all aliases expanded.
 const MAX_BYTES: usize = 4 << 20;
 const BYTES_PER_NODE: usize = 64;
 const MAX_DEPTH: usize = 8;
@@ -24,37 +25,48 @@ pub(super) fn parse(text: &str) -> Result<Option<Yaml>, String> {
     parse_strictly(text).or_else(|error| parse_strictly(&without_yaml_1_2(text)).map_err(|_| error))
 }
 
-/// Release 0.4.0 read YAML 1.2, which allows tabs in empty lines and before comments, and nearly any character in an anchor.
+/// Release 0.4.0 read YAML 1.2, which allows tabs in empty lines and before comments, and nearly any
+/// character in an anchor.
 fn without_yaml_1_2(text: &str) -> String {
-    let word = |word: &str| match word.split_at_checked(1) {
+    text.lines().map(line_for_yaml_1_1).collect::<Vec<_>>().join("\n")
+}
+
+/// Empties blank lines and comment lines, and sanitizes the anchors in others.
+fn line_for_yaml_1_1(line: &str) -> String {
+    match line.trim_start().chars().next() {
+        None | Some('#') => String::new(),
+        Some(_) => line.split_inclusive([' ', '[']).map(sanitize_anchor).collect(),
+    }
+}
+
+/// If `word` is an anchor or an alias, replaces the characters that YAML 1.1 forbids in its name.
+fn sanitize_anchor(word: &str) -> String {
+    match word.split_at_checked(1) {
         Some((sign @ ("&" | "*"), name)) => {
             sign.to_owned()
-                + &name.replace(|it: char| !it.is_ascii_alphanumeric() && !"-,[]{} ".contains(it), "_")
+                + &name.replace(
+                    |letter: char| !letter.is_ascii_alphanumeric() && !"-,[]{} ".contains(letter),
+                    "_",
+                )
         }
         _ => word.to_owned(),
-    };
-    let line = |line: &str| match line.trim_start().chars().next() {
-        None | Some('#') => String::new(),
-        Some(_) => line.split_inclusive([' ', '[']).map(word).collect(),
-    };
-    text.lines().map(line).collect::<Vec<_>>().join("\n")
+    }
 }
 
 fn parse_strictly(text: &str) -> Result<Option<Yaml>, String> {
     // The parser panics at some unterminated last lines, and at a tag that a comma follows.
     let text = format!("{text}\n");
-    let read = || {
+    let parsed = std::panic::catch_unwind(|| {
         let mut parser = Parser::new();
         parser.set_input(text.as_bytes());
         Reader { parser, anchors: BTreeMap::new(), bytes: 0 }.node(0)
-    };
-    std::panic::catch_unwind(read)
-        .unwrap_or_else(|_| Err("it cannot be parsed: does a comma follow a tag?".to_owned()))
+    });
+    parsed.unwrap_or_else(|_| Err("it cannot be parsed: does a comma follow a tag?".to_owned()))
 }
 
 struct Reader<'a> {
     parser: Parser<&'a [u8]>,
-    /// With the size of each.
+    /// The anchored nodes, each with its size.
     anchors: BTreeMap<String, (Yaml, usize)>,
     bytes: usize,
 }
@@ -84,7 +96,9 @@ impl Reader<'_> {
             _ => return Ok(None),
         };
         self.count(BYTES_PER_NODE)?;
-        self.anchors.extend(anchor.map(|name| (name, (node.clone(), self.bytes - before))));
+        if let Some(name) = anchor {
+            self.anchors.insert(name, (node.clone(), self.bytes - before));
+        }
         Ok(Some(node))
     }
 
@@ -108,9 +122,10 @@ fn too_deep() -> String {
     format!("it has more than {MAX_DEPTH} levels of nesting")
 }
 
-/// `items` has keys and values in turn.
+/// `items` alternates between keys and values.
 fn map_of(mut items: Vec<Yaml>) -> Yaml {
-    let (mut seen, mut entries) = (std::collections::BTreeSet::new(), Vec::new());
+    let mut seen = std::collections::BTreeSet::new();
+    let mut entries = Vec::new();
     while let Some((value, key)) = items.pop().zip(items.pop()) {
         if key.scalar().is_none_or(|name| name == "<<" || seen.insert(name.to_owned())) {
             entries.push((key, value));
@@ -131,7 +146,7 @@ impl Yaml {
         }
     }
 
-    /// As it is written.
+    /// The text of a scalar, as it is written.
     pub(super) fn scalar(&self) -> Option<&str> {
         match self {
             Self::Plain(text) | Self::Text(text) => Some(text),
@@ -147,21 +162,25 @@ impl Yaml {
         matches!(self, Self::Plain(text) if ["false", "no", "off"].contains(&&*text.to_lowercase()))
     }
 
-    /// As Go reads it: with underscores, in octal after a leading zero, or as a float without a fraction.
+    /// Parses an integer as Go does: underscores are allowed, a leading zero means octal, and a float without a
+    /// fraction counts.
     pub(super) fn integer(&self) -> Option<i64> {
         let Self::Plain(text) = self else { return None };
-        let text = text
-            .starts_with(|first: char| first.is_ascii_digit() || "+-.".contains(first))
-            .then(|| text.replace('_', ""))?;
+        if !text.starts_with(|first: char| first.is_ascii_digit() || "+-.".contains(first)) {
+            return None;
+        }
+        let text = text.replace('_', "");
         let (sign, digits) =
             text.strip_prefix('-').map_or((1, text.trim_start_matches('+')), |digits| (-1, digits));
         let prefixed =
             [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)].into_iter().find_map(|(prefix, radix)| {
                 i64::try_from(u64::from_str_radix(digits.strip_prefix(prefix)?, radix).ok()?).ok()
             });
-        let float =
-            || text.parse::<f64>().ok().filter(|it| it.fract() == 0.0 && it.abs() < 9e18).map(|it| it as i64);
-        prefixed.map(|number| sign * number).or_else(float)
+        if let Some(number) = prefixed {
+            return Some(sign * number);
+        }
+        let float: f64 = text.parse().ok()?;
+        (float.fract() == 0.0 && float.abs() < 9e18).then_some(float as i64)
     }
 }
 

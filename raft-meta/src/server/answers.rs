@@ -1,4 +1,5 @@
-//! `Answer`: a message for a client, in either form. A long range is encoded piece by piece, while the client reads it.
+//! Encodes responses for gRPC and the JSON gateway. A long range is encoded piece by piece as the client
+//! reads it.
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -12,11 +13,11 @@ pub type Pieces = BoxStream<'static, Result<Bytes, Error>>;
 
 /// A message for a client. Only the answer to `Range` has more than one piece.
 pub trait Answer: Send {
-    /// Appends the first piece of its form for gRPC.
+    /// Appends the first piece of the gRPC encoding.
     fn put_protobuf(&self, out: &mut Vec<u8>);
-    /// The length of all pieces of that form.
+    /// The total length of the gRPC encoding.
     fn protobuf_bytes(&self) -> u64;
-    /// Appends the first piece of its form for the gateway.
+    /// Appends the first piece of the JSON encoding.
     fn put_json(&self, out: &mut String);
 
     /// The other pieces for gRPC.
@@ -45,7 +46,8 @@ impl<M: Message + Json> Answer for M {
     }
 }
 
-/// A range whose later keys are not read yet. Protocol Buffers join the lists of messages that follow each other.
+/// A range whose later keys have not been read yet. This works because Protocol Buffers merges the repeated
+/// fields of concatenated messages.
 pub(super) struct LongRange {
     /// The header and some keys.
     first: RangeResponse,
@@ -56,7 +58,7 @@ pub(super) struct LongRange {
 }
 
 impl LongRange {
-    /// `answer` has at least one key. The others take `middle_bytes` in gRPC.
+    /// `answer` must have at least one key. The remaining keys take `middle_bytes` in gRPC.
     pub(super) fn new(
         answer: RangeResponse,
         middle: BoxStream<'static, Result<Vec<KeyValue>, Error>>,
@@ -89,11 +91,12 @@ impl Answer for LongRange {
 
     fn more_json(self: Box<Self>) -> Option<Pieces> {
         let middle = self.middle.map_ok(|kvs| {
-            kvs.iter().fold(String::new(), |mut piece, kv| {
+            let mut piece = String::new();
+            for kv in &kvs {
                 piece.push(',');
                 kv.write_json(&mut piece);
-                piece
-            })
+            }
+            piece
         });
         let last = self.last.to_json().replacen('{', "],", 1);
         Some(middle.chain(stream::iter([Ok(last)])).map_ok(Bytes::from).boxed())

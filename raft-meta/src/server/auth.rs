@@ -1,4 +1,4 @@
-//! Who a client is, and the calls about users and roles.
+//! Authenticates clients, and serves the calls that manage users and roles.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +17,7 @@ use crate::api::{
 };
 use crate::store::{AccountChange, AccountCommand, Action, Caller, User};
 
-/// bcrypt ignores what comes after these.
+/// bcrypt ignores any further bytes.
 const MAX_PASSWORD_BYTES: usize = 72;
 
 fn draw<const BYTES: usize>() -> Result<[u8; BYTES], Error> {
@@ -34,8 +34,8 @@ macro_rules! changes {
 }
 
 impl Server {
-    /// This member, for the client that has shown `credentials`. A token comes before a certificate. Whether the user exists,
-    /// and what it may do, is checked with each read and write.
+    /// Returns a handle that acts for the client that presented `credentials`. A token takes precedence over a
+    /// certificate. Each read and write checks whether the user exists and what it may do.
     pub(super) async fn serving(self, credentials: Credentials) -> Result<Self, Error> {
         let (caller, token) = match (credentials.token, credentials.common_name) {
             (Some(token), _) => {
@@ -49,17 +49,20 @@ impl Server {
 
     /// Counts as a use of the caller's token, unless that has expired since its stream began.
     pub(super) fn record_token_use(&self) {
-        self.token.into_iter().for_each(|token| _ = self.shared.admit(token));
+        if let Some(token) = self.token {
+            self.shared.admit(token);
+        }
     }
 
     async fn owner_of(&self, token: &[u8]) -> Result<Option<(Caller, TokenName)>, Error> {
         let Some(token) = Token::parse(token) else { return Ok(None) };
-        // Another member has issued it, and may know a newer key.
+        // Another member issued the token, and may have signed it with a newer key.
         if self.shared.state().head.auth_revision < token.claim.login {
             self.check_state()?;
             self.node.confirm_read(Consistency::Linearizable).await?;
         }
-        let (key, name) = (self.shared.state().head.token_key.clone(), token.name());
+        let key = self.shared.state().head.token_key.clone();
+        let name = token.name();
         let is_valid =
             token.is_signed_with(&key) && token.claim.cluster == self.cluster_id() && self.shared.admit(name);
         Ok(is_valid.then_some((Caller { name: token.claim.user, login: Some(token.claim.login) }, name)))
@@ -83,7 +86,7 @@ impl Server {
         done.map(|(result, _)| result).map_err(|_| Error::STOPPED)
     }
 
-    /// `hashed` counts if there is no `password`.
+    /// Hashes `password`. If that is empty and `hashed` is given, validates and returns that hash instead.
     async fn hash_password(&self, password: String, hashed: &str) -> Result<Bytes, Error> {
         self.check_root(Consistency::Linearizable).await?;
         if password.is_empty() && !hashed.is_empty() {
@@ -96,12 +99,13 @@ impl Server {
         if password.len() > MAX_PASSWORD_BYTES {
             return Err(Error::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
         }
-        let (cost, salt) = (self.shared.settings.bcrypt_cost, draw()?);
+        let cost = self.shared.settings.bcrypt_cost;
+        let salt = draw()?;
         let hash = self.with_bcrypt(move || bcrypt::hash_with_salt(password, cost, salt)).await?;
         Ok(hash.map_err(|error| Error::new(Code::Internal, error.to_string()))?.to_string().into())
     }
 
-    /// Checks a password, and gives a token.
+    /// Checks a password and issues a token.
     pub async fn authenticate(&self, request: AuthenticateRequest) -> Result<AuthenticateResponse, Error> {
         let AuthenticateRequest { name, password } = request;
         let (head, user) = self
@@ -114,7 +118,7 @@ impl Server {
             tracing::info!(user = user.name, "authentication failed: wrong password");
             return Err(Error::AUTH_FAILED);
         }
-        // If the password has changed meanwhile, this token is too old already.
+        // If the password has changed in the meantime, this token is already invalid.
         let claim = Claim {
             user: user.name,
             login: head.auth_revision,
@@ -134,25 +138,25 @@ impl Server {
     }
 
     changes! {
-        /// Lets everybody do everything, and ends all tokens.
+        /// Disables authentication and invalidates all tokens.
         auth_disable(Empty) => AccountChange::Disable;
         /// Deletes a user.
         user_delete(Name) => |user: Name| AccountChange::DeleteUser(user.name);
-        /// Gives a role to a user.
+        /// Grants a role to a user.
         user_grant_role(UserGrantRoleRequest) => AccountChange::GrantRole;
-        /// Takes a role from a user.
+        /// Revokes a role from a user.
         user_revoke_role(UserRevokeRoleRequest) => AccountChange::RevokeRole;
         /// Adds a role.
         role_add(Name) => |role: Name| AccountChange::AddRole(role.name);
-        /// Deletes a role, and takes it from all users.
+        /// Deletes a role and revokes it from all users.
         role_delete(RoleName) => |role: RoleName| AccountChange::DeleteRole(role.role);
-        /// Gives a permission to a role.
+        /// Grants a permission to a role.
         role_grant_permission(RoleGrantPermissionRequest) => AccountChange::GrantPermission;
-        /// Takes a permission from a role.
+        /// Revokes a permission from a role.
         role_revoke_permission(RoleRevokePermissionRequest) => AccountChange::RevokePermission;
     }
 
-    /// From now on, clients must say who they are.
+    /// Enables authentication, which requires clients to identify themselves.
     pub async fn auth_enable(&self, _: Empty) -> Result<HeaderOnly, Error> {
         let enabled = self.change_accounts(AccountChange::Enable(draw::<32>()?.to_vec().into())).await;
         enabled.inspect(|_| self.warn_of_open_peer_port())
@@ -176,7 +180,7 @@ impl Server {
         self.change_accounts(AccountChange::AddUser(user)).await
     }
 
-    /// Gives a user another password.
+    /// Changes a user's password.
     pub async fn user_change_password(
         &self,
         request: UserChangePasswordRequest,
@@ -188,13 +192,14 @@ impl Server {
         self.change_accounts(AccountChange::SetPassword(user)).await
     }
 
-    /// Says whether authentication is enabled.
+    /// Reports whether authentication is enabled.
     pub async fn auth_status(&self, _: Empty) -> Result<AuthStatusResponse, Error> {
         let reading = self.read_as_caller(Consistency::Linearizable, |view, rights| {
             Ok(rights.check_root().map(|()| view.head().clone())?)
         });
         let head = reading.await?;
-        let (enabled, auth_revision) = (head.auth_enabled_at.is_some(), head.auth_revision + 1);
+        let enabled = head.auth_enabled_at.is_some();
+        let auth_revision = head.auth_revision + 1;
         Ok(AuthStatusResponse { header: self.header(head.revision), enabled, auth_revision })
     }
 

@@ -1,8 +1,9 @@
-//! Serves clients whose `:authority` is no host and port. etcd's Go client 3.5.0 sends `#initially=[…]` there, and gRPC's C core a
-//! whole list of addresses. etcd never looks at it, and the crate h2 resets each such call.
+//! Serves clients whose `:authority` is not a host and port. etcd's Go client 3.5.0 sends `#initially=[…]`, and
+//! gRPC's C core sends a whole list of addresses. etcd ignores the field, but the `h2` crate resets such calls.
 //!
-//! A client sends the same authority in all calls. So only the first head of a connection is decoded. If that is sound, all bytes
-//! pass unread. Otherwise each head is written again with another authority, and without compression.
+//! A client sends the same authority in every call, so only the first header block of a connection is decoded.
+//! If it is valid, all further bytes pass through untouched. Otherwise every header block is rewritten with a
+//! valid authority and without compression.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,14 +15,15 @@ use loona_hpack::encoder::encode_integer;
 use openraft_node::axum::http::uri::Authority;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// How large the head of a request may be.
+/// The maximum size of a request's headers.
 pub(super) const HEAD_BYTES: usize = 256 << 10;
 
-/// A larger head only fails its own call, up to this size. Beyond it, the client is taken for hostile, as h2 does.
+/// Up to this size, oversized headers only fail their own call. Beyond it, the client is treated as hostile, as
+/// h2 does.
 const MAX_HELD_BYTES: usize = 4 * HEAD_BYTES;
 /// HTTP/2 counts this for each field, besides its name and value.
 const BYTES_PER_FIELD: usize = 32;
-/// One byte that stands for `accept-encoding: gzip, deflate`, and what that field counts.
+/// The byte that encodes `accept-encoding: gzip, deflate`, and the size that HTTP/2 counts for that field.
 const FILLER: (u8, usize) = (0x90, 60);
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -45,11 +47,11 @@ enum Mode {
     Passing,
 }
 
-/// Turns what a client sends into what the server reads. Without I/O.
+/// Transforms the client's bytes into those that the server reads. It does no I/O.
 struct Rewriter {
     mode: Mode,
     input: BytesMut,
-    /// How many bytes of `input` are frames of a head that is not complete, and what they carry.
+    /// How many bytes of `input` are frames of an incomplete header block. `block` holds their payload.
     held: usize,
     block: Vec<u8>,
     decoder: Decoder<'static>,
@@ -73,7 +75,7 @@ impl Rewriter {
             (None, Mode::Rewriting) => {
                 Err(io::Error::new(io::ErrorKind::InvalidData, "a request has invalid headers"))
             }
-            // The server says itself what is wrong, or speaks HTTP/1.
+            // Either the client speaks HTTP/1, or the server will report the problem itself.
             (None, _) => {
                 self.mode = Mode::Passing;
                 self.take()
@@ -81,7 +83,7 @@ impl Rewriter {
         }
     }
 
-    /// Empty if more must arrive. `None` if the input is not understood.
+    /// Returns an empty buffer if more input is needed, and `None` if the input is not understood.
     fn step(&mut self) -> Option<BytesMut> {
         match self.mode {
             Mode::Passing => return Some(std::mem::take(&mut self.input)),
@@ -115,46 +117,55 @@ impl Rewriter {
     }
 
     fn finish_head(&mut self) -> Option<BytesMut> {
-        let (mut rewritten, mut is_changed, mut counted, mut pseudo_bytes) = (Vec::new(), false, 0, 0);
+        let mut rewritten = Vec::new();
+        let mut is_changed = false;
+        let mut counted = 0;
+        let mut pseudo_bytes = 0;
         let decoded = self.decoder.decode_with_cb(&std::mem::take(&mut self.block), |name, value| {
             let is_wrong = *name == *b":authority" && Authority::try_from(&*value).is_err();
             let value = if is_wrong { &b"localhost"[..] } else { &value[..] };
             is_changed |= is_wrong;
             counted += name.len() + value.len() + BYTES_PER_FIELD;
-            // One byte can stand for a long field, many times.
+            // Bound the output, because each input byte can expand to a long field.
             if counted < HEAD_BYTES {
                 rewritten.push(0);
                 for text in [&name[..], value] {
                     rewritten.extend(encode_integer(text.len(), 7));
                     rewritten.extend(text);
                 }
-                pseudo_bytes = if name.starts_with(b":") { rewritten.len() } else { pseudo_bytes };
+                if name.starts_with(b":") {
+                    pseudo_bytes = rewritten.len();
+                }
             }
         });
         if decoded.is_err() || self.mode == Mode::BeforeFirstHead && !is_changed {
             return None;
         }
         if counted >= HEAD_BYTES {
-            // The server gets a short head that it counts as too large, and answers that call with 431.
+            // Send a short block that the server counts as too large, so that it answers this call with 431.
             rewritten.truncate(pseudo_bytes);
             rewritten.resize(pseudo_bytes + HEAD_BYTES.div_ceil(FILLER.1), FILLER.0);
         }
         self.mode = Mode::Rewriting;
-        let (old, mut frames) = (self.input.split_to(std::mem::take(&mut self.held)), BytesMut::new());
-        let (mut rest, mut kind, mut flags) = (&rewritten[..], HEADERS, old[4] & END_STREAM);
+        let old = self.input.split_to(std::mem::take(&mut self.held));
+        let mut frames = BytesMut::new();
+        let mut rest = &rewritten[..];
+        let mut kind = HEADERS;
+        let mut flags = old[4] & END_STREAM;
         while frames.is_empty() || !rest.is_empty() {
             let piece = rest.split_off(..rest.len().min(FRAME_BYTES))?;
             frames.put_uint(piece.len() as u64, 3);
             frames.put_slice(&[kind, if rest.is_empty() { flags | END_HEADERS } else { flags }]);
             frames.put_slice(&old[5..FRAME_HEAD_BYTES]);
             frames.put_slice(piece);
-            (kind, flags) = (CONTINUATION, 0);
+            kind = CONTINUATION;
+            flags = 0;
         }
         Some(frames)
     }
 }
 
-/// What a frame `HEADERS` has of its head.
+/// Extracts the header block fragment from a `HEADERS` frame.
 fn fragment_of(mut payload: &[u8], flags: u8) -> Option<&[u8]> {
     let padding = if flags & PADDED == 0 { 0 } else { usize::from(*payload.split_off_first()?) };
     payload.get(if flags & PRIORITY == 0 { 0 } else { 5 }..payload.len().checked_sub(padding)?)
@@ -175,12 +186,15 @@ impl<S> RewritingStream<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for RewritingStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, rewriter: place, unread } = self.get_mut();
+        let Self { stream, rewriter: slot, unread } = self.get_mut();
         while unread.is_empty() {
-            let Some(rewriter) = place else { return Pin::new(stream).poll_read(cx, out) };
+            let Some(rewriter) = slot else { return Pin::new(stream).poll_read(cx, out) };
             match rewriter.take()? {
                 Some(bytes) => *unread = bytes,
-                None if rewriter.mode == Mode::Passing => (*place, *unread) = (None, BytesMut::new()),
+                None if rewriter.mode == Mode::Passing => {
+                    *slot = None;
+                    *unread = BytesMut::new();
+                }
                 None => {
                     let mut buffer = [0; 4 << 10];
                     let mut arrived = ReadBuf::new(&mut buffer);

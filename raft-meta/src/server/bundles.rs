@@ -1,8 +1,8 @@
-//! Writes of keys that wait together share one entry of the log, and one session.
+//! Bundles concurrent key writes into one log entry and one session.
 //!
-//! The library takes or refuses an entry as a whole. So writes share one only if they have the same caller, and if the quota judges
-//! them alike. Then the outcome of the entry is true of each. A range deletion may be refused for its cost, so it
-//! always has an entry of its own.
+//! The library accepts or refuses an entry as a whole. So writes only share an entry if they have the same
+//! caller and the quota treats them alike, which makes the entry's outcome valid for each of them. A range
+//! deletion may be refused for its cost, so it always gets its own entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,25 +17,26 @@ use super::Server;
 use crate::api::{Error, RequestOp};
 use crate::store::{Action, Command, Outcome};
 
-/// So many writes of one kind may be under way before the next ones are bundled. Fewer would only lose time by it.
+/// Bundling starts once more than this many writes of one kind are in flight. With fewer, it only adds latency.
 const ALONE: usize = 4;
-/// A bundle lets the runtime bring further writes for this time at most. No timer is involved, so on an idle member it goes at once.
+/// How long a bundle may keep yielding to collect more writes. There is no timer, so an idle member sends it
+/// immediately.
 const GATHERS_FOR: Duration = Duration::from_millis(1);
-/// A bundle has at most so many bytes of writes. A write with a quarter of them gains nothing by it.
+/// The maximum size of a bundle's writes. A write larger than a quarter of this gains nothing from bundling.
 const BUNDLE_BYTES: usize = 256 << 10;
-/// With more lanes than these, the idle ones are dropped.
+/// Idle lanes are dropped once there are this many lanes.
 const KEPT_LANES: usize = 256;
 
-/// The caller's name and login, and whether the quota holds.
+/// The caller's name and login, and whether the quota applies.
 type Kind = (Option<(String, Option<u64>)>, bool);
 
 #[derive(Default)]
 pub(super) struct Bundles(Mutex<BTreeMap<Kind, Arc<Lane>>>);
 
-/// The writes of one kind. Each has a clone until it ends.
+/// The writes of one kind. Each write holds a reference to its lane until it completes.
 #[derive(Default)]
 struct Lane {
-    /// The bundle that came last.
+    /// The most recent bundle.
     last: Mutex<Option<Arc<Mutex<Bundle>>>>,
 }
 
@@ -49,7 +50,8 @@ struct Bundle {
 impl Bundles {
     fn lane_of(&self, command: &Command) -> Arc<Lane> {
         let caller = command.caller.as_ref().map(|caller| (caller.name.clone(), caller.login));
-        let (kind, mut lanes) = ((caller, command.is_held_to_quota()), self.0.lock());
+        let kind = (caller, command.is_held_to_quota());
+        let mut lanes = self.0.lock();
         if lanes.len() >= KEPT_LANES && !lanes.contains_key(&kind) {
             lanes.retain(|_, lane| Arc::strong_count(lane) > 1);
         }
@@ -58,7 +60,7 @@ impl Bundles {
 }
 
 impl Lane {
-    /// Returns the bundle if this write has begun it.
+    /// Adds a write. Returns the bundle if this write started a new one.
     fn add(
         &self,
         write: RequestOp,
@@ -74,15 +76,15 @@ impl Lane {
             bundle.writes.push((write, tx));
             return None;
         }
-        Some(
-            last.insert(Arc::new(Mutex::new(Bundle { writes: vec![(write, tx)], bytes, is_sent: false })))
-                .clone(),
-        )
+        let bundle = Arc::new(Mutex::new(Bundle { writes: vec![(write, tx)], bytes, is_sent: false }));
+        *last = Some(bundle.clone());
+        Some(bundle)
     }
 }
 
 impl Server {
-    /// Writes a client's command of about `bytes`, with others if many are under way. Those on leases use the index of their entry.
+    /// Writes a client's command of about `bytes`, in a bundle if many writes are in flight. Lease commands are
+    /// never bundled, because they use the index of their entry.
     pub(super) async fn write_with_others(&self, command: Command, bytes: usize) -> Result<Outcome, Error> {
         let fits = matches!(command.action, Some(Action::Keys(_))) && bytes <= BUNDLE_BYTES / 4;
         if !fits || command.deletes_ranges() || !Tuning::BundleWrites.is_on() {
@@ -106,7 +108,7 @@ impl Server {
         awaited.answer(self.write_in_session(command).await)
     }
 
-    /// Whether the cluster has committed a version in which all members apply a bundle alike.
+    /// Whether the cluster has committed an application version at which all members understand bundles.
     fn knows_bundles(&self) -> bool {
         let metrics = self.node.raft().metrics();
         let metrics = metrics.borrow();
@@ -115,9 +117,15 @@ impl Server {
     }
 
     async fn send_bundle(self, bundle: Arc<Mutex<Bundle>>) {
-        let (env, mut seen) = (&self.shared.env, 0);
+        let env = &self.shared.env;
         let end = env.now() + GATHERS_FOR;
-        while std::mem::replace(&mut seen, bundle.lock().writes.len()) < seen && env.now() < end {
+        let mut previous_count = 0;
+        loop {
+            let count = bundle.lock().writes.len();
+            if count <= previous_count || env.now() >= end {
+                break;
+            }
+            previous_count = count;
             yield_now().await;
         }
         let waiting = {
@@ -135,7 +143,8 @@ impl Server {
         };
         let written = tokio::select! {
             biased;
-            // Until then it is repeated for each new leader, also with the writes of clients that have given up.
+            // Until all clients are gone, the whole bundle is retried with each new leader, including the
+            // writes of clients that have given up.
             () = all_have_gone => return,
             written = self.write_in_session(command) => written,
         };

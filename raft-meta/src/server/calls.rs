@@ -1,4 +1,4 @@
-//! `Calls`: how the calls of clients have ended, and how long they took. Those through the gateway count too, as in etcd.
+//! Counts client calls by outcome and duration. As in etcd, calls through the gateway count too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(super) const CODES: [&str; 17] = [
 ];
 
 pub(super) struct Calls {
-    /// By the path in gRPC.
+    /// Keyed by gRPC path.
     pub(super) by_method: BTreeMap<&'static str, Counts>,
     pub(super) received_bytes: AtomicU64,
     pub(super) sent_bytes: AtomicU64,
@@ -61,7 +61,7 @@ impl Calls {
     }
 }
 
-/// One call. If it is dropped before its end, its client has given up.
+/// A call in progress. Dropping it before it ends counts as a cancellation by the client.
 pub(super) struct Call {
     shared: Arc<Shared>,
     method: &'static str,

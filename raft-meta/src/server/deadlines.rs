@@ -1,9 +1,9 @@
-//! `Deadlines`: when leases end, on the clock of one member.
+//! Tracks when leases expire, on this member's clock.
 //!
-//! Every member counts, so a new leader goes on where the old one was. A lease's time begins when the member applies its grant
-//! or renewal, which is never before the client asked. The count stands still while no leader is known, because no client can
-//! renew then. A member that has not seen the renewal, after a restart or a snapshot, gives the full time. So a lease may end
-//! late, but never early.
+//! Every member tracks them, so a new leader continues where the old one stopped. A lease's time starts when
+//! the member applies the grant or renewal, which is never before the client sent it. The clock pauses while
+//! no leader is known, because clients cannot renew then. A member that missed the renewal because of a
+//! restart or a snapshot allows the full time to live. So a lease may expire late, but never early.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use openraft_node::engine::Timestamp;
 use crate::store::Lease;
 
 pub(super) struct Deadlines {
-    /// Each lease, and what `time` says when it is over.
+    /// Each lease, with the value of `time` at which it expires.
     leases: BTreeMap<i64, (Lease, Duration)>,
     by_end: BTreeSet<(Duration, i64)>,
     /// For how long a leader was known before `since`.
@@ -40,7 +40,9 @@ impl Deadlines {
 
     pub(super) fn record_leader(&mut self, is_known: bool, now: Timestamp) {
         if is_known != self.has_leader {
-            (self.counted, self.since, self.has_leader) = (self.time(now), now, is_known);
+            self.counted = self.time(now);
+            self.since = now;
+            self.has_leader = is_known;
         }
     }
 
@@ -48,7 +50,7 @@ impl Deadlines {
         (!self.has_leader).then_some(self.since)
     }
 
-    /// Notes a grant or a renewal, or with `None` the end of a lease.
+    /// Records a grant or a renewal, or with `None` the removal of a lease.
     pub(super) fn set(&mut self, id: i64, lease: Option<Lease>, now: Timestamp) {
         if let Some((_, end)) = self.leases.remove(&id) {
             self.by_end.remove(&(end, id));
@@ -63,7 +65,7 @@ impl Deadlines {
         self.by_end.insert((end, lease.id));
     }
 
-    /// Takes the leases of another state. One that was not renewed meanwhile keeps its deadline.
+    /// Switches to the leases of another state. A lease that was not renewed in between keeps its deadline.
     pub(super) fn replace(&mut self, leases: Vec<Lease>, now: Timestamp) {
         let before = std::mem::take(&mut self.leases);
         self.by_end.clear();
@@ -75,7 +77,7 @@ impl Deadlines {
         }
     }
 
-    /// The leases whose time is over, the oldest first.
+    /// The expired leases, oldest first.
     pub(super) fn over(&self, now: Timestamp) -> impl Iterator<Item = Lease> {
         self.by_end.range(..=(self.time(now), i64::MAX)).map(|(_, id)| self.leases[id].0)
     }
@@ -84,7 +86,7 @@ impl Deadlines {
         Some(self.end(id)?.saturating_sub(self.time(now)))
     }
 
-    /// Only its order among the other ends means something.
+    /// The deadline of a lease. It is only meaningful in comparison with other deadlines.
     pub(super) fn end(&self, id: i64) -> Option<Duration> {
         self.leases.get(&id).map(|(_, end)| *end)
     }

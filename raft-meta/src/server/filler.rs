@@ -1,7 +1,8 @@
 //! Completes a gRPC message that has failed after its length was sent.
 //!
-//! A client reports a short message as "unexpected EOF" and ignores the status. After a complete one, it discards the
-//! message and reports the status, which has the cause. The filler is an unknown field, so the message stays valid.
+//! A client reports a short message as "unexpected EOF" and ignores the status. After a complete one, it
+//! discards the message and reports the status, which has the cause. The filler is an unknown field, so the
+//! message stays valid.
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -12,14 +13,19 @@ const PIECE_BYTES: u64 = 64 << 10;
 /// The tag of field 15, and a length of three bytes.
 const HEAD_BYTES: u64 = 4;
 
-/// Passes on `pieces`, which should have `left` bytes. An error comes only after that many.
+/// Forwards `pieces`, which should total `left` bytes. Before an error, it pads the output to that length.
 pub(super) fn completed(pieces: Pieces, mut left: u64) -> Pieces {
-    let complete = move |piece: Result<Bytes, _>| {
-        let missing = if piece.is_ok() { 0 } else { left };
-        left = left.saturating_sub(piece.as_ref().map_or(missing, |piece| piece.len() as u64));
+    let padded = pieces.flat_map(move |piece| {
+        let missing = match &piece {
+            Ok(bytes) => {
+                left = left.saturating_sub(bytes.len() as u64);
+                0
+            }
+            Err(_) => std::mem::take(&mut left),
+        };
         stream::iter(filler(missing).map(Ok).chain([piece]))
-    };
-    pieces.flat_map(complete).boxed()
+    });
+    padded.boxed()
 }
 
 /// Yields `left` bytes. Every key of a range is longer than the head of a field.

@@ -1,4 +1,4 @@
-//! The gateway: the same calls in JSON, over any version of HTTP. A stream is one line for each message.
+//! The JSON gateway, which serves the same calls over any HTTP version. A stream has one line per message.
 
 use std::convert::Infallible;
 
@@ -24,23 +24,25 @@ pub(super) async fn call(server: Server, method: &'static Method, request: Reque
 }
 
 async fn answer(server: Server, method: &'static Method, request: Request) -> Result<Body, Error> {
-    // A browser sends any page's form to 127.0.0.1 too.
+    // Any web page can make a browser submit a form to 127.0.0.1.
     if request.headers().contains_key(ORIGIN) {
         return Err(Error::new(
             Code::PermissionDenied,
             "requests from web pages are refused, and this one has an Origin header",
         ));
     }
-    // base64 makes four bytes of three, and each field has its name.
-    let (max_bytes, context) = (2 * server.shared.settings.max_message_bytes(), Context::of(&request));
+    // JSON is larger, because of base64 and the field names.
+    let max_bytes = 2 * server.shared.settings.max_message_bytes();
+    let context = Context::of(&request);
     let timeout = timeout_of(request.headers())?;
     if !method.is_stream() {
         let deadline = timeout.map(|timeout| server.shared.env.now() + timeout);
         let request = Encoded::Json(server.read_body(request.into_body(), max_bytes).await?);
-        let (answer, mut text) = (method.ask_until(server, context, deadline, request).await?, String::new());
+        let answer = method.ask_until(server, context, deadline, request).await?;
+        let mut text = String::new();
         answer.put_json(&mut text);
         let Some(more) = answer.more_json() else { return Ok(text.into()) };
-        // An error breaks the connection, so that no client takes a part for the whole.
+        // An error breaks the connection, so that a client cannot mistake a partial response for a complete one.
         return Ok(Body::from_stream(
             stream::iter([Ok(text.into())]).chain(more.map_err(|error| error.to_string())),
         ));
@@ -48,7 +50,8 @@ async fn answer(server: Server, method: &'static Method, request: Request) -> Re
     let requests =
         stream::try_unfold((request.into_body().into_data_stream(), Objects::new(max_bytes)), next_request);
     let mut answers = method.call_within(server, context, timeout, requests.boxed())?;
-    // While the head is not sent, an error can still have its status. A client that has asked nothing yet waits for it.
+    // Hold the headers back until the first answer, so that an error can still set the HTTP status. A client
+    // that has not sent a request yet has to wait for them.
     let first = answers.try_next().await?.map(Ok);
     Ok(Body::from_stream(stream::iter(first).chain(answers).map(|answer| Ok::<_, Infallible>(line(answer)))))
 }
@@ -67,11 +70,11 @@ async fn next_request((mut body, mut objects): Reading) -> Result<Option<(Encode
     }
 }
 
-/// Finds where each object ends, in a text that arrives in pieces.
+/// Splits text that arrives in pieces into JSON objects.
 pub(crate) struct Objects {
     text: BytesMut,
     max_bytes: usize,
-    /// How much of `text` was looked at. The next fields say where that ends.
+    /// How much of `text` has been scanned. The following fields are the scanner's state at that point.
     seen: usize,
     depth: usize,
     is_in_string: bool,
@@ -124,8 +127,10 @@ fn line(answer: Result<Box<dyn Answer>, Error>) -> String {
             line + "}\n"
         }
         Err(Error { code, message, .. }) => {
-            let (status, code) = (status_of(code), code as i32);
-            let (http_code, http_status) = (status.as_u16(), status.canonical_reason());
+            let status = status_of(code);
+            let code = code as i32;
+            let http_code = status.as_u16();
+            let http_status = status.canonical_reason();
             let error = json!({"grpc_code": code, "code": code, "message": message, "http_code": http_code, "http_status": http_status});
             json!({ "error": error }).to_string() + "\n"
         }

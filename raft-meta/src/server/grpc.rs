@@ -1,4 +1,5 @@
-//! gRPC. tonic cuts the messages of streams. The one answer of any other call is framed here, because it may come in pieces.
+//! The gRPC transport. tonic frames the messages of streams. A unary answer is framed here, because it may come
+//! in pieces.
 //!
 //! Requests may be compressed with gzip. Answers never are, which every client must accept.
 
@@ -30,7 +31,7 @@ use crate::api::Error;
 
 /// The flag and the length before each message.
 const PREFIX_BYTES: usize = 5;
-/// The first piece of an answer gets at most this much room in advance.
+/// The most that is preallocated for the first piece of an answer.
 const RESERVED_BYTES: usize = 512 << 10;
 
 pub(super) async fn call(server: Server, method: &'static Method, request: Request) -> Response {
@@ -57,7 +58,8 @@ async fn unary(
     timeout: Option<Duration>,
     request: Request,
 ) -> Result<Response, Error> {
-    let (context, max_bytes) = (Context::of(&request), server.shared.settings.max_message_bytes());
+    let context = Context::of(&request);
+    let max_bytes = server.shared.settings.max_message_bytes();
     let deadline = timeout.map(|timeout| server.shared.env.now() + timeout);
     let has_gzip = match request.headers().get("grpc-encoding").map(HeaderValue::as_bytes) {
         None | Some(b"identity") => false,
@@ -69,7 +71,7 @@ async fn unary(
     let message = match only_message(server.read_body(request.into_body(), max_bytes + PREFIX_BYTES).await?)?
     {
         (false, message) => message,
-        // So it counts among the bodies in memory with its full size.
+        // Read it as a body again, so that its inflated size counts against the memory for bodies.
         (true, message) if has_gzip => {
             server.read_body(inflate(&message, max_bytes)?.into(), max_bytes).await?
         }
@@ -91,22 +93,25 @@ async fn unary(
     first.put_u8(0);
     first.put_u32(length);
     answer.put_protobuf(&mut first);
-    let next = async |pieces: Option<Option<Pieces>>| {
-        let Some(mut pieces) = pieces? else { return Some((trailers(None), None)) };
-        Some(match pieces.try_next().await {
-            Ok(Some(piece)) => (Frame::data(piece), Some(Some(pieces))),
-            end => (trailers(end.err()), None),
-        })
-    };
     let left = u64::from(length).saturating_sub((first.len() - PREFIX_BYTES) as u64);
     let more = answer.more_protobuf().map(|pieces| completed(pieces, left));
-    let frames = stream::iter([Frame::data(first.into())]).chain(stream::unfold(Some(more), next));
+    let frames = stream::iter([Frame::data(first.into())]).chain(stream::unfold(Some(more), next_frame));
     let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     Ok(response)
 }
 
-/// Also says whether it is compressed.
+/// Produces the frames after the first one: any further pieces, and then the trailers. The outer `Option` is
+/// `None` once the trailers have been sent.
+async fn next_frame(pieces: Option<Option<Pieces>>) -> Option<(Frame<Bytes>, Option<Option<Pieces>>)> {
+    let Some(mut pieces) = pieces? else { return Some((trailers(None), None)) };
+    Some(match pieces.try_next().await {
+        Ok(Some(piece)) => (Frame::data(piece), Some(Some(pieces))),
+        end => (trailers(end.err()), None),
+    })
+}
+
+/// Extracts the single message of a unary request. Returns whether it is compressed, and its bytes.
 fn only_message(body: Bytes) -> Result<(bool, Bytes), Error> {
     match body.split_first_chunk::<PREFIX_BYTES>() {
         Some((&[flag @ (0 | 1), ref length @ ..], rest))
@@ -128,9 +133,12 @@ fn inflate(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>, Error> {
 }
 
 fn trailers(error: Option<Error>) -> Frame<Bytes> {
-    let success =
-        || HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))]);
-    let mut trailers = error.map_or_else(success, |error| refusal(error).into_parts().0.headers);
+    let mut trailers = match error {
+        Some(error) => refusal(error).into_parts().0.headers,
+        None => {
+            HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))])
+        }
+    };
     trailers.remove(CONTENT_TYPE);
     Frame::trailers(trailers)
 }
@@ -176,7 +184,7 @@ impl StreamingService<Bytes> for Call {
     }
 }
 
-/// Leaves the types of messages to the methods, so that tonic's code is compiled once.
+/// A codec that leaves message types to the methods, so that tonic's code is compiled only once.
 struct Opaque;
 
 impl Codec for Opaque {

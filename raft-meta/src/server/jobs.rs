@@ -1,4 +1,4 @@
-//! What the leader does by itself. Its writes hold only in its term, so a deposed leader ends no lease.
+//! The leader's background jobs. Their writes are only valid in its term, so a deposed leader expires no lease.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,12 +12,12 @@ use super::shared::State;
 use super::{Retention, Shared};
 use crate::store::{Action, Expiry, Store, longest_step_for, sweep_step};
 
-/// A new leader ends no lease for this long, so that clients can find it.
+/// A new leader expires no lease for this long, so that clients have time to find it.
 const GRACE: Duration = Duration::from_secs(3);
-/// How often the leader looks at the deadlines, and how long it waits after a write that has failed.
+/// How often the leader checks the deadlines, and how long it waits after a failed write.
 const PAUSE: Duration = Duration::from_millis(100);
 const EXPIRY_BATCH_LEASES: usize = 256;
-/// How often a retention by revisions compacts.
+/// How often revision-based retention compacts.
 const COMPACTS_EVERY: Duration = Duration::from_secs(300);
 
 pub(super) async fn lead(shared: Arc<Shared>, leader: Leader<Store>) {
@@ -35,14 +35,19 @@ async fn expire(shared: &Shared, leader: &Leader<Store>) {
     }
 }
 
+fn needs_sweep(state: &State) -> bool {
+    !state.head.is_swept_to(state.head.compacted)
+}
+
 async fn sweep(shared: &Shared, leader: &Leader<Store>) {
-    let is_due = |state: &State| !state.head.is_swept_to(state.head.compacted);
     loop {
-        shared.until(is_due).await;
-        let (mut counted, mut step) = (shared.state().written, 0);
-        while is_due(&shared.state()) {
+        shared.until(needs_sweep).await;
+        let mut previously_written = shared.state().written;
+        let mut step = 0;
+        while needs_sweep(&shared.state()) {
             let written = shared.state().written;
-            step = sweep_step(step, written - std::mem::replace(&mut counted, written));
+            step = sweep_step(step, written - previously_written);
+            previously_written = written;
             step = step.min(longest_step_for(shared.spare_bytes.load(Ordering::Relaxed)));
             if leader.write(Action::Sweep(step).into()).await.is_err() {
                 shared.env.sleep(PAUSE).await;

@@ -18,13 +18,13 @@ use crate::api::{
 };
 use crate::store::{Action, Rest, Rights, Store, View, split_fault};
 
-/// A transaction that reads at most so many single keys needs no turn.
+/// A transaction that reads at most this many single keys needs no read permit.
 const SHORT_READ_KEYS: usize = 16;
-/// The view of a long list ends when its client has read nothing for this time, and after the next.
+/// A long list loses its view when the client has read nothing for this long, or after the maximum duration.
 const LIST_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const LIST_MAX_DURATION: Duration = Duration::from_secs(600);
 
-/// The view that a long list reads, or else why it has ended, if there was one.
+/// The view that a long list reads. If it had one and lost it, the error holds the reason.
 type ListView = Result<Arc<HeldView<Store>>, Option<String>>;
 
 /// The later pieces of a long list, each with whether it is the last. None is empty.
@@ -50,13 +50,13 @@ macro_rules! calls {
 
 impl Server {
     calls! {
-        /// Reads keys, as a whole.
+        /// Reads keys, and returns them in one piece.
         range(RangeRequest) -> RangeResponse, in response_range;
         /// Writes a key.
         put(PutRequest) -> PutResponse, in response_put;
         /// Deletes keys.
         delete_range(DeleteRangeRequest) -> DeleteRangeResponse, in response_delete_range;
-        /// Carries out a transaction. One that can only read does not go through the log.
+        /// Executes a transaction. A read-only one does not go through the log.
         txn(TxnRequest) -> TxnResponse, in response_txn;
     }
 
@@ -65,23 +65,28 @@ impl Server {
         self.check_state()?;
         if request.has(|op| !matches!(op, Op::Range(_))) {
             self.check_size(&request)?;
-            let _room = Box::pin(self.reserve_answer(&request)).await?;
+            let _reservation = Box::pin(self.reserve_answer(&request)).await?;
             return Ok(self.write(Action::Keys(request)).await?.response);
         }
-        let (consistency, budget) = (self.consistency_of(&request).await?, self.answer_budget());
+        let consistency = self.consistency_of(&request).await?;
+        let budget = self.answer_budget();
         let is_short = max_answered_keys(&request).is_some_and(|keys| keys <= SHORT_READ_KEYS)
             && !compares_ranges(&request);
         let query = move |view: &View, rights: &Rights| view.answer_within(&request, rights, budget);
-        match is_short {
-            true => self.read_as_caller(consistency, query).await,
-            false => self.scan_as_caller(consistency, query).await,
+        if is_short {
+            self.read_as_caller(consistency, query).await
+        } else {
+            self.scan_as_caller(consistency, query).await
         }
     }
 
     async fn consistency_of(&self, read: &RequestOp) -> Result<Consistency, Error> {
-        match read.has(|_| true) && !read.has(|op| matches!(op, Op::Range(range) if !range.serializable)) {
-            true => self.caught_up().await.map(|()| Consistency::Stale),
-            false => Ok(Consistency::Linearizable),
+        let has_operations = read.has(|_| true);
+        if has_operations && !read.has(|op| matches!(op, Op::Range(range) if !range.serializable)) {
+            self.caught_up().await?;
+            Ok(Consistency::Stale)
+        } else {
+            Ok(Consistency::Linearizable)
         }
     }
 
@@ -116,15 +121,17 @@ impl Server {
         }
         let (mut summary, later) = self.open_list(request).await?;
         let first = stream::iter([Ok((std::mem::take(&mut summary.kvs), later.is_none()))]);
-        // kube-apiserver fails on a message without keys, unless it is the only one. So the header goes with the last keys.
-        let message = move |(kvs, is_last)| {
+        // kube-apiserver fails on a message without keys, unless it is the only one. So the header goes with
+        // the last keys.
+        let pieces = first.chain(stream::iter(later).flat_map(|(pieces, _)| pieces));
+        let messages = pieces.map_ok(move |(kvs, is_last)| {
             let rest = if is_last { summary.clone() } else { RangeResponse::default() };
             RangeStreamResponse { range_response: Some(RangeResponse { kvs, ..rest }) }
-        };
-        Ok(first.chain(stream::iter(later).flat_map(|(pieces, _)| pieces)).map_ok(message).boxed())
+        });
+        Ok(messages.boxed())
     }
 
-    /// The answer with its first keys. If there are more, also their pieces and their length in bytes.
+    /// Returns the answer with its first keys. If more follow, also returns their pieces and encoded length.
     async fn open_list(
         &self,
         request: RangeRequest,
@@ -132,37 +139,37 @@ impl Server {
         let request = RequestOp::from(request);
         check(&request, self.shared.settings.max_txn_ops)?;
         self.check_state()?;
-        let (consistency, request) =
-            (self.consistency_of(&request).await?, request.request_range.unwrap_or_default());
-        let (mut answer, rest, held) = match request.range_end.is_empty() {
-            true => {
-                let query = move |view: &View, rights: &Rights| Ok(view.range(&request, rights)?.0);
-                (self.read_as_caller(consistency, query).await?, None, None)
-            }
-            false => Box::pin(self.begin_list(request.into(), consistency)).await?,
+        let consistency = self.consistency_of(&request).await?;
+        let request = request.request_range.unwrap_or_default();
+        let (mut answer, rest, held) = if request.range_end.is_empty() {
+            let reading =
+                self.read_as_caller(consistency, move |view, rights| Ok(view.range(&request, rights)?.0));
+            (reading.await?, None, None)
+        } else {
+            Box::pin(self.begin_list(request.into(), consistency)).await?
         };
         answer.header = self.header(answer.header.unwrap_or_default().revision);
         let Some(rest) = rest else { return Ok((answer, None)) };
         let bytes = rest.bytes;
-        let next = async |(server, rest, mut held): (Self, Option<Rest>, ListView)| {
+        let start: (Self, Option<Rest>, ListView) = (self.clone(), Some(rest), held.ok_or(None));
+        let pieces = stream::try_unfold(start, async |(server, rest, mut held)| {
             let Some(rest) = rest else { return Ok(None) };
             let (kvs, rest) = server.list_on(rest, &mut held).await?;
             Ok(Some(((kvs, rest.is_none()), (server, rest, held))))
-        };
-        Ok((
-            answer,
-            Some((stream::try_unfold((self.clone(), Some(rest), held.ok_or(None)), next).boxed(), bytes)),
-        ))
+        });
+        Ok((answer, Some((pieces.boxed(), bytes))))
     }
 
-    /// The first piece of a list. If there are more, also a view in which no compaction has touched them.
+    /// Reads the first piece of a list. If more follow, also tries to hold a view in which they are not
+    /// compacted.
     async fn begin_list(
         &self,
         request: Arc<RangeRequest>,
         consistency: Consistency,
     ) -> Result<(RangeResponse, Option<Rest>, Option<Arc<HeldView<Store>>>), Error> {
         let first_piece = || {
-            let (request, budget) = (request.clone(), self.answer_budget());
+            let request = request.clone();
+            let budget = self.answer_budget();
             move |view: &View, rights: &Rights| view.range_within(&request, rights, budget)
         };
         let (answer, rest) = self.scan_as_caller(consistency, first_piece()).await?;
@@ -177,23 +184,27 @@ impl Server {
         };
         let (answer, rest) = match held.look(|view| Ok(view.head().compacted)).await? <= revision {
             true => (answer, rest),
-            // Nothing is sent yet, so the list can begin again.
+            // Nothing has been sent yet, so the list can restart in the held view.
             false => self.scan_held(&held, self.as_caller(first_piece())).await??,
         };
         Ok((answer, rest, Some(held)))
     }
 
-    /// When its view has ended, a list goes on in the present state, as long as that has its versions.
+    /// Reads the next piece. A list that has lost its view continues in the current state, as long as that still
+    /// has the versions that it needs.
     async fn list_on(&self, rest: Rest, held: &mut ListView) -> Result<(Vec<KeyValue>, Option<Rest>), Error> {
-        let next_piece = |rest| move |view: &View| split_fault(view.list_on(rest));
         if let Ok(view) = held {
-            match self.scan_held(view, next_piece(rest.clone())).await {
+            let remaining = rest.clone();
+            match self.scan_held(view, move |view: &View| split_fault(view.list_on(remaining))).await {
                 Ok(piece) => return piece,
                 Err(error) => *held = Err(error.reason),
             }
         }
-        let piece =
-            self.read_with_permit(&self.shared.permits.lists, Consistency::Stale, next_piece(rest)).await?;
+        let piece = self
+            .read_with_permit(&self.shared.permits.lists, Consistency::Stale, move |view| {
+                split_fault(view.list_on(rest))
+            })
+            .await?;
         piece.map_err(|compacted| match held {
             // The library's errors differ only in their text. A view that merely expired keeps etcd's error.
             Err(Some(reason)) if reason.contains("was cancelled") => {
@@ -204,7 +215,7 @@ impl Server {
         })
     }
 
-    /// Gives up the history before a revision.
+    /// Compacts the history before a revision.
     pub async fn compact(&self, request: CompactionRequest) -> Result<HeaderOnly, Error> {
         let outcome = self.write(Action::Compact(request.revision)).await?;
         if request.physical {

@@ -1,4 +1,4 @@
-//! The calls about leases. A renewal is answered when it is in the log, so every later leader knows of it.
+//! The lease calls. A renewal is only answered once it is in the log, so every later leader knows of it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use crate::api::{
 };
 use crate::store::{Action, Caller, Outcome, Renewal, Rights, View};
 
-/// The renewals that arrive within this time become one command, up to this many.
+/// Renewals that arrive within this window are batched into one command.
 const BATCH_WINDOW: Duration = Duration::from_millis(3);
 const MAX_RENEWALS_PER_COMMAND: usize = 4_096;
 const MAX_CONCURRENT_COMMANDS: usize = 32;
-/// How many renewals of one stream are under way. A client renews all its leases on one.
+/// How many renewals of one stream may be in flight. A client renews all its leases on a single stream.
 const MAX_RENEWALS_PER_STREAM: usize = 1_024;
 
-/// A lease, its client, and who waits for its revision and its time to live.
+/// A lease id, the caller, and the channel for the resulting revision and time to live.
 type Waiting = (i64, Option<Arc<Caller>>, oneshot::Sender<Result<(i64, i64), Error>>);
 
 /// The renewals that wait for their command.
@@ -39,19 +39,19 @@ impl Renewals {
 }
 
 impl Server {
-    /// Makes a lease.
+    /// Grants a lease.
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseResponse, Error> {
         let id = if request.id == 0 { self.shared.draw_id() } else { request.id };
         let outcome = self.write(Action::Grant(LeaseGrantRequest { id, ..request })).await?;
         Ok(LeaseResponse { header: self.header(outcome.revision), id, ttl: outcome.ttls[0].clone()? })
     }
 
-    /// Ends a lease, and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     pub async fn lease_revoke(&self, lease: LeaseId) -> Result<HeaderOnly, Error> {
         Ok(HeaderOnly { header: self.header(self.write(Action::Revoke(lease.id)).await?.revision) })
     }
 
-    /// Says how a lease stands, by this member's count.
+    /// Reports the remaining time of a lease, as tracked by this member.
     pub async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
@@ -59,8 +59,12 @@ impl Server {
         let LeaseTimeToLiveRequest { id, keys } = request;
         let budget = self.answer_budget();
         let query = move |view: &View, rights: &Rights| {
-            let keys = keys.then(|| view.check_lease(id, rights).and_then(|()| view.keys_within(id, budget)));
-            Ok((view.head().revision, view.lease(id)?, keys.transpose()?.unwrap_or_default()))
+            let attached = if keys {
+                view.check_lease(id, rights).and_then(|()| view.keys_within(id, budget))
+            } else {
+                Ok(Vec::new())
+            };
+            Ok((view.head().revision, view.lease(id)?, attached?))
         };
         let (revision, lease, keys) = match keys {
             true => self.scan_as_caller(Consistency::Linearizable, query).await?,
@@ -72,7 +76,7 @@ impl Server {
         Ok(LeaseTimeToLiveResponse { header: self.header(revision), id, ttl, granted_ttl, keys })
     }
 
-    /// Lists the leases, in the order in which they end. The client must be able to read all their keys.
+    /// Lists the leases in order of expiry. The client must be allowed to read all their keys.
     pub async fn lease_leases(&self, _: Empty) -> Result<LeaseLeasesResponse, Error> {
         let reading = self.scan_as_caller(Consistency::Linearizable, |view, rights| {
             let leases = view.leases()?;
@@ -131,13 +135,13 @@ impl Server {
             let answer = outcome
                 .as_ref()
                 .map_err(Error::clone)
-                .and_then(|it| Ok((it.revision, it.ttls[number].clone()?)));
+                .and_then(|outcome| Ok((outcome.revision, outcome.ttls[number].clone()?)));
             // The client may have gone.
             drop(tx.send(answer));
         }
     }
 
-    /// A renewal needs no session to be repeated: a second one only makes the lease last longer.
+    /// A renewal can be retried without a session, because a duplicate only extends the lease.
     async fn write_renewal(&self, renewal: Renewal) -> Result<Outcome, Error> {
         let end = self.shared.env.now() + WAIT_TIMEOUT;
         loop {
@@ -146,7 +150,7 @@ impl Server {
             let outcome = tokio::select! {
                 biased;
                 written = self.node.write_and_apply(command) => awaited.answer(written),
-                // The old leader may hang for longer than the new one waits before it ends leases.
+                // A call to the old leader may hang for longer than the new leader waits before expiring leases.
                 () = self.shared.until(|state| state.leaders != leaders) => Err(Error::TIMED_OUT.because("the leader has changed")),
             };
             match outcome {

@@ -1,7 +1,7 @@
 //! Locks and elections. Both are a queue of keys: the oldest key under a name holds the lock, or leads.
 //!
-//! They use transactions and watches with the client's own rights, and the same keys as etcd's clients. So a client of these
-//! calls and `etcdctl lock` exclude each other.
+//! They are built on transactions and watches with the client's own permissions, and use the same keys as etcd's
+//! clients. So these calls and `etcdctl lock` exclude each other.
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -17,10 +17,10 @@ use crate::api::{
     UnlockRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 
-/// The time to live of a lease that the client has left to the server, in seconds.
+/// The time to live, in seconds, of the lease that the server grants if the client passes none.
 const DEFAULT_TTL: i64 = 60;
 
-/// The first key of the queue `name`, in this order of their creation.
+/// A request for the first key of the queue `name`, when sorted by creation revision in `order`.
 fn queue(name: &[u8], order: SortOrder) -> RangeRequest {
     RangeRequest {
         key: [name, b"/"].concat().into(),
@@ -32,7 +32,7 @@ fn queue(name: &[u8], order: SortOrder) -> RangeRequest {
     }
 }
 
-/// Carries out `then` if `key` was created at `revision`. With 0, it must be missing.
+/// A transaction that runs `then` if `key` was created at `revision`. Revision 0 requires the key to be absent.
 fn if_created(key: &Bytes, revision: i64, then: Vec<RequestOp>) -> TxnRequest {
     let target = CompareTarget::Create.into();
     let compare =
@@ -44,7 +44,7 @@ fn deletion(key: &Bytes) -> DeleteRangeRequest {
     DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() }
 }
 
-/// What the last operation of a transaction has read.
+/// The key that the last operation of a transaction read.
 fn last_read(mut answer: TxnResponse) -> Option<KeyValue> {
     answer.responses.pop()?.response_range?.kvs.pop()
 }
@@ -53,21 +53,22 @@ fn proof_of(request: &ProclaimRequest) -> Result<&LeaderKey, Error> {
     request.leader.as_ref().ok_or_else(|| Error::new(Code::Unknown, "\"leader\" field must be provided"))
 }
 
-/// Takes a key out of its queue if its call ends before its turn. Otherwise it would block the queue as long as its lease lasts.
+/// Removes a key from its queue if the call ends before its turn. Otherwise the key would block the queue until
+/// its lease expires.
 struct Waiting {
     server: Server,
     /// `None` if the key stays.
     withdrawal: Option<TxnRequest>,
-    /// Whether an earlier call has written the key too.
+    /// Whether this call is a retry: an earlier call also wrote the key.
     is_repeated: bool,
-    /// The key that was last seen before it.
+    /// The key that was last seen ahead of it in the queue.
     before: Option<KeyValue>,
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
         let Some(mut withdrawal) = self.withdrawal.take() else { return };
-        // The earlier call may have had its turn, unless a key is still before this one.
+        // The earlier call may have acquired the lock, unless another key is still ahead of this one.
         if self.is_repeated {
             let Some(before) = &self.before else { return };
             withdrawal.compare.extend(if_created(&before.key, before.create_revision, Vec::new()).compare);
@@ -85,7 +86,7 @@ impl Server {
         Ok(LockResponse { header, key: leader.unwrap_or_default().key })
     }
 
-    /// Gives up a lock.
+    /// Releases a lock.
     pub async fn unlock(&self, UnlockRequest { key }: UnlockRequest) -> Result<HeaderOnly, Error> {
         Ok(HeaderOnly { header: self.delete_range(deletion(&key)).await?.header })
     }
@@ -99,11 +100,13 @@ impl Server {
             0 => self.lease_grant(LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id,
             given => given,
         };
-        let own = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
-        let key = Bytes::from([&name[..], own.as_bytes()].concat());
+        let suffix = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
+        let key = Bytes::from([&name[..], suffix.as_bytes()].concat());
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        // The write goes on if this call ends meanwhile. Then nobody takes its `Waiting`, which withdraws the key.
-        let ((tx, rx), server) = (oneshot::channel(), self.clone());
+        // The write continues even if this call is cancelled. Its `Waiting` is then dropped, which withdraws
+        // the key.
+        let (tx, rx) = oneshot::channel();
+        let server = self.clone();
         self.shared.env.spawn("queue", async move { drop(tx.send(server.enter_queue(put).await)) });
         let (mut waiting, rev) = rx.await.map_err(|_| Error::STOPPED)??;
         let leader = LeaderKey { name, key, rev, lease };
@@ -116,15 +119,17 @@ impl Server {
         Ok(CampaignResponse { header: self.header(revision), leader: Some(leader) })
     }
 
-    /// Also returns the revision that is the key's place in its queue.
+    /// Writes the key. Also returns its creation revision, which is its position in the queue.
     async fn enter_queue(self, put: PutRequest) -> Result<(Waiting, i64), Error> {
-        // A call that is repeated writes the key again, and keeps its place. So the withdrawal of the first one misses it.
+        // A retry rewrites the key and keeps its position. That changes the mod revision, so the withdrawal of
+        // the first call has no effect.
         let key = put.key.clone();
         let success = vec![put.into(), RangeRequest { key: key.clone(), ..RangeRequest::default() }.into()];
         let entered =
             last_read(self.txn(TxnRequest { success, ..TxnRequest::default() }).await?).unwrap_or_default();
         let mut withdrawal = if_created(&key, entered.create_revision, vec![deletion(&key).into()]);
-        let (target, mod_revision) = (CompareTarget::Mod.into(), Some(entered.mod_revision));
+        let target = CompareTarget::Mod.into();
+        let mod_revision = Some(entered.mod_revision);
         withdrawal.compare.push(Compare { key, target, mod_revision, ..Compare::default() });
         let waiting = Waiting {
             server: self,
@@ -135,37 +140,44 @@ impl Server {
         Ok((waiting, entered.create_revision))
     }
 
-    /// Returns a revision at which `own` exists, and no key before it. `last_seen` gets the key for which it waits.
-    async fn await_turn(&self, own: &LeaderKey, last_seen: &mut Option<KeyValue>) -> Result<i64, Error> {
+    /// Waits for a revision at which `candidate` exists and is first in its queue, and returns it. `last_seen`
+    /// is set to the key that it is waiting for.
+    async fn await_turn(
+        &self,
+        candidate: &LeaderKey,
+        last_seen: &mut Option<KeyValue>,
+    ) -> Result<i64, Error> {
         loop {
             // No key has a revision below 2, so this bound is never 0.
-            let earlier =
-                RangeRequest { max_create_revision: own.rev - 1, ..queue(&own.name, SortOrder::Descend) };
-            let answer = self.txn(if_created(&own.key, own.rev, vec![earlier.into()])).await?;
+            let earlier = RangeRequest {
+                max_create_revision: candidate.rev - 1,
+                ..queue(&candidate.name, SortOrder::Descend)
+            };
+            let answer = self.txn(if_created(&candidate.key, candidate.rev, vec![earlier.into()])).await?;
             if !answer.succeeded {
                 return Err(Error::new(Code::Unknown, "mutex: session is expired"));
             }
             let revision = answer.header.as_ref().map_or(0, |header| header.revision);
             let Some(before) = last_read(answer) else { return Ok(revision) };
             *last_seen = Some(before.clone());
-            let ends = [before.key, own.key.clone()].map(|key| WatchCreateRequest {
+            let deletions = [before.key, candidate.key.clone()].map(|key| WatchCreateRequest {
                 key,
                 start_revision: revision + 1,
                 filters: vec![Filter::NoPut.into()],
                 ..WatchCreateRequest::default()
             });
-            self.watch_changes(ends.into()).try_next().await?;
+            self.watch_changes(deletions.into()).try_next().await?;
         }
     }
 
-    /// The messages that have events, or say that a watcher has ended.
+    /// Starts `watchers`, and yields only the messages that carry events or cancel a watcher.
     fn watch_changes(
         &self,
         watchers: Vec<WatchCreateRequest>,
     ) -> BoxStream<'static, Result<WatchResponse, Error>> {
         let requests = watchers
             .into_iter()
-            .map(|it| Ok(WatchRequest { create_request: Some(it), ..WatchRequest::default() }));
+            .map(|create| Ok(WatchRequest { create_request: Some(create), ..WatchRequest::default() }));
         let changes =
             self.clone().watch(stream::iter(requests).boxed()).try_filter_map(
                 async |message| match message {
@@ -194,20 +206,23 @@ impl Server {
         }
     }
 
-    /// Ends a leadership, if it still lasts.
+    /// Gives up leadership, if the client still has it.
     pub async fn resign(&self, request: ProclaimRequest) -> Result<HeaderOnly, Error> {
         let LeaderKey { key, rev, .. } = proof_of(&request)?;
         Ok(HeaderOnly { header: self.txn(if_created(key, *rev, vec![deletion(key).into()])).await?.header })
     }
 
-    /// Says who leads.
+    /// Returns the current leader of an election.
     pub async fn leader(&self, LeaderRequest { name }: LeaderRequest) -> Result<LeaderResponse, Error> {
         let answer = self.leader_at(&name, 0).await?;
-        answer.kv.is_some().then_some(answer).ok_or_else(|| Error::new(Code::Unknown, "election: no leader"))
+        if answer.kv.is_none() {
+            return Err(Error::new(Code::Unknown, "election: no leader"));
+        }
+        Ok(answer)
     }
 
     async fn leader_at(&self, name: &[u8], revision: i64) -> Result<LeaderResponse, Error> {
-        // What a watcher has seen, this member has.
+        // A given revision comes from a local watcher, so this member has it and a serializable read suffices.
         let mut answer = self
             .range(RangeRequest { revision, serializable: revision > 0, ..queue(name, SortOrder::Ascend) })
             .await?;
@@ -217,7 +232,8 @@ impl Server {
         })
     }
 
-    /// Tells of each leader, and of each of its values. If a compaction overtakes the client, the stream ends with that error.
+    /// Streams each leader and each of its values. If a compaction overtakes the client, the stream ends with
+    /// that error.
     pub async fn observe(
         self,
         LeaderRequest { name }: LeaderRequest,
@@ -261,8 +277,8 @@ impl Observer {
         while let Some(written) = self.events.try_next().await? {
             if self.leader.as_ref().is_none_or(|leader| leader.key == written.key) {
                 let answer = self.server.leader_at(&self.name, written.mod_revision).await?;
-                if std::mem::replace(&mut self.leader, answer.kv.clone()) != answer.kv && answer.kv.is_some()
-                {
+                let previous = std::mem::replace(&mut self.leader, answer.kv.clone());
+                if previous != answer.kv && answer.kv.is_some() {
                     return Ok(Some(answer));
                 }
             }

@@ -10,7 +10,7 @@ use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Empty, Error, HashKvRequest,
     HashKvResponse, HeaderOnly, Member, MoveLeaderRequest, StatusResponse,
 };
-use crate::store::{Action, Head, View};
+use crate::store::{Action, Head};
 
 const ANNOUNCE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -34,13 +34,13 @@ impl Server {
         self.shared.change(|state| state.is_announced = true);
         tracing::info!(name = self.shared.settings.name, id = self.id(), "ready to serve client requests");
         if self.node.status().members.len() > 1 {
-            // At each restart, the script of Bitnami's chart waits for these words.
+            // The script of Bitnami's chart waits for this exact line at each restart.
             tracing::info!("established TCP streaming connection with remote peer");
         }
         self.warn_of_open_peer_port();
     }
 
-    /// Says how this member stands. It asks no other.
+    /// Reports this member's status, without contacting other members.
     pub async fn status(&self, _: Empty) -> Result<StatusResponse, Error> {
         if self.head_if_fenced().is_none() {
             self.knows_accounts().await?;
@@ -49,28 +49,36 @@ impl Server {
         self.own_status().await
     }
 
-    /// A fenced state cannot be read, but the member must show its alarm. If callers need permissions, the error `corrupt
-    /// cluster` does that.
+    /// A fenced state cannot be read, but the member must still show its alarm. With authentication enabled,
+    /// this returns `None`, and the error `corrupt cluster` serves that purpose.
     fn head_if_fenced(&self) -> Option<Head> {
-        self.check_state()
-            .err()
-            .map(|_| self.shared.state().head.clone())
-            .filter(|head| head.auth_enabled_at.is_none())
+        if self.check_state().is_ok() {
+            return None;
+        }
+        let head = self.shared.state().head.clone();
+        head.auth_enabled_at.is_none().then_some(head)
     }
 
     pub(super) async fn own_status(&self) -> Result<StatusResponse, Error> {
         let (head, file_bytes, bytes_in_use) = match self.head_if_fenced() {
             Some(head) => (head.clone(), head.used_bytes, head.used_bytes),
             None => {
-                let query = |view: &View| Ok((view.head().clone(), view.file_bytes()?, view.bytes_in_use()));
-                self.read(Consistency::Stale, query).await?
+                self.read(Consistency::Stale, |view| {
+                    Ok((view.head().clone(), view.file_bytes()?, view.bytes_in_use()))
+                })
+                .await?
             }
         };
-        let (status, header) = (self.node.status(), self.header(head.revision));
-        let alarms = self
-            .alarms(&head)
-            .into_iter()
-            .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.name()));
+        let status = self.node.status();
+        let header = self.header(head.revision);
+        let alarms = self.alarms(&head);
+        let mut errors = Vec::new();
+        if let Err(error) = self.check_leader() {
+            errors.push(error.message.into_owned());
+        }
+        for alarm in alarms {
+            errors.push(format!("memberID:{} alarm:{} ", alarm.member_id, alarm.name()));
+        }
         Ok(StatusResponse {
             version: self.shared.version().release().to_owned(),
             db_size: file_bytes.cast_signed(),
@@ -78,32 +86,28 @@ impl Server {
             raft_index: status.committed_index.unwrap_or(0),
             raft_term: header.as_ref().map_or(0, |header| header.raft_term),
             raft_applied_index: status.applied_index.unwrap_or(0),
-            errors: self
-                .check_leader()
-                .err()
-                .map(|error| error.message.into_owned())
-                .into_iter()
-                .chain(alarms)
-                .collect(),
+            errors,
             db_size_in_use: bytes_in_use.cast_signed(),
             is_learner: status.role == "learner",
             header,
         })
     }
 
-    /// The alarms that clients have raised, and this member's own: while its disk, its quota or the leader's is used up, and while its state
-    /// differs from that of the majority.
+    /// The alarms that clients have raised, followed by this member's own: `NOSPACE` while its disk, its
+    /// quota or the leader's quota is used up, and `CORRUPT` while its state diverges from the majority.
     pub(super) fn alarms(&self, head: &Head) -> Vec<AlarmMember> {
         let is_full = self.is_at_quota(head) || self.node.lacks_room();
-        let own = [(is_full, AlarmType::NoSpace), (self.check_state().is_err(), AlarmType::Corrupt)];
-        let own = own
-            .into_iter()
-            .filter(|(holds, _)| *holds)
-            .map(|(_, kind)| AlarmMember { member_id: self.id(), alarm: kind.into() });
-        head.alarms.iter().cloned().chain(own).collect()
+        let mut alarms = head.alarms.clone();
+        if is_full {
+            alarms.push(AlarmMember { member_id: self.id(), alarm: AlarmType::NoSpace.into() });
+        }
+        if self.check_state().is_err() {
+            alarms.push(AlarmMember { member_id: self.id(), alarm: AlarmType::Corrupt.into() });
+        }
+        alarms
     }
 
-    /// Lists, raises or ends alarms.
+    /// Lists, raises or clears alarms.
     pub async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Error> {
         if request.action() != AlarmAction::Get {
             let disarms =
@@ -126,7 +130,8 @@ impl Server {
         Ok(AlarmResponse { header: self.header(head.revision), alarms })
     }
 
-    /// This member's own alarm ends only with its cause. The sweep of a compaction may be about to end it.
+    /// This member's own alarm only clears with its cause. Waits for a running sweep, which may free enough
+    /// space.
     async fn await_free_space(&self) -> Result<(), Error> {
         let swept = self.shared.until(|state| state.head.is_swept_to(state.head.compacted));
         let _ = self.shared.env.timeout(WAIT_TIMEOUT, swept).await;
@@ -144,7 +149,7 @@ impl Server {
         ))
     }
 
-    /// Hands over to another voter. As in etcd, only the leader takes this call.
+    /// Transfers leadership to another voter. As in etcd, only the leader accepts this call.
     pub async fn move_leader(&self, request: MoveLeaderRequest) -> Result<Empty, Error> {
         let status = self.node.status();
         if status.leader != Some(status.id) {
@@ -165,23 +170,23 @@ impl Server {
         }
     }
 
-    /// A hash of this member's keys and their history. It reads them all.
+    /// Hashes this member's keys and their history, which reads all of them.
     pub async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Error> {
         self.check_root(Consistency::Stale).await?;
         let reading = self.scan_as_caller(Consistency::Stale, move |view, _| {
             Ok((view.head().revision, view.head().compacted, view.hash_of_keys(request.revision)?))
         });
         let (revision, compact_revision, hash) = reading.await?;
-        // Clients take the 0 of an empty store for no hash.
+        // An empty store hashes to 0, which clients treat as a missing hash.
         Ok(HashKvResponse { header: self.header(revision), hash: hash.max(1), compact_revision })
     }
 
-    /// The same at the last revision.
+    /// Like [`hash_kv`](Self::hash_kv), at the latest revision.
     pub async fn hash(&self, _: Empty) -> Result<HashKvResponse, Error> {
         Ok(HashKvResponse { compact_revision: 0, ..self.hash_kv(HashKvRequest::default()).await? })
     }
 
-    /// Shrinks this member's file. It serves meanwhile.
+    /// Shrinks this member's file. The member keeps serving in the meantime.
     pub async fn defragment(&self, _: Empty) -> Result<HeaderOnly, Error> {
         self.check_root(Consistency::Linearizable).await?;
         tokio::select! {

@@ -1,7 +1,7 @@
 //! The calls that list and change members.
 //!
-//! The library admits only a node that runs. So a member that is added is first only *expected*: a row with its id and peer
-//! URL. Its process asks for that row, and joins. The quorum grows when it has caught up.
+//! The library only admits a running node. So an added member is at first only *expected*: a row with its id and
+//! peer URL. Its process looks up that row and joins. The quorum grows once it has caught up.
 
 use openraft_node::axum::extract::State;
 use openraft_node::axum::http::StatusCode;
@@ -17,7 +17,7 @@ use crate::api::{
 };
 use crate::store::{Action, Store};
 
-/// On the port for peers.
+/// The route on the peer port that lists current and expected members.
 pub const EXPECTED_PATH: &str = "/raft-meta/v1/expected";
 
 /// The answer of [`EXPECTED_PATH`].
@@ -25,41 +25,43 @@ pub const EXPECTED_PATH: &str = "/raft-meta/v1/expected";
 pub struct Expected {
     /// The cluster's name.
     pub cluster: String,
-    /// All members, also those that have not run yet: id, address for peers, and whether it is to be a learner.
+    /// All members, including those that have not started: id, peer address, and whether it is to be a learner.
     pub members: Vec<(u64, String, bool)>,
 }
 
 impl Expected {
-    /// What the cluster of `node` has now.
+    /// Reads the current members of the cluster of `node`.
     pub(crate) async fn read(node: &Node<Store>) -> Result<Self, ReadError> {
         let rows = node.read_with(Consistency::Linearizable, |view| view.members()).await?;
-        let (status, address) = (node.status(), |url: String| Some(url.parse::<Url>().ok()?.address));
+        let status = node.status();
         let joined = status
             .members
             .into_iter()
             .map(|member| (member.id, member.address, !member.voter && !member.promote));
-        let expected = rows
-            .into_iter()
-            .filter_map(|mut row| Some((row.id, address(row.peer_urls.pop()?)?, row.is_learner)));
+        let expected = rows.into_iter().filter_map(|mut row| {
+            let url: Url = row.peer_urls.pop()?.parse().ok()?;
+            Some((row.id, url.address, row.is_learner))
+        });
         Ok(Self { cluster: status.cluster, members: joined.chain(expected).collect() })
     }
 }
 
 /// The route [`EXPECTED_PATH`].
 pub fn peer_routes(node: Node<Store>) -> Router {
-    let expected = async |State(node): State<Node<Store>>| {
-        Expected::read(&node)
-            .await
-            .map(Json)
-            .map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
-    };
-    Router::new().route(EXPECTED_PATH, get(expected)).with_state(node)
+    Router::new().route(EXPECTED_PATH, get(serve_expected)).with_state(node)
+}
+
+async fn serve_expected(State(node): State<Node<Store>>) -> Result<Json<Expected>, (StatusCode, String)> {
+    Expected::read(&node)
+        .await
+        .map(Json)
+        .map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
 }
 
 /// A member, and whether it has joined.
 type Listed = (Member, bool);
 
-/// `refusal` stands for any reason for which the library declines a change.
+/// Converts the result of a membership change. Any refusal by the library is reported as `refusal`.
 fn membership_result<T>(changed: Result<T, WriteError>, refusal: Error) -> Result<(), Error> {
     changed.map(drop).map_err(|error| match error {
         WriteError::Refused { .. } => refusal.because(error),
@@ -68,9 +70,10 @@ fn membership_result<T>(changed: Result<T, WriteError>, refusal: Error) -> Resul
 }
 
 impl Server {
-    /// The members of the library's cluster with what they have announced, and those that are expected.
+    /// Combines the Raft membership with what each member has announced, and adds the expected members.
     fn listed(&self, mut rows: Vec<Member>) -> Vec<Listed> {
-        let (joined, is_tls) = (self.node.status().members, self.shared.settings.peers_use_tls);
+        let joined = self.node.status().members;
+        let is_tls = self.shared.settings.peers_use_tls;
         rows.insert(0, self.announcement());
         let mut members: Vec<_> = joined
             .iter()
@@ -110,7 +113,8 @@ impl Server {
         Ok(self.listed(rows.await?))
     }
 
-    /// The change is made, so this does not fail: this member may be the one that was removed.
+    /// Lists the members after a change. This never fails, because the change has already taken effect, and may
+    /// have removed this very member.
     async fn after_a_change(&self) -> MemberListResponse {
         let rows = match self.read(Consistency::Linearizable, |view| view.members()).await {
             Err(_) => self.read(Consistency::Stale, |view| view.members()).await,
@@ -119,7 +123,7 @@ impl Server {
         self.list_of(rows.unwrap_or_default())
     }
 
-    /// The one URL of `urls`, which no member but `id` may have.
+    /// Checks that `urls` is a single valid URL that no member other than `id` uses, and returns it.
     fn free_url(&self, urls: &[String], id: u64, members: &[Listed]) -> Result<Url, Error> {
         let [url] = urls else {
             return Err(Error::BAD_URLS.because("a member must have exactly one peer URL"));
@@ -134,9 +138,9 @@ impl Server {
         }
     }
 
-    /// Expects a new member.
+    /// Adds a member, which stays expected until its process joins.
     pub async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, Error> {
-        // Ids are exact also as numbers of JavaScript.
+        // 53 bits, so that JavaScript numbers represent the id exactly.
         let id = self.shared.draw_id().unsigned_abs() >> 10 | 1;
         let url = self.free_url(&request.peer_urls, id, &self.before_a_change().await?)?;
         let member = Member {
@@ -164,7 +168,7 @@ impl Server {
         Ok(answer)
     }
 
-    /// Gives a member another peer URL.
+    /// Changes a member's peer URL.
     pub async fn member_update(&self, request: MemberChangeRequest) -> Result<MemberListResponse, Error> {
         let members = self.before_a_change().await?;
         let url = self.free_url(&request.peer_urls, request.id, &members)?;
@@ -181,7 +185,7 @@ impl Server {
         Ok(self.after_a_change().await)
     }
 
-    /// Gives a learner that has caught up a vote.
+    /// Promotes a learner that has caught up to a voter.
     pub async fn member_promote(
         &self,
         MemberChangeRequest { id, .. }: MemberChangeRequest,

@@ -1,7 +1,7 @@
 //! `Memory`: divides a member's memory limit among its own queues and buffers.
 //!
-//! The library takes about a third of the limit, and these shares about as much again. The rest is for connections and
-//! the allocator. From 4 GiB on, the shares are the same as without a limit.
+//! The library takes about a third of the limit, and these shares about as much again. The rest is for
+//! connections and the allocator. From 4 GiB on, the shares are the same as without a limit.
 
 use super::Settings;
 
@@ -16,8 +16,8 @@ pub(super) struct Memory {
     pub(super) limit_bytes: Option<u64>,
     /// Clients' writes in progress. Further writes are refused.
     pub(super) waiting_bytes: usize,
-    /// The part of them that the library has. Further writes wait. The library gives pending writes a sixteenth of the
-    /// limit, and seven members together must leave some of that for lease renewals.
+    /// The part of them that the library has. Further writes wait. The library gives pending writes a
+    /// sixteenth of the limit, and seven members together must leave some of that for lease renewals.
     pub(super) writing_bytes: usize,
     /// The default limit for one response that is built in memory.
     pub(super) answer_bytes: usize,
@@ -33,7 +33,7 @@ pub(super) struct Memory {
 impl Memory {
     pub(super) fn divide(limit_bytes: Option<u64>, settings: &Settings) -> Self {
         let limit = limit_bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
-        let share = |nth: usize, least: usize, most: usize| (limit / nth).max(least).min(most);
+        let share = |divisor: usize, min: usize, max: usize| (limit / divisor).max(min).min(max);
         let request = settings.max_message_bytes() + COMMAND_OVERHEAD_BYTES;
         Self {
             limit_bytes,

@@ -1,4 +1,4 @@
-//! The table of all calls. gRPC and the gateway differ only in how they cut and encode messages.
+//! The table of all calls. gRPC and the gateway differ only in how they frame and encode messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,19 +19,19 @@ use super::calls::Call;
 use super::{Answer, Server, Shared};
 use crate::api::{Error, Json, PartLimit};
 
-/// A stream whose client has asked for a leader ends when there was none for this long, or for three election timeouts. So clients
-/// leave a member that is cut off, and stay through an election.
+/// A stream that requires a leader ends after this long without one, or after three election timeouts if that
+/// is longer. So clients leave a partitioned member, but stay through an election.
 const LEADERLESS_FOR: Duration = Duration::from_secs(3);
 
-/// Some clients send the greatest timeout for none.
+/// Some clients send the maximum timeout to mean no timeout.
 const LONGEST_TIMEOUT: Duration = Duration::from_hours(24 * 365);
 
-/// A request as it has arrived.
+/// A request that has not been decoded yet.
 #[derive(Debug)]
 pub enum Encoded {
     /// Through gRPC.
     Protobuf(Bytes),
-    /// Through the gateway. Nothing at all counts as `{}`.
+    /// Through the gateway. An empty body counts as `{}`.
     Json(Bytes),
 }
 
@@ -76,71 +76,77 @@ pub(super) fn too_large(bytes: Option<u64>, max_bytes: usize) -> Error {
     )
 }
 
-/// What comes with a call, besides its messages.
+/// The metadata of a call.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
-    /// A member that knows no leader refuses the call at once.
+    /// If set, a member that knows no leader refuses the call immediately.
     pub needs_leader: bool,
-    /// Who the client says it is.
+    /// The identity that the client claims.
     pub credentials: Credentials,
 }
 
-/// Who a client says it is. A request has those of its connection as an extension.
+/// The identity that a client claims. A request carries its connection's credentials as an extension.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
-    /// What `Authenticate` has given it.
+    /// The token that `Authenticate` issued.
     pub token: Option<Bytes>,
     /// The user that its certificate names.
     pub common_name: Option<Arc<str>>,
 }
 
 impl Context {
-    /// The gateway takes metadata with a prefix.
+    /// Reads the metadata from the headers. Through the gateway, their names have a prefix.
     pub(super) fn of(request: &Request) -> Self {
-        let first_of = |names: &[&str]| {
-            names.iter().find_map(|name| request.headers().get(*name)).map(HeaderValue::as_bytes)
-        };
-        let token =
-            first_of(&["token", "authorization", "grpc-metadata-token"]).filter(|token| !token.is_empty());
+        let headers = request.headers();
+        let token = first_header(headers, &["token", "authorization", "grpc-metadata-token"])
+            .filter(|token| !token.is_empty());
         let token =
             token.map(|token| Bytes::copy_from_slice(token.strip_prefix(b"Bearer ").unwrap_or(token)));
         Self {
-            needs_leader: first_of(&["hasleader", "grpc-metadata-hasleader"]) == Some(b"true"),
+            needs_leader: first_header(headers, &["hasleader", "grpc-metadata-hasleader"]) == Some(b"true"),
             credentials: Credentials { token, ..request.extensions().get().cloned().unwrap_or_default() },
         }
     }
 }
 
-/// The time that a client has left for its call: gRPC's header has up to eight digits, and a unit.
+/// The value of the first of `names` that is present.
+fn first_header<'a>(headers: &'a HeaderMap, names: &[&str]) -> Option<&'a [u8]> {
+    names.iter().find_map(|name| headers.get(*name)).map(HeaderValue::as_bytes)
+}
+
+/// The timeout that the client has set for its call, if any.
 pub(super) fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Error> {
-    let read = |text: &[u8]| {
-        let (unit, digits) = text
-            .split_last()
-            .filter(|(_, digits)| digits.len() <= 8 && digits.iter().all(u8::is_ascii_digit))?;
-        let amount: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
-        Some(match unit {
-            b'H' => Duration::from_hours(amount),
-            b'M' => Duration::from_mins(amount),
-            b'S' => Duration::from_secs(amount),
-            b'm' => Duration::from_millis(amount),
-            b'u' => Duration::from_micros(amount),
-            b'n' => Duration::from_nanos(amount),
-            _ => return None,
-        })
-    };
-    let wrong = || Error::new(Code::Internal, "the grpc-timeout header is malformed");
-    let given =
-        headers.get("grpc-timeout").map(|text| read(text.as_bytes()).ok_or_else(wrong)).transpose()?;
-    Ok(given.filter(|time| *time < LONGEST_TIMEOUT))
+    let Some(header) = headers.get("grpc-timeout") else { return Ok(None) };
+    let timeout = parse_timeout(header.as_bytes())
+        .ok_or_else(|| Error::new(Code::Internal, "the grpc-timeout header is malformed"))?;
+    Ok((timeout < LONGEST_TIMEOUT).then_some(timeout))
+}
+
+/// Parses gRPC's timeout format: up to eight digits, followed by a unit.
+fn parse_timeout(text: &[u8]) -> Option<Duration> {
+    let (unit, digits) = text.split_last()?;
+    if digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    let amount: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
+    Some(match unit {
+        b'H' => Duration::from_hours(amount),
+        b'M' => Duration::from_mins(amount),
+        b'S' => Duration::from_secs(amount),
+        b'm' => Duration::from_millis(amount),
+        b'u' => Duration::from_micros(amount),
+        b'n' => Duration::from_nanos(amount),
+        _ => return None,
+    })
 }
 
 fn deadline_exceeded() -> Error {
     Error::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
-/// What a client sends in one call. A call that is no stream has one.
+/// The messages that a client sends in one call. A unary call has exactly one.
 pub type Requests = BoxStream<'static, Result<Encoded, Error>>;
-/// What it gets.
+/// The messages that the client receives.
 pub type Answers = BoxStream<'static, Result<Box<dyn Answer>, Error>>;
 
 type Unary = fn(Server, Encoded) -> BoxFuture<'static, Result<Box<dyn Answer>, Error>>;
@@ -257,7 +263,7 @@ impl Method {
         matches!(self.handler, Handler::Stream(_))
     }
 
-    /// Its service, and its name there.
+    /// The names of its service and of the method.
     pub(super) fn names(&self) -> (&'static str, &'static str) {
         self.grpc[1..].split_once('/').expect("a path has both")
     }
@@ -271,10 +277,10 @@ impl Method {
         }
     }
 
-    /// Carries out a call that is no stream.
+    /// Executes a unary call.
     ///
     /// # Panics
-    /// If it is one.
+    /// If the method is a stream.
     pub async fn ask(
         &self,
         server: Server,
@@ -292,7 +298,8 @@ impl Method {
         request: Encoded,
     ) -> Result<Box<dyn Answer>, Error> {
         let Handler::Unary(handler) = self.handler else { panic!("{} is a stream", self.grpc) };
-        let (call, shared) = (Call::begin(&server.shared, self), server.shared.clone());
+        let call = Call::begin(&server.shared, self);
+        let shared = server.shared.clone();
         shared.calls.record_request(self, &request);
         let answering = async {
             if context.needs_leader {
@@ -315,7 +322,7 @@ impl Method {
         }
     }
 
-    /// Carries out any call. The client of a stream is identified once, so its token need not last.
+    /// Executes any call. A stream is authenticated only once, so it can outlive its token.
     pub fn call(
         &'static self,
         server: Server,
@@ -325,7 +332,8 @@ impl Method {
         self.call_within(server, context, None, requests)
     }
 
-    /// Like [`call`](Self::call). After `timeout`, the call ends with `DeadlineExceeded`, and a write may still take effect.
+    /// Like [`call`](Self::call). After `timeout`, the call ends with `DeadlineExceeded`, and a write may
+    /// still take effect.
     pub fn call_within(
         &'static self,
         server: Server,
@@ -333,7 +341,8 @@ impl Method {
         timeout: Option<Duration>,
         mut requests: Requests,
     ) -> Result<Answers, Error> {
-        let (shared, needs_leader) = (server.shared.clone(), context.needs_leader);
+        let shared = server.shared.clone();
+        let needs_leader = context.needs_leader;
         let deadline = timeout.map(|timeout| shared.env.now() + timeout);
         let Handler::Stream(handler) = self.handler else {
             let answer = async move {
@@ -356,27 +365,42 @@ impl Method {
                 error = server.interruption(needs_leader) => error,
             }
         };
-        let next =
-            async |(mut answers, mut interruption, call): (Answers, BoxFuture<'static, Error>, Call)| {
-                let answer = tokio::select! {
-                    biased;
-                    error = &mut interruption => Err(error),
-                    answer = answers.try_next() => answer,
-                };
-                match answer {
-                    Ok(Some(answer)) => {
-                        call.record_answer(answer.protobuf_bytes());
-                        Ok(Some((answer, (answers, interruption, call))))
-                    }
-                    Ok(None) => {
-                        call.end();
-                        Ok(None)
-                    }
-                    Err(error) => Err(call.fail(error)),
-                }
-            };
-        Ok(stream::try_unfold((answers.try_flatten_stream().boxed(), interruption.boxed(), call), next)
-            .boxed())
+        let streaming = StreamingCall {
+            answers: answers.try_flatten_stream().boxed(),
+            interruption: interruption.boxed(),
+            call,
+        };
+        Ok(stream::try_unfold(streaming, StreamingCall::next).boxed())
+    }
+}
+
+/// A streaming call in progress.
+struct StreamingCall {
+    answers: Answers,
+    /// Completes when the call must end early.
+    interruption: BoxFuture<'static, Error>,
+    call: Call,
+}
+
+impl StreamingCall {
+    async fn next(self) -> Result<Option<(Box<dyn Answer>, Self)>, Error> {
+        let Self { mut answers, mut interruption, call } = self;
+        let answer = tokio::select! {
+            biased;
+            error = &mut interruption => Err(error),
+            answer = answers.try_next() => answer,
+        };
+        match answer {
+            Ok(Some(answer)) => {
+                call.record_answer(answer.protobuf_bytes());
+                Ok(Some((answer, Self { answers, interruption, call })))
+            }
+            Ok(None) => {
+                call.end();
+                Ok(None)
+            }
+            Err(error) => Err(call.fail(error)),
+        }
     }
 }
 
@@ -393,7 +417,7 @@ impl Shared {
 }
 
 impl Server {
-    /// Completes when a call that could wait for ever must end.
+    /// Completes when a call that could otherwise wait forever must end.
     pub(super) async fn interruption(&self, needs_leader: bool) -> Error {
         tokio::select! {
             biased;
@@ -404,7 +428,8 @@ impl Server {
 
     /// Completes when this member is stuck, or has known no leader for longer than an election takes.
     pub(super) async fn left_without_leader(&self) -> Error {
-        let (shared, election_ms) = (&self.shared, self.node.config().election_timeout_min_ms);
+        let shared = &self.shared;
+        let election_ms = self.node.config().election_timeout_min_ms;
         loop {
             shared.until(|state| state.is_stuck || state.deadlines.leaderless_since().is_some()).await;
             let is_decided =
@@ -431,7 +456,7 @@ impl Server {
     }
 }
 
-/// The header that has the reason for an error.
+/// Builds the header that carries the detailed reason for an error.
 pub(super) fn reason_of(error: &Error) -> HeaderMap {
     let Some(reason) = &error.reason else { return HeaderMap::new() };
     tracing::debug!(%error, "a call has failed");

@@ -1,4 +1,4 @@
-//! The metrics that etcd's alerts and dashboards read, under its names. Those of the library follow them.
+//! The metrics that etcd's alerts and dashboards read, under etcd's names. The library's metrics follow them.
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,13 +7,13 @@ use std::time::Duration;
 use openraft_node::network_http::{LaneTraffic, PeerTraffic};
 use openraft_node::raft_core::TimeCounts;
 
-use super::calls::{CODES, Counts};
+use super::calls::{CODES, Calls, Counts};
 use super::{METHODS, Server};
 
-/// Linux counts the times of a process in these.
+/// The unit in which Linux reports process times.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The text form of Prometheus. The samples of a metric must follow its head.
+/// Prometheus's text format. The samples of a metric must follow its header.
 #[derive(Default)]
 struct Text(String);
 
@@ -30,7 +30,7 @@ impl Text {
         .expect("a string takes any text");
     }
 
-    /// A name that ends with `_total` is that of a counter, but for those of etcd's gauges that begin with `etcd_debugging`.
+    /// Names that end with `_total` are counters, except for etcd's gauges that start with `etcd_debugging`.
     fn family<T: Display>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (String, T)>) {
         let is_counter = name.ends_with("_total") && !name.starts_with("etcd_debugging");
         self.head(if is_counter { "counter" } else { "gauge" }, name, help);
@@ -44,7 +44,8 @@ impl Text {
     fn histograms(&mut self, name: &str, help: &str, all: impl IntoIterator<Item = (String, TimeCounts)>) {
         self.head("histogram", name, help);
         for (labels, TimeCounts { counts, sum }) in all {
-            let (comma, mut so_far) = (if labels.is_empty() { "" } else { "," }, 0);
+            let comma = if labels.is_empty() { "" } else { "," };
+            let mut so_far = 0;
             for (limit, count) in counts {
                 so_far += count;
                 let limit =
@@ -69,8 +70,9 @@ impl Server {
     }
 
     async fn show_member(&self, text: &mut Text) {
-        let (shared, node, status) =
-            (&self.shared, self.node.raft_node(), self.own_status().await.unwrap_or_default());
+        let shared = &self.shared;
+        let node = self.node.raft_node();
+        let status = self.own_status().await.unwrap_or_default();
         let (head, leases, leaders) = {
             let state = shared.state();
             (state.head.clone(), state.deadlines.len(), state.leaders)
@@ -151,34 +153,32 @@ impl Server {
         text.single("raft_meta_leases", "Leases in the cluster.", leases);
         let help = "Duration of log syncs.";
         text.histograms("etcd_disk_wal_fsync_duration_seconds", help, node.sync_times().map(unlabelled));
-        let folds = shared.flush_times.get().map(|times| unlabelled(TimeCounts::from(&**times)));
+        let flushes = shared.flush_times.get().map(|times| unlabelled(TimeCounts::from(&**times)));
         let help = "Duration of flushes of recent writes to the database file.";
-        text.histograms("etcd_disk_backend_commit_duration_seconds", help, folds);
+        text.histograms("etcd_disk_backend_commit_duration_seconds", help, flushes);
     }
 
     fn show_peers(&self, text: &mut Text) {
-        let (traffic, members) = (self.node.raft_node().traffic(), self.node.status().members);
+        let traffic = self.node.raft_node().traffic();
+        let members = self.node.status().members;
         let peers: Vec<_> = traffic
             .list()
             .into_iter()
             .filter(|(id, _)| members.iter().any(|member| member.id == *id))
+            .map(|(id, sent)| (format!("To=\"{id:x}\""), sent))
             .collect();
-        let peers = || peers.iter().map(|(id, sent)| (format!("To=\"{id:x}\""), sent));
-        let in_all_lanes = |count: fn(&LaneTraffic) -> u64| {
-            peers().map(move |(to, sent)| {
-                (to, [&sent.control, &sent.append, &sent.snapshot].map(count).iter().sum::<u64>())
-            })
-        };
         text.family(
             "etcd_network_peer_sent_bytes_total",
             "Message bytes sent to each peer.",
-            in_all_lanes(|lane| lane.bytes),
+            peers.iter().map(|(to, sent)| (to.clone(), sum_over_lanes(sent, |lane| lane.bytes))),
         );
         let help = "Connections to each peer that broke or could not be opened.";
         text.family(
             "etcd_network_peer_sent_failures_total",
             help,
-            in_all_lanes(|lane| lane.failures + lane.breaks),
+            peers
+                .iter()
+                .map(|(to, sent)| (to.clone(), sum_over_lanes(sent, |lane| lane.failures + lane.breaks))),
         );
         text.single(
             "etcd_network_peer_received_bytes_total",
@@ -189,25 +189,19 @@ impl Server {
         text.histograms(
             "etcd_network_peer_round_trip_time_seconds",
             help,
-            peers().map(|(to, sent)| (to, round_trips(sent))),
+            peers.iter().map(|(to, sent)| (to.clone(), round_trips(sent))),
         );
     }
 
     fn show_calls(&self, text: &mut Text) {
         let calls = &self.shared.calls;
-        let methods = || {
-            METHODS.iter().map(|method| {
-                let ((service, name), kind) = (method.names(), method.kind());
-                (
-                    format!(r#"grpc_method="{name}",grpc_service="{service}",grpc_type="{kind}""#),
-                    &calls.by_method[method.grpc],
-                )
-            })
-        };
-        let each = |count: fn(&Counts) -> u64| methods().map(move |(labels, counts)| (labels, count(counts)));
-        text.family("grpc_server_started_total", "RPCs started.", each(|it| it.started.load(Relaxed)));
-        // A rate misses the first failure unless its counter was there before.
-        let handled = methods().flat_map(|(labels, counts)| {
+        text.family(
+            "grpc_server_started_total",
+            "RPCs started.",
+            per_method(calls, |counts| counts.started.load(Relaxed)),
+        );
+        // Export every code, because a rate misses the first failure unless its counter already existed.
+        let handled = labelled_counts(calls).flat_map(|(labels, counts)| {
             CODES
                 .iter()
                 .zip(&counts.handled)
@@ -217,18 +211,18 @@ impl Server {
         text.family(
             "grpc_server_msg_received_total",
             "Messages received from clients.",
-            each(|it| it.received.load(Relaxed)),
+            per_method(calls, |counts| counts.received.load(Relaxed)),
         );
         text.family(
             "grpc_server_msg_sent_total",
             "Messages sent to clients.",
-            each(|it| it.sent.load(Relaxed)),
+            per_method(calls, |counts| counts.sent.load(Relaxed)),
         );
-        let used = methods().filter(|(_, counts)| counts.started.load(Relaxed) > 0);
+        let used = labelled_counts(calls).filter(|(_, counts)| counts.started.load(Relaxed) > 0);
         text.histograms(
             "grpc_server_handling_seconds",
             "Duration of RPCs.",
-            used.map(|(labels, it)| (labels, (&it.times).into())),
+            used.map(|(labels, counts)| (labels, (&counts.times).into())),
         );
         text.single(
             "etcd_network_client_grpc_received_bytes_total",
@@ -243,43 +237,80 @@ impl Server {
     }
 }
 
+/// The labels and counts of each method.
+fn labelled_counts(calls: &Calls) -> impl Iterator<Item = (String, &Counts)> {
+    METHODS.iter().map(|method| {
+        let (service, name) = method.names();
+        let kind = method.kind();
+        let labels = format!(r#"grpc_method="{name}",grpc_service="{service}",grpc_type="{kind}""#);
+        (labels, &calls.by_method[method.grpc])
+    })
+}
+
+fn per_method(calls: &Calls, count: fn(&Counts) -> u64) -> impl Iterator<Item = (String, u64)> {
+    labelled_counts(calls).map(move |(labels, counts)| (labels, count(counts)))
+}
+
+fn sum_over_lanes(sent: &PeerTraffic, count: fn(&LaneTraffic) -> u64) -> u64 {
+    count(&sent.control) + count(&sent.append) + count(&sent.snapshot)
+}
+
 fn unlabelled<T>(value: T) -> (String, T) {
     (String::new(), value)
 }
 
-/// The library counts them in microseconds.
+/// Converts the library's histogram, which is in microseconds.
 fn round_trips(PeerTraffic { control, .. }: &PeerTraffic) -> TimeCounts {
-    let limit = |micros| if micros == u64::MAX { Duration::MAX } else { Duration::from_micros(micros) };
-    let counts = control.answers.buckets().map(|(micros, count)| (limit(micros), count)).collect();
+    let counts = control.answers.buckets().map(|(micros, count)| (bucket_limit(micros), count)).collect();
     TimeCounts { counts, sum: Duration::from_micros(control.answers.sum()) }
 }
 
-/// The usual metrics of a process, as far as Linux tells them.
+fn bucket_limit(micros: u64) -> Duration {
+    if micros == u64::MAX { Duration::MAX } else { Duration::from_micros(micros) }
+}
+
+/// Returns an empty string if the file cannot be read.
+#[allow(clippy::disallowed_methods)] // These files are the kernel's.
+fn read_proc(file: &str) -> String {
+    std::fs::read_to_string(file).unwrap_or_default()
+}
+
+fn number_after(text: &str, name: &str) -> Option<f64> {
+    text.split_once(name)?.1.split_whitespace().next()?.parse().ok()
+}
+
+/// A time field of `/proc/self/stat`, in seconds. Fields are numbered from 1.
+fn stat_seconds(stat: &str, field: usize) -> Option<f64> {
+    // The second field is the program's name in parentheses, and may contain spaces.
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let ticks: f64 = after_name.split_whitespace().nth(field - 3)?.parse().ok()?;
+    Some(ticks / TICKS_PER_SECOND)
+}
+
+fn sum(left: Option<f64>, right: Option<f64>) -> Option<f64> {
+    Some(left? + right?)
+}
+
+/// The standard process metrics, as far as Linux provides them.
 #[allow(clippy::disallowed_methods)] // These files are the kernel's.
 fn show_process(text: &mut Text) {
-    let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
-    let after =
-        |text: &str, name: &str| text.split_once(name)?.1.split_whitespace().next()?.parse::<f64>().ok();
-    let (status, stat) = (read("/proc/self/status"), read("/proc/self/stat"));
-    // The program's name may have spaces. The third field follows it.
-    let seconds = |field: usize| {
-        Some(
-            stat.rsplit_once(')')?.1.split_whitespace().nth(field - 3)?.parse::<f64>().ok()?
-                / TICKS_PER_SECOND,
-        )
-    };
-    let sum = |single: Option<f64>, other: Option<f64>| Some(single? + other?);
+    let status = read_proc("/proc/self/status");
+    let stat = read_proc("/proc/self/stat");
     for (name, help, value) in [
-        ("process_cpu_seconds_total", "User and system CPU time.", sum(seconds(14), seconds(15))),
+        (
+            "process_cpu_seconds_total",
+            "User and system CPU time.",
+            sum(stat_seconds(&stat, 14), stat_seconds(&stat, 15)),
+        ),
         (
             "process_start_time_seconds",
             "Start time of the process, in seconds since the Unix epoch.",
-            sum(after(&read("/proc/stat"), "btime"), seconds(22)),
+            sum(number_after(&read_proc("/proc/stat"), "btime"), stat_seconds(&stat, 22)),
         ),
         (
             "process_resident_memory_bytes",
             "Resident memory size.",
-            after(&status, "VmRSS:").map(|kib| kib * 1_024.0),
+            number_after(&status, "VmRSS:").map(|kib| kib * 1_024.0),
         ),
         (
             "process_open_fds",
@@ -289,7 +320,7 @@ fn show_process(text: &mut Text) {
         (
             "process_max_fds",
             "Limit on open file descriptors.",
-            after(&read("/proc/self/limits"), "Max open files"),
+            number_after(&read_proc("/proc/self/limits"), "Max open files"),
         ),
     ] {
         text.family(name, help, value.map(unlabelled));

@@ -1,20 +1,21 @@
-//! One member: the calls of the protocol, on a [`Node`] and its [`Store`].
+//! One member, which serves etcd's API on top of a [`Node`] and its [`Store`].
 //!
 //! # Layout
 //!
-//! - this file: [`Server`], and the way of a write and of a read.
-//! - `shared`: what a process keeps beside its store, and how it follows that store. `settings`: what it is told.
+//! - this file: [`Server`], and the write and read paths.
+//! - `shared`: the in-memory state of a process, and how it tracks the store. `settings`: the configuration.
 //! - `kv`, `leases`, `auth`, `locks`, `members`, `maintenance`: the calls. `watch`: one stream of watchers.
 //!   `notices`: its messages.
-//! - `sessions`: why a write survives an election. `bundles`: how writes share an entry. `tokens`: who a client is.
-//!   `saving`: a saved snapshot. `seal`: its end.
-//! - `hub`: the last events, and which watchers they concern. `deadlines`: when leases end. `retention`: which history is old.
-//!   These only compute. `scans`: finds the events of watchers that lag. `permits`: keeps long reads from delaying short ones.
-//! - `jobs`: what the leader does by itself. `upkeep`: what every member does.
-//! - `version`: the release of etcd that it reports.
+//! - `sessions`: how a write survives an election. `bundles`: how writes share an entry. `tokens`: auth tokens.
+//!   `saving`: snapshot downloads. `seal`: their checksum trailer.
+//! - `hub`: recent events and the watchers that they concern. `deadlines`: when leases expire. `retention`:
+//!   which history is old enough to compact. These three do no I/O.
+//! - `scans`: finds the events of lagging watchers. `permits`: keeps long reads from delaying short ones.
+//! - `jobs`: the leader's background jobs. `upkeep`: those of every member.
+//! - `version`: the etcd release that a member reports.
 //! - `quota`: which writes fit. `space`: deletions on a full disk. `memory`: the shares of the memory limit.
-//! - `methods`: the table of all calls, for both protocols. `answers`: their messages. `grpc`, `gateway`: these
-//!   protocols. `probes`: health. `metrics`, `calls`: what is counted. `port`, `tls`, `authority`: connections.
+//! - `methods`: the table of all calls. `answers`: their responses. `grpc`, `gateway`: the two protocols.
+//!   `probes`: health checks. `metrics`, `calls`: metrics. `port`, `tls`, `authority`: connections.
 //!   `filler`: how an error in the middle of a gRPC message reaches its client.
 
 mod answers;
@@ -81,9 +82,10 @@ pub(crate) use self::{gateway::Objects, tls::common_name, tokens::Token};
 use crate::api::{Error, ResponseHeader};
 use crate::store::{Action, Caller, Command, Fault, Outcome, Rights, Store, View, split_fault};
 
-/// How long a call waits for a member that has just started, and a write for its turn.
+/// How long a call waits for a member that has just started, and a write for a permit.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// What a write weighs besides its command. So a member has at most 4,096 sessions, and seven stay within the library's limit.
+/// The overhead that is charged for each write. It limits a member to 4,096 sessions, so that seven members stay
+/// within the library's limit.
 const BYTES_PER_WRITE: usize = 4_096;
 
 /// A handle to a member. It is cheap to clone.
@@ -91,9 +93,9 @@ const BYTES_PER_WRITE: usize = 4_096;
 pub struct Server {
     node: Node<Store>,
     shared: Arc<Shared>,
-    /// Whose calls it carries out.
+    /// The client for which this handle acts.
     caller: Option<Arc<Caller>>,
-    /// The valid token by which it knows that caller.
+    /// The valid token that identified that client.
     token: Option<tokens::TokenName>,
 }
 
@@ -103,7 +105,7 @@ impl Server {
         Self { node, shared, caller: None, token: None }
     }
 
-    /// Does the member's own work, until it is [closed](Shared::close). No call succeeds without this.
+    /// Runs the member's background work until it is [closed](Shared::close). No call succeeds without this.
     pub async fn run(self) {
         let shared = self.shared.clone();
         let _hook = self.node.raft().on_leadership_change(move |change| {
@@ -125,7 +127,8 @@ impl Server {
             cluster_id: self.cluster_id(),
             member_id: self.id(),
             revision,
-            // The term of the vote could be that of a lone candidate. Patroni would then refuse all other members.
+            // Not the term of the vote, which may be that of a lone candidate. Patroni would then refuse all
+            // other members.
             raft_term: applied.map_or(0, |applied| applied.leader_id.term),
         })
     }
@@ -134,31 +137,33 @@ impl Server {
         self.node.id()
     }
 
-    /// 0 until the cluster is formed.
+    /// Returns 0 until the cluster is bootstrapped.
     fn cluster_id(&self) -> u64 {
-        let fold = || {
-            let id = u128::from_str_radix(&self.node.status().cluster_id?, 16).ok()?;
-            Some(*self.shared.cluster_id.get_or_init(|| id as u64 ^ (id >> 64) as u64))
-        };
-        self.shared.cluster_id.get().copied().or_else(fold).unwrap_or(0)
+        if let Some(id) = self.shared.cluster_id.get() {
+            return *id;
+        }
+        let Some(hex) = self.node.status().cluster_id else { return 0 };
+        let Ok(id) = u128::from_str_radix(&hex, 16) else { return 0 };
+        *self.shared.cluster_id.get_or_init(|| id as u64 ^ (id >> 64) as u64)
     }
 
-    /// Writes a client's command, and returns when this member has applied it: so its client finds the write here. It waits
-    /// for its turn, so that clients leave room in the log's budget for renewals.
+    /// Writes a client's command. Returns once this member has applied it, so that the client can read its write
+    /// here. It waits for permits first, so that clients leave headroom for renewals in the log's budget.
     async fn write(&self, action: Action) -> Result<Outcome, Error> {
         let Shared { waiting_permits, writing_permits, env, .. } = &*self.shared;
-        let busy = || Error::TOO_MANY_REQUESTS.because("too many writes are in progress on this member");
         let bytes = action.encoded_len();
         let weight = u32::try_from(bytes + BYTES_PER_WRITE).map_err(|_| Error::TOO_LARGE)?;
-        let _waits = waiting_permits.try_acquire_many(weight).map_err(|_| busy())?;
-        let _writes =
-            env.timeout(WAIT_TIMEOUT, writing_permits.acquire_many(weight)).await.map_err(|_| busy())?;
+        let _waiting = waiting_permits.try_acquire_many(weight).map_err(|_| too_many_writes())?;
+        let _writing = env
+            .timeout(WAIT_TIMEOUT, writing_permits.acquire_many(weight))
+            .await
+            .map_err(|_| too_many_writes())?;
         let command = Command { caller: self.caller.as_deref().cloned(), ..action.into() };
         let _claim = self.claim_quota(&command).await?;
         self.write_with_others(command, bytes).await
     }
 
-    /// Like [`read`](Self::read), for a client that has said who it is, if it must.
+    /// Like [`read`](Self::read), with the caller's rights. Fails if the caller must authenticate and has not.
     async fn read_as_caller<T: Send + 'static>(
         &self,
         consistency: Consistency,
@@ -187,25 +192,26 @@ impl Server {
         self.check_state().err().unwrap_or_else(|| error.into())
     }
 
-    /// After a crash, the state is that of the last sync, which may be long ago. So what asks no leader waits until the member
-    /// has caught up once.
+    /// After a crash, the state is that of the last sync, which may be old. So calls that do not consult the
+    /// leader wait until the member has caught up once.
     async fn caught_up(&self) -> Result<(), Error> {
-        let waited = self.shared.env.timeout(WAIT_TIMEOUT, self.shared.until(|now| now.is_announced)).await;
+        let waited =
+            self.shared.env.timeout(WAIT_TIMEOUT, self.shared.until(|state| state.is_announced)).await;
         waited.map_err(|_| Error::NO_LEADER.because("this member has not caught up since it started"))
     }
 
-    /// For calls that must also be answered without a leader. They wait only if the state may lack a change of the accounts.
+    /// Like [`caught_up`](Self::caught_up), for calls that must also work without a leader. It only waits if the
+    /// state may lack a change to the accounts.
     async fn knows_accounts(&self) -> Result<(), Error> {
-        let is_of_accounts = |command: &Command| matches!(command.action, Some(Action::Accounts(_)));
         if self.shared.state().is_announced
-            || self.node.raft().has_unapplied(is_of_accounts).await == Some(false)
+            || self.node.raft().has_unapplied(changes_accounts).await == Some(false)
         {
             return Ok(());
         }
         self.caught_up().await
     }
 
-    /// Fails if this member can learn of no further write.
+    /// Fails if this member cannot receive any further writes.
     async fn check_follows(&self) -> Result<(), Error> {
         self.check_state()?;
         match self.node.why_no_member() {
@@ -214,7 +220,7 @@ impl Server {
         }
     }
 
-    /// A member whose state differs from that of the majority answers nothing from it.
+    /// A member whose state has diverged from the majority serves nothing from it.
     fn check_state(&self) -> Result<(), Error> {
         match self.node.raft().state_fence().and_then(|fence| fence.fenced()) {
             Some(fenced) => Err(Error::CORRUPT.because(fenced.cause)),
@@ -229,7 +235,7 @@ impl Server {
         }
     }
 
-    /// For a client that has asked for a leader. A member that is stuck has none to offer.
+    /// Checks on behalf of a client that requires a leader. A stuck member counts as having none.
     fn check_is_led(&self) -> Result<(), Error> {
         self.check_leader()?;
         match self.shared.state().is_stuck {
@@ -244,7 +250,8 @@ impl Server {
     fn check_size(&self, request: &impl Message) -> Result<(), Error> {
         // etcd counts its own wrapping of the request too.
         const WRAPPING_BYTES: usize = 20;
-        let (bytes, limit) = (request.encoded_len() + WRAPPING_BYTES, self.shared.settings.max_request_bytes);
+        let bytes = request.encoded_len() + WRAPPING_BYTES;
+        let limit = self.shared.settings.max_request_bytes;
         if bytes > limit {
             Err(Error::TOO_LARGE
                 .because(format!("it is {bytes} bytes long, but --max-request-bytes is {limit}")))
@@ -254,7 +261,15 @@ impl Server {
     }
 }
 
-/// Only `request timed out` stands for a write that may have taken effect.
+fn too_many_writes() -> Error {
+    Error::TOO_MANY_REQUESTS.because("too many writes are in progress on this member")
+}
+
+fn changes_accounts(command: &Command) -> bool {
+    matches!(command.action, Some(Action::Accounts(_)))
+}
+
+/// Only `request timed out` means that the write may have taken effect.
 impl From<WriteError> for Error {
     fn from(error: WriteError) -> Self {
         if let Some(refusal) = space::too_wide(&error) {

@@ -1,4 +1,5 @@
-//! `Notice`: a message to a watcher. Its events are those of the hub, not copies, and one that several watchers want is encoded once.
+//! The messages to watchers. They share their events with the hub, and an event with many watchers is encoded
+//! once.
 
 use std::sync::Arc;
 
@@ -10,15 +11,15 @@ use crate::api::{Event, Json, KeyValue, WatchResponse};
 /// The byte before each event of a `WatchResponse`: field 11, with a length.
 const EVENTS_KEY: u8 = 11 << 3 | 2;
 
-/// An event for all its watchers.
+/// An event that all its watchers share.
 pub(super) struct SharedEvent {
     event: Event,
-    /// Its encoded length without `prev_kv`, and with it. That field is the last one.
+    /// Its encoded length without and with `prev_kv`, which is the last field.
     lengths: [usize; 2],
     encoded: Option<Vec<u8>>,
 }
 
-/// An event as one watcher gets it.
+/// An event as it is sent to one watcher.
 pub(super) struct WatcherEvent {
     pub(super) shared: Arc<SharedEvent>,
     pub(super) has_prev_kv: bool,
@@ -37,8 +38,8 @@ fn framed(bytes: usize) -> usize {
 
 impl SharedEvent {
     pub(super) fn new(event: Event, is_encoded: bool) -> Arc<Self> {
-        let (whole, previous) =
-            (event.encoded_len(), event.prev_kv.as_ref().map_or(0, |kv| framed(kv.encoded_len())));
+        let whole = event.encoded_len();
+        let previous = event.prev_kv.as_ref().map_or(0, |kv| framed(kv.encoded_len()));
         let encoded = is_encoded.then(|| event.encode_to_vec());
         Arc::new(Self { event, lengths: [whole - previous, whole], encoded })
     }
@@ -62,12 +63,14 @@ impl From<Event> for WatcherEvent {
 
 impl WatcherEvent {
     pub(super) fn encoded_len(&self) -> usize {
-        self.shared.lengths[usize::from(self.has_prev_kv)]
+        let [without_prev_kv, with_prev_kv] = self.shared.lengths;
+        if self.has_prev_kv { with_prev_kv } else { without_prev_kv }
     }
 
     fn to_event(&self) -> Event {
         let Event { kind, kv, prev_kv } = &self.shared.event;
-        Event { kind: *kind, kv: kv.clone(), prev_kv: prev_kv.as_ref().filter(|_| self.has_prev_kv).cloned() }
+        let prev_kv = if self.has_prev_kv { prev_kv.clone() } else { None };
+        Event { kind: *kind, kv: kv.clone(), prev_kv }
     }
 
     fn put(&self, out: &mut Vec<u8>) {

@@ -1,4 +1,5 @@
-//! Reads that may take long wait for a turn. The library has 16 threads for reads, and some must stay free for gets and probes.
+//! Limits the concurrency of reads that may take long. The library has 16 read threads, and some must stay free
+//! for single-key reads and probes.
 
 use std::sync::Arc;
 
@@ -11,9 +12,9 @@ use crate::store::{AnswerBudget, Fault, Rights, Store, View, split_fault};
 
 const MAX_CONCURRENT_LISTS: usize = 6;
 const MAX_CONCURRENT_PAGES: usize = 3;
-/// A write is not weighed if its answer has at most so many keys, as those of Kubernetes and of locks have.
+/// The answer to a write is not estimated if it has at most this many keys, as is true for Kubernetes and locks.
 const UNWEIGHED_KEYS: usize = 2;
-/// The answers to writes are counted in these. A smaller one is not counted.
+/// The unit in which answers to writes are counted. Smaller answers are free.
 const ANSWER_UNIT_BYTES: u64 = 1 << 20;
 
 pub(super) struct ReadPermits {
@@ -21,7 +22,7 @@ pub(super) struct ReadPermits {
     pub(super) lists: Arc<Semaphore>,
     /// For the events of watchers.
     pub(super) pages: Arc<Semaphore>,
-    /// For the large answers to writes. One batch of the log builds them all at once.
+    /// For large answers to writes, because one log batch builds all of them at the same time.
     answers: Semaphore,
 }
 
@@ -35,19 +36,22 @@ impl ReadPermits {
     }
 }
 
-/// How many keys the answer to `request` has at most, if that can be said without a look at the store.
+/// The maximum number of keys in the answer to `request`, if that is known without reading the store.
 pub(super) fn max_answered_keys(request: &RequestOp) -> Option<usize> {
-    let of_all = |branch: &[RequestOp]| branch.iter().map(max_answered_keys).sum::<Option<usize>>();
     match request.op()? {
         Op::Range(range) => range.range_end.is_empty().then_some(1),
         Op::Delete(delete) if delete.prev_kv => delete.range_end.is_empty().then_some(1),
         Op::Delete(_) => Some(0),
         Op::Put(put) => Some(put.prev_kv.into()),
-        Op::Txn(txn) => Some(of_all(&txn.success)?.max(of_all(&txn.failure)?)),
+        Op::Txn(txn) => Some(max_keys_of_branch(&txn.success)?.max(max_keys_of_branch(&txn.failure)?)),
     }
 }
 
-/// The work keeps its turn, because it goes on if its caller gives up.
+fn max_keys_of_branch(branch: &[RequestOp]) -> Option<usize> {
+    branch.iter().map(max_answered_keys).sum()
+}
+
+/// Moves the permit into the query, which keeps running even if its caller gives up.
 fn holding_permit<T>(
     permit: OwnedSemaphorePermit,
     query: impl FnOnce(&View) -> T,
@@ -63,7 +67,7 @@ impl Server {
         AnswerBudget::of(self.shared.answer_bytes)
     }
 
-    /// Like [`read`](Self::read), in one of `permits`.
+    /// Like [`read`](Self::read), while holding one of `permits`.
     pub(super) async fn read_with_permit<T: Send + 'static>(
         &self,
         permits: &Arc<Semaphore>,
@@ -78,7 +82,8 @@ impl Server {
         .await
     }
 
-    /// A task waits for the turn and uses it. Nobody polls a stream whose client does not read, so that would keep a turn for ever.
+    /// Acquires the permit and reads in a separate task. A stream whose client stops reading is not polled, so
+    /// it would hold the permit forever.
     fn spawn_with_permit<T, F, R>(
         &self,
         permits: &Arc<Semaphore>,
@@ -89,7 +94,8 @@ impl Server {
         F: Future<Output = Result<T, Error>> + Send,
         R: FnOnce(OwnedSemaphorePermit) -> F + Send + 'static,
     {
-        let ((mut tx, rx), permits) = (oneshot::channel(), permits.clone());
+        let (mut tx, rx) = oneshot::channel();
+        let permits = permits.clone();
         self.shared.env.spawn("read", async move {
             let permit = tokio::select! {
                 biased;
@@ -111,7 +117,7 @@ impl Server {
         self.read_with_permit(&self.shared.permits.lists, consistency, self.as_caller(query)).await?
     }
 
-    /// Reads many keys of a view that is held. The read starts at once, before its result is awaited.
+    /// Reads many keys from a held view. The read starts immediately, before its result is awaited.
     pub(super) fn scan_held<T, L>(
         &self,
         held: &Arc<HeldView<Store>>,
@@ -121,14 +127,15 @@ impl Server {
         T: Send + 'static,
         L: FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     {
-        let (server, held) = (self.clone(), held.clone());
-        let read = |permit| async move {
+        let server = self.clone();
+        let held = held.clone();
+        self.spawn_with_permit(&self.shared.permits.lists, |permit| async move {
             held.look(holding_permit(permit, query)).await.map_err(|error| server.read_failed(error))
-        };
-        self.spawn_with_permit(&self.shared.permits.lists, read)
+        })
     }
 
-    /// Refuses a write whose answer would be too large, before it is proposed. Otherwise, waits until there is room for that.
+    /// Refuses a write whose answer would be too large before it is proposed. Otherwise, waits until memory for
+    /// the answer can be reserved.
     pub(super) async fn reserve_answer(
         &self,
         request: &RequestOp,
@@ -136,8 +143,10 @@ impl Server {
         if max_answered_keys(request).is_some_and(|keys| keys <= UNWEIGHED_KEYS) {
             return Ok(None);
         }
-        let (request, budget, caller) = (request.clone(), self.answer_budget(), self.caller.clone());
-        // Whatever else is wrong with it, the log decides.
+        let request = request.clone();
+        let budget = self.answer_budget();
+        let caller = self.caller.clone();
+        // Any other problem with the request is left for `apply` to report.
         let query = move |view: &View| {
             let weighed = view
                 .rights(caller.as_deref())
@@ -146,14 +155,15 @@ impl Server {
         };
         let weighed =
             self.read_with_permit(&self.shared.permits.lists, Consistency::Linearizable, query).await;
-        let not_written = |error: Error| Error::NO_LEADER.because(format!("nothing was written: {error}"));
-        let units = u32::try_from(weighed.map_err(not_written)?? / ANSWER_UNIT_BYTES).unwrap_or(u32::MAX);
+        let bytes =
+            weighed.map_err(|error| Error::NO_LEADER.because(format!("nothing was written: {error}")))??;
+        let units = u32::try_from(bytes / ANSWER_UNIT_BYTES).unwrap_or(u32::MAX);
         let reserved =
             self.shared.env.timeout(WAIT_TIMEOUT, self.shared.permits.answers.acquire_many(units)).await;
-        let busy = || {
-            Error::TOO_MANY_REQUESTS
-                .because("too many writes with large responses are in progress on this member")
-        };
-        reserved.ok().and_then(Result::ok).map(Some).ok_or_else(busy)
+        match reserved {
+            Ok(Ok(permit)) => Ok(Some(permit)),
+            _ => Err(Error::TOO_MANY_REQUESTS
+                .because("too many writes with large responses are in progress on this member")),
+        }
     }
 }

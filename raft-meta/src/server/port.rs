@@ -27,17 +27,18 @@ use super::authority::{HEAD_BYTES, RewritingStream};
 use super::{ClientTls, Credentials, METHODS, Server, gateway, grpc, probes};
 use crate::api::Error;
 
-/// How long a connection may be without a request in HTTP/1.1, and without a first byte or a handshake.
+/// How long an HTTP/1.1 connection may wait between requests, and any connection for its first byte or
+/// handshake.
 const IDLE_FOR: Duration = Duration::from_secs(600);
 const SILENT_FOR: Duration = Duration::from_secs(30);
 /// In HTTP/2, a quiet client is pinged after this time, and has as long to answer.
 const PINGED_AFTER: Duration = Duration::from_secs(60);
-/// The system probes a quiet connection so often, and closes it after nine probes without an answer.
+/// The TCP keepalive interval. The kernel closes a connection after nine unanswered probes.
 const PROBED_EVERY: Duration = Duration::from_secs(15);
 /// The first byte of a connection with TLS.
 const HANDSHAKE: u8 = 0x16;
 const MAX_STREAMS_PER_CONNECTION: u32 = 16_384;
-/// How long the calls that are under way may take when the member closes.
+/// How long calls in flight may take to finish when the member shuts down.
 const FINISHED_WITHIN: Duration = Duration::from_secs(3);
 
 /// What a port serves.
@@ -59,7 +60,7 @@ pub struct Port {
     pub tls: Option<Arc<ClientTls>>,
 }
 
-/// A socket for clients. It may take both plain text and TLS.
+/// A socket for clients, which may accept both plain text and TLS.
 pub(crate) struct Endpoint {
     pub(crate) socket: Socket,
     pub(crate) plain: Option<Offer>,
@@ -72,7 +73,7 @@ pub(crate) enum Socket {
 }
 
 impl Socket {
-    /// Also returns where the client is.
+    /// Also returns the client's address, if it has one.
     async fn accept(&self) -> std::io::Result<(Box<dyn Connection>, Option<SocketAddr>)> {
         match self {
             Self::Tcp(listener) => {
@@ -87,7 +88,7 @@ impl Socket {
     }
 }
 
-/// The routes of an entrance, in plain text and with TLS.
+/// The routes of an endpoint, for plain text and for TLS.
 type Routes = (Option<Router>, Option<(Router, Arc<ClientTls>)>);
 
 fn routes(offer: Offer) -> Router<Server> {
@@ -109,28 +110,30 @@ fn routes(offer: Offer) -> Router<Server> {
 
 async fn not_served(request: Request) -> Response {
     let path = request.uri().path();
-    let error = |code| Error::new(code, format!("raft-meta does not serve {path}"));
+    let message = format!("raft-meta does not serve {path}");
     if request
         .headers()
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
     {
-        grpc::refusal(error(Code::Unimplemented))
+        grpc::refusal(Error::new(Code::Unimplemented, message))
     } else if path.ends_with("/maintenance/downgrade") {
-        gateway::refusal(error(Code::Unimplemented))
+        gateway::refusal(Error::new(Code::Unimplemented, message))
     } else if path.starts_with("/node/") {
         let message =
             "this is raft-meta's client port: its commands and status page use the peer port, usually 2380";
         let body = serde_json::json!({"code": "not_found", "message": message}).to_string();
         (StatusCode::NOT_FOUND, [(CONTENT_TYPE, "application/json")], body).into_response()
     } else {
-        gateway::refusal(error(Code::NotFound))
+        gateway::refusal(Error::new(Code::NotFound, message))
     }
 }
 
-/// Serves a port until the member is closed. Each connection takes a permit of `connections`, which its ports share.
+/// Serves a port until the member is closed. Each connection takes a permit from `connections`, which all ports
+/// of the member share.
 pub async fn serve(server: Server, Port { listener, offer, tls }: Port, connections: Arc<Semaphore>) {
-    let (plain, encrypted) = (tls.is_none().then_some(offer), tls.map(|tls| (offer, tls)));
+    let plain = tls.is_none().then_some(offer);
+    let encrypted = tls.map(|tls| (offer, tls));
     serve_endpoint(server, Endpoint { socket: Socket::Tcp(listener), plain, encrypted }, connections).await;
 }
 
@@ -139,9 +142,11 @@ pub(crate) async fn serve_endpoint(
     Endpoint { socket: listener, plain, encrypted }: Endpoint,
     connections: Arc<Semaphore>,
 ) {
-    let routes_of = |offer| routes(offer).with_state(server.clone());
-    let (routes, mut tasks) =
-        ((plain.map(routes_of), encrypted.map(|(offer, tls)| (routes_of(offer), tls))), JoinSet::new());
+    let routes: Routes = (
+        plain.map(|offer| routes(offer).with_state(server.clone())),
+        encrypted.map(|(offer, tls)| (routes(offer).with_state(server.clone()), tls)),
+    );
+    let mut tasks = JoinSet::new();
     let env = &server.shared.env;
     loop {
         let accepted = tokio::select! {
@@ -179,8 +184,9 @@ async fn serve_connection(
     client: Option<SocketAddr>,
     routes: Routes,
 ) {
-    // Longer reads go past this buffer.
-    let (env, mut socket) = (&server.shared.env, BufReader::with_capacity(1, socket));
+    let env = &server.shared.env;
+    // The buffer only serves to peek at the first byte. Longer reads bypass it.
+    let mut socket = BufReader::with_capacity(1, socket);
     let Ok(Ok(&[first])) = env.timeout(SILENT_FOR, socket.fill_buf()).await else { return };
     let (routes, tls) = match routes {
         (Some(routes), encrypted) if encrypted.is_none() || first != HANDSHAKE => {
@@ -194,12 +200,12 @@ async fn serve_connection(
         Ok(Err(Some(reason))) => {
             tracing::warn!(?client, reason, "TLS handshake with a client failed");
         }
-        // A probe that only connects is no client.
+        // A probe that only opens a connection is not worth a warning.
         _ => {}
     }
 }
 
-/// Lets hyper's server be compiled once.
+/// Erases the stream's type, so that hyper's server is compiled only once.
 pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
@@ -226,9 +232,9 @@ async fn serve_http(
         .keep_alive_timeout(PINGED_AFTER)
         .max_header_list_size(HEAD_BYTES as u32)
         .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
-        // A client whose deadline passes gives up all its calls at once.
+        // When its deadline passes, a client may reset all its calls at the same time.
         .max_pending_accept_reset_streams(MAX_STREAMS_PER_CONNECTION as usize)
-        // A stream that is not read must leave room for the others.
+        // A stream that is not being read must not use up the window of the others.
         .initial_connection_window_size(8 << 20);
     let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(answers.socket()), service));
     let ended = tokio::select! {

@@ -1,4 +1,4 @@
-//! What monitors ask: the version, and health in its three forms.
+//! The endpoints for monitoring: the version, and the three kinds of health check.
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -18,23 +18,35 @@ use crate::api::{AlarmType, Empty, Error, HealthCheckRequest, HealthCheckRespons
 const JSON: &str = "application/json";
 /// The checks of `/readyz`. `/livez` has the second.
 const CHECKS: [&str; 4] = ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
-/// What `Health/Watch` says of a service that does not exist.
+/// The status that `Health/Watch` reports for a service that does not exist.
 const SERVICE_UNKNOWN: i32 = 3;
 
 pub(super) fn routes() -> Router<Server> {
-    let version =
-        async |State(server): State<Server>| ([(CONTENT_TYPE, JSON)], server.shared.version().json());
-    // A restart helps no member that waits for its state or its disk.
-    let alive = async |uri: Uri| report(&uri, vec![(CHECKS[1], Ok(()))]);
-    let metrics = async |State(server): State<Server>| ([(CONTENT_TYPE, PROMETHEUS)], server.metrics().await);
     Router::new()
         .route("/version", get(version))
         .route("/health", get(health))
-        .route("/livez", get(alive))
-        .route("/livez/serializable_read", get(alive))
+        .route("/livez", get(liveness))
+        .route("/livez/serializable_read", get(liveness))
         .route("/readyz", get(readiness))
         .route("/readyz/{check}", get(readiness))
         .route("/metrics", get(metrics))
+}
+
+async fn version(State(server): State<Server>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, JSON)], server.shared.version().json())
+}
+
+/// Always succeeds, because a restart does not help a member that is waiting for its state or its disk.
+async fn liveness(uri: Uri) -> (StatusCode, String) {
+    report(&uri, vec![(CHECKS[1], Ok(()))])
+}
+
+async fn metrics(State(server): State<Server>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, PROMETHEUS)], server.metrics().await)
+}
+
+fn is_serving(state: &super::shared::State) -> bool {
+    state.is_announced && !state.is_stuck && state.deadlines.leaderless_since().is_none()
 }
 
 fn is_served(service: &str) -> bool {
@@ -42,7 +54,7 @@ fn is_served(service: &str) -> bool {
 }
 
 impl Server {
-    /// Fails with etcd's words for what is wrong. Alarms of the kinds in `excused` do not count.
+    /// Fails with etcd's wording for the problem. Alarms whose names are in `excused` are ignored.
     async fn check_health(&self, consistency: Consistency, excused: &[&str]) -> Result<(), String> {
         let (head, is_announced) = {
             let state = self.shared.state();
@@ -57,19 +69,20 @@ impl Server {
         self.read(consistency, |_| Ok(())).await.map_err(|error| format!("RANGE ERROR:{error}"))
     }
 
-    /// A member without room still serves reads and deletions.
+    /// A member that is out of space is still ready, because it serves reads and deletions.
     async fn check_ready(&self) -> Result<(), String> {
         self.check_health(Consistency::Linearizable, &["NOSPACE"]).await
     }
 
-    /// One of [`CHECKS`].
+    fn has_corruption_alarm(&self) -> bool {
+        let head = self.shared.state().head.clone();
+        self.alarms(&head).iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt)
+    }
+
+    /// Runs one of the [`CHECKS`].
     async fn run_check(&self, name: &str) -> Result<(), String> {
-        let is_corrupt = || {
-            let head = self.shared.state().head.clone();
-            self.alarms(&head).iter().any(|it| it.alarm() == AlarmType::Corrupt)
-        };
         match name {
-            "data_corruption" if is_corrupt() => Err("ALARM CORRUPT".to_owned()),
+            "data_corruption" if self.has_corruption_alarm() => Err("ALARM CORRUPT".to_owned()),
             "serializable_read" => self.check_health(Consistency::Stale, &["NOSPACE", "CORRUPT"]).await,
             "linearizable_read" => {
                 self.check_health(Consistency::Linearizable, &["NOSPACE", "CORRUPT"]).await
@@ -81,14 +94,14 @@ impl Server {
         }
     }
 
-    /// gRPC's own check of health, for the whole member.
+    /// The standard gRPC health check, for the whole member.
     pub async fn health_check(&self, _: Empty) -> Result<HealthCheckResponse, Error> {
         let status =
             if self.check_ready().await.is_ok() { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(HealthCheckResponse { status: status.into() })
     }
 
-    /// The same for one service. All have the health of their member.
+    /// The gRPC health check for one service. Every service is as healthy as its member.
     pub async fn health_of_service(&self, request: HealthCheckRequest) -> Result<HealthCheckResponse, Error> {
         match is_served(&request.service) {
             true => self.health_check(Empty {}).await,
@@ -96,7 +109,8 @@ impl Server {
         }
     }
 
-    /// Tells whether this member serves, and then each change of that. A short election is none: clients would fail their calls.
+    /// Streams whether this member is serving, and then each change. A short election is not reported, because
+    /// clients would fail their calls.
     pub async fn watch_health(
         self,
         request: HealthCheckRequest,
@@ -106,20 +120,27 @@ impl Server {
                 .chain(stream::pending())
                 .boxed());
         }
-        let is_well = |state: &super::shared::State| {
-            state.is_announced && !state.is_stuck && state.deadlines.leaderless_since().is_none()
-        };
-        let next = move |(server, reported): (Self, Option<bool>)| async move {
-            match reported {
-                Some(true) => drop(server.left_without_leader().await),
-                Some(false) => server.shared.until(is_well).await,
-                None => {}
-            }
-            let serves = reported.map_or_else(|| is_well(&server.shared.state()), |served| !served);
+        let statuses = stream::unfold((self, None), async |(server, reported): (Self, Option<bool>)| {
+            let serves = server.next_health(reported).await;
             let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
             Some((Ok(HealthCheckResponse { status: status.into() }), (server, Some(serves))))
-        };
-        Ok(stream::unfold((self, None), next).boxed())
+        });
+        Ok(statuses.boxed())
+    }
+
+    /// Returns whether this member is serving, once that differs from what was last `reported`.
+    async fn next_health(&self, reported: Option<bool>) -> bool {
+        match reported {
+            None => is_serving(&self.shared.state()),
+            Some(true) => {
+                self.left_without_leader().await;
+                false
+            }
+            Some(false) => {
+                self.shared.until(is_serving).await;
+                true
+            }
+        }
     }
 }
 
@@ -145,7 +166,8 @@ async fn readiness(
     only: Option<Path<String>>,
     uri: Uri,
 ) -> (StatusCode, String) {
-    let (mut results, excluded) = (Vec::new(), excluded(&uri));
+    let mut results = Vec::new();
+    let excluded = excluded(&uri);
     for name in CHECKS {
         if only.as_ref().map_or(!excluded.contains(&name), |only| only.0 == name) {
             results.push((name, server.run_check(name).await));
@@ -157,13 +179,15 @@ async fn readiness(
     }
 }
 
-/// Has a line for each check if one has failed, or if the client asks for `verbose`.
+/// Builds the response. It lists every check if one failed, or if the client asks for `verbose`.
 fn report(uri: &Uri, results: Vec<(&str, Result<(), String>)>) -> (StatusCode, String) {
-    let line = |(name, result): &(&str, Result<(), String>)| match result {
-        Ok(()) => format!("[+]{name} ok\n"),
-        Err(reason) => format!("[-]{name} failed: {reason}\n"),
-    };
-    let lines: String = results.iter().map(line).collect();
+    let lines: String = results
+        .iter()
+        .map(|(name, result)| match result {
+            Ok(()) => format!("[+]{name} ok\n"),
+            Err(reason) => format!("[-]{name} failed: {reason}\n"),
+        })
+        .collect();
     match results.iter().all(|(_, result)| result.is_ok()) {
         false => (StatusCode::SERVICE_UNAVAILABLE, lines),
         true if options(uri).any(|option| option.split('=').next() == Some("verbose")) => {

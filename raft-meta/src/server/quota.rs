@@ -1,4 +1,5 @@
-//! `--quota-backend-bytes`. Members may have different quotas, so a write is refused before it is proposed and never in `apply`.
+//! `--quota-backend-bytes`. Members may have different quotas, so a write is refused before it is proposed
+//! and never in `apply`.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,7 +10,8 @@ use super::Server;
 use crate::api::{Error, StatusResponse};
 use crate::store::{Command, Head};
 
-/// Puts are refused, and `NOSPACE` is raised, once less than this is left, or less than a sixteenth of a tiny quota.
+/// Puts are refused, and `NOSPACE` is raised, once less than this is left, or less than a sixteenth of a tiny
+/// quota.
 const SMALL_PUT_BYTES: u64 = 4 << 10;
 
 /// The part of the quota that a write holds until this member has applied it.
@@ -35,34 +37,49 @@ impl Server {
 
     /// The quota, or without one, the size at which the database file would fill the disk.
     pub(super) fn size_limit(&self, status: &StatusResponse) -> Option<u64> {
-        let of_disk =
-            || Some(self.node.raft_node().spare_bytes()?.saturating_add(status.db_size.unsigned_abs()));
-        self.shared.settings.quota_bytes.or_else(of_disk)
+        if let Some(quota) = self.shared.settings.quota_bytes {
+            return Some(quota);
+        }
+        Some(self.node.raft_node().spare_bytes()?.saturating_add(status.db_size.unsigned_abs()))
     }
 
     pub(super) fn is_at_quota(&self, head: &Head) -> bool {
         self.quota().is_some_and(|quota| !fits(0, head.used_bytes, quota))
     }
 
-    /// Whether the quota is used up, also when this member has applied all that is committed.
+    /// Whether the quota is used up, even after this member has applied everything that is committed.
     pub(super) async fn has_used_up_quota(&self) -> bool {
-        let is_at_quota = || {
-            let head = self.shared.state().head.clone();
-            self.is_at_quota(&head)
-        };
-        is_at_quota() && self.node.confirm_read(Consistency::Linearizable).await.is_ok() && is_at_quota()
+        self.is_at_quota_now()
+            && self.node.confirm_read(Consistency::Linearizable).await.is_ok()
+            && self.is_at_quota_now()
     }
 
-    /// Refuses a command that would cross the quota. The library's retries of an accepted one do not come through here.
+    fn is_at_quota_now(&self) -> bool {
+        let head = self.shared.state().head.clone();
+        self.is_at_quota(&head)
+    }
+
+    /// Claims `bytes` if they fit into `quota` together with the stored data and the other claims.
+    fn try_claim(&self, bytes: u64, quota: u64) -> Option<Claim<'_>> {
+        let claimed = &self.shared.claimed_quota;
+        let used_bytes = self.shared.state().head.used_bytes;
+        claimed
+            .fetch_update(Relaxed, Relaxed, |others| {
+                fits(bytes, used_bytes + others, quota).then_some(others + bytes)
+            })
+            .ok()?;
+        Some(Claim(claimed, bytes))
+    }
+
+    /// Refuses a command that would cross the quota. The library's retries of an accepted one do not come
+    /// through here.
     pub(super) async fn claim_quota(&self, command: &Command) -> Result<Option<Claim<'_>>, Error> {
-        let Some(quota) = command.is_held_to_quota().then(|| self.quota()).flatten() else { return Ok(None) };
-        let (claimed, bytes) = (&self.shared.claimed_quota, command.added_bytes());
-        let claim = || {
-            let used_bytes = self.shared.state().head.used_bytes;
-            let add = |others: u64| fits(bytes, used_bytes + others, quota).then_some(others + bytes);
-            claimed.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Claim(claimed, bytes))
-        };
-        if let Some(claim) = claim() {
+        if !command.is_held_to_quota() {
+            return Ok(None);
+        }
+        let Some(quota) = self.quota() else { return Ok(None) };
+        let bytes = command.added_bytes();
+        if let Some(claim) = self.try_claim(bytes, quota) {
             return Ok(Some(claim));
         }
         // A compaction may have freed space that this member does not know of yet.
@@ -70,7 +87,10 @@ impl Server {
         confirmed.map_err(|error| Error::NO_LEADER.because(error))?;
         // A client without valid credentials must not learn how much space is left.
         Box::pin(self.read_as_caller(Consistency::Stale, |_, _| Ok(()))).await?;
-        let reason = || format!("a write of {bytes} bytes would exceed the --quota-backend-bytes of {quota}");
-        claim().map(Some).ok_or_else(|| Error::NO_SPACE.because(reason()))
+        if let Some(claim) = self.try_claim(bytes, quota) {
+            return Ok(Some(claim));
+        }
+        let reason = format!("a write of {bytes} bytes would exceed the --quota-backend-bytes of {quota}");
+        Err(Error::NO_SPACE.because(reason))
     }
 }

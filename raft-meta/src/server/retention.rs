@@ -1,6 +1,7 @@
-//! `Revisions`: which revision a member had when, for a retention by time.
+//! Samples a member's revision over time, for time-based retention.
 //!
-//! Every member notes them, so a new leader goes on where the old one was. A follower may have been behind, and then keeps more.
+//! Every member takes samples, so a new leader continues where the old one stopped. If it lagged as a follower,
+//! it retains more history.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use openraft_node::engine::Timestamp;
 #[derive(Default)]
 pub(super) struct Revisions(VecDeque<(Timestamp, i64)>);
 
-/// A retention by time compacts ten times within its time, and at least hourly.
+/// Time-based retention compacts ten times per retention period, and at least hourly.
 pub(super) fn step_of(kept: Duration) -> Duration {
     (kept / 10).clamp(Duration::from_millis(100), Duration::from_secs(3_600))
 }
@@ -23,7 +24,7 @@ impl Revisions {
         }
     }
 
-    /// The last one that is at least `kept` old.
+    /// The newest sampled revision that is at least `kept` old.
     pub(super) fn oldest(&self, now: Timestamp, kept: Duration) -> Option<i64> {
         self.0.iter().take_while(|(then, _)| now.since(*then) >= kept).last().map(|(_, revision)| *revision)
     }

@@ -1,4 +1,4 @@
-//! The file of `etcdctl snapshot save`, and the version of the cluster from which that is a database of etcd.
+//! Serves `etcdctl snapshot save`, and raises a new cluster to the version at which that saves an etcd database.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,13 +15,14 @@ use super::{Server, Shared};
 use crate::api::{Empty, Error, SnapshotResponse};
 use crate::store::{Command, Export, Store};
 
-/// From this version of the application on, a snapshot is a database of etcd. Release 0.3.0 knows only 0, and cannot restore that.
+/// From this application version on, a snapshot is an etcd database. Release 0.3.0 only knows version 0, and
+/// cannot restore such a file.
 const SAVES_DATABASES: u16 = 1;
 /// The newest version that this program knows.
 pub(crate) const APP_VERSION: u16 = Command::BUNDLES;
 /// How long a client may pause.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Most clients take no message of more than 4 MiB, and a value may be larger.
+/// Most clients refuse messages over 4 MiB, and a single value may be larger than that.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// How long a new cluster with a leader tries to raise its version. The library's own raise comes first.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,15 +31,16 @@ const RAISE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 type Pieces = BoxStream<'static, Result<SnapshotResponse, Error>>;
 
 impl Shared {
-    /// Says that this member is one of those that form a cluster, now or at an earlier start. If that cluster is new, the member raises
-    /// it to the version of this program. Call this before [`Server::run`].
+    /// Marks this member as one that bootstraps its cluster, at this start or an earlier one. If the cluster is
+    /// new, the member raises it to the newest application version. Call this before [`Server::run`].
     pub fn forming(&self) {
         self.is_bootstrapping.store(true, Ordering::Relaxed);
     }
 }
 
 impl Server {
-    /// A backup, with the end that etcdctl expects. It has every write that was acknowledged before.
+    /// Streams a backup with the trailer that etcdctl expects. It contains every write acknowledged before
+    /// the call.
     pub async fn snapshot(self, _: Empty) -> Result<Pieces, Error> {
         self.check_state()?;
         self.check_root(Consistency::Linearizable).await?;
@@ -53,14 +55,14 @@ impl Server {
             return Ok(sealed(self.backup_of_library().await?));
         }
         let pieces = sealed(database(self.clone(), held.into(), origin.clone()));
-        let noting = stream::try_unfold((pieces, self, origin), async |(mut pieces, server, origin)| {
+        let tracked = stream::try_unfold((pieces, self, origin), async |(mut pieces, server, origin)| {
             let piece = pieces.try_next().await?;
             if piece.is_none() {
                 server.node.note_backup_sent(&origin);
             }
             Ok(piece.map(|piece| (piece, (pieces, server, origin))))
         });
-        Ok(noting.boxed())
+        Ok(tracked.boxed())
     }
 
     async fn backup_of_library(&self) -> Result<Pieces, Error> {
@@ -70,10 +72,12 @@ impl Server {
         Ok(pieces.map_ok(|blob| SnapshotResponse { remaining_bytes: 0, blob }).boxed())
     }
 
-    /// Raises a cluster that has just formed to [`APP_VERSION`]. One that has served stays as it is, so that it can go back to an
-    /// older program: a member that has lost its directory also begins as if it formed one.
+    /// Raises a newly bootstrapped cluster to [`APP_VERSION`]. A cluster that has already served keeps its
+    /// version, so that it can still be downgraded. The check is needed because a member that lost its
+    /// directory also starts as if it were bootstrapping.
     pub(super) async fn raise_new_cluster(&self) {
-        let (env, mut end) = (&self.shared.env, None);
+        let env = &self.shared.env;
+        let mut end = None;
         while self.shared.is_bootstrapping.load(Ordering::Relaxed) {
             match self.is_new_cluster().await {
                 Ok(false) => return,
@@ -94,8 +98,9 @@ impl Server {
         }
     }
 
-    /// Whether it has only members that have formed it, and none of them has been ready. One with an older program announces itself
-    /// at once. Keys do not count, because a client that waits for the cluster may write before its members do.
+    /// Whether the cluster has only founding members, and none has announced itself yet. A member of an older
+    /// release announces itself immediately. Keys are ignored, because a waiting client may write before the
+    /// members do.
     async fn is_new_cluster(&self) -> Result<bool, Error> {
         let is_unannounced =
             self.read(Consistency::Linearizable, |view| Ok(view.members()?.is_empty())).await?;
@@ -113,13 +118,13 @@ fn incomplete(error: Error) -> Error {
     }
 }
 
-/// A database of etcd that is being sent. The next step of its export runs while the last one is on its way.
+/// An etcd database that is being sent. The next export step runs while the previous one's output is in transit.
 struct Sending {
     server: Server,
     held: Arc<HeldView<Store>>,
     /// `None` once the last step has ended.
     next_step: Option<BoxFuture<'static, Result<(Bytes, Export), Error>>>,
-    /// What the last step has written, and no message has had yet.
+    /// Output of the last step that has not been sent yet.
     unsent: Bytes,
     /// How many bytes later steps will write.
     later_bytes: u64,
@@ -134,8 +139,8 @@ impl Sending {
     async fn next(mut self) -> Result<Option<(SnapshotResponse, Self)>, Error> {
         while self.unsent.is_empty() {
             let Some(step) = self.next_step.take() else { return Ok(None) };
-            let export;
-            (self.unsent, export) = step.await.map_err(incomplete)?;
+            let (bytes, export) = step.await.map_err(incomplete)?;
+            self.unsent = bytes;
             self.later_bytes = export.bytes_left().unwrap_or(u64::MAX);
             if self.later_bytes > 0 {
                 self.begin_step(export);

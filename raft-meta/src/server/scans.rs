@@ -1,4 +1,4 @@
-//! The two scans that find the events of all watchers that lag: through the ring, and through the store.
+//! The two scans that find the events of lagging watchers: one of the ring, and one of the store.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::task::yield_now;
 use super::Server;
 use crate::store::{ChangedKeys, Gap};
 
-/// The pause after a sweep through the store. Watchers that arrive meanwhile share the next one.
+/// The pause after a pass over the store. Watchers that arrive in the meantime share the next pass.
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl Server {
@@ -39,7 +39,7 @@ impl Server {
         }
     }
 
-    /// Returns whether the sweep goes on. If the state cannot be read, the streams find that out by themselves.
+    /// Returns whether the pass continues. If the state cannot be read, the streams notice that on their own.
     async fn scan_store_once(&self) -> bool {
         let hub = &self.shared.hub;
         let Some((mut from, through)) = hub.lock().next_store_scan() else { return false };

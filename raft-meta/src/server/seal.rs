@@ -1,4 +1,5 @@
-//! The end of a file of `etcdctl snapshot save`: zeros up to a multiple of 512 bytes, and the SHA-256 of all before it.
+//! The trailer of a file from `etcdctl snapshot save`: zero padding to a multiple of 512 bytes, followed by the
+//! SHA-256 of everything before it.
 
 use std::fs::File;
 use std::io;
@@ -8,12 +9,12 @@ use bytes::Bytes;
 use openraft_node::Checksum;
 use ring::digest::{Context, SHA256};
 
-/// The content and its zeros are a multiple of this.
+/// The content is padded to a multiple of this.
 pub const BLOCK_BYTES: u64 = 512;
 const HASH_BYTES: u64 = 32;
 const READ_BYTES: usize = 256 << 10;
 
-/// Makes that end for a content that comes in pieces.
+/// Computes the trailer for content that arrives in pieces.
 #[derive(Default)]
 pub(super) struct Seal {
     checksum: Checksum,
@@ -33,24 +34,25 @@ impl Seal {
     }
 }
 
-/// The length that `file` has without its hash, if it can end with one.
+/// The length of `file` without its hash, if its length allows for one.
 pub(crate) fn content_bytes(file: &File) -> io::Result<Option<u64>> {
     let length = file.metadata()?.len();
     Ok((length % BLOCK_BYTES == HASH_BYTES).then(|| length - HASH_BYTES))
 }
 
-/// The length of `file` without its hash. `None` if it ends with none, or with that of another content.
+/// The length of `file` without its hash. `None` if it has no hash, or the hash does not match.
 ///
 /// # Errors
 /// If it cannot be read.
 pub fn sealed_bytes(file: &File) -> io::Result<Option<u64>> {
     let Some(bytes) = content_bytes(file)? else { return Ok(None) };
-    let (mut hasher, mut buffer, mut stated) =
-        (Context::new(&SHA256), vec![0; READ_BYTES], [0; HASH_BYTES as usize]);
+    let mut hasher = Context::new(&SHA256);
+    let mut buffer = vec![0; READ_BYTES];
+    let mut stated = [0; HASH_BYTES as usize];
     // These reads leave the file's position alone, so another thread can read it meanwhile.
-    for at in (0..bytes).step_by(READ_BYTES) {
-        let piece = &mut buffer[..(bytes - at).min(READ_BYTES as u64) as usize];
-        file.read_exact_at(piece, at)?;
+    for offset in (0..bytes).step_by(READ_BYTES) {
+        let piece = &mut buffer[..(bytes - offset).min(READ_BYTES as u64) as usize];
+        file.read_exact_at(piece, offset)?;
         hasher.update(piece);
     }
     file.read_exact_at(&mut stated, bytes)?;

@@ -1,5 +1,5 @@
-//! The member's own client sessions. In one of them the library may repeat a write when the leader changes, and the write
-//! still takes effect once.
+//! The member's pool of client sessions. Within a session, the library can retry a write after a leader change,
+//! and the write still takes effect only once.
 
 use openraft_node::{ClientSession, WriteError};
 use parking_lot::Mutex;
@@ -7,16 +7,18 @@ use parking_lot::Mutex;
 use super::{Server, WAIT_TIMEOUT};
 use crate::store::Command;
 
-/// The sessions that no write uses. The one that was used last is on top, so the others can expire.
+/// The idle sessions. The most recently used one is reused first, so that the others can expire.
 #[derive(Default)]
 pub(super) struct Sessions(Mutex<Vec<ClientSession>>);
 
-/// Gives its session back also if the client gives up. That write then takes effect before the session's next one, or never.
+/// Returns its session to the pool even if the client gives up. The abandoned write then takes effect before the
+/// session's next write, or never.
 struct Borrowed<'a>(&'a Sessions, Option<ClientSession>);
 
 impl Drop for Borrowed<'_> {
     fn drop(&mut self) {
-        self.0.0.lock().extend(self.1);
+        let Self(pool, session) = self;
+        pool.0.lock().extend(*session);
     }
 }
 
@@ -48,7 +50,8 @@ impl Server {
         }
     }
 
-    /// The library does not repeat this when the leader changes. Another session is as good, and a lost one expires.
+    /// The library does not retry this after a leader change. Retrying is safe: any session will do, and a lost
+    /// one expires.
     async fn open_session(&self) -> Result<ClientSession, WriteError> {
         let end = self.shared.env.now() + WAIT_TIMEOUT;
         loop {

@@ -1,4 +1,4 @@
-//! `Settings`: what a member is told.
+//! The configuration of a member.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,16 +9,16 @@ use openraft_node::axum::http::Uri;
 use super::methods::RequestLimits;
 use crate::api::PartLimit;
 
-/// What a member is told. None of it changes what a command does, so members may differ.
+/// The configuration of a member. None of it affects how a command is applied, so members may differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Its name in the list of members.
     pub name: String,
-    /// Where clients reach it, for that list.
+    /// The client URLs that it advertises in that list.
     pub client_urls: Vec<String>,
     /// Whether the members' peer URLs begin with `https`.
     pub peers_use_tls: bool,
-    /// A token ends when it was not used for this long.
+    /// A token expires when it has not been used for this long.
     pub token_ttl: Duration,
     /// The cost of hashing a new password, from 4 to 31. Each step doubles the time.
     pub bcrypt_cost: u32,
@@ -26,22 +26,22 @@ pub struct Settings {
     pub max_request_bytes: usize,
     /// See [`check`](crate::api::check).
     pub max_txn_ops: usize,
-    /// How often a quiet watcher that asks for it is told the revision.
+    /// How often an idle watcher that asked for progress notifications gets one.
     pub progress_interval: Duration,
     /// How much history this member keeps while it leads. With `None`, only clients compact.
     pub retention: Option<Retention>,
-    /// While the stored versions weigh this much, puts and grants are refused.
+    /// While the stored versions take this many bytes, puts and lease grants are refused.
     pub quota_bytes: Option<u64>,
     /// The cache of the tables.
     pub cache_bytes: usize,
-    /// The last events, which watchers get without a read of the database.
+    /// The size of the buffer of recent events, which watchers get without reading the database.
     pub ring_bytes: usize,
 }
 
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// All that is younger than this.
+    /// Everything younger than this.
     Time(Duration),
     /// This many revisions.
     Revisions(i64),
@@ -51,7 +51,8 @@ impl Settings {
     /// The greatest value of `max_request_bytes`.
     pub const MOST_REQUEST_BYTES: usize = 15 << 20;
 
-    /// The largest message that is read at all. Up to this size, a write that is too large gets etcd's own error.
+    /// The largest message that is read at all. Up to this size, a write that is too large gets etcd's own
+    /// error.
     pub(super) fn max_message_bytes(&self) -> usize {
         self.max_request_bytes + (512 << 10)
     }
@@ -93,7 +94,7 @@ pub struct Url {
 }
 
 impl FromStr for Url {
-    /// What it should be.
+    /// Describes the expected format.
     type Err = String;
 
     fn from_str(url: &str) -> Result<Self, String> {

@@ -1,4 +1,4 @@
-//! `Shared`: what a process keeps beside its store, and how it follows that store.
+//! The in-memory state of a member's process, and how it tracks the store.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,9 +30,10 @@ use crate::store::{Bump, Caller, Changes, Command, Head, Lease, Observer, Outcom
 
 /// The writes of seven members together stay below this, and the rest is for renewals.
 const UNCOMMITTED_BYTES: u64 = 120 << 20;
-/// How many passwords are hashed at a time. The other processors stay free for the rest.
+/// How many passwords are hashed at a time. This leaves the remaining cores free for other work.
 const MAX_CONCURRENT_HASHES: usize = 2;
-/// The pause between two comparisons of the members' states. The hash is kept up to date by every write, so they cost little.
+/// The pause between two comparisons of the members' states. The hash is kept up to date by every write, so
+/// they cost little.
 const COMPARED_EVERY: Duration = Duration::from_secs(5);
 /// Members of release 0.3.0 compare their states with the leader's at every index that is a multiple of this.
 const HASH_EVERY: u64 = 10_000;
@@ -44,25 +45,25 @@ fn configure(config: &mut Config) {
     config.state_hash_every = Some(HASH_EVERY);
 }
 
-/// What one run of a member keeps beside its store.
+/// The in-memory state of a running member.
 pub struct Shared {
     pub(super) settings: Settings,
-    /// How large an answer may be that is built in memory.
+    /// The size limit for an answer that is built in memory.
     pub(super) answer_bytes: u64,
     pub(super) memory: Memory,
     /// This member's disk space for new data, as of the last second.
     pub(super) spare_bytes: AtomicU64,
-    /// What the writes that are under way on this member will add to the store.
+    /// How many bytes this member's writes in flight will add to the store.
     pub(super) claimed_quota: AtomicU64,
     version: OnceLock<EtcdVersion>,
     pub(super) env: Env,
     process: u64,
-    /// Numbers commands, and the ids of leases and members are made from it.
+    /// Numbers commands, and seeds the ids of leases and members.
     counter: AtomicU64,
-    /// A place for the answer to each command that a client waits for.
+    /// A slot for the answer to each command that a client is waiting for.
     answers: Mutex<BTreeMap<u64, Option<Result<Outcome, Error>>>>,
     state: Mutex<State>,
-    /// Is told when `state` has changed, except in its revision and its leases.
+    /// Notified when `state` changes, except for changes to its revision and its leases.
     changed: Notify,
     pub(super) hub: Mutex<Hub>,
     pub(super) renewals: Renewals,
@@ -76,7 +77,7 @@ pub struct Shared {
     pub(super) calls: Calls,
     pub(super) failed_proposals: AtomicU64,
     pub(super) flush_times: OnceLock<Arc<Durations>>,
-    /// By the ids of members, also of former ones.
+    /// The names of current and former members, by id.
     pub(crate) names: watch::Sender<BTreeMap<u64, String>>,
     pub(super) cluster_id: OnceLock<u64>,
     pub(super) is_bootstrapping: AtomicBool,
@@ -86,18 +87,18 @@ pub struct Shared {
 pub(super) struct State {
     pub(super) head: Head,
     pub(super) deadlines: Deadlines,
-    /// Whether this process has written its name, and so has all that was committed before its start.
+    /// Whether this process has applied its own announcement, and thus everything committed before it started.
     pub(super) is_announced: bool,
     /// How often it has learned of a leader.
     pub(super) leaders: u64,
     /// How many events this process has applied.
     pub(super) written: u64,
-    /// Whether the cluster goes on, and this member applies nothing.
+    /// Whether the cluster is making progress while this member applies nothing.
     pub(super) is_stuck: bool,
     pub(super) revisions: Revisions,
 }
 
-/// The place for the answer to one command.
+/// Holds the slot for the answer to one command.
 pub(super) struct Awaited<'a> {
     shared: &'a Shared,
     request: u64,
@@ -106,7 +107,7 @@ pub(super) struct Awaited<'a> {
 }
 
 impl Awaited<'_> {
-    /// `written` is what the library has said. If this member has applied the command, that does not matter.
+    /// `written` is the library's result. It is ignored if this member has applied the command.
     pub(super) fn answer(mut self, written: Result<(), WriteError>) -> Result<Outcome, Error> {
         let answer = self.shared.answers.lock().get_mut(&self.request).and_then(Option::take);
         self.has_failed =
@@ -134,7 +135,7 @@ impl Shared {
     /// The limit of [`with_answer_limit`](Self::with_answer_limit) that [`new`](Self::new) sets.
     pub const USUAL_ANSWER_BYTES: u64 = 128 << 20;
 
-    /// `process` must be drawn at random for each start: by it, a member knows its own commands in the log.
+    /// `process` must be a new random number at each start. A member uses it to recognize its own commands.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -142,7 +143,8 @@ impl Shared {
         Self::with_answer_limit(settings, process, Self::USUAL_ANSWER_BYTES)
     }
 
-    /// Like [`new`](Self::new). An answer that is built in memory, and not sent in pieces, may take `answer_bytes`.
+    /// Like [`new`](Self::new). An answer that is built in memory, and not sent in pieces, may take
+    /// `answer_bytes`.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -150,8 +152,9 @@ impl Shared {
         Self::with_limits(settings, process, Some(answer_bytes), None)
     }
 
-    /// Like [`with_answer_limit`](Self::with_answer_limit), for a process that may use `memory_bytes`. That sizes the
-    /// queues and caches of the member and its node, and is the basis for the default of `answer_bytes`.
+    /// Like [`with_answer_limit`](Self::with_answer_limit), for a process that may use `memory_bytes`. That
+    /// sizes the queues and caches of the member and its node, and is the basis for the default of
+    /// `answer_bytes`.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -161,7 +164,8 @@ impl Shared {
         answer_bytes: Option<u64>,
         memory_bytes: Option<u64>,
     ) -> Arc<Self> {
-        let (env, memory) = (Env::tokio(), Memory::divide(memory_bytes, &settings));
+        let env = Env::tokio();
+        let memory = Memory::divide(memory_bytes, &settings);
         let answer_bytes = answer_bytes.unwrap_or(memory.answer_bytes as u64);
         Arc::new(Self {
             memory,
@@ -209,28 +213,31 @@ impl Shared {
         id: u64,
         directory: impl Into<PathBuf>,
     ) -> NodeBuilder<NodeTypes<Store>, OfApp<Store>> {
-        let (of_store, of_job) = (self.clone(), self.clone());
+        let for_store = self.clone();
+        let for_job = self.clone();
         let directory = directory.into();
         let bump = Bump::of(&directory);
         let open = move |opening: &Opening| {
-            let observer = (opening.group == 0).then(|| of_store.clone() as Arc<dyn Observer>);
-            let store = Store::open(opening, of_store.settings.cache_bytes, observer)?;
-            of_store.flush_times.get_or_init(|| store.flush_times());
+            let observer = (opening.group == 0).then(|| for_store.clone() as Arc<dyn Observer>);
+            let store = Store::open(opening, for_store.settings.cache_bytes, observer)?;
+            for_store.flush_times.get_or_init(|| store.flush_times());
             Ok(store.with_bump(bump.clone()))
         };
         let builder = Node::builder_on_disk(id, directory, open)
-            .while_leader(move |leader| jobs::lead(of_job.clone(), leader));
+            .while_leader(move |leader| jobs::lead(for_job.clone(), leader));
         let builder = builder.config(configure).compare_states_every(COMPARED_EVERY).fence_differing_states();
         let builder = builder.app_version(super::APP_VERSION, Command::needed_version);
-        let builder = builder.command_cost(Command::cost);
-        let builder = self.memory.limit_bytes.into_iter().fold(builder, NodeBuilder::memory_limit);
+        let mut builder = builder.command_cost(Command::cost);
+        if let Some(bytes) = self.memory.limit_bytes {
+            builder = builder.memory_limit(bytes);
+        }
         match self.settings.quota_bytes {
             Some(bytes) => builder.state_limit(bytes, Command::is_held_to_quota),
             None => builder.adds_data(Command::is_held_to_quota),
         }
     }
 
-    /// Ends all streams, and lets the ports take no further call.
+    /// Ends all streams, and stops the ports from accepting further calls.
     pub fn close(&self) {
         self.closing.cancel();
     }
@@ -280,7 +287,7 @@ impl Shared {
         self.names.send_modify(|known| known.extend(names.into_iter().filter(|(_, name)| !name.is_empty())));
     }
 
-    /// A positive id that no other process draws, but by chance.
+    /// Generates a positive id that collides with those of other processes only by chance.
     pub(super) fn draw_id(&self) -> i64 {
         let number = self.counter.fetch_add(1, Ordering::Relaxed);
         let hash = Sha256::digest([self.process.to_le_bytes(), number.to_le_bytes()].concat());
@@ -310,7 +317,9 @@ impl Shared {
     pub(super) fn record_leader(&self, is_known: bool) {
         self.change(|state| {
             state.deadlines.record_leader(is_known, self.env.now());
-            state.leaders += u64::from(is_known);
+            if is_known {
+                state.leaders += 1;
+            }
         });
     }
 }
@@ -321,12 +330,12 @@ impl Observer for Shared {
     }
 
     fn room_for_events(&self) -> usize {
-        // A watcher that comes meanwhile finds the events in the store.
+        // A watcher that is added during the batch finds the events in the store.
         if self.hub.lock().watchers() == 0 { 0 } else { self.memory.ring_bytes }
     }
 
     fn room_for_answer(&self) -> u64 {
-        // The size was checked before the command was proposed, and other writes may have come between.
+        // The size was checked before the command was proposed, but other writes may have increased it since.
         self.answer_bytes.saturating_mul(2)
     }
 
@@ -347,8 +356,11 @@ impl Observer for Shared {
             Some(events) => self.hub.lock().publish(&head, events),
             None => self.hub.lock().skip_to(&head),
         }
-        let (mut state, now) = (self.state(), self.env.now());
-        changes.leases.into_iter().for_each(|(id, lease)| state.deadlines.set(id, lease, now));
+        let mut state = self.state();
+        let now = self.env.now();
+        for (id, lease) in changes.leases {
+            state.deadlines.set(id, lease, now);
+        }
         state.written += changes.written;
         let before = std::mem::replace(&mut state.head, head);
         if before.compacted != state.head.compacted || !before.is_swept_to(before.compacted) {
@@ -357,7 +369,7 @@ impl Observer for Shared {
         drop(state);
         let mut answers = self.answers.lock();
         for (request, answer) in changes.answers {
-            answers.entry(request).and_modify(|place| *place = Some(answer));
+            answers.entry(request).and_modify(|slot| *slot = Some(answer));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps deletions possible on a disk that is nearly full.
 //!
-//! A range deletion can be refused, and its client is told how to split it. A lease must end whatever that costs, so each
-//! member reserves the space for its leased keys in advance.
+//! A range deletion can be refused, and its client is told how to split it. A lease must end whatever that
+//! costs, so each member reserves the space for its leased keys in advance.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -14,14 +14,16 @@ use crate::api::Error;
 use crate::store::View;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Leased keys are counted once the space for new data is less than twice the state's size plus this. Deleting keys takes
-/// about as much as they already use, and this covers what is written until the next check.
+/// Leased keys are counted once the space for new data is less than twice the state's size plus this.
+/// Deleting keys takes about as much as they already use, and this covers what is written until the next
+/// check.
 const COUNT_MARGIN_BYTES: u64 = 256 << 20;
 /// After a count, the member pauses this many times as long as it took.
 const PAUSE_FACTOR: u32 = 20;
 
-/// The error for a range deletion that the leader has refused for its cost. etcd's `database space exceeded` would hide
-/// the advice, because clients show only the message. The library's refusals differ only in their text.
+/// The error for a range deletion that the leader has refused for its cost. etcd's `database space exceeded`
+/// would hide the advice, because clients show only the message. The library's refusals differ only in their
+/// text.
 pub(super) fn too_wide(error: &WriteError) -> Option<Error> {
     let advice = "Delete a narrower key range at a time, and run `etcdctl compact --physical REVISION` after each \
         part to free its space";
@@ -44,7 +46,9 @@ impl Server {
     }
 
     async fn reserve_for_leases(&self) {
-        let (env, mut counted_revision, mut pause) = (&self.shared.env, None, CHECK_EVERY);
+        let env = &self.shared.env;
+        let mut counted_revision = None;
+        let mut pause = CHECK_EVERY;
         loop {
             env.sleep(std::mem::replace(&mut pause, CHECK_EVERY)).await;
             let Ok((revision, size)) = self.read(Consistency::Stale, revision_and_size).await else {

@@ -1,4 +1,5 @@
-//! Tokens. Each is signed with a key of the replicated state, so every member accepts it, also after a restart.
+//! Auth tokens. They are signed with a key from the replicated state, so every member accepts them, even after
+//! a restart.
 //!
 //! A token is its claim and the claim's HMAC-SHA-256, both in base64 and with a dot between them.
 
@@ -18,18 +19,18 @@ pub(super) fn now() -> u64 {
     unix_micros() / 1_000_000
 }
 
-/// What a token says.
+/// The signed content of a token.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Claim {
     #[prost(string, tag = "1")]
     pub(super) user: String,
-    /// The revision of the accounts at which the password was checked.
+    /// The auth revision at which the password was checked.
     #[prost(uint64, tag = "2")]
     pub(super) login: u64,
     /// In seconds since 1970.
     #[prost(uint64, tag = "3")]
     pub(super) issued: u64,
-    /// A restored cluster has the old key, and must not accept the tokens of a future that is gone.
+    /// A restored cluster has the old key, but must not accept tokens that were issued in the lost history.
     #[prost(fixed64, tag = "4")]
     pub(super) cluster: u64,
 }
@@ -40,7 +41,7 @@ pub(crate) struct Token {
     signature: Vec<u8>,
 }
 
-/// Tells tokens apart. It has only half of a signature, so nobody can make the token from it.
+/// Identifies a token. It holds only half of the signature, so the token cannot be reconstructed from it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TokenName {
     issued: u64,
@@ -76,29 +77,35 @@ impl Token {
     }
 }
 
-/// When this member has last seen each token. As in etcd, a token lasts as long as it is used.
+/// When this member last saw each token. As in etcd, a token stays valid as long as it is used.
 #[derive(Default)]
 pub(super) struct Uses {
     last: BTreeMap<TokenName, u64>,
     pruned: u64,
 }
 
+fn is_fresh(then: u64, now: u64, ttl: u64) -> bool {
+    now.abs_diff(then) <= ttl
+}
+
 impl Uses {
-    /// Notes a use of a signed token, unless it has had none for `ttl`. Times are in seconds.
+    /// Returns whether a correctly signed token was issued or used within `ttl`, and if so records this use.
+    /// Times are in seconds.
     fn admit(&mut self, token: TokenName, now: u64, ttl: u64) -> bool {
-        let is_fresh = |then: u64| now.abs_diff(then) <= ttl;
-        if !is_fresh(self.pruned) {
-            self.last.retain(|_, then| is_fresh(*then));
+        if !is_fresh(self.pruned, now, ttl) {
+            self.last.retain(|_, then| is_fresh(*then, now, ttl));
             self.pruned = now;
         }
-        let admits = is_fresh(token.issued) || self.last.get(&token).is_some_and(|then| is_fresh(*then));
+        let admits = is_fresh(token.issued, now, ttl)
+            || self.last.get(&token).is_some_and(|then| is_fresh(*then, now, ttl));
         if admits {
             self.last.insert(token, now);
         }
         admits
     }
 
-    /// The tokens that were used `after` so many seconds of their lives. Each takes 32 bytes: its name and its last use.
+    /// Encodes the tokens that were last used at least `after` seconds after they were issued. Each takes 32
+    /// bytes: its name and the time of its last use.
     fn encode(&self, after: u64) -> Vec<u8> {
         let lasting = self.last.iter().filter(|(token, used)| used.saturating_sub(token.issued) >= after);
         lasting
@@ -109,11 +116,16 @@ impl Uses {
     }
 
     fn decode(bytes: &[u8]) -> Self {
-        let entry = |&[issued, first, second, used]: &[[u8; 8]; 4]| {
+        let mut last = BTreeMap::new();
+        let (words, _) = bytes.as_chunks::<8>();
+        for &[issued, first, second, used] in words.as_chunks::<4>().0 {
             let signature = [first, second].concat().try_into().expect("it has 16 bytes");
-            (TokenName { issued: u64::from_le_bytes(issued), signature }, u64::from_le_bytes(used))
-        };
-        Self { last: bytes.as_chunks().0.as_chunks().0.iter().map(entry).collect(), pruned: 0 }
+            last.insert(
+                TokenName { issued: u64::from_le_bytes(issued), signature },
+                u64::from_le_bytes(used),
+            );
+        }
+        Self { last, pruned: 0 }
     }
 }
 
@@ -127,7 +139,8 @@ impl Shared {
         (self.settings.token_ttl / 8).max(Duration::from_secs(1))
     }
 
-    /// What the next start needs to know. Most tokens are used only just after their issue, which they state themselves.
+    /// The token uses to save for the next start. Most tokens need no entry, because they are only used shortly
+    /// after the issue time that they carry.
     pub(crate) fn lasting_token_uses(&self) -> Vec<u8> {
         self.token_uses.lock().encode(self.token_uses_saved_every().as_secs())
     }

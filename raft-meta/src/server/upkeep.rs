@@ -1,4 +1,5 @@
-//! What every member does by itself: it notes its revisions, sees whether it is stuck, and logs a quota that is used up.
+//! The background jobs of every member: sampling revisions, detecting that it is stuck, and logging a full
+//! quota.
 
 use std::time::Duration;
 
@@ -9,9 +10,10 @@ use super::retention::step_of;
 use super::{Retention, Server};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A member is stuck when it has applied nothing for this time, although more is committed, and its log lacks some of that.
+/// A member is stuck when it has applied nothing for this long although more is committed, and its log has
+/// nothing left to apply.
 const LOG_STUCK_AFTER: Duration = Duration::from_secs(3);
-/// The same if its log has it all. One large deletion may take long, and on all members at once.
+/// The timeout if its log does have more. One large deletion may take long, and on all members at the same time.
 const STATE_STUCK_AFTER: Duration = Duration::from_secs(20);
 const QUOTA_LOGGED_EVERY: Duration = Duration::from_secs(60);
 pub(super) const QUOTA_ADVICE: &str = "the quota is used up, so puts and lease grants are refused. Run \
@@ -24,9 +26,8 @@ impl Server {
     }
 
     async fn record_revisions(&self) {
-        let (shared, Some(Retention::Time(kept))) = (&self.shared, self.shared.settings.retention) else {
-            return;
-        };
+        let shared = &self.shared;
+        let Some(Retention::Time(kept)) = shared.settings.retention else { return };
         loop {
             {
                 let state = &mut *shared.state();
@@ -37,7 +38,8 @@ impl Server {
     }
 
     async fn check_periodically(&self) {
-        let (mut standstill, mut quota_logged) = (None, None);
+        let mut standstill = None;
+        let mut quota_logged = None;
         loop {
             self.shared.env.sleep(CHECK_INTERVAL).await;
             self.check_if_stuck(&mut standstill);
@@ -45,7 +47,7 @@ impl Server {
         }
     }
 
-    /// `standstill` is the end of what was applied, and since when more has waited.
+    /// `standstill` holds the next index to apply, and since when committed entries have been waiting there.
     fn check_if_stuck(&self, standstill: &mut Option<(u64, Timestamp)>) {
         let [applied, flushed, committed] = {
             let metrics = self.node.raft().metrics();
@@ -53,10 +55,11 @@ impl Server {
             [metrics.applied, metrics.flushed, metrics.committed].map(|last| last.next_index())
         };
         let now = self.shared.env.now();
-        *standstill = standstill
-            .filter(|(before, _)| *before == applied)
-            .or(Some((applied, now)))
-            .filter(|_| applied < committed);
+        if applied >= committed {
+            *standstill = None;
+        } else if standstill.is_none_or(|(index, _)| index != applied) {
+            *standstill = Some((applied, now));
+        }
         let timeout = if flushed == applied { LOG_STUCK_AFTER } else { STATE_STUCK_AFTER };
         let is_stuck = standstill.is_some_and(|(_, since)| now.since(since) >= timeout);
         if is_stuck != self.shared.state().is_stuck {
@@ -74,10 +77,12 @@ impl Server {
     }
 
     fn log_quota(&self, logged: &mut Option<Timestamp>) {
-        let (now, head) = (self.shared.env.now(), self.shared.state().head.clone());
-        let (used_bytes, quota_bytes) = (head.used_bytes, self.quota());
+        let now = self.shared.env.now();
+        let head = self.shared.state().head.clone();
+        let used_bytes = head.used_bytes;
+        let quota_bytes = self.quota();
         match (self.is_at_quota(&head), *logged) {
-            (true, Some(at)) if now.since(at) < QUOTA_LOGGED_EVERY => {}
+            (true, Some(logged_at)) if now.since(logged_at) < QUOTA_LOGGED_EVERY => {}
             (true, _) => {
                 tracing::warn!(
                     used_bytes,

@@ -35,7 +35,8 @@ impl EtcdVersion {
     }
 }
 
-/// A message with further fields, which its released type cannot gain. Neither part is empty, and each has one piece.
+/// A message with extra fields that cannot be added to its released type. Both parts must be non-empty and
+/// consist of one piece.
 struct Extended<M, A>(M, A);
 
 impl<M: Answer, A: Answer> Answer for Extended<M, A> {
@@ -76,8 +77,10 @@ impl Server {
     }
 
     pub(super) async fn whole_hash_kv(&self, request: HashKvRequest) -> Result<Box<dyn Answer>, Error> {
-        let (asked, hash) = (request.revision, self.hash_kv(request).await?);
-        let hash_revision = if asked > 0 { asked } else { hash.header.as_ref().map_or(1, |it| it.revision) };
+        let requested = request.revision;
+        let hash = self.hash_kv(request).await?;
+        let hash_revision =
+            if requested > 0 { requested } else { hash.header.as_ref().map_or(1, |header| header.revision) };
         Ok(self.extended(hash, HashKvAdditions { hash_revision }))
     }
 }

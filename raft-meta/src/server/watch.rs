@@ -1,9 +1,9 @@
-//! One stream of watchers. It works only when its connection asks for the next message, so a slow client costs only the places
-//! of its events.
+//! One stream of watchers. It only runs when its connection polls for the next message, so a slow client costs
+//! no more than the places of its events.
 //!
-//! It goes in rounds. A round takes the revision from the hub, and gives each watcher that has events one page, up
-//! to that revision. After a request for progress, the revision stays until all have reached it: a client resumes behind the
-//! progress that it was told, and would get later events twice.
+//! The stream works in rounds. A round takes the hub's revision, and sends one page up to that revision to each
+//! watcher that has events. After a progress request, the revision is pinned until all watchers have reached it,
+//! because a client resumes after the reported revision and would otherwise get later events twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{pending, ready};
@@ -23,31 +23,32 @@ use super::notices::{Notice, WatcherEvent};
 use crate::api::{Error, Filter, Span, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::store::{Gap, Rights, Selection, Use, View, split_fault};
 
-/// The id in a message that is for no single watcher.
+/// The id in a message that is not addressed to a particular watcher.
 const NO_WATCHER: i64 = -1;
-/// How many requests are taken from the connection at once.
+/// How many requests are taken from the connection at a time.
 const REQUEST_BATCH: usize = 64;
-/// How long a new watcher waits until the member has what was committed before it.
+/// How long a new watcher waits for the member to apply everything that was committed before it.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 
 struct Stream {
     server: Server,
     number: u64,
     wake: Arc<Notify>,
-    /// `None` when the client has closed its half. It still listens then.
+    /// `None` once the client has closed its sending half. It still receives messages.
     requests: Option<ReadyChunks<BoxStream<'static, Result<WatchRequest, Error>>>>,
     unhandled: VecDeque<WatchRequest>,
     watchers: BTreeMap<i64, Watcher>,
     key_bytes: usize,
     next_id: i64,
-    /// That of the round.
+    /// The revision of the current round.
     revision: i64,
     /// The watchers that have not had their page in this round.
     round: Vec<i64>,
     owes_progress: bool,
-    /// What its client may do, by this revision of the accounts. Before their first change, everybody may do everything.
+    /// The client's rights, and the auth revision at which they were read. At auth revision 0, everything is
+    /// allowed.
     rights: (Result<Rights, Error>, u64),
-    /// That revision when the round began.
+    /// The auth revision when the round began.
     auth_revision: u64,
     next_tick: Timestamp,
     unsent: VecDeque<Notice>,
@@ -161,8 +162,8 @@ impl Stream {
         server.caught_up().await?;
         let mut new = self.unhandled.iter().filter_map(|request| request.create_request.as_ref());
         if new.any(|create| create.start_revision == 0 || server.caller.is_some()) {
-            // Otherwise a follower could show a write as new that its client has made before, or not know a permission. A
-            // member that is cut off watches from what it has, as in etcd.
+            // Otherwise a follower could report a write that the client made earlier as a new event, or miss a
+            // permission. As in etcd, a partitioned member watches from the state that it has.
             if server.check_leader().is_ok() {
                 let confirming = server.node.confirm_read(Consistency::Linearizable);
                 drop(server.shared.env.timeout(CONFIRMED_WITHIN, confirming).await);
@@ -174,24 +175,26 @@ impl Stream {
 
     fn begin_round(&mut self) {
         let hub = self.server.shared.hub.lock();
-        (self.revision, self.auth_revision) = (hub.revision(), hub.auth_revision());
+        self.revision = hub.revision();
+        self.auth_revision = hub.auth_revision();
         self.round = hub.due(self.number, self.revision).rev().collect();
     }
 
-    /// Ends the watchers whose keys the client may no longer read.
+    /// Cancels the watchers whose keys the client may no longer read.
     async fn check_rights(&mut self) -> Result<(), Error> {
         let caller = self.server.caller.clone();
-        let query =
-            move |view: &View| Ok((split_fault(view.rights(caller.as_deref()))?, view.head().auth_revision));
-        let (rights, seen) = self.server.read(Consistency::Stale, query).await?;
+        let reading = self.server.read(Consistency::Stale, move |view| {
+            Ok((split_fault(view.rights(caller.as_deref()))?, view.head().auth_revision))
+        });
+        let (rights, seen) = reading.await?;
         self.rights = (rights, seen.max(self.auth_revision));
         let refused = self
             .watchers
             .iter()
-            .filter_map(|(id, it)| Some((*id, self.check_span(&it.selection.span).err()?)));
+            .filter_map(|(id, watcher)| Some((*id, self.check_span(&watcher.selection.span).err()?)));
         for (id, cancel_reason) in refused.collect::<Vec<_>>() {
             self.remove(id);
-            // The revision in a header would say that the watcher has had all events up to it.
+            // A revision in the header would imply that the watcher has received all events up to it.
             self.send(WatchResponse { canceled: true, cancel_reason, ..self.message(id, 0) });
         }
         self.round.retain(|id| self.watchers.contains_key(id));
@@ -205,14 +208,15 @@ impl Stream {
         checked.map_err(|error| format!("rpc error: code = {:?} desc = {}", error.code, error.message))
     }
 
-    /// Gives a watcher its next page.
+    /// Sends a watcher its next page.
     async fn advance(&mut self, id: i64) -> Result<(), Error> {
         let shared = self.server.shared.clone();
         let Some(next) = shared.hub.lock().next((self.number, id), self.revision) else { return Ok(()) };
         let page = match next {
             Next::Events(events, next) => Ok((events, next)),
             Next::Stored(runs, through) => {
-                let (selection, max_bytes) = (self.watchers[&id].selection.clone(), shared.answer_bytes);
+                let selection = self.watchers[&id].selection.clone();
+                let max_bytes = shared.answer_bytes;
                 let query = move |view: &View| view.page_of(&selection, &runs, through, max_bytes);
                 let page =
                     self.server.read_with_permit(&shared.permits.pages, Consistency::Stale, query).await?;
@@ -240,7 +244,7 @@ impl Stream {
         WatchResponse { header: self.server.header(revision), watch_id, ..WatchResponse::default() }
     }
 
-    /// A client knows only one way on from a gap: it lists again, as after a compaction.
+    /// Reports any gap as a compaction, because listing again is the only recovery that clients know.
     fn send_gap(&mut self, id: i64, gap: Gap) {
         let (compact_revision, cancel_reason) = match gap {
             Gap::Compacted(revision) => (revision, String::new()),
@@ -258,18 +262,9 @@ impl Stream {
         let empty = self.message(id, self.revision);
         let watcher = self.watchers.get_mut(&id).expect("only its watchers are behind");
         watcher.is_busy = true;
-        let most =
+        let max_bytes =
             if watcher.takes_fragments { self.server.shared.settings.max_request_bytes } else { usize::MAX };
-        let (mut start, mut bytes, mut lengths) = (0, 0, Vec::new());
-        for (at, event) in events.iter().enumerate() {
-            // Each event has a few bytes of framing.
-            let weight = event.encoded_len() + 8;
-            if bytes > 0 && bytes + weight > most {
-                lengths.push(at - start);
-                (start, bytes) = (at, 0);
-            }
-            bytes += weight;
-        }
+        let lengths = fragment_lengths(&events, max_bytes);
         let mut events = events.into_iter();
         for length in lengths {
             let response = WatchResponse { fragment: true, ..empty.clone() };
@@ -296,7 +291,7 @@ impl Stream {
             let scanned = shared.env.timeout(shared.settings.progress_interval, self.wake.notified()).await;
             return if scanned.is_ok() { Ok(()) } else { self.server.check_follows().await };
         }
-        // The answer speaks for all watchers. One that begins in the future would resume too early.
+        // The response applies to all watchers. One that starts at a future revision would resume too early.
         let latest_start = self.watchers.values().map(|watcher| watcher.start).max();
         if latest_start.is_some_and(|start| start <= self.revision + 1) {
             self.send(self.message(NO_WATCHER, self.revision));
@@ -305,11 +300,14 @@ impl Stream {
     }
 
     fn notify_quiet_watchers(&mut self) {
-        let (progress, hub) = (self.message(NO_WATCHER, self.revision), self.server.shared.hub.lock());
+        let progress = self.message(NO_WATCHER, self.revision);
+        let hub = self.server.shared.hub.lock();
         for (id, watcher) in &mut self.watchers {
-            let is_current =
-                || hub.has_all((self.number, *id), self.revision) && watcher.start <= self.revision + 1;
-            if !watcher.is_busy && watcher.wants_progress && is_current() {
+            if !watcher.is_busy
+                && watcher.wants_progress
+                && hub.has_all((self.number, *id), self.revision)
+                && watcher.start <= self.revision + 1
+            {
                 self.unsent.push_back(WatchResponse { watch_id: *id, ..progress.clone() }.into());
             }
             watcher.is_busy = false;
@@ -335,12 +333,10 @@ impl Stream {
     }
 
     fn create(&mut self, request: &WatchCreateRequest) -> Result<(), String> {
-        // Copies, because the bytes of a request share the buffer of their connection.
+        // Copy the keys, because the bytes of a request share their connection's buffer.
         let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
-        let (span, key_bytes) = (
-            Span::new(&key, &Bytes::copy_from_slice(&request.range_end)),
-            key.len() + request.range_end.len(),
-        );
+        let span = Span::new(&key, &Bytes::copy_from_slice(&request.range_end));
+        let key_bytes = key.len() + request.range_end.len();
         self.check_span(&span)?;
         let shared = self.server.shared.clone();
         let mut hub = shared.hub.lock();
@@ -356,15 +352,17 @@ impl Stream {
             return Err("etcdserver: too many requests".into());
         }
         let id = if request.watch_id == 0 { self.draw_id() } else { request.watch_id };
-        let (revision, compacted) = (hub.revision(), hub.compacted());
+        let revision = hub.revision();
+        let compacted = hub.compacted();
         let start = if request.start_revision == 0 { revision + 1 } else { request.start_revision };
         if start >= compacted {
-            let leaves_out = |filter: Filter| request.filters.contains(&filter.into());
-            let (puts, deletions) = (!leaves_out(Filter::NoPut), !leaves_out(Filter::NoDelete));
+            let puts = !request.filters.contains(&Filter::NoPut.into());
+            let deletions = !request.filters.contains(&Filter::NoDelete.into());
             let selection =
                 Selection { span, puts, deletions, prev_kv_after: request.prev_kv.then_some(compacted) };
             hub.add((self.number, id), selection.clone(), start);
-            let (wants_progress, takes_fragments) = (request.progress_notify, request.fragment);
+            let wants_progress = request.progress_notify;
+            let takes_fragments = request.fragment;
             self.watchers.insert(
                 id,
                 Watcher { selection, start, key_bytes, wants_progress, takes_fragments, is_busy: false },
@@ -394,4 +392,22 @@ impl Stream {
         self.key_bytes -= watcher.key_bytes;
         true
     }
+}
+
+/// Splits `events` into fragments of about `max_bytes`. Returns the number of events in each but the last.
+fn fragment_lengths(events: &[WatcherEvent], max_bytes: usize) -> Vec<usize> {
+    let mut lengths = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
+    for (index, event) in events.iter().enumerate() {
+        // Each event has a few bytes of framing.
+        let event_bytes = event.encoded_len() + 8;
+        if bytes > 0 && bytes + event_bytes > max_bytes {
+            lengths.push(index - start);
+            start = index;
+            bytes = 0;
+        }
+        bytes += event_bytes;
+    }
+    lengths
 }

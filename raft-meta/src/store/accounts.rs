@@ -15,7 +15,7 @@ use crate::api::{
     UserOptions, UserRevokeRoleRequest, refuse_if,
 };
 
-/// The role that may do everything, and the user that must have it.
+/// The role that has every permission, and the user that must hold it.
 pub(super) const ROOT: &str = "root";
 
 /// A user. The first four fields are those of etcd's files.
@@ -24,16 +24,16 @@ pub struct User {
     /// Never empty.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The hash of its password, by bcrypt.
+    /// The bcrypt hash of the password.
     #[prost(bytes = "bytes", tag = "2")]
     pub password: Bytes,
-    /// In their order.
+    /// Sorted by name.
     #[prost(string, repeated, tag = "3")]
     pub roles: Vec<String>,
     /// How it logs in.
     #[prost(message, optional, tag = "4")]
     pub options: Option<UserOptions>,
-    /// Tokens of an earlier revision of the accounts are not valid.
+    /// Tokens that were issued at an earlier auth revision are invalid.
     #[prost(uint64, tag = "15")]
     pub password_set_at: u64,
 }
@@ -41,7 +41,7 @@ pub struct User {
 impl User {
     /// Whether it has this role.
     pub fn has_role(&self, role: &str) -> bool {
-        self.roles.iter().any(|own| own == role)
+        self.roles.iter().any(|granted| granted == role)
     }
 
     /// Whether it may log in with a password.
@@ -56,24 +56,25 @@ pub struct Role {
     /// Never empty.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// In the order of their first keys.
+    /// Sorted by start key.
     #[prost(message, repeated, tag = "2")]
     pub permissions: Vec<Permission>,
 }
 
-/// A command about the accounts.
+/// A command that changes users, roles or whether authentication is enabled.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct AccountCommand {
-    /// `None` if it is of a later release.
+    /// `None` if a later release wrote a change that this one does not know.
     #[prost(oneof = "AccountChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub change: Option<AccountChange>,
 }
 
-/// What an [`AccountCommand`] does. Passwords are hashed and keys are drawn before, by the member that was asked.
+/// What an [`AccountCommand`] does. The member that received the request has already hashed any password and
+/// generated any key.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 #[allow(missing_docs)]
 pub enum AccountChange {
-    /// With the key that signs tokens.
+    /// Carries the key that signs tokens.
     #[prost(bytes = "bytes", tag = "1")]
     Enable(Bytes),
     #[prost(message, tag = "2")]
@@ -108,34 +109,35 @@ pub(super) fn role(tables: &Tables, name: &str) -> Result<Option<Role>, StateErr
 
 impl Writer<'_> {
     pub(super) fn change_accounts(&mut self, change: &AccountChange) -> Result<(), Fault> {
-        let (next, is_enabled) = (self.head.auth_revision + 1, self.head.auth_enabled_at.is_some());
-        // Somebody must remain who can change the accounts.
-        let spare_root = |is_root| refuse_if(is_enabled && is_root, Error::INVALID_AUTH_MANAGEMENT);
+        let next_revision = self.head.auth_revision + 1;
+        let is_enabled = self.head.auth_enabled_at.is_some();
         match change {
             AccountChange::Enable(_) if is_enabled => return Ok(()),
             AccountChange::Enable(key) => {
                 let root = user(self.tables, ROOT)?.ok_or(Error::NO_ROOT_USER)?;
                 refuse_if(!root.has_role(ROOT), Error::NO_ROOT_ROLE)?;
-                (self.head.auth_enabled_at, self.head.token_key) = (Some(next), key.to_vec().into());
+                self.head.auth_enabled_at = Some(next_revision);
+                self.head.token_key = key.to_vec().into();
             }
             AccountChange::Disable(_) if !is_enabled => return Ok(()),
             AccountChange::Disable(_) => {
-                (self.head.auth_enabled_at, self.head.token_key) = (None, Bytes::new())
+                self.head.auth_enabled_at = None;
+                self.head.token_key = Bytes::new();
             }
             AccountChange::AddUser(new) => {
                 refuse_if(new.name.is_empty(), Error::USER_EMPTY)?;
                 refuse_if(user(self.tables, &new.name)?.is_some(), Error::USER_EXISTS)?;
-                self.put_user(&User { password_set_at: next, ..new.clone() });
+                self.put_user(&User { password_set_at: next_revision, ..new.clone() });
             }
             AccountChange::SetPassword(User { name, password, .. }) => {
                 self.put_user(&User {
                     password: password.clone(),
-                    password_set_at: next,
+                    password_set_at: next_revision,
                     ..self.user(name)?
                 });
             }
             AccountChange::DeleteUser(name) => {
-                spare_root(name == ROOT)?;
+                self.protect_root(name == ROOT)?;
                 self.user(name)?;
                 self.tables.delete(USERS, name);
             }
@@ -144,12 +146,12 @@ impl Writer<'_> {
                 if role != ROOT {
                     self.role(role)?;
                 }
-                let Err(at) = user.roles.binary_search(role) else { return Ok(()) };
-                user.roles.insert(at, role.clone());
+                let Err(position) = user.roles.binary_search(role) else { return Ok(()) };
+                user.roles.insert(position, role.clone());
                 self.put_user(&user);
             }
             AccountChange::RevokeRole(UserRevokeRoleRequest { name, role }) => {
-                spare_root(name == ROOT && role == ROOT)?;
+                self.protect_root(name == ROOT && role == ROOT)?;
                 let user = self.user(name)?;
                 refuse_if(!user.has_role(role), Error::ROLE_NOT_GRANTED)?;
                 self.revoke_role(user, role);
@@ -160,7 +162,7 @@ impl Writer<'_> {
                 self.put_role(&Role { name: name.clone(), permissions: Vec::new() });
             }
             AccountChange::DeleteRole(name) => {
-                spare_root(name == ROOT)?;
+                self.protect_root(name == ROOT)?;
                 self.role(name)?;
                 self.tables.delete(ROLES, name);
                 for user in
@@ -172,8 +174,14 @@ impl Writer<'_> {
             AccountChange::GrantPermission(request) => self.grant_permission(request)?,
             AccountChange::RevokePermission(request) => self.revoke_permission(request)?,
         }
-        (self.head.auth_revision, self.head.format) = (next, self.head.format.max(FORMAT_WITH_ACCOUNTS));
+        self.head.auth_revision = next_revision;
+        self.head.format = self.head.format.max(FORMAT_WITH_ACCOUNTS);
         Ok(())
+    }
+
+    /// While authentication is enabled, somebody must remain who can manage the accounts.
+    fn protect_root(&self, removes_root: bool) -> Result<(), Error> {
+        refuse_if(self.head.auth_enabled_at.is_some() && removes_root, Error::INVALID_AUTH_MANAGEMENT)
     }
 
     fn grant_permission(&mut self, request: &RoleGrantPermissionRequest) -> Result<(), Fault> {
@@ -184,15 +192,16 @@ impl Writer<'_> {
             Some(old) => old.kind = new.kind,
             None => role.permissions.push(new.clone()),
         }
-        role.permissions.sort_by(|one, other| one.key.cmp(&other.key));
+        role.permissions.sort_by(|left, right| left.key.cmp(&right.key));
         self.put_role(&role);
         Ok(())
     }
 
     fn revoke_permission(&mut self, request: &RoleRevokePermissionRequest) -> Result<(), Fault> {
         let mut role = self.role(&request.role)?;
-        let is_meant = |old: &mut Permission| old.key == request.key && old.range_end == request.range_end;
-        refuse_if(role.permissions.extract_if(.., is_meant).count() == 0, Error::PERMISSION_NOT_GRANTED)?;
+        let count_before = role.permissions.len();
+        role.permissions.retain(|old| old.key != request.key || old.range_end != request.range_end);
+        refuse_if(role.permissions.len() == count_before, Error::PERMISSION_NOT_GRANTED)?;
         self.put_role(&role);
         Ok(())
     }
@@ -206,7 +215,7 @@ impl Writer<'_> {
     }
 
     fn revoke_role(&mut self, mut user: User, role: &str) {
-        user.roles.retain(|own| own != role);
+        user.roles.retain(|granted| granted != role);
         self.put_user(&user);
     }
 

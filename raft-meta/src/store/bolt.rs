@@ -1,8 +1,10 @@
-//! `Bolt`: reads the database file of etcd, whose format is that of bbolt.
+//! Reads etcd's database file, which is in the bbolt format.
 //!
-//! The file is pages, each with a head of 16 bytes: its id, its kind, the count of its elements, and how many further pages
-//! it takes. The first two pages each name a root; the newer one counts. A *bucket* is a B+ tree. The value of an element of
-//! the root bucket names the root page of another bucket, or has its only page inside. Numbers are little-endian.
+//! The file consists of pages. Each has a 16-byte header with its id, its kind, its number of elements and its
+//! number of overflow pages. The first two pages are meta pages. Each names a root, and the newer one is used.
+//!
+//! A *bucket* is a B+ tree. Each value in the root bucket either names the root page of another bucket, or
+//! holds that bucket's only page inline. Numbers are little-endian.
 
 use std::io::{Read, Seek, SeekFrom};
 
@@ -16,7 +18,7 @@ pub(super) const ELEMENT_BYTES: usize = 16;
 /// The kinds of pages in a tree.
 pub(super) const BRANCH: u16 = 1;
 pub(super) const LEAF: u16 = 2;
-/// A tree of two children for each branch would have more leaves than any file has pages.
+/// Even a binary tree of this depth would have more leaves than any file has pages.
 const MAX_DEPTH: usize = 64;
 
 pub(super) struct Bolt<R> {
@@ -26,12 +28,12 @@ pub(super) struct Bolt<R> {
     root: u64,
 }
 
-/// The elements of a bucket, in the order of their keys.
+/// Iterates over the elements of a bucket in key order.
 pub(super) struct Elements<'a, R> {
     bolt: &'a mut Bolt<R>,
-    /// The pages from the root down, each with the number of its next element.
+    /// The pages from the root down, each with the index of its next element.
     path: Vec<(Bytes, usize)>,
-    /// A tree has each page once, so this bounds the work on a file whose pages form no tree.
+    /// A tree contains each page once, so this bounds the work on a corrupt file whose pages are not a tree.
     pages_left: u64,
     last_key: Option<Bytes>,
 }
@@ -40,15 +42,23 @@ fn corrupt(what: &str) -> StateError {
     StateError::new(format!("its database is corrupt: {what}"))
 }
 
-fn field<const BYTES: usize>(bytes: &[u8], at: usize) -> Result<[u8; BYTES], StateError> {
-    bytes.get(at..).and_then(<[u8]>::first_chunk).copied().ok_or_else(|| corrupt("a page is truncated"))
+fn field<const BYTES: usize>(bytes: &[u8], offset: usize) -> Result<[u8; BYTES], StateError> {
+    bytes.get(offset..).and_then(<[u8]>::first_chunk).copied().ok_or_else(|| corrupt("a page is truncated"))
 }
 
-fn length_at(bytes: &[u8], at: usize) -> Result<usize, StateError> {
-    field(bytes, at).map(|length| u32::from_le_bytes(length) as usize)
+fn missing_page() -> StateError {
+    corrupt("it refers to a page that does not exist")
 }
 
-/// Whether these first bytes of a file are those of a database.
+fn length_at(bytes: &[u8], offset: usize) -> Result<usize, StateError> {
+    field(bytes, offset).map(|length| u32::from_le_bytes(length) as usize)
+}
+
+fn u64_at(bytes: &[u8], offset: usize) -> Result<u64, StateError> {
+    field(bytes, offset).map(u64::from_le_bytes)
+}
+
+/// Whether a file that starts with these bytes is a bbolt database.
 pub(super) fn is_bolt(first: &[u8]) -> bool {
     field(first, HEAD_BYTES).is_ok_and(|magic| magic == MAGIC.to_le_bytes())
 }
@@ -60,7 +70,7 @@ pub(crate) fn fnv(bytes: &[u8]) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 
-/// What one of the first two pages says.
+/// The content of a meta page.
 struct Meta {
     page_bytes: u64,
     root: u64,
@@ -69,23 +79,31 @@ struct Meta {
 }
 
 impl Meta {
-    /// `None` if it does not match its checksum.
+    /// Returns `None` if the magic number, the version or the checksum is wrong.
     fn read(file: &mut (impl Read + Seek), offset: u64) -> Result<Option<Self>, StateError> {
         let mut page = [0; HEAD_BYTES + 64];
         file.seek(SeekFrom::Start(offset))?;
         file.read_exact(&mut page)?;
         let meta = &page[HEAD_BYTES..];
-        let number = |at| field(meta, at).map(u64::from_le_bytes);
-        if !is_bolt(&page) || field(meta, 4)? != VERSION.to_le_bytes() || number(56)? != fnv(&meta[..56]) {
+        if !is_bolt(&page)
+            || field(meta, 4)? != VERSION.to_le_bytes()
+            || u64_at(meta, 56)? != fnv(&meta[..56])
+        {
             return Ok(None);
         }
         let page_bytes = length_at(meta, 8)? as u64;
-        Ok(Some(Self { page_bytes, root: number(16)?, pages: number(40)?, transaction: number(48)? }))
+        Ok(Some(Self {
+            page_bytes,
+            root: u64_at(meta, 16)?,
+            pages: u64_at(meta, 40)?,
+            transaction: u64_at(meta, 48)?,
+        }))
     }
 }
 
 impl<R: Read + Seek> Bolt<R> {
-    /// The database is the first `bytes` of `file`. It is a copy that no crash has cut short, so both first pages must be whole.
+    /// Opens the database in the first `bytes` of `file`. It is a copy, which no crash can have torn, so both
+    /// meta pages must be valid.
     pub(super) fn open(mut file: R, bytes: u64) -> Result<Self, StateError> {
         let first = Meta::read(&mut file, 0)?.ok_or_else(|| corrupt("its first page is not valid"))?;
         let second =
@@ -99,16 +117,15 @@ impl<R: Read + Seek> Bolt<R> {
         Ok(Self { file, page_bytes, pages, root })
     }
 
-    /// The page `id` with those that continue it, and how many they are together.
+    /// Reads page `id` with its overflow pages. Also returns how many pages that is in total.
     fn page(&mut self, id: u64) -> Result<(Bytes, u64), StateError> {
-        let outside = || corrupt("it refers to a page that does not exist");
-        let (mut page, left) = (vec![0; HEAD_BYTES], self.pages.checked_sub(id).filter(|left| *left > 0));
-        let left = left.ok_or_else(outside)?;
+        let pages_to_end = self.pages.checked_sub(id).filter(|pages| *pages > 0).ok_or_else(missing_page)?;
+        let mut page = vec![0; HEAD_BYTES];
         self.file.seek(SeekFrom::Start(id * self.page_bytes))?;
         self.file.read_exact(&mut page)?;
         let pages = 1 + length_at(&page, 12)? as u64;
-        if pages > left || field(&page, 0)? != id.to_le_bytes() {
-            return Err(outside());
+        if pages > pages_to_end || field(&page, 0)? != id.to_le_bytes() {
+            return Err(missing_page());
         }
         page.resize(usize::try_from(pages * self.page_bytes)?, 0);
         self.file.read_exact(&mut page[HEAD_BYTES..])?;
@@ -124,7 +141,7 @@ impl<R: Read + Seek> Bolt<R> {
         let (root, _) = self.page(self.root)?;
         let found = self.elements(root).find(|element| !element.as_ref().is_ok_and(|(key, _)| key != name));
         let Some((_, value)) = found.transpose()? else { return Ok(None) };
-        // After the id of its root comes a counter.
+        // The value starts with the id of the root page and a sequence number. Id 0 means an inline page.
         let root = match (u64::from_le_bytes(field(&value, 0)?), field::<8>(&value, 8)?) {
             (0, _) => value.slice(16..),
             (id, _) => self.page(id)?.0,
@@ -135,18 +152,19 @@ impl<R: Read + Seek> Bolt<R> {
 
 impl<R: Read + Seek> Elements<'_, R> {
     fn advance(&mut self) -> Result<Option<(Bytes, Bytes)>, StateError> {
-        while let Some((page, number)) = self.path.pop() {
-            let (kind, count) = (u16::from_le_bytes(field(&page, 8)?), u16::from_le_bytes(field(&page, 10)?));
+        while let Some((page, index)) = self.path.pop() {
+            let kind = u16::from_le_bytes(field(&page, 8)?);
+            let count = u16::from_le_bytes(field(&page, 10)?);
             if kind != BRANCH && kind != LEAF || self.path.len() > MAX_DEPTH {
                 return Err(corrupt("a page is not a valid tree node"));
             }
-            if number == usize::from(count) {
+            if index == usize::from(count) {
                 continue;
             }
-            self.path.push((page.clone(), number + 1));
-            let at = HEAD_BYTES + number * ELEMENT_BYTES;
+            self.path.push((page.clone(), index + 1));
+            let offset = HEAD_BYTES + index * ELEMENT_BYTES;
             if kind == BRANCH {
-                let (child, pages) = self.bolt.page(u64::from_le_bytes(field(&page, at + 8)?))?;
+                let (child, pages) = self.bolt.page(u64_at(&page, offset + 8)?)?;
                 self.pages_left = self
                     .pages_left
                     .checked_sub(pages)
@@ -154,14 +172,15 @@ impl<R: Read + Seek> Elements<'_, R> {
                 self.path.push((child, 0));
                 continue;
             }
-            // An element of a leaf has flags, the distance to its key, and the lengths of key and value.
-            let key = at + length_at(&page, at + 4)?;
-            let value = key + length_at(&page, at + 8)?;
-            let end = value + length_at(&page, at + 12)?;
+            // A leaf element holds flags, the distance to its key, and the lengths of the key and the value.
+            let key_start = offset + length_at(&page, offset + 4)?;
+            let value_start = key_start + length_at(&page, offset + 8)?;
+            let end = value_start + length_at(&page, offset + 12)?;
             if end > page.len() {
                 return Err(corrupt("a value extends past the end of its page"));
             }
-            let (key, value) = (page.slice(key..value), page.slice(value..end));
+            let key = page.slice(key_start..value_start);
+            let value = page.slice(value_start..end);
             if self.last_key.replace(key.clone()).is_some_and(|last| last >= key) {
                 return Err(corrupt("its keys are out of order"));
             }

@@ -1,14 +1,14 @@
-//! `BoltWriter`: writes a file of the kind that `bolt` reads, from its beginning to its end.
+//! Writes a bbolt file sequentially. `bolt` describes the format.
 //!
-//! A *node* of a tree is a page with those that continue it. Each is written when it is full, so children come before their
-//! parents, and one node of each level is in memory. Only the first two pages depend on what follows them.
+//! A tree *node* is a page with its overflow pages. Each node is written once it is full, so children precede
+//! their parents and only one node per level is in memory. Only the two meta pages depend on what follows them.
 
 use bytes::Bytes;
 
 use super::bolt::{BRANCH, ELEMENT_BYTES, HEAD_BYTES, LEAF, MAGIC, VERSION, fnv};
 
 const PAGE_BYTES: usize = 4_096;
-/// The rest of a node's last page is lost, so a node has several.
+/// The rest of a node's last page is wasted, so a node spans several pages.
 const NODE_BYTES: usize = 16 << 10;
 /// The kinds of pages outside the trees.
 const META: u16 = 4;
@@ -21,7 +21,7 @@ const MIN_CHILDREN: usize = 2;
 
 pub(super) type Element = (Vec<u8>, Bytes);
 
-/// What the first two pages say of the others.
+/// What the meta pages record about the rest of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Shape {
     root: u64,
@@ -34,7 +34,7 @@ impl Shape {
     }
 }
 
-/// The elements of a node that is not written yet. The value of one in a branch is the id of its child.
+/// The elements of a node that has not been written yet. In a branch, each value is the id of a child.
 #[derive(Default)]
 struct Level {
     elements: Vec<Element>,
@@ -45,24 +45,54 @@ fn bytes_of((key, value): &Element) -> usize {
     ELEMENT_BYTES + key.len() + value.len()
 }
 
+/// The bytes that follow the element headers for `element`. In a branch, the value is part of the header.
+fn data_bytes((key, value): &Element, is_leaf: bool) -> usize {
+    if is_leaf { key.len() + value.len() } else { key.len() }
+}
+
+/// Encodes the body of a node: a header for each element, followed by the keys and values.
+fn encode_elements(elements: &[Element], is_leaf: bool, flags: u32, out: &mut Vec<u8>) {
+    // The distance from the current element's header to its key.
+    let mut distance = elements.len() * ELEMENT_BYTES;
+    for element @ (key, value) in elements {
+        let [to_key, key_bytes, value_bytes] = [distance, key.len(), value.len()]
+            .map(|length| u32::try_from(length).expect("a row has less than 4 GiB").to_le_bytes());
+        let fields: &[&[u8]] = if is_leaf {
+            &[&flags.to_le_bytes(), &to_key, &key_bytes, &value_bytes]
+        } else {
+            &[&to_key, &key_bytes, value]
+        };
+        for field in fields {
+            out.extend_from_slice(field);
+        }
+        distance = distance + data_bytes(element, is_leaf) - ELEMENT_BYTES;
+    }
+    for (key, value) in elements {
+        out.extend_from_slice(key);
+        if is_leaf {
+            out.extend_from_slice(value);
+        }
+    }
+}
+
 pub(super) struct BoltWriter {
-    /// What is written, and not taken yet. `None` if pages are only counted.
+    /// Output that has not been taken yet. `None` if pages are only counted.
     out: Option<Vec<u8>>,
     taken_pages: u64,
     next_page: u64,
-    /// Of the present bucket, from its leaf up.
+    /// The levels of the current bucket, from the leaf up.
     levels: Vec<Level>,
-    /// Each bucket that has ended, with its root.
+    /// The finished buckets, each with its root page.
     buckets: Vec<(&'static str, u64)>,
 }
 
 impl BoltWriter {
-    /// A writer that produces no bytes, and only finds the shape.
+    /// Creates a writer that produces no bytes and only computes the shape.
     pub(super) fn measuring() -> Self {
         Self::begin(Shape::default(), None)
     }
 
-    /// `shape` is what a measuring writer has found that got the same calls.
+    /// `shape` must come from a measuring writer that received the same calls.
     pub(super) fn new(shape: Shape) -> Self {
         Self::begin(shape, Some(Vec::new()))
     }
@@ -81,12 +111,12 @@ impl BoltWriter {
         writer
     }
 
-    /// Adds an element to the present bucket. Keys must ascend.
+    /// Adds an element to the current bucket. Keys must be in ascending order.
     pub(super) fn put(&mut self, key: Vec<u8>, value: Bytes) {
         self.push(0, (key, value));
     }
 
-    /// Makes a bucket of the elements since the last one.
+    /// Finishes a bucket with the elements that were added since the previous one.
     pub(super) fn end_bucket(&mut self, name: &'static str) {
         let mut depth = 0;
         while depth + 1 < self.levels.len() {
@@ -98,13 +128,14 @@ impl BoltWriter {
         self.buckets.push((name, root));
     }
 
-    /// Writes the list of the buckets, which is the last node.
+    /// Writes the root bucket, which lists the other buckets and is the last node.
     pub(super) fn end(&mut self) -> Shape {
         self.buckets.sort_unstable();
-        // After the id of its root comes a counter.
-        let element =
-            |(name, root): &(&str, u64)| ((*name).into(), [*root, 0].map(u64::to_le_bytes).concat().into());
-        let elements: Vec<Element> = self.buckets.iter().map(element).collect();
+        let mut elements: Vec<Element> = Vec::with_capacity(self.buckets.len());
+        for &(name, root) in &self.buckets {
+            // The value is the id of the root page and a sequence number.
+            elements.push((name.into(), [root, 0].map(u64::to_le_bytes).concat().into()));
+        }
         Shape { root: self.write_elements(0, IS_BUCKET, &elements), pages: self.next_page }
     }
 
@@ -120,10 +151,9 @@ impl BoltWriter {
     /// The next bytes of the file.
     pub(super) fn take(&mut self) -> Vec<u8> {
         self.taken_pages = self.next_page;
+        let Some(out) = &mut self.out else { return Vec::new() };
         // The next piece will be about as long.
-        let renew =
-            |out: &mut Vec<u8>| std::mem::replace(out, Vec::with_capacity(out.len() + 2 * NODE_BYTES));
-        self.out.as_mut().map(renew).unwrap_or_default()
+        std::mem::replace(out, Vec::with_capacity(out.len() + 2 * NODE_BYTES))
     }
 
     fn push(&mut self, depth: usize, element: Element) {
@@ -131,10 +161,12 @@ impl BoltWriter {
             self.levels.push(Level::default());
         }
         let Level { elements, bytes } = &self.levels[depth];
-        // A branch keeps children back, so that the last one of its level has enough with this element.
-        let (fewest, kept) = if depth == 0 { (1, 0) } else { (MIN_CHILDREN, MIN_CHILDREN - 1) };
-        if elements.len() >= fewest + kept && HEAD_BYTES + bytes + bytes_of(&element) > NODE_BYTES {
-            self.pass_up(depth, elements.len() - kept);
+        // A branch holds children back, so that with `element` the last branch of its level has enough.
+        let min_elements = if depth == 0 { 1 } else { MIN_CHILDREN };
+        let held_back = min_elements - 1;
+        if elements.len() >= min_elements + held_back && HEAD_BYTES + bytes + bytes_of(&element) > NODE_BYTES
+        {
+            self.pass_up(depth, elements.len() - held_back);
         }
         self.levels[depth].bytes += bytes_of(&element);
         self.levels[depth].elements.push(element);
@@ -152,28 +184,11 @@ impl BoltWriter {
     fn write_elements(&mut self, depth: usize, flags: u32, elements: &[Element]) -> u64 {
         assert!(depth == 0 || elements.len() >= MIN_CHILDREN, "a branch has {} children", elements.len());
         let is_leaf = depth == 0;
-        // The value of an element in a branch is part of its header.
-        let stored_bytes = |(key, value): &Element| key.len() + if is_leaf { value.len() } else { 0 };
-        let headers_bytes = elements.len() * ELEMENT_BYTES;
-        let write = |out: &mut Vec<u8>| {
-            let mut distance = headers_bytes;
-            for element @ (key, value) in elements {
-                let [to_key, key_bytes, value_bytes] = [distance, key.len(), value.len()]
-                    .map(|length| u32::try_from(length).expect("a row has less than 4 GiB").to_le_bytes());
-                let fields: &[&[u8]] = match is_leaf {
-                    true => &[&flags.to_le_bytes(), &to_key, &key_bytes, &value_bytes],
-                    false => &[&to_key, &key_bytes, value],
-                };
-                fields.iter().for_each(|field| out.extend_from_slice(field));
-                distance = distance + stored_bytes(element) - ELEMENT_BYTES;
-            }
-            for (key, value) in elements {
-                out.extend_from_slice(key);
-                out.extend_from_slice(if is_leaf { value } else { &[] });
-            }
-        };
-        let bytes = headers_bytes + elements.iter().map(stored_bytes).sum::<usize>();
-        self.write_node(if is_leaf { LEAF } else { BRANCH }, elements.len() as u16, bytes, write)
+        let kind = if is_leaf { LEAF } else { BRANCH };
+        let bytes = elements.iter().map(|element| ELEMENT_BYTES + data_bytes(element, is_leaf)).sum();
+        self.write_node(kind, elements.len() as u16, bytes, |out| {
+            encode_elements(elements, is_leaf, flags, out)
+        })
     }
 
     /// Writes a node with a body of `bytes`, and returns its id.
@@ -184,7 +199,8 @@ impl BoltWriter {
         bytes: usize,
         write_body: impl FnOnce(&mut Vec<u8>),
     ) -> u64 {
-        let (id, pages) = (self.next_page, (HEAD_BYTES + bytes).div_ceil(PAGE_BYTES));
+        let id = self.next_page;
+        let pages = (HEAD_BYTES + bytes).div_ceil(PAGE_BYTES);
         if let Some(out) = &mut self.out {
             let end = out.len() + pages * PAGE_BYTES;
             out.extend(id.to_le_bytes());

@@ -1,10 +1,10 @@
-//! `AnswerBudget`: the limit on an answer that is built in memory.
+//! Limits the size of an answer that is built in memory.
 
 use tonic::Code;
 
 use crate::api::{Error, KeyValue};
 
-/// What an answer has taken so far. Once that is too much, the reads for it end, and it is not sent.
+/// Tracks the size of an answer. Once it exceeds the limit, reading stops and the answer is not sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AnswerBudget {
     max_bytes: u64,
@@ -16,7 +16,7 @@ impl AnswerBudget {
         Self { max_bytes, bytes: 0 }
     }
 
-    /// Counts one key with so many bytes. Returns whether it fits.
+    /// Charges one key of `bytes` to the budget. Returns whether the answer still fits.
     pub(super) fn take(&mut self, bytes: u64) -> bool {
         self.bytes = self.bytes.saturating_add(bytes + size_of::<KeyValue>() as u64);
         !self.is_exceeded()
@@ -26,15 +26,16 @@ impl AnswerBudget {
         self.bytes > self.max_bytes
     }
 
-    /// Returns what the answer takes, if it fits.
+    /// Returns the size of the answer, or an error if it exceeds the limit.
     pub(super) fn check(&self) -> Result<u64, Error> {
-        let refusal = || {
-            format!(
-                "the answer would take more than {} bytes of the member's memory, and nothing was written: give a limit, leave out \
-                 prev_kv, read the range in the order of its keys and outside a transaction, or raise --max-answer-bytes",
-                self.max_bytes
-            )
-        };
-        if self.is_exceeded() { Err(Error::new(Code::FailedPrecondition, refusal())) } else { Ok(self.bytes) }
+        if !self.is_exceeded() {
+            return Ok(self.bytes);
+        }
+        let message = format!(
+            "the answer would take more than {} bytes of the member's memory, and nothing was written: give a limit, leave out \
+             prev_kv, read the range in the order of its keys and outside a transaction, or raise --max-answer-bytes",
+            self.max_bytes
+        );
+        Err(Error::new(Code::FailedPrecondition, message))
     }
 }

@@ -1,7 +1,8 @@
-//! `Bump`: the order of `recover --bump-revision`, on its way to the member's first start.
+//! Passes the request of `recover --bump-revision` on to the member's next start.
 //!
-//! The command cannot raise the revision itself, because the state may lack entries that only a start applies. So it
-//! leaves the number in a file of the member's directory. The store reads that when it is told of the cut.
+//! The command cannot raise the revision itself, because the state may lack entries that are only applied at
+//! startup. So it leaves the amount in a file in the member's directory, which the store reads at the history
+//! cut.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -11,17 +12,17 @@ use openraft_node::StateError;
 
 const FILE: &str = "bump-revision";
 
-/// The place for the order in one member's directory.
+/// The file in a member's directory that requests a revision bump.
 #[derive(Clone, Debug)]
 pub struct Bump(PathBuf);
 
 impl Bump {
-    /// That in the directory `data`.
+    /// The file in the directory `data`.
     pub fn of(data: &Path) -> Self {
         Self(data.to_owned())
     }
 
-    /// Orders to raise the revision by so many, or withdraws an earlier order. This is durable when it returns.
+    /// Requests that the revision be raised by `by`, or with `None` withdraws the request. Durable on return.
     ///
     /// # Errors
     /// If the directory cannot be written.
@@ -32,7 +33,7 @@ impl Bump {
                 let part = path.with_extension("part");
                 let mut file = File::create(&part)?;
                 writeln!(file, "{by}")?;
-                // Root may run the command for a member with a user of its own.
+                // Root may run the command for a member that runs as another user.
                 file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
                 file.sync_all()?;
                 fs::rename(part, path)?;
@@ -45,19 +46,17 @@ impl Bump {
 
     pub(super) fn requested(&self) -> Result<Option<i64>, StateError> {
         let path = self.0.join(FILE);
-        let unusable = |cause: String| {
-            StateError::new(format!(
-                "{} must contain the amount to raise the revision by: {cause}",
-                path.display()
-            ))
-        };
         match fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(unusable(error.to_string())),
+            Err(error) => Err(unusable(&path, &error.to_string())),
             Ok(text) => match text.trim().parse() {
                 Ok(by @ 1..) => Ok(Some(by)),
-                _ => Err(unusable("its content is not a positive number".to_owned())),
+                _ => Err(unusable(&path, "its content is not a positive number")),
             },
         }
     }
+}
+
+fn unusable(path: &Path, cause: &str) -> StateError {
+    StateError::new(format!("{} must contain the amount to raise the revision by: {cause}", path.display()))
 }

@@ -1,8 +1,8 @@
-//! `Command`: what the log holds.
+//! The commands in the log.
 //!
-//! It is stored in the form of Protocol Buffers, so later releases can add fields and actions. This release stops at an
-//! action that it does not know, but skips such fields. So a field that changes the effect of a command needs a new version
-//! of the application (`NodeBuilder::app_version`).
+//! They are stored as Protocol Buffers, so later releases can add fields and actions. This release stops at an
+//! unknown action, but skips unknown fields. A field that changes the effect of a command therefore needs a new
+//! application version (`NodeBuilder::app_version`).
 
 use bytes::Bytes;
 use prost::Message;
@@ -16,17 +16,17 @@ const COMPACTION_KEY: &str = "compact_rev_key";
 /// One entry of the log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Command {
-    /// The process that waits for the answer. Each start draws a number. With 0, it is a member's own command, which
-    /// needs no permission.
+    /// The process that waits for the answer, which picks a random id at each start. 0 marks a member's internal
+    /// command, which needs no permission.
     #[prost(fixed64, tag = "1")]
     pub process: u64,
-    /// Counts the commands of that process.
+    /// The sequence number of the command within that process.
     #[prost(uint64, tag = "2")]
     pub request: u64,
-    /// `None` if it is of a later release.
+    /// `None` if a later release wrote an action that this one does not know.
     #[prost(oneof = "Action", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 16")]
     pub action: Option<Action>,
-    /// Who asks, if the client has said so.
+    /// The user, if the client has identified itself.
     #[prost(message, optional, tag = "12")]
     pub caller: Option<Caller>,
 }
@@ -34,74 +34,75 @@ pub struct Command {
 /// What a command does.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 pub enum Action {
-    /// A put, a deletion or a transaction that has passed [`check`](crate::api::check). Or a *bundle* of those, which
-    /// has the form of a transaction that `check` refuses: its one comparison is empty.
+    /// A put, deletion or transaction that has passed [`check`](crate::api::check), or a *bundle* of them. A
+    /// bundle is encoded as a transaction with a single empty comparison, which `check` would refuse.
     #[prost(message, tag = "3")]
     Keys(RequestOp),
-    /// Gives up the history before this revision.
+    /// Compacts the history before this revision.
     #[prost(int64, tag = "4")]
     Compact(i64),
-    /// Looks at this many events of the compacted history, and deletes what they have replaced.
+    /// Examines this many events of the compacted history, and deletes the versions that they replaced.
     #[prost(uint32, tag = "5")]
     Sweep(u32),
-    /// Makes a lease. Its id is chosen already.
+    /// Creates a lease, whose id has already been chosen.
     #[prost(message, tag = "6")]
     Grant(LeaseGrantRequest),
-    /// Ends this lease, and deletes its keys.
+    /// Revokes this lease and deletes its keys.
     #[prost(int64, tag = "7")]
     Revoke(i64),
-    /// Begins the time of leases anew.
+    /// Restarts the time to live of some leases.
     #[prost(message, tag = "8")]
     Renew(Renewal),
-    /// Ends leases whose time is over.
+    /// Revokes leases that have expired.
     #[prost(message, tag = "9")]
     Expire(Expiry),
-    /// Notes the name and the client URLs of a member.
+    /// Records the name and the client URLs of a member.
     #[prost(message, tag = "10")]
     Announce(Member),
-    /// Raises or ends an alarm.
+    /// Raises or clears an alarm.
     #[prost(message, tag = "11")]
     Alarm(AlarmRequest),
     /// Changes users or roles.
     #[prost(message, tag = "13")]
     Accounts(AccountCommand),
-    /// Notes the peer URL of a member that does not run yet.
+    /// Records the peer URL of a member that has not started yet.
     #[prost(message, tag = "14")]
     Expect(Member),
-    /// Gives up such a member.
+    /// Removes a member that has not started yet.
     #[prost(uint64, tag = "15")]
     Forget(u64),
-    /// Lets the process that waits for the answer shrink its file, while later commands wait. Members of release 0.3.0 write
+    /// Makes the proposing process shrink its file while later commands wait. Members of release 0.3.0 write
     /// this. Call `Node::shrink_state` instead.
     #[prost(message, tag = "16")]
     Defragment(Empty),
 }
 
-/// The leases that the clients of one node have renewed within a moment.
+/// A batch of lease renewals from the clients of one node.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Renewal {
     /// Their ids.
     #[prost(int64, repeated, tag = "1")]
     pub ids: Vec<i64>,
-    /// Who asks for each of them, with the default for nobody. It is empty if no client has said who it is.
+    /// The caller for each id, or the default for an anonymous one. Empty if all callers are anonymous.
     #[prost(message, repeated, tag = "2")]
     pub callers: Vec<Caller>,
 }
 
-/// The leases whose time is over on the leader's clock.
+/// The leases that have expired on the leader's clock.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Expiry {
-    /// As the leader has seen them. One that was renewed since then stays.
+    /// The leases as the leader saw them. One that has been renewed since then does not expire.
     #[prost(message, repeated, tag = "1")]
     pub leases: Vec<super::Lease>,
 }
 
 impl Command {
-    /// From this version of the application on, members know bundles. An earlier program would take one for a transaction.
+    /// The application version that introduced bundles. Older members would mistake one for a transaction.
     pub(crate) const BUNDLES: u16 = 2;
 
-    /// One entry for several writes of one caller. Each is carried out as a command of its own, and they have the numbers from
-    /// [`request`](Self::request) on. It is no further [`Action`], because programs may match all variants of that.
+    /// Combines several writes of one caller in one entry. Each is applied as a separate command, numbered from
+    /// [`request`](Self::request) on. This is not a new [`Action`], because applications may match that
+    /// exhaustively.
     pub(crate) fn bundle(writes: Vec<RequestOp>) -> Self {
         Action::Keys(
             TxnRequest { compare: vec![Compare::default()], success: writes, failure: Vec::new() }.into(),
@@ -122,17 +123,15 @@ impl Command {
         if self.bundled().is_some() { Self::BUNDLES } else { 0 }
     }
 
-    /// Whether the quota, or a disk that is nearly full, refuses this. kube-apiserver notes a revision in one small key before
-    /// each compaction. That passes, or it could never make room.
+    /// Whether the quota or a nearly full disk can refuse this command.
     pub(crate) fn is_held_to_quota(&self) -> bool {
-        let is_other_put = |op: Op<'_>| matches!(op, Op::Put(put) if put.key != COMPACTION_KEY || put.value.len() > "-9223372036854775808".len());
         match &self.action {
-            Some(Action::Keys(request)) => request.has(is_other_put),
+            Some(Action::Keys(request)) => request.has(is_put_held_to_quota),
             _ => self.adds_data(),
         }
     }
 
-    /// About how many bytes this adds to what the quota counts. A put that keeps its value counts as if it had none.
+    /// Estimates how many bytes this adds to the quota. A put with `ignore_value` counts without a value.
     pub(crate) fn added_bytes(&self) -> u64 {
         /// For a version's revisions, its lease and the lengths of its fields.
         const FIELD_BYTES: u64 = 24;
@@ -148,7 +147,7 @@ impl Command {
         if let Some(Action::Keys(request)) = &self.action { of(request) } else { 0 }
     }
 
-    /// Whether an alarm for lack of space refuses this.
+    /// Whether a `NOSPACE` alarm refuses this command.
     pub fn adds_data(&self) -> bool {
         match &self.action {
             Some(Action::Keys(request)) => request.has_put(),
@@ -157,7 +156,14 @@ impl Command {
     }
 }
 
-/// A command for whose answer nobody waits.
+/// Before each compaction, kube-apiserver records a revision in one small key. That put is exempt, because it
+/// could otherwise never free any space.
+fn is_put_held_to_quota(op: Op<'_>) -> bool {
+    let Op::Put(put) = op else { return false };
+    put.key != COMPACTION_KEY || put.value.len() > "-9223372036854775808".len()
+}
+
+/// Creates a command whose answer nobody waits for.
 impl From<Action> for Command {
     fn from(action: Action) -> Self {
         Self { action: Some(action), ..Self::default() }

@@ -1,7 +1,8 @@
 //! Estimates the disk space that deleting many keys takes before a compaction frees any.
 //!
-//! Each deleted key adds a tombstone to `events`. The flush also copies every page of `keys` and `lease_keys` that it
-//! changes, and frees the originals only afterwards. Values cost nothing, because they stay where they are.
+//! Each deleted key adds a tombstone to `events`. The flush also copies every page of `keys` and `lease_keys`
+//! that it changes, and frees the originals only afterwards. Values cost nothing, because they stay where
+//! they are.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -26,8 +27,8 @@ fn appended(row_bytes: u64) -> u64 {
     if row_bytes < LARGE_ROW_BYTES { row_bytes + row_bytes / 16 } else { row_bytes.next_power_of_two() }
 }
 
-/// The space for a row that is sorted by the client's key. Those pages are about two thirds full, and the branch pages
-/// repeat large keys.
+/// The space for a row that is sorted by the client's key. Those pages are about two thirds full, and the
+/// branch pages repeat large keys.
 fn sorted(row_bytes: u64) -> u64 {
     row_bytes + if row_bytes < LARGE_ROW_BYTES { row_bytes / 2 } else { row_bytes.next_power_of_two() }
 }
@@ -46,13 +47,16 @@ impl Tally {
     fn add(&mut self, key: &[u8], last: &Version, is_deleted: bool) {
         let key_bytes = key.len() as u64;
         if self.page_bytes >= PAGE_BYTES {
-            (self.bytes, self.page_bytes, self.is_page_changed) = (self.total_bytes(), 0, false);
+            self.bytes = self.total_bytes();
+            self.page_bytes = 0;
+            self.is_page_changed = false;
         }
         self.page_bytes += sorted(key_bytes + KEY_ROW_BYTES);
         if is_deleted {
             let lease_row = if last.lease == 0 { 0 } else { key_bytes + LEASE_ROW_BYTES };
             self.bytes += appended(key_bytes + TOMBSTONE_BYTES) + sorted(lease_row);
-            (self.deleted_keys, self.is_page_changed) = (self.deleted_keys + 1, true);
+            self.deleted_keys += 1;
+            self.is_page_changed = true;
         }
     }
 
@@ -64,8 +68,8 @@ impl Tally {
 impl Command {
     /// Whether this may delete a range of keys. Only such a command states a cost.
     pub(crate) fn deletes_ranges(&self) -> bool {
-        let is_range = |op: Op<'_>| matches!(op, Op::Delete(delete) if !delete.range_end.is_empty());
-        matches!(&self.action, Some(Action::Keys(request)) if request.has(is_range))
+        let Some(Action::Keys(request)) = &self.action else { return false };
+        request.has(|op| matches!(op, Op::Delete(delete) if !delete.range_end.is_empty()))
     }
 
     /// For `NodeBuilder::command_cost`. A caller who lacks the permission learns nothing about the keys.
@@ -99,10 +103,12 @@ fn deleted_ranges(request: &RequestOp) -> Vec<Span> {
 impl View {
     /// A key in several ranges counts once. A single key is free, because its deletion cannot be split.
     fn cost_of_deleting(&self, mut ranges: Vec<Span>) -> Result<u64, StateError> {
-        ranges.sort_by(|one, other| one.start().cmp(other.start()));
-        let (mut tally, mut counted_to) = (Tally::default(), bytes::Bytes::new());
+        ranges.sort_by(|left, right| left.start().cmp(right.start()));
+        let mut tally = Tally::default();
+        let mut counted_to = bytes::Bytes::new();
         for range in ranges {
-            let (start, end) = (range.start().max(&counted_to).clone(), range.end());
+            let start = range.start().max(&counted_to).clone();
+            let end = range.end();
             if end.as_ref().is_some_and(|end| *end <= start) {
                 continue;
             }

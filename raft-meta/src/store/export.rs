@@ -1,6 +1,6 @@
-//! `Export`: a view as a database of etcd, in steps. `import` describes the buckets.
+//! Exports a view as an etcd database, step by step. `import` describes the buckets.
 //!
-//! The bucket `raft-meta` is ours, and etcd ignores it. Its key `origin` has the text of a [`BackupOrigin`].
+//! etcd ignores our extra bucket `raft-meta`, whose key `origin` holds a [`BackupOrigin`] as text.
 
 use bytes::Bytes;
 use openraft_node::{BackupOrigin, StateError};
@@ -28,7 +28,7 @@ const BUCKETS: [&str; 11] = [
     MEMBERS,
     "members_removed",
 ];
-/// A step ends with the node by which it has written so much.
+/// A step ends with the first node that brings its output to this size.
 const STEP_BYTES: usize = 1 << 20;
 
 type Elements<'a> = Box<dyn Iterator<Item = Result<Element, StateError>> + 'a>;
@@ -39,13 +39,15 @@ pub(crate) struct Export {
     writer: BoltWriter,
     /// Known after the first pass.
     shape: Option<Shape>,
-    /// Where the next step begins: a number in [`BUCKETS`], and a key in that bucket or none.
-    next: (usize, Vec<u8>),
+    /// The index in [`BUCKETS`] at which the next step starts.
+    next_bucket: usize,
+    /// The key at which it starts, or empty for the start of the bucket.
+    next_key: Vec<u8>,
 }
 
 impl Export {
     pub(crate) fn new(origin: BackupOrigin) -> Self {
-        Self { origin, writer: BoltWriter::measuring(), shape: None, next: (0, Vec::new()) }
+        Self { origin, writer: BoltWriter::measuring(), shape: None, next_bucket: 0, next_key: Vec::new() }
     }
 
     /// How many bytes later steps will return. It is known before the first byte.
@@ -53,10 +55,11 @@ impl Export {
         Some(self.shape?.bytes().saturating_sub(self.writer.taken_bytes()))
     }
 
-    /// The next bytes of the file, which are none during the first pass. Each call must get the same view, and none may follow the
-    /// last byte.
+    /// Returns the next bytes of the file, or nothing during the first pass. Every call must get the same view,
+    /// and there must be no call after the last byte.
     pub(crate) fn step(&mut self, view: &View) -> Result<Vec<u8>, StateError> {
-        let (ended, written) = (self.advance(view)?, self.writer.take());
+        let ended = self.advance(view)?;
+        let written = self.writer.take();
         match (self.shape, ended) {
             (Some(first), Some(second)) if first != second => {
                 Err(StateError::new("two passes over the same view found different rows"))
@@ -64,7 +67,10 @@ impl Export {
             (Some(_), _) => Ok(written),
             (None, None) => Ok(Vec::new()),
             (None, Some(shape)) => {
-                (self.shape, self.writer, self.next) = (Some(shape), BoltWriter::new(shape), (0, Vec::new()));
+                self.shape = Some(shape);
+                self.writer = BoltWriter::new(shape);
+                self.next_bucket = 0;
+                self.next_key = Vec::new();
                 Ok(Vec::new())
             }
         }
@@ -72,26 +78,27 @@ impl Export {
 
     /// Returns the shape at the end of a pass.
     fn advance(&mut self, view: &View) -> Result<Option<Shape>, StateError> {
-        while let Some(bucket) = BUCKETS.get(self.next.0) {
-            for element in self.elements(view, bucket, &self.next.1)? {
+        while let Some(bucket) = BUCKETS.get(self.next_bucket) {
+            for element in self.elements(view, bucket, &self.next_key)? {
                 let (key, value) = element?;
                 if self.writer.ready_bytes() >= STEP_BYTES {
-                    self.next.1 = key;
+                    self.next_key = key;
                     return Ok(None);
                 }
                 self.writer.put(key, value);
             }
             self.writer.end_bucket(bucket);
-            self.next = (self.next.0 + 1, Vec::new());
+            self.next_bucket += 1;
+            self.next_key = Vec::new();
         }
         Ok(Some(self.writer.end()))
     }
 
-    /// The elements of a bucket, from the one with the key `from` on, or all if that is empty.
+    /// The elements of a bucket, starting at the key `from`, or at the beginning if that is empty.
     fn elements<'a>(&self, view: &'a View, bucket: &str, from: &[u8]) -> Result<Elements<'a>, StateError> {
-        let (head, last) = (view.head(), self.origin.last_log_id());
-        let number = |number: u64| number.to_be_bytes().to_vec();
-        let few = match bucket {
+        let head = view.head();
+        let last = self.origin.last_log_id();
+        let pairs = match bucket {
             "key" => return events(view, from),
             "lease" => return Ok(leases(view, from)),
             "authUsers" => {
@@ -109,26 +116,30 @@ impl Export {
             }
             "auth" => vec![
                 ("authEnabled", vec![u8::from(head.auth_enabled_at.is_some())]),
-                ("authRevision", number(head.auth_revision.max(1))),
+                ("authRevision", big_endian(head.auth_revision.max(1))),
             ],
             "meta" => {
-                // etcd 3.6.0 to 3.6.4 tell the schema by this key. A restore takes the voters from its own flags.
+                // etcd 3.6.0 to 3.6.4 detect the schema by this key. A restore takes the voters from its flags.
                 let no_voters = br#"{"auto_leave":false}"#.to_vec();
-                let mut few = vec![("confState", no_voters), ("consistent_index", number(last.index))];
+                let mut pairs = vec![("confState", no_voters), ("consistent_index", big_endian(last.index))];
                 // etcd deletes the versions that the sweep has not reached at its own next compaction.
                 if head.compacted >= 0 {
                     let names = ["finishedCompactRev", "scheduledCompactRev"];
-                    few.extend(names.map(|name| (name, name_of((head.compacted, 0)))));
+                    pairs.extend(names.map(|name| (name, name_of((head.compacted, 0)))));
                 }
-                few.push(("term", number(last.leader_id.term)));
-                few
+                pairs.push(("term", big_endian(last.leader_id.term)));
+                pairs
             }
             OWN_BUCKET => vec![(ORIGIN, self.origin.to_string().into_bytes())],
             _ => Vec::new(),
         };
-        let rest: Vec<_> = few.into_iter().filter(|(key, _)| key.as_bytes() >= from).collect();
+        let rest: Vec<_> = pairs.into_iter().filter(|(key, _)| key.as_bytes() >= from).collect();
         Ok(Box::new(rest.into_iter().map(|(key, value)| Ok((key.into(), value.into())))))
     }
+}
+
+fn big_endian(number: u64) -> Vec<u8> {
+    number.to_be_bytes().to_vec()
 }
 
 fn name_of((revision, position): Place) -> Vec<u8> {
@@ -151,13 +162,14 @@ fn events<'a>(view: &'a View, from: &[u8]) -> Result<Elements<'a>, StateError> {
             _ => (name_of(place), encoded),
         })
     });
-    // etcd takes its revision from the last row. So one that has no event gets a row without a value, as from `--bump-revision`.
+    // etcd takes its revision from the last row. If the current revision has no event, add a row without a
+    // value, as `--bump-revision` does.
     let last = (view.head().revision, 0);
     let is_bumped = last.0 > 1 && view.keys().events(last).next().transpose()?.is_none();
     Ok(Box::new(events.chain(is_bumped.then(|| Ok((name_of(last), Bytes::new()))))))
 }
 
-/// In the order of big-endian ids, the negative ones come last.
+/// The leases in the order of their big-endian ids, which puts negative ids last.
 fn leases<'a>(view: &'a View, from: &[u8]) -> Elements<'a> {
     let from = from.first_chunk().map_or(0, |id| i64::from_be_bytes(*id));
     let ranges = if from >= 0 { vec![(from, i64::MAX), (i64::MIN, -1)] } else { vec![(from, -1)] };
@@ -165,7 +177,7 @@ fn leases<'a>(view: &'a View, from: &[u8]) -> Elements<'a> {
         .into_iter()
         .flat_map(|(first, last)| view.tables.range(LEASES, number_key(first)..=number_key(last)));
     Box::new(all.map(|row| {
-        // For etcd, the third field is the time that is left. Without it, a lease gets its whole time.
+        // etcd reads the third field as the remaining time. Without it, a lease gets its full time to live.
         let lease = Lease { renewed: 0, ..rows::decode(row?.1)? };
         Ok((lease.id.to_be_bytes().into(), lease.encode_to_vec().into()))
     }))

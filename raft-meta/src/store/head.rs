@@ -1,4 +1,4 @@
-//! `Head`: what is true of the store as a whole.
+//! The metadata of the whole store.
 
 use bytes::Bytes;
 use openraft_node::StateError;
@@ -9,11 +9,11 @@ use super::legacy::checksum;
 use super::rows;
 use crate::api::{AlarmMember, AlarmType, Error};
 
-/// A state gets a higher format when it first has something that earlier programs must not skip.
+/// The format is raised when the state first contains something that older releases must not skip.
 pub(super) const FORMAT: u32 = 1;
 pub(super) const FORMAT_WITH_ACCOUNTS: u32 = 2;
 
-/// What is true of the store as a whole.
+/// The metadata of the whole store.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Head {
     #[prost(uint32, tag = "1")]
@@ -24,24 +24,24 @@ pub struct Head {
     /// The oldest revision that can be read. -1 before the first compaction.
     #[prost(int64, tag = "3")]
     pub compacted: i64,
-    /// With the next field, the place at which the sweep goes on.
+    /// Together with `sweep_position`, the place at which the sweep continues.
     #[prost(int64, tag = "4")]
     pub(super) sweep_revision: i64,
     #[prost(uint32, tag = "5")]
     pub(super) sweep_position: u32,
-    /// Of all events and accounts that were written so far, in their order.
+    /// A running hash of all events and accounts, in the order in which they were written.
     #[prost(fixed64, tag = "6")]
     pub(super) hash: u64,
-    /// What the stored events weigh.
+    /// The total encoded size of the stored events.
     #[prost(uint64, tag = "7")]
     pub used_bytes: u64,
     /// The alarms that are raised.
     #[prost(message, repeated, tag = "8")]
     pub alarms: Vec<AlarmMember>,
-    /// Counts the changes of users and roles, and of the next field.
+    /// Incremented when users or roles change, and when authentication is enabled or disabled.
     #[prost(uint64, tag = "9")]
     pub auth_revision: u64,
-    /// That count when authentication was enabled. `None` while it is off.
+    /// The auth revision at which authentication was enabled. `None` while it is off.
     #[prost(uint64, optional, tag = "10")]
     pub auth_enabled_at: Option<u64>,
     /// Signs tokens.
@@ -50,7 +50,7 @@ pub struct Head {
 }
 
 impl Head {
-    /// That of an empty store.
+    /// The head of an empty store.
     pub fn first() -> Self {
         Self { format: FORMAT, revision: 1, compacted: -1, ..Self::default() }
     }
@@ -68,15 +68,16 @@ impl Head {
         }
     }
 
-    /// Takes a new row into the hash. Members of every release compare that, so `key` has the form of [`checksum`].
+    /// Adds a new row to the hash. Members of all releases compare hashes, so `key` must keep the form that
+    /// [`checksum`] describes.
     pub(super) fn absorb(&mut self, key: &[&[u8]], content: &[u8]) {
         let checksum = checksum(key, content);
         self.hash = (self.hash ^ u64::from(checksum)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 
-    /// Gives up the history before `revision`.
+    /// Marks the history before `revision` as compacted.
     pub(super) fn compact(&mut self, revision: i64) {
-        // The events of the revision that was the oldest have all stayed, and its deletions can go now.
+        // The sweep kept all events of the previous compacted revision. Go back to remove its deletions.
         (self.sweep_revision, self.sweep_position) =
             (self.sweep_revision, self.sweep_position).min((self.compacted, 0));
         self.compacted = revision;
@@ -93,16 +94,19 @@ impl Head {
         Ok(())
     }
 
-    /// Whether all is deleted that a compaction at `revision` has given up.
+    /// Whether the sweep has deleted everything that a compaction at `revision` discards.
     pub fn is_swept_to(&self, revision: i64) -> bool {
         self.sweep_revision > revision
     }
 
     pub(super) fn check_alarms(&self, adds_data: impl FnOnce() -> bool) -> Result<(), Error> {
-        let is_raised = |kind| self.alarms.iter().any(|alarm| alarm.alarm() == kind);
-        if is_raised(AlarmType::Corrupt) {
+        if self.has_alarm(AlarmType::Corrupt) {
             return Err(Error::CORRUPT);
         }
-        if is_raised(AlarmType::NoSpace) && adds_data() { Err(Error::NO_SPACE) } else { Ok(()) }
+        if self.has_alarm(AlarmType::NoSpace) && adds_data() { Err(Error::NO_SPACE) } else { Ok(()) }
+    }
+
+    fn has_alarm(&self, kind: AlarmType) -> bool {
+        self.alarms.iter().any(|alarm| alarm.alarm() == kind)
     }
 }

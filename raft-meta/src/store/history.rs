@@ -1,4 +1,5 @@
-//! The events for a watcher, in pages of whole revisions, and the glance that finds them for all watchers at once.
+//! Reads the history for watchers: pages of whole revisions for one watcher, and the changed keys for a scan
+//! that all lagging watchers share.
 
 use bytes::Bytes;
 use openraft_node::StateError;
@@ -9,13 +10,13 @@ use super::rows::Place;
 use super::versions::{Keyspace, Stored};
 use crate::api::{Event, EventType, KeyValue, Span};
 
-/// A page ends with the revision in which it has reached one of these.
+/// A page ends with the revision in which it reaches either of these limits.
 const PAGE_BYTES: usize = 512 << 10;
 const EXAMINED_PER_PAGE: usize = 2_048;
-/// A glance ends when it has read events of this weight.
+/// A scan for changed keys ends once it has read this many bytes of events.
 const KEY_SCAN_BYTES: usize = 2 << 20;
 
-/// Events in a row, among which are some for a watcher.
+/// A range of consecutive events, some of which concern a watcher.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Run {
     pub(crate) first: Place,
@@ -24,18 +25,18 @@ pub(crate) struct Run {
 
 /// Which keys have changed in a part of the history.
 pub(crate) struct ChangedKeys {
-    /// Without their values.
+    /// The events, without their values.
     pub(crate) events: Vec<(Place, KeyValue)>,
     /// Where the next part begins.
     pub(crate) next: Place,
 }
 
-/// Why a watcher cannot go on.
+/// Why a watcher cannot continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gap {
     /// The history begins at this revision.
     Compacted(i64),
-    /// Its events of this revision do not fit into a message.
+    /// The watcher's events in this revision do not fit into a message.
     TooLarge(i64),
 }
 
@@ -48,12 +49,12 @@ pub struct Selection {
     pub puts: bool,
     /// Whether it wants deletions.
     pub deletions: bool,
-    /// Events after this revision come with the version before. `None` if it wants none.
+    /// Events after this revision include the previous version. `None` if the watcher does not want that.
     pub prev_kv_after: Option<i64>,
 }
 
 impl Selection {
-    /// Whether it wants the event that has written `kv`.
+    /// Whether it wants the event that wrote `kv`.
     pub fn wants(&self, kv: &KeyValue) -> bool {
         self.span.contains(&kv.key) && if kv.version == 0 { self.deletions } else { self.puts }
     }
@@ -64,10 +65,10 @@ impl Selection {
     }
 }
 
-/// The events that a watcher wants of some revisions in a row.
+/// A watcher's events from a range of consecutive revisions.
 #[derive(Debug)]
 pub struct Page {
-    /// In their order.
+    /// The events, in order.
     pub events: Vec<Event>,
     /// The first revision that the page does not cover.
     pub next: i64,
@@ -77,7 +78,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// A page that ends with the revision `through`, unless it is full before.
+    /// Creates a page that ends with revision `through`, unless it fills up earlier.
     pub fn through(through: i64) -> Self {
         Self { events: Vec::new(), next: through + 1, last_seen: 0, examined: 0, bytes: 0 }
     }
@@ -87,7 +88,8 @@ impl Page {
         if revision != self.last_seen && (self.examined >= EXAMINED_PER_PAGE || self.bytes >= PAGE_BYTES) {
             self.next = self.next.min(revision);
         }
-        (self.last_seen, self.examined) = (revision, self.examined + 1);
+        self.last_seen = revision;
+        self.examined += 1;
         revision < self.next
     }
 
@@ -109,14 +111,15 @@ impl Page {
 }
 
 impl Keyspace<'_> {
-    /// What a watcher is told of a version.
+    /// Converts a stored version to a watch event.
     pub(super) fn event(
         self,
         Stored { link, kv, .. }: Stored,
         with_prev_kv: bool,
     ) -> Result<Event, StateError> {
         let is_creation = kv.create_revision == kv.mod_revision;
-        let before = self.walk_back(link.filter(|_| with_prev_kv && !is_creation), kv.mod_revision - 1)?;
+        let previous_place = if with_prev_kv && !is_creation { link } else { None };
+        let before = self.walk_back(previous_place, kv.mod_revision - 1)?;
         let kind = if kv.version == 0 { EventType::Delete } else { EventType::Put };
         Ok(Event {
             kind: kind.into(),
@@ -127,13 +130,13 @@ impl Keyspace<'_> {
 }
 
 impl View {
-    /// The events from the revision `from` on, and not beyond `through`. `None` if `from` is compacted.
+    /// Reads a page of events from revisions `from..=through`. Returns `None` if `from` is compacted.
     pub fn page(&self, selection: &Selection, from: i64, through: i64) -> Result<Option<Page>, StateError> {
         let all = Run { first: (from, 0), last: (through, u32::MAX) };
         Ok(self.page_of(selection, &[all], through, u64::MAX)?.ok())
     }
 
-    /// The same for a watcher that has all its events in `runs`, which are not empty.
+    /// Like [`page`](Self::page), for a watcher whose events are all within `runs`, which must not be empty.
     pub(crate) fn page_of(
         &self,
         selection: &Selection,
@@ -141,21 +144,25 @@ impl View {
         through: i64,
         max_bytes: u64,
     ) -> Result<Result<Page, Gap>, StateError> {
-        let (compacted, keys, from) = (self.head().compacted, self.keys(), runs[0].first);
+        let compacted = self.head().compacted;
+        let keys = self.keys();
+        let from = runs[0].first;
         if let Err(gap) = self.has_history(from, through)? {
             return Ok(Err(gap));
         }
-        let of_run = |&Run { first, last }| {
-            keys.events(first).take_while(move |event| !event.as_ref().is_ok_and(|event| event.place > last))
-        };
-        let written: Box<dyn Iterator<Item = Result<Stored, StateError>>> = match selection.span.is_single() {
-            true => Box::new(keys.events_of(selection.span.start(), from)),
-            false => Box::new(runs.iter().flat_map(of_run)),
+        let written: Box<dyn Iterator<Item = Result<Stored, StateError>>> = if selection.span.is_single() {
+            Box::new(keys.events_of(selection.span.start(), from))
+        } else {
+            Box::new(runs.iter().flat_map(|&Run { first, last }| {
+                keys.events(first)
+                    .take_while(move |event| !event.as_ref().is_ok_and(|event| event.place > last))
+            }))
         };
         let mut page = Page::through(through);
         for stored in written {
             let stored = stored?;
-            let (kv, revision) = (&stored.kv, stored.place.0);
+            let kv = &stored.kv;
+            let revision = stored.place.0;
             if !page.covers(revision) {
                 break;
             }
@@ -170,7 +177,7 @@ impl View {
         Ok(Ok(page))
     }
 
-    /// Looks at some events from `from` on, and not beyond the revision `through`.
+    /// Reads the keys of a limited number of events, from `from` up to revision `through`.
     pub(crate) fn changed_keys(
         &self,
         from: Place,
@@ -179,17 +186,18 @@ impl View {
         if let Err(gap) = self.has_history(from, through)? {
             return Ok(Err(gap));
         }
-        let (mut changed_keys, mut bytes) = (ChangedKeys { events: Vec::new(), next: (through + 1, 0) }, 0);
+        let mut changed = ChangedKeys { events: Vec::new(), next: (through + 1, 0) };
+        let mut bytes = 0;
         for stored in self.keys().events(from) {
             let Stored { place, kv, .. } = stored?;
-            if place >= changed_keys.next || bytes >= KEY_SCAN_BYTES {
-                changed_keys.next = changed_keys.next.min(place);
+            if place >= changed.next || bytes >= KEY_SCAN_BYTES {
+                changed.next = changed.next.min(place);
                 break;
             }
             bytes += size_of::<KeyValue>() + kv.encoded_len();
-            changed_keys.events.push((place, KeyValue { value: Bytes::new(), ..kv }));
+            changed.events.push((place, KeyValue { value: Bytes::new(), ..kv }));
         }
-        Ok(Ok(changed_keys))
+        Ok(Ok(changed))
     }
 
     fn has_history(&self, from: Place, through: i64) -> Result<Result<(), Gap>, StateError> {

@@ -1,4 +1,4 @@
-//! `Import`: the database of etcd as a snapshot of this store. Revisions, leases, users and roles stay as they are.
+//! Converts an etcd database to a snapshot of this store, preserving revisions, leases, users and roles.
 //!
 //! | bucket | key | value |
 //! |---|---|---|
@@ -11,7 +11,6 @@
 //!
 //! Numbers have eight bytes, and are big-endian. Members and alarms belong to the old cluster, and are left out.
 
-use std::cell::Cell;
 use std::io::{Read, Seek, Write};
 
 use bytes::Bytes;
@@ -28,12 +27,12 @@ use crate::api::{AlarmMember, AlarmType, KeyValue, Member};
 
 const STORAGE_VERSIONS: [&str; 3] = ["3.5.", "3.6.", "3.7."];
 
-/// An open database of etcd.
+/// An open etcd database.
 pub struct Import<R> {
     bolt: Bolt<R>,
 }
 
-/// What an import has found.
+/// A summary of an imported database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Imported {
@@ -45,7 +44,7 @@ pub struct Imported {
     pub users: usize,
     pub roles: usize,
     pub has_authentication: bool,
-    /// Whether etcd had found that its members differ.
+    /// Whether etcd had raised the `CORRUPT` alarm because its members diverged.
     pub is_marked_corrupt: bool,
 }
 
@@ -59,7 +58,8 @@ fn number(bytes: &[u8]) -> Result<i64, StateError> {
 }
 
 fn event(name: &[u8], value: Bytes) -> Result<(Place, KeyValue), StateError> {
-    let (revision, kv) = (number(name)?, KeyValue::decode(value)?);
+    let revision = number(name)?;
+    let kv = KeyValue::decode(value)?;
     let (position, kv) = match &name[8..] {
         [b'_', position @ .., b't'] if position.len() == 8 => {
             (position, KeyValue { key: kv.key, mod_revision: revision, ..KeyValue::default() })
@@ -73,18 +73,24 @@ fn event(name: &[u8], value: Bytes) -> Result<(Place, KeyValue), StateError> {
     Ok(((revision, position.ok_or_else(|| invalid("a revision has too many events"))?), kv))
 }
 
+/// `etcdutl snapshot restore --bump-revision` writes a row without a value, which only carries the revision.
+/// Returns that revision if this is such a row.
+fn bumped_revision(name: &[u8], value: &[u8]) -> Option<i64> {
+    if value.is_empty() { number(name).ok() } else { None }
+}
+
 impl Import<std::fs::File> {
-    /// Whether a file that begins with these 20 bytes is a database of etcd's kind.
+    /// Whether a file that starts with these 20 bytes is a bbolt database, as etcd's are.
     pub fn recognizes(first: &[u8]) -> bool {
         is_bolt(first)
     }
 }
 
 impl<R: Read + Seek> Import<R> {
-    /// The database is the first `bytes` of `file`.
+    /// Opens the database in the first `bytes` of `file`.
     ///
     /// # Errors
-    /// If it is damaged, or of another program or an unknown release of etcd.
+    /// If it is corrupt, or was written by another program or an unknown release of etcd.
     pub fn open(file: R, bytes: u64) -> Result<Self, StateError> {
         let mut bolt = Bolt::open(file, bytes)?;
         for name in ["key", "meta"] {
@@ -119,18 +125,19 @@ impl<R: Read + Seek> Import<R> {
         self.value(bucket, name)?.map(|value| number(&value)).transpose()
     }
 
-    /// The term of the last entry that etcd had applied. Before 3.5, the file does not say, and this is 0.
+    /// The term of the last entry that etcd applied, or 0 for releases before 3.5, which do not record it.
     ///
     /// # Errors
-    /// If the file is damaged.
+    /// If the file is corrupt.
     pub fn term(&mut self) -> Result<u64, StateError> {
         Ok(self.number("meta", "term")?.unwrap_or(0).unsigned_abs())
     }
 
-    /// Where raft-meta has saved the file. `None` if etcd has, also one that ran on a file of ours and has kept our bucket.
+    /// The origin of a file that raft-meta saved. `None` if etcd saved it, even if that etcd was restored from
+    /// one of our files and kept our bucket.
     ///
     /// # Errors
-    /// If the file is damaged, or of a cluster that is too new.
+    /// If the file is corrupt, or comes from a cluster that is too new.
     pub fn origin(&mut self) -> Result<Option<BackupOrigin>, StateError> {
         if !self.all(MEMBERS)?.is_empty() {
             return Ok(None);
@@ -143,7 +150,7 @@ impl<R: Read + Seek> Import<R> {
         Ok(self.number("meta", "consistent_index")?.unwrap_or(0).unsigned_abs())
     }
 
-    /// Where raft-meta has saved the file, or one from which etcd has made it.
+    /// The origin that raft-meta recorded in this file, or in the file from which etcd derived it.
     pub(crate) fn saved_origin(&mut self) -> Result<Option<BackupOrigin>, StateError> {
         self.value(OWN_BUCKET, ORIGIN)?.map(|text| String::from_utf8_lossy(&text).parse()).transpose()
     }
@@ -151,7 +158,7 @@ impl<R: Read + Seek> Import<R> {
     /// Writes the snapshot. If authentication is enabled, `token_key` signs the tokens.
     ///
     /// # Errors
-    /// If the file is damaged, or `out` fails.
+    /// If the file is corrupt, or writing to `out` fails.
     pub fn write(self, token_key: Bytes, out: &mut dyn Write) -> Result<Imported, StateError> {
         self.write_expecting(Vec::new(), token_key, out)
     }
@@ -163,15 +170,18 @@ impl<R: Read + Seek> Import<R> {
         token_key: Bytes,
         out: &mut dyn Write,
     ) -> Result<Imported, StateError> {
-        // A compaction that etcd has not finished is finished by the sweep.
+        // The sweep completes a compaction that etcd did not finish.
         let compacted =
             self.number("meta", "scheduledCompactRev")?.max(self.number("meta", "finishedCompactRev")?);
         let auth_revision = self.number("auth", "authRevision")?.unwrap_or(1).unsigned_abs();
         let has_authentication = self.value("auth", "authEnabled")?.is_some_and(|value| value[..] == [1]);
-        let (mut users, roles): (Vec<User>, Vec<Role>) =
-            (self.messages("authUsers")?, self.messages("authRoles")?);
-        users.iter_mut().for_each(|user| user.roles.sort());
-        // The third field is the time that was left at some moment. Each lease gets its whole time, as after a restart.
+        let mut users: Vec<User> = self.messages("authUsers")?;
+        let roles: Vec<Role> = self.messages("authRoles")?;
+        for user in &mut users {
+            user.roles.sort();
+        }
+        // The third field is the remaining time at some earlier moment. Each lease gets its full time to
+        // live, as after a restart.
         let leases = self.messages::<Lease>("lease")?.into_iter().map(|lease| Lease { renewed: 0, ..lease });
         let alarms = self.all("alarm")?.into_iter().filter_map(|(alarm, _)| AlarmMember::decode(alarm).ok());
         let mut found = Imported {
@@ -184,16 +194,14 @@ impl<R: Read + Seek> Import<R> {
             has_authentication,
             is_marked_corrupt: alarms.into_iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt),
         };
-        // `etcdutl snapshot restore --bump-revision` writes a row without a value, which only carries the revision.
-        let bumped = Cell::new(0);
-        let is_bump = |(name, value): &(Bytes, Bytes)| {
-            value.is_empty() && number(name).map(|at| bumped.set(at)).is_ok()
-        };
-        let mut events =
-            self.bolt.bucket("key")?.into_iter().flatten().filter(|row| !row.as_ref().is_ok_and(is_bump));
-        let accounts = users.into_iter().map(Content::User).chain(roles.into_iter().map(Content::Role));
-        let (mut rest, mut used_bytes) =
-            (leases.map(Content::Lease).chain(members.into_iter().map(Content::Member)).chain(accounts), 0);
+        let mut key_rows = self.bolt.bucket("key")?.into_iter().flatten();
+        let mut other_rows = leases
+            .map(Content::Lease)
+            .chain(members.into_iter().map(Content::Member))
+            .chain(users.into_iter().map(Content::User))
+            .chain(roles.into_iter().map(Content::Role));
+        let mut bumped_to = 0;
+        let mut used_bytes = 0;
         let mut head = Some(Head {
             format: FORMAT_WITH_ACCOUNTS,
             compacted: found.compacted,
@@ -202,20 +210,29 @@ impl<R: Read + Seek> Import<R> {
             token_key: if has_authentication { token_key } else { Bytes::new() },
             ..Head::first()
         });
-        let mut rows = std::iter::from_fn(|| match events.next() {
-            Some(element) => Some(element.and_then(|(name, value)| event(&name, value)).map(
-                |((revision, position), kv)| {
-                    (found.revision, found.versions) = (found.revision.max(revision), found.versions + 1);
-                    used_bytes += kv.encoded_len() as u64;
-                    Row { position, content: Some(Content::Event(kv)) }
-                },
-            )),
-            None => {
-                found.revision = found.revision.max(bumped.get());
-                let head =
-                    || Some(Content::Head(Head { revision: found.revision, used_bytes, ..head.take()? }));
-                rest.next().or_else(head).map(|content| Ok(content.into()))
+        let mut rows = std::iter::from_fn(|| {
+            for element in key_rows.by_ref() {
+                if let Ok((name, value)) = &element
+                    && let Some(revision) = bumped_revision(name, value)
+                {
+                    bumped_to = revision;
+                    continue;
+                }
+                let ((revision, position), kv) = match element.and_then(|(name, value)| event(&name, value)) {
+                    Ok(event) => event,
+                    Err(error) => return Some(Err(error)),
+                };
+                found.revision = found.revision.max(revision);
+                found.versions += 1;
+                used_bytes += kv.encoded_len() as u64;
+                return Some(Ok(Row { position, content: Some(Content::Event(kv)) }));
             }
+            found.revision = found.revision.max(bumped_to);
+            let content = match other_rows.next() {
+                Some(content) => content,
+                None => Content::Head(Head { revision: found.revision, used_bytes, ..head.take()? }),
+            };
+            Some(Ok(content.into()))
         });
         write_rows(&mut rows, out)?;
         Ok(found)

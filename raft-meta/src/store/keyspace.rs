@@ -1,4 +1,4 @@
-//! Ranges of keys at a revision, with their bounds and orders.
+//! Reads ranges of keys at a revision, with revision filters and sorting.
 
 use std::cmp::Ordering;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -13,19 +13,21 @@ use super::versions::{Keyspace, Version};
 use crate::api::{KeyValue, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget, Span};
 
 impl Version {
-    /// Whether it is within the bounds that `request` has on revisions.
+    /// Whether this version passes the revision filters of `request`.
     pub(super) fn is_within(&self, request: &RangeRequest) -> bool {
-        let is_within =
-            |(at, (min, max)): (i64, (i64, i64))| (min == 0 || at >= min) && (max == 0 || at <= max);
-        [self.mod_revision, self.create_revision].into_iter().zip(bounds_of(request)).all(is_within)
+        let revisions = [self.mod_revision, self.create_revision];
+        revisions
+            .into_iter()
+            .zip(bounds_of(request))
+            .all(|(revision, (min, max))| (min == 0 || revision >= min) && (max == 0 || revision <= max))
     }
 }
 
-/// Returns whether the scan goes on.
+/// Returns whether the scan should continue.
 type Visit<'a> = &'a mut dyn FnMut(&[u8], Version) -> Result<bool, StateError>;
 
 impl Keyspace<'_> {
-    /// Visits the keys that `span` had at the end of `revision`, in their order.
+    /// Visits the keys that existed in `span` at the end of `revision`, in key order.
     pub(super) fn scan(self, span: &Span, revision: i64, visit: Visit<'_>) -> Result<(), StateError> {
         if span.is_single() {
             return self
@@ -45,7 +47,8 @@ impl Keyspace<'_> {
         Ok(())
     }
 
-    /// Answers a read whose revision is checked. `present` is the last revision. The answer is void if it exceeds `budget`.
+    /// Answers a read whose revision has been checked. `present` is the latest revision. The caller must discard
+    /// the answer if it exceeds `budget`.
     pub(super) fn range(
         self,
         request: &RangeRequest,
@@ -60,36 +63,27 @@ impl Keyspace<'_> {
         Ok(RangeResponse { kvs: kvs.collect::<Result<_, _>>()?, ..answer })
     }
 
-    /// The keys of that answer, and the rest of it. Values are read only to sort by them.
+    /// Selects the keys for [`range`](Self::range), and returns them with the rest of the answer. Values are
+    /// only read if the request sorts by them.
     pub(super) fn select(
         self,
         request: &RangeRequest,
         present: i64,
         budget: &mut AnswerBudget,
     ) -> Result<(Vec<(KeyValue, Version)>, RangeResponse), StateError> {
-        let (order, target) = (request.sort_order(), request.sort_target());
-        let (limit, is_in_key_order) = (request.most_keys(), request.is_in_key_order());
+        let order = request.sort_order();
+        let target = request.sort_target();
+        let limit = request.most_keys();
         // With a target but neither an order nor a bound, etcd sorts only the first keys.
-        let needs_all = !is_in_key_order && (order != SortOrder::None || bounds_of(request) != [(0, 0); 2]);
+        let needs_all =
+            !request.is_in_key_order() && (order != SortOrder::None || bounds_of(request) != [(0, 0); 2]);
         let kept = if request.count_only { 0 } else { limit.saturating_add(1) };
-        let has_values = !request.keys_only || target == SortTarget::Value;
-        let weight = |(kv, version): &(KeyValue, Version)| {
-            if has_values { version.bytes } else { kv.key.len() as u64 }
-        };
-        // Also returns what is left of `budget` with these keys.
-        let keep_first = |found: &mut Vec<(KeyValue, Version)>, count: usize, mut budget: AnswerBudget| {
-            match order {
-                _ if is_in_key_order => {}
-                SortOrder::Descend => found.sort_by(|(left, _), (right, _)| compare_by(target, right, left)),
-                _ => found.sort_by(|(left, _), (right, _)| compare_by(target, left, right)),
-            }
-            found.truncate(count);
-            found.iter().for_each(|left| _ = budget.take(weight(left)));
-            budget
-        };
-        let (mut count, mut matching, mut found, before) = (0, 0, Vec::new(), *budget);
-        // The keys between two sortings have a room of their own.
-        let mut unsorted = before;
+        let mut count = 0;
+        let mut matching = 0;
+        let mut found = Vec::new();
+        let initial_budget = *budget;
+        // The keys that were added since the last sort have a separate budget.
+        let mut unsorted_budget = initial_budget;
         let revision = if request.revision > 0 { request.revision } else { present };
         self.scan(&request.span(), revision, &mut |key, version| {
             count += 1;
@@ -98,20 +92,22 @@ impl Keyspace<'_> {
                     SortTarget::Value => self.load(&version)?,
                     _ => version.without_value(Bytes::copy_from_slice(key)),
                 };
-                let left = (kv, version);
-                let fits = unsorted.take(weight(&left));
-                found.push(left);
+                let fits = unsorted_budget.take(answer_bytes(request, &kv, &version));
+                found.push((kv, version));
                 matching += 1;
                 if found.len() / 2 > kept || !fits {
-                    (*budget, unsorted) = (keep_first(&mut found, kept, before), before);
+                    *budget = sort_and_truncate(request, &mut found, kept, initial_budget);
+                    unsorted_budget = initial_budget;
                 }
             }
             Ok(!budget.is_exceeded())
         })?;
         if !budget.is_exceeded() {
-            *budget = keep_first(&mut found, limit, before);
+            *budget = sort_and_truncate(request, &mut found, limit, initial_budget);
         }
-        found.retain(|_| !budget.is_exceeded());
+        if budget.is_exceeded() {
+            found.clear();
+        }
         let answer = RangeResponse {
             header: ResponseHeader::at(present),
             kvs: Vec::new(),
@@ -120,6 +116,33 @@ impl Keyspace<'_> {
         };
         Ok((found, answer))
     }
+}
+
+/// How many bytes a key counts against the budget of the answer to `request`.
+fn answer_bytes(request: &RangeRequest, kv: &KeyValue, version: &Version) -> u64 {
+    let has_values = !request.keys_only || request.sort_target() == SortTarget::Value;
+    if has_values { version.bytes } else { kv.key.len() as u64 }
+}
+
+/// Sorts `found` as requested and keeps the first `count` keys. Returns `budget` with those keys charged to it.
+fn sort_and_truncate(
+    request: &RangeRequest,
+    found: &mut Vec<(KeyValue, Version)>,
+    count: usize,
+    mut budget: AnswerBudget,
+) -> AnswerBudget {
+    if !request.is_in_key_order() {
+        let target = request.sort_target();
+        match request.sort_order() {
+            SortOrder::Descend => found.sort_by(|(left, _), (right, _)| compare_by(target, right, left)),
+            _ => found.sort_by(|(left, _), (right, _)| compare_by(target, left, right)),
+        }
+    }
+    found.truncate(count);
+    for (kv, version) in found.iter() {
+        budget.take(answer_bytes(request, kv, version));
+    }
+    budget
 }
 
 fn bounds_of(request: &RangeRequest) -> [(i64, i64); 2] {

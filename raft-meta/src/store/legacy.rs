@@ -1,6 +1,6 @@
-//! The file of release 0.3.0, which kept the state in redb. A member copies it into tables at its first start.
+//! Reads the redb file of release 0.3.0, which a member copies into its tables at the first start.
 //!
-//! There, a row is a [`checksum`] and then its message. The index is not read, because the copy makes its own.
+//! Each row is a [`checksum`] followed by a message. The index is not read, because the copy rebuilds it.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -54,7 +54,7 @@ pub(super) fn copy_database(file: &Path, tables: &mut Tables) -> Result<Vec<(Vec
     let head = rows::<()>(&view, "head", |(), row| Ok(Content::Head(unseal(&[], row)?).into()))?.next();
     let head = head.unwrap_or_else(|| Err(StateError::damaged("the row that holds the revision is missing")));
     let used_bytes = restore(tables, &mut events.chain(leases).chain(members).chain(accounts).chain([head]))?;
-    // redb gives a damaged page a new checksum when it writes to it.
+    // redb gives a corrupt page a new checksum when it writes to it.
     if used_bytes != Head::read(tables)?.used_bytes {
         return Err(StateError::damaged("the size of its events does not match the recorded total"));
     }
@@ -83,13 +83,13 @@ fn rows<K: Key + 'static>(
 }
 
 fn unseal<M: Message + Default>(key: &[&[u8]], row: &[u8]) -> Result<M, StateError> {
-    let whole =
+    let intact =
         row.split_first_chunk().filter(|(stated, content)| **stated == checksum(key, content).to_le_bytes());
-    let (_, content) = whole.ok_or_else(|| StateError::damaged("a row does not match its checksum"))?;
+    let (_, content) = intact.ok_or_else(|| StateError::damaged("a row does not match its checksum"))?;
     M::decode(content).map_err(StateError::damaged)
 }
 
-/// Tells the library which errors are damage.
+/// Converts an error of redb, marking those that indicate corruption.
 fn failed(error: impl Into<redb::Error>) -> StateError {
     use redb::Error::{Corrupted, Io, TableDoesNotExist, UpgradeRequired};
     const EIO: i32 = 5;

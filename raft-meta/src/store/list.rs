@@ -1,7 +1,8 @@
-//! Ranges in the order of their keys: long ones in pieces, and pages without counting the rest again.
+//! Reads ranges in key order. Long answers come in pieces, and pagination does not count the remaining keys
+//! again.
 //!
-//! One walk over the keys gives the count and the length of the answer. Each later piece is read at the same revision, from
-//! that view or a later one. So a client that reads slowly holds one piece.
+//! One pass over the keys yields the count and the length of the answer. Later pieces are read at the same
+//! revision, from the same view or a later one. A slow client therefore holds only one piece in memory.
 
 use std::collections::VecDeque;
 
@@ -14,19 +15,19 @@ use super::versions::Version;
 use super::{Fault, View};
 use crate::api::{Error, KeyValue, RangeRequest, RangeResponse, ResponseHeader, Span};
 
-/// A piece ends with the key at which it has this many bytes.
+/// A piece ends with the key that brings it to this size.
 const PIECE_BYTES: u64 = 256 << 10;
-/// How many counts are remembered, and how long their keys may be together.
+/// How many counts are cached, and the maximum combined length of the two keys that bound each one.
 const MAX_CACHED_COUNTS: usize = 256;
 const MAX_CACHED_KEY_BYTES: usize = 8 << 10;
 
-/// What an answer has after its first piece.
+/// The part of an answer that follows its first piece.
 #[derive(Clone, Debug)]
 pub struct Rest {
-    /// For exactly the keys that are left, at the answer's revision.
+    /// A request for exactly the remaining keys, at the answer's revision.
     request: RangeRequest,
     keys: u64,
-    /// Their length in a `RangeResponse`.
+    /// The encoded length of the remaining keys in a `RangeResponse`.
     pub bytes: u64,
 }
 
@@ -36,15 +37,15 @@ impl Rest {
     }
 }
 
-/// How many keys come after the last pages, each at its revision. A count of the past never changes.
+/// Caches how many keys follow recently served pages. The count at a given revision never changes.
 #[derive(Default)]
 pub(super) struct Counts(Mutex<VecDeque<(i64, Span, i64)>>);
 
 impl Counts {
     fn take(&self, revision: i64, span: &Span) -> Option<i64> {
         let mut counts = self.0.lock();
-        let at = counts.iter().rposition(|(at, of, _)| *at == revision && of == span)?;
-        counts.remove(at).map(|(_, _, count)| count)
+        let index = counts.iter().rposition(|entry| entry.0 == revision && entry.1 == *span)?;
+        counts.remove(index).map(|(_, _, count)| count)
     }
 
     fn keep(&self, revision: i64, start: Bytes, range_end: &[u8], count: i64) {
@@ -62,9 +63,13 @@ fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
-/// The length of a key in a `RangeResponse`, with its tag and its own length.
+/// The encoded length of a field whose content is `bytes` long.
+fn framed(bytes: usize) -> usize {
+    1 + prost::length_delimiter_len(bytes) + bytes
+}
+
+/// The encoded length of a key in a `RangeResponse`, including its tag and length prefix.
 fn length_of(request: &RangeRequest, key: &[u8], found: Version) -> u64 {
-    let framed = |bytes: usize| 1 + prost::length_delimiter_len(bytes) + bytes;
     framed(match request.keys_only {
         true => framed(key.len()) + found.without_value(Bytes::new()).encoded_len(),
         false => found.bytes as usize,
@@ -72,16 +77,19 @@ fn length_of(request: &RangeRequest, key: &[u8], found: Version) -> u64 {
 }
 
 impl View {
-    /// Answers a checked read that is in the order of its keys.
+    /// Answers a read in key order, which the caller has already checked.
     pub(super) fn list(&self, request: &RangeRequest) -> Result<(RangeResponse, Option<Rest>), StateError> {
         let revision = if request.revision > 0 { request.revision } else { self.head().revision };
         let limit = if request.count_only { 0 } else { request.most_keys() };
-        let known =
+        let cached_count =
             if request.range_end.is_empty() { None } else { self.counts.take(revision, &request.span()) };
         let mut answer =
             RangeResponse { header: ResponseHeader::at(self.head().revision), ..Default::default() };
-        let (mut taken, mut bytes, mut rest, mut last, mut counted_to_last) =
-            (0, 0, None::<Rest>, Vec::new(), 0);
+        let mut taken = 0;
+        let mut bytes = 0;
+        let mut rest: Option<Rest> = None;
+        let mut last = Vec::new();
+        let mut counted_to_last = 0;
         self.keys().scan(&request.span(), revision, &mut |key, found| {
             answer.count += 1;
             if !found.is_within(request) {
@@ -89,7 +97,7 @@ impl View {
             }
             if taken == limit {
                 answer.more = !request.count_only;
-                return Ok(known.is_none());
+                return Ok(cached_count.is_none());
             }
             if bytes < PIECE_BYTES {
                 bytes += length_of(request, key, found);
@@ -100,26 +108,32 @@ impl View {
                     keys: 0,
                     bytes: 0,
                 });
-                (rest.keys, rest.bytes) = (rest.keys + 1, rest.bytes + length_of(request, key, found));
+                rest.keys += 1;
+                rest.bytes += length_of(request, key, found);
             }
             key.clone_into(&mut last);
-            (taken, counted_to_last) = (taken + 1, answer.count);
+            taken += 1;
+            counted_to_last = answer.count;
             Ok(true)
         })?;
-        answer.count = known.unwrap_or(answer.count);
+        answer.count = cached_count.unwrap_or(answer.count);
         if answer.more {
             self.counts.keep(revision, after(&last), &request.range_end, answer.count - counted_to_last);
         }
-        rest.iter_mut().for_each(|rest| rest.request.range_end = after(&last));
+        if let Some(rest) = &mut rest {
+            rest.request.range_end = after(&last);
+        }
         Ok((answer, rest))
     }
 
-    /// The next piece of an answer, and what is left then.
+    /// Reads the next piece of an answer, and returns it with whatever remains.
     ///
-    /// A compaction may have passed the answer's revision. It leaves of each key either the version of that revision or none,
-    /// so the answer is right if no key is missing.
+    /// A compaction may have passed the answer's revision. For each key, it leaves either the version at that
+    /// revision or none, so the answer is correct as long as no key is missing.
     pub fn list_on(&self, mut rest: Rest) -> Result<(Vec<KeyValue>, Option<Rest>), Fault> {
-        let (mut kvs, mut bytes, request) = (Vec::new(), 0, &mut rest.request);
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
+        let request = &mut rest.request;
         self.keys().scan(&request.span(), request.revision, &mut |key, found| {
             if found.is_within(request) {
                 bytes += length_of(request, key, found);
@@ -127,7 +141,8 @@ impl View {
             }
             Ok(bytes < PIECE_BYTES)
         })?;
-        let (Some(last), Some(keys)) = (kvs.last(), rest.keys.checked_sub(kvs.len() as u64)) else {
+        let remaining_keys = rest.keys.checked_sub(kvs.len() as u64);
+        let Some((last, keys)) = kvs.last().zip(remaining_keys) else {
             return Err(Error::COMPACTED
                 .because("the revision was compacted while this response was being sent")
                 .into());

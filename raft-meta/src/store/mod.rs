@@ -1,22 +1,23 @@
 //! The replicated state: keys with their history, leases, users and roles, the members' names, and alarms.
 //!
-//! A request that changes keys takes exactly one new revision. No command fails in `apply`, where that would stop every
-//! member: one that turns out invalid is checked before its first change, and its client gets the error.
+//! A request that changes keys creates exactly one new revision. An invalid command never makes `apply` fail,
+//! which would stop every member. It is rejected before it changes anything, and its client gets the error.
 //!
 //! # Layout
 //!
-//! - this file: what the store tells its [`Observer`].
-//! - `command`: what the log holds. `rules`: the application, for the library. `replica`: [`Store`], which runs it.
-//! - `rows`: the tables. `head`: the revision, and all else that the store has once.
-//! - `versions`: the history of each key. `keyspace`: ranges. `plan`: which operations a transaction carries out, and whether it may.
-//! - `writer`: carries out commands. `sweep`: deletes what a compaction has given up.
-//!   `cost`: the disk space that a deletion takes.
-//! - `accounts`: users and roles. `rights`: what they allow.
-//! - `view`: reads. `list`: long answers. `history`: the events for a watcher. `budget`: the limit on an answer.
-//! - `snapshot`: the whole state as a stream. `import`: such a stream from a snapshot of etcd, whose file `bolt` reads.
-//!   `legacy`: one from the database of release 0.3.0.
-//! - `export`: the state as a snapshot of etcd, whose file `bolt_writer` writes.
-//! - `bump`: the order to raise the revision after a recovery.
+//! - this file: what the store reports to its [`Observer`].
+//! - `command`: the commands in the log. `rules`: the application that the library runs. `replica`: [`Store`].
+//! - `rows`: the tables. `head`: the revision and other metadata of the whole store.
+//! - `versions`: the history of each key. `keyspace`: range reads. `plan`: selects and checks the operations of
+//!   a transaction.
+//! - `writer`: applies commands. `sweep`: deletes compacted versions. `cost`: the disk space that a deletion
+//!   takes.
+//! - `accounts`: users and roles. `rights`: permission checks.
+//! - `view`: reads. `list`: long answers. `history`: events for watchers. `budget`: the size limit of an answer.
+//! - `snapshot`: the whole state as a stream. `import`: converts an etcd snapshot, which `bolt` reads.
+//!   `legacy`: converts the database of release 0.3.0.
+//! - `export`: saves the state as an etcd snapshot, which `bolt_writer` writes.
+//! - `bump`: the request to raise the revision after a recovery.
 
 mod accounts;
 mod bolt;
@@ -70,56 +71,58 @@ pub(crate) use self::sweep::{longest_step_for, sweep_step};
 pub use self::view::View;
 use crate::api::{AlarmMember, Error, Event, Member, ResponseOp};
 
-/// The part of a server that follows its store. Its calls hold up writes, so they must not wait.
+/// The part of a server that tracks its store. Calls to it delay writes, so they must not block.
 pub trait Observer: Send + Sync {
     /// The [`Command::process`] of this server. Only its commands get answers.
     fn process(&self) -> u64;
 
-    /// How many bytes of events it takes from one batch.
+    /// How many bytes of events it accepts from one batch.
     fn room_for_events(&self) -> usize;
 
-    /// How many bytes the answer to one of its commands may take. A larger one is left out, and the command takes effect.
+    /// The size limit for the answer to one of its commands. A larger answer is dropped, but the command still
+    /// takes effect.
     fn room_for_answer(&self) -> u64 {
         u64::MAX
     }
 
-    /// These are the rows of the members now: at the start, and when they may have changed.
+    /// Reports the current member rows, at startup and whenever they may have changed.
     fn members(&self, rows: Vec<Member>) {
         let _ = rows;
     }
 
-    /// The node uses another state from now on: at its start, and after a snapshot.
+    /// Reports that the node has switched to another state, at startup or after installing a snapshot.
     fn replaced(&self, head: Head, leases: Vec<Lease>);
 
     /// A batch is committed, and the next view will show it.
     fn applied(&self, head: Head, changes: Changes);
 
-    /// The [`Action::Defragment`] of this process is over. It is not done if the disk had no room for it.
+    /// Reports the end of this process's [`Action::Defragment`]. `is_done` is false if disk space was too low.
     fn defragmented(&self, is_done: bool) {
         let _ = is_done;
     }
 }
 
-/// What a batch has done.
+/// The effects of a batch.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// With their previous versions. `None` if there was no room for them.
+    /// The events, with their previous versions. `None` if they exceeded the observer's limit.
     pub events: Option<Vec<Event>>,
     /// The leases that were granted or renewed, and with `None` those that have ended.
     pub leases: Vec<(i64, Option<Lease>)>,
-    /// By [`Command::request`].
+    /// The answers, each with its [`Command::request`].
     pub answers: Vec<(u64, Result<Outcome, Error>)>,
-    /// How many events it has written.
+    /// How many events the batch wrote.
     pub(crate) written: u64,
     wants_defragmentation: bool,
     has_members: bool,
-    /// What the observer has said at its beginning, if there is one, less the events so far.
+    /// This and the two limits come from the observer, if any, when the batch starts. Each event reduces
+    /// `room_for_events`.
     process: Option<u64>,
     room_for_events: usize,
     room_for_answer: u64,
 }
 
-/// What a command has done. Each kind fills in what it has.
+/// The result of a command. Each kind of command fills in the fields that apply to it.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// The revision after the command.
@@ -128,14 +131,14 @@ pub struct Outcome {
     pub response: ResponseOp,
     /// The time to live of each lease that was granted or renewed, or 0 if there is no such lease.
     pub ttls: Vec<Result<i64, Error>>,
-    /// The alarm that was raised or ended.
+    /// The alarm that was raised or cleared.
     pub alarm: Option<AlarmMember>,
 }
 
 /// Why a request has no answer.
 #[derive(Debug)]
 pub enum Fault {
-    /// The request is wrong, on every replica.
+    /// The request is invalid, and every replica refuses it.
     Refused(Error),
     /// This replica's tables have failed.
     Failed(StateError),
@@ -153,7 +156,7 @@ impl From<StateError> for Fault {
     }
 }
 
-/// Keeps what is for the client apart from what is for the library.
+/// Separates errors for the client (inner) from failures for the library (outer).
 pub(crate) fn split_fault<T>(result: Result<T, Fault>) -> Result<Result<T, Error>, StateError> {
     match result {
         Ok(answer) => Ok(Ok(answer)),

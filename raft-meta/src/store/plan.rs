@@ -1,4 +1,4 @@
-//! `Step`: which operations a request carries out. They are all chosen, and checked, before the first one changes anything.
+//! Selects the operations that a request executes. All are selected and checked before any changes the state.
 
 use openraft_node::StateError;
 
@@ -22,7 +22,7 @@ pub(super) enum Single<'a> {
 }
 
 impl<'a> Step<'a> {
-    /// Its reads, puts and deletions, in their order.
+    /// Its reads, puts and deletions, in execution order.
     pub(super) fn singles(&self) -> Vec<Single<'a>> {
         match self {
             Self::Single(single) => vec![*single],
@@ -30,16 +30,17 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Every replica checks the reads, also one that makes no answer: a wrong one cancels the writes.
+    /// Every replica must check the reads, even if it builds no answer, because an invalid read cancels the
+    /// writes.
     pub(super) fn check_reads(&self, head: &Head) -> Result<(), Error> {
-        // A negative revision is the present one, except in a transaction.
-        let least = if matches!(self, Self::Txn { .. }) { i64::MIN } else { 1 };
+        // A negative revision means the current one, except in a transaction.
+        let min_revision = if matches!(self, Self::Txn { .. }) { i64::MIN } else { 1 };
         self.singles().into_iter().try_for_each(|single| match single {
             Single::Range(&RangeRequest { revision, .. }) if revision > head.revision => {
                 Err(Error::FUTURE_REVISION)
             }
             Single::Range(&RangeRequest { revision, .. })
-                if revision != 0 && (least..head.compacted).contains(&revision) =>
+                if revision != 0 && (min_revision..head.compacted).contains(&revision) =>
             {
                 Err(Error::COMPACTED)
             }
@@ -47,8 +48,8 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Calls `perform` for each read, put and deletion, and puts their answers together. The header of a transaction is
-    /// empty.
+    /// Calls `perform` for each read, put and deletion, and assembles their answers. The header of a transaction
+    /// is left empty.
     pub(super) fn run(
         &self,
         perform: &mut dyn FnMut(Single<'a>) -> Result<ResponseOp, StateError>,
@@ -63,7 +64,7 @@ impl<'a> Step<'a> {
     }
 }
 
-/// Gives the outermost transaction its revision.
+/// Sets the revision in the header of the outermost transaction.
 pub(super) fn with_revision(mut response: ResponseOp, revision: i64) -> ResponseOp {
     if let Some(txn) = &mut response.response_txn {
         txn.header = ResponseHeader::at(revision);
@@ -92,16 +93,20 @@ impl Keyspace<'_> {
 
     /// A range without keys compares as zeros, but has no value.
     fn holds(self, condition: &Compare, revision: i64) -> Result<bool, StateError> {
-        let (mut holds, of_values) = (None, condition.target() == CompareTarget::Value);
+        let compares_values = condition.target() == CompareTarget::Value;
+        let mut holds = None;
         self.scan(&Span::new(&condition.key, &condition.range_end), revision, &mut |_, found| {
-            let kv = if of_values { self.load(&found)? } else { found.without_value(Default::default()) };
-            Ok(*holds.insert(holds_for(condition, &kv)))
+            let kv =
+                if compares_values { self.load(&found)? } else { found.without_value(Default::default()) };
+            let holds_for_key = holds_for(condition, &kv);
+            holds = Some(holds_for_key);
+            Ok(holds_for_key)
         })?;
-        Ok(holds.unwrap_or_else(|| !of_values && holds_for(condition, &KeyValue::default())))
+        Ok(holds.unwrap_or_else(|| !compares_values && holds_for(condition, &KeyValue::default())))
     }
 }
 
-/// As in etcd, an unknown field is equal, and an unknown relation holds.
+/// As in etcd, an unknown target compares as equal, and an unknown relation is true.
 fn holds_for(condition: &Compare, kv: &KeyValue) -> bool {
     let order = match CompareTarget::try_from(condition.target) {
         Ok(CompareTarget::Version) => kv.version.cmp(&condition.version()),

@@ -1,4 +1,4 @@
-//! `Store`: the library's store with the [`Rules`], under the names that programs know. Its views are [`View`]s.
+//! Wraps the library's table store and the [`Rules`] in the public types [`Store`] and [`View`].
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -22,10 +22,11 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the tables with a cache of `cache_bytes`, or creates them. The database of release 0.3.0 is copied into them first.
+    /// Opens or creates the tables, with a cache of `cache_bytes`. A database of release 0.3.0 is migrated
+    /// first.
     ///
     /// # Errors
-    /// If the disk fails, or the files are damaged.
+    /// If the disk fails, or the files are corrupt.
     pub fn open(
         opening: &Opening,
         cache_bytes: usize,
@@ -37,14 +38,14 @@ impl Store {
         })
     }
 
-    /// The same store, which follows the order in `bump` when a recovery has cut its history.
+    /// Makes the store apply the request in `bump` when a recovery has cut its history.
     #[must_use]
     pub fn with_bump(self, bump: Bump) -> Self {
         *self.tables.app().bump.lock() = Some(bump);
         self
     }
 
-    /// The same store, which amends the snapshot that it restores.
+    /// Makes the store amend the snapshot that it restores.
     pub(crate) fn with_amendment(self, amendment: Arc<Amendment>) -> Self {
         self.tables.app().amendment.get_or_init(|| amendment);
         self
@@ -57,9 +58,9 @@ impl Store {
 
 impl Protocol for Store {
     type Command = Command;
-    /// The node that was asked makes the answer when it applies the command itself.
+    /// The node that received the request builds the answer when it applies the command itself.
     type Reply = ();
-    /// One that changes nothing.
+    /// A read-only operation.
     type Query = RequestOp;
     type Answer = Result<ResponseOp, Error>;
 }
@@ -74,8 +75,8 @@ impl DiskApp for Store {
     fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
         self.tables.apply_for(batch)?;
         let Rules { observer, wants_defragmentation, .. } = self.tables.app();
-        if let Some(observer) =
-            observer.as_ref().filter(|_| wants_defragmentation.swap(false, Ordering::Relaxed))
+        if let Some(observer) = observer
+            && wants_defragmentation.swap(false, Ordering::Relaxed)
         {
             observer.defragmented(self.shrink().is_some_and(|shrinking| block_on(shrinking).is_ok()));
         }
@@ -85,13 +86,21 @@ impl DiskApp for Store {
     fn sync(&self) -> Result<(), StateError> {
         self.tables.sync()?;
         let Rules { bump, is_bumped, .. } = self.tables.app();
-        let done = bump.lock().clone().filter(|_| is_bumped.swap(false, Ordering::Relaxed));
-        Ok(done.map_or(Ok(()), |bump| bump.order(None))?)
+        let bump = bump.lock().clone();
+        if let Some(bump) = bump
+            && is_bumped.swap(false, Ordering::Relaxed)
+        {
+            bump.order(None)?;
+        }
+        Ok(())
     }
 
-    /// Only `sync` withdraws the order to raise the revision.
+    /// Declines after a revision bump, because only `sync` withdraws that request.
     fn begin_sync(&self) -> Option<BoxFuture<'static, Result<(), StateError>>> {
-        (!self.tables.app().is_bumped.load(Ordering::Relaxed)).then(|| self.tables.begin_sync())?
+        if self.tables.app().is_bumped.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.tables.begin_sync()
     }
 
     fn ready(&self) -> Option<BoxFuture<'static, ()>> {

@@ -1,5 +1,5 @@
-//! `Rights`: what a client may do. A write is checked in `apply`, and a read in its view, so no change of a role comes
-//! between the check and the deed.
+//! Permission checks. A write is checked in `apply` and a read in its view, so no role can change between the
+//! check and the operation.
 
 use openraft_node::StateError;
 use openraft_node::tables::View as Tables;
@@ -9,23 +9,23 @@ use super::accounts::{ROOT, Role, User, role, user};
 use super::{Fault, Head, rows};
 use crate::api::{Error, Op, Permission, PermissionType, RequestOp, Span};
 
-/// Who asks, as the member that was asked has found.
+/// The identity of a client, as established by the member that received its request.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Caller {
     /// The user.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The [revision of the accounts](Head::auth_revision) at which it got its token. `None` for a certificate.
+    /// The [auth revision](Head::auth_revision) at which its token was issued. `None` for a certificate.
     #[prost(uint64, optional, tag = "2")]
     pub login: Option<u64>,
 }
 
 impl Caller {
-    /// Has shown a token that is not valid.
+    /// A client that presented an invalid token.
     pub const WITH_BAD_TOKEN: Self = Self { name: String::new(), login: Some(0) };
 }
 
-/// What is done with keys.
+/// A kind of access to keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Use {
@@ -40,7 +40,7 @@ pub struct Rights(Option<Limited>);
 #[derive(Clone, Debug)]
 struct Limited {
     user: User,
-    /// Of all its roles, in the order of their first keys.
+    /// The permissions of all its roles, sorted by start key.
     permissions: Vec<Permission>,
 }
 
@@ -49,7 +49,7 @@ fn require(is_allowed: bool) -> Result<(), Error> {
 }
 
 impl Rights {
-    /// Those of the role `root`, and of everybody while authentication is off.
+    /// The rights of the role `root`, and of everybody while authentication is off.
     pub const ALL: Self = Self(None);
 
     pub(super) fn of(caller: Option<&Caller>, head: &Head, tables: &Tables) -> Result<Self, Fault> {
@@ -67,7 +67,7 @@ impl Rights {
         for name in &user.roles {
             permissions.extend(role(tables, name)?.into_iter().flat_map(|role: Role| role.permissions));
         }
-        permissions.sort_by(|one, other| one.key.cmp(&other.key));
+        permissions.sort_by(|left, right| left.key.cmp(&right.key));
         Ok(Self(Some(Limited { user, permissions })))
     }
 
@@ -76,7 +76,7 @@ impl Rights {
         require(self.0.is_none())
     }
 
-    /// A user may look at itself, and at its roles.
+    /// Lets a user read its own account and roles.
     pub fn check_own(&self, is_own: impl FnOnce(&User) -> bool) -> Result<(), Error> {
         require(self.0.as_ref().is_none_or(|limited| is_own(&limited.user)))
     }
@@ -85,11 +85,12 @@ impl Rights {
     pub fn check(&self, wanted: Use, span: &Span) -> Result<(), Error> {
         let Some(Limited { permissions, .. }) = &self.0 else { return Ok(()) };
         let kind = if wanted == Use::Read { PermissionType::Read } else { PermissionType::Write };
-        let (mut uncovered, end) = (span.start().clone(), span.end());
-        let fitting = permissions
-            .iter()
-            .filter(|it| it.kind == kind as i32 || it.kind == PermissionType::ReadWrite as i32);
-        for granted in fitting.map(Permission::span) {
+        let mut uncovered = span.start().clone();
+        let end = span.end();
+        let applicable = permissions.iter().filter(|permission| {
+            permission.kind == kind as i32 || permission.kind == PermissionType::ReadWrite as i32
+        });
+        for granted in applicable.map(Permission::span) {
             if granted.contains(&uncovered) {
                 match granted.end() {
                     Some(next) if end.as_ref().is_none_or(|end| next < *end) => uncovered = next,
@@ -100,27 +101,34 @@ impl Rights {
         require(false)
     }
 
-    /// Checks the conditions and both branches, however deep, so that no answer tells of a key that may not be read.
+    /// Checks the comparisons and both branches at every depth, so that no answer reveals a key that the client
+    /// may not read.
     pub(super) fn check_request(&self, request: &RequestOp, tables: &Tables) -> Result<(), Fault> {
-        let (span, gives_before) = match request.op().filter(|_| self.0.is_some()) {
+        if self.0.is_none() {
+            return Ok(());
+        }
+        let (span, returns_prev_kv) = match request.op() {
             None => return Ok(()),
             Some(Op::Range(range)) => return Ok(self.check(Use::Read, &range.span())?),
             Some(Op::Txn(txn)) => {
-                txn.compare
-                    .iter()
-                    .try_for_each(|it| self.check(Use::Read, &Span::new(&it.key, &it.range_end)))?;
+                for condition in &txn.compare {
+                    self.check(Use::Read, &Span::new(&condition.key, &condition.range_end))?;
+                }
                 let mut inner = txn.success.iter().chain(&txn.failure);
                 return inner.try_for_each(|inner| self.check_request(inner, tables));
             }
             Some(Op::Delete(delete)) => (Span::new(&delete.key, &delete.range_end), delete.prev_kv),
             Some(Op::Put(put)) => {
-                // Its key would keep the owner of the others from renewing the lease.
+                // Attaching a key could prevent the owner of the lease's other keys from renewing it.
                 self.check_lease(Use::Write, put.lease, tables)?;
                 (Span::of(put.key.clone()), put.prev_kv)
             }
         };
         self.check(Use::Write, &span)?;
-        Ok(if gives_before { self.check(Use::Read, &span) } else { Ok(()) }?)
+        if returns_prev_kv {
+            self.check(Use::Read, &span)?;
+        }
+        Ok(())
     }
 
     /// Checks each key of a lease.

@@ -1,4 +1,4 @@
-//! The tables. A row is a message of Protocol Buffers, to which later releases can add fields.
+//! The tables. Rows are Protocol Buffers messages, so later releases can add fields.
 
 use bytes::Bytes;
 use openraft_node::StateError;
@@ -9,7 +9,8 @@ use prost::Message;
 pub(super) const EVENTS: Table = Table::new("events");
 /// The last version of each key, without its value. A deletion stays until it is swept.
 pub(super) const KEYS: Table = Table::new("keys");
-/// An empty row for every 16th version of a key, by that key and its place. A search for an old version begins there.
+/// An empty row for every 16th version of a key, by that key and its place. A search for an old version
+/// begins there.
 pub(super) const MARKS: Table = Table::new("marks");
 /// Each [`Lease`], by its id.
 pub(super) const LEASES: Table = Table::new("leases");
@@ -18,16 +19,16 @@ pub(super) const LEASE_KEYS: Table = Table::new("lease_keys");
 /// Each `User` and each `Role`, by its name.
 pub(super) const USERS: Table = Table::new("users");
 pub(super) const ROLES: Table = Table::new("roles");
-/// A `Member` for each node: what it has announced, or its peer URL until then if it was added before it ran.
+/// A `Member` for each node, as it announced itself. A node that was added but has not started has its peer URL.
 pub(super) const MEMBERS: Table = Table::new("members");
 /// The one `Head`.
 pub(super) const HEAD: Table = Table::new("head");
 
-/// A revision, and the number of an event in it. Revisions may have gaps.
+/// A revision, and the index of an event within it. Revisions may have gaps.
 pub(crate) type Place = (i64, u32);
 pub(super) const PLACE_BYTES: usize = 12;
 
-/// A lease. Its deadline is not replicated: each node counts for itself.
+/// A lease. Its deadline is not replicated: each node tracks it locally.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Lease {
     /// Never 0.
@@ -41,7 +42,7 @@ pub struct Lease {
     pub renewed: u64,
 }
 
-/// The bytes have the order of the numbers.
+/// Encodes a number so that byte order matches numeric order.
 pub(super) fn number_key(number: i64) -> [u8; 8] {
     (number ^ i64::MIN).to_be_bytes()
 }
@@ -57,7 +58,7 @@ pub(super) fn place_of(&[ref revision @ .., a, b, c, d]: &[u8; PLACE_BYTES]) -> 
     (i64::from_be_bytes(*revision) ^ i64::MIN, u32::from_be_bytes([a, b, c, d]))
 }
 
-/// With the length in front, the marks of one key follow each other.
+/// The length prefix keeps the marks of one key contiguous.
 pub(super) fn mark_key(key: &[u8], place: Place) -> Vec<u8> {
     [&(key.len() as u32).to_be_bytes(), key, &place_key(place)].concat()
 }
@@ -82,7 +83,7 @@ pub(super) fn all<M: Message + Default>(tables: &Tables, table: Table<'_>) -> Re
     tables.range(table, ..).map(|row| decode(row?.1)).collect()
 }
 
-/// The keys of a lease, in their order.
+/// The keys attached to a lease, in key order.
 pub(super) fn keys_of(tables: &Tables, lease: i64) -> impl Iterator<Item = Result<Bytes, StateError>> {
     let id = number_key(lease);
     tables.range(LEASE_KEYS, Prefix(id)).map(move |row| Ok(Bytes::from(row?.0).slice(id.len()..)))

@@ -17,16 +17,17 @@ use crate::api::{Error, RequestOp, ResponseOp};
 #[derive(Default)]
 pub(super) struct Rules {
     pub(super) observer: Option<Arc<dyn Observer>>,
-    /// Set when the observer has been told of these tables. The node also applies commands to tables that it only prepares.
+    /// Set once the observer has been notified of these tables. The node also applies commands to tables that
+    /// it is still preparing.
     is_observed: AtomicBool,
-    /// What the batch has done so far, if it has had a command.
+    /// The effects of the current batch, once it has applied a command.
     changes: Mutex<Option<Changes>>,
     pub(super) bump: Mutex<Option<Bump>>,
     /// Set only in the tools that restore a new cluster.
     pub(super) amendment: OnceLock<Arc<Amendment>>,
-    /// Whether the order of `bump` was carried out since the last sync.
+    /// Whether the request in `bump` was applied since the last sync.
     pub(super) is_bumped: AtomicBool,
-    /// Whether the last batch has had an [`Action::Defragment`](super::Action::Defragment) of this process.
+    /// Whether the last batch contained an [`Action::Defragment`](super::Action::Defragment) of this process.
     pub(super) wants_defragmentation: AtomicBool,
 }
 
@@ -36,12 +37,15 @@ impl Rules {
     }
 
     fn no_changes(&self) -> Changes {
-        let observer = self.observer.as_ref().filter(|_| self.is_observed.load(Ordering::Relaxed));
+        let observer = match &self.observer {
+            Some(observer) if self.is_observed.load(Ordering::Relaxed) => observer,
+            _ => return Changes::default(),
+        };
         Changes {
-            events: observer.map(|_| Vec::new()),
-            process: observer.map(|observer| observer.process()),
-            room_for_events: observer.map_or(0, |observer| observer.room_for_events()),
-            room_for_answer: observer.map_or(0, |observer| observer.room_for_answer()),
+            events: Some(Vec::new()),
+            process: Some(observer.process()),
+            room_for_events: observer.room_for_events(),
+            room_for_answer: observer.room_for_answer(),
             ..Changes::default()
         }
     }
@@ -51,12 +55,19 @@ impl Rules {
         tables: &mut TableWriter,
         work: impl FnOnce(&mut Writer<'_>) -> Result<(), StateError>,
     ) -> Result<(), StateError> {
-        // No lock is held during a read of the disk.
+        // Take the changes out, so that the lock is not held during disk reads.
         let taken = self.changes.lock().take();
         let mut changes = taken.unwrap_or_else(|| self.no_changes());
         Writer::run(tables, &mut changes, work)?;
         *self.changes.lock() = changes.process.is_some().then_some(changes);
         Ok(())
+    }
+
+    fn amend(&self, row: snapshot::Row) -> Result<Option<snapshot::Row>, StateError> {
+        match self.amendment.get() {
+            Some(amendment) => amendment.apply(row),
+            None => Ok(Some(row)),
+        }
     }
 }
 
@@ -114,11 +125,8 @@ impl TableApp for Rules {
     }
 
     fn restore(&self, tables: &mut TableWriter, input: &mut dyn Read) -> Result<(), StateError> {
-        let amend = |row| match self.amendment.get() {
-            Some(amendment) => amendment.apply(row),
-            None => Ok(Some(row)),
-        };
-        let mut rows = snapshot::read_rows(input)?.filter_map(|row| row.and_then(amend).transpose());
+        let mut rows =
+            snapshot::read_rows(input)?.filter_map(|row| row.and_then(|row| self.amend(row)).transpose());
         snapshot::restore(tables, &mut rows).map(drop)
     }
 

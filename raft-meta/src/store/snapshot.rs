@@ -1,7 +1,8 @@
 //! The whole state as a stream, for a peer or a backup.
 //!
-//! It is the format as one byte, and then rows, each behind its length of four bytes: the events in their order, the leases,
-//! the members, the users, the roles, and last the head. The other tables are made again from the events.
+//! The stream starts with one byte for the format. Rows follow, each with a four-byte length prefix: the events
+//! in order, the leases, the members, the users, the roles, and finally the head. The other tables are rebuilt
+//! from the events.
 
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
@@ -20,7 +21,7 @@ use crate::api::{KeyValue, Member};
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Row {
-    /// Of an event, in its revision.
+    /// For an event, its index within its revision.
     #[prost(uint32, tag = "1")]
     pub(super) position: u32,
     #[prost(oneof = "Content", tags = "2, 3, 4, 5, 6, 7")]
@@ -88,7 +89,10 @@ pub(crate) fn read_rows(
     }
     let mut has_ended = false;
     Ok(std::iter::from_fn(move || {
-        let row = (!has_ended).then(|| read_row(input))?;
+        if has_ended {
+            return None;
+        }
+        let row = read_row(input);
         has_ended = matches!(row, Err(_) | Ok(Row { content: Some(Content::Head(_)), .. }));
         Some(row)
     }))
@@ -98,7 +102,7 @@ fn read_row(input: &mut dyn Read) -> Result<Row, StateError> {
     let mut length = [0; 4];
     input.read_exact(&mut length)?;
     let length = u64::from(u32::from_le_bytes(length));
-    // A corrupt length must not take memory.
+    // Limit the allocation, because the length may be corrupt.
     let mut bytes = Vec::with_capacity(length.min(16 << 10) as usize);
     if input.take(length).read_to_end(&mut bytes)? as u64 != length {
         return Err(StateError::new("the snapshot ends inside a row"));
@@ -127,22 +131,24 @@ pub(super) fn write(view: &View, out: &mut dyn Write) -> Result<(), StateError> 
         .try_for_each(|content| write_row(&Row::from(content).encode_to_vec(), &[], out))
 }
 
-/// Copies a snapshot, adds `by` to its revision, and marks all earlier ones as compacted. So each client that knows a revision
-/// up to the new one must list again. Returns the new revision.
+/// Copies a snapshot, adds `by` to its revision, and marks all earlier revisions as compacted, which forces
+/// clients that know one of them to list again. Returns the new revision.
 ///
 /// # Errors
-/// If `input` is no snapshot, or `out` fails.
+/// If `input` is not a snapshot, or writing to `out` fails.
 pub fn raise_revision(input: &mut dyn Read, out: &mut dyn Write, by: i64) -> Result<i64, StateError> {
     let mut revision = 0;
-    let mut raise = |mut row: Row| {
-        if let Content::Head(head) = row.content.as_mut().ok_or_else(from_later_release)? {
-            head.raise_revision(by)?;
-            revision = head.revision;
-        }
-        Ok(row)
-    };
-    write_rows(&mut read_rows(input)?.map(|row| row.and_then(&mut raise)), out)?;
+    write_rows(&mut read_rows(input)?.map(|row| raise_head(row?, by, &mut revision)), out)?;
     Ok(revision)
+}
+
+/// If `row` is the head, raises its revision and stores the result in `revision`.
+fn raise_head(mut row: Row, by: i64, revision: &mut i64) -> Result<Row, StateError> {
+    if let Content::Head(head) = row.content.as_mut().ok_or_else(from_later_release)? {
+        head.raise_revision(by)?;
+        *revision = head.revision;
+    }
+    Ok(row)
 }
 
 /// What changes when a snapshot becomes the state of a new cluster.
@@ -159,7 +165,9 @@ impl Amendment {
     pub(super) fn apply(&self, mut row: Row) -> Result<Option<Row>, StateError> {
         match &mut row.content {
             Some(Content::Head(head)) => {
-                self.bump.map_or(Ok(()), |by| head.raise_revision(by))?;
+                if let Some(by) = self.bump {
+                    head.raise_revision(by)?;
+                }
                 self.revision.store(head.revision, Relaxed);
             }
             Some(Content::Member(member)) if !member.peer_urls.is_empty() => return Ok(None),
@@ -169,24 +177,27 @@ impl Amendment {
     }
 }
 
-/// Fills empty tables with the rows of a snapshot. Returns what their events weigh.
+/// Fills empty tables with the rows of a snapshot. Returns the total size of their events.
 pub(super) fn restore(
     tables: &mut Tables,
     rows: &mut dyn Iterator<Item = Result<Row, StateError>>,
 ) -> Result<u64, StateError> {
-    let (mut used_bytes, mut place) = (0, None);
+    let mut used_bytes = 0;
+    let mut previous_place = None;
     Writer::run(tables, &mut Changes::default(), |writer| {
         for row in rows {
             let row = row?;
             match row.content.ok_or_else(from_later_release)? {
                 Content::Event(kv) => {
-                    // Otherwise a version could be its own predecessor.
-                    if place.replace((kv.mod_revision, row.position)) >= place {
+                    let place = (kv.mod_revision, row.position);
+                    // Without this check, a version could be its own predecessor.
+                    if previous_place.is_some_and(|previous| previous >= place) {
                         return Err(StateError::new(format!(
                             "the events of revision {} are not in order",
                             kv.mod_revision
                         )));
                     }
+                    previous_place = Some(place);
                     let last = writer.keys().last(&kv.key)?;
                     writer.store(&Stored::new(row.position, kv, last.as_ref()), last.as_ref());
                 }

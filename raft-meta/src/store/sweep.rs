@@ -1,7 +1,8 @@
-//! Compaction. It sets one number; then the leader writes commands that delete what is given up.
+//! Compaction. It only sets the compacted revision. The leader then proposes sweep commands, which delete the
+//! obsolete versions step by step.
 //!
-//! So all replicas have the same rows at the same log index, and other writes get their turn between two steps. No answer
-//! depends on how far the sweep is.
+//! All replicas therefore have the same rows at the same log index, and other writes can run between steps. No
+//! answer depends on the progress of the sweep.
 
 use openraft_node::StateError;
 use openraft_node::tables::View as Tables;
@@ -11,22 +12,24 @@ use super::versions::Keyspace;
 use super::writer::Writer;
 use crate::api::Error;
 
-/// How many events a step looks at while nobody else writes.
+/// How many events a step examines when there are no other writes.
 pub const SWEEP_STEP: u32 = 256;
-/// The same beside few writes. Each of them waits for a step.
+/// The step size under a light write load. It is small because each write waits for a step.
 const MIN_STEP: u64 = 48;
-/// A step's deletions are in memory together.
+/// The upper bound, because all deletions of a step are in memory at the same time.
 const MAX_STEP: u64 = 1 << 16;
 /// Until its flush, an event may take a copy of one page each of `events`, `keys` and `marks`.
 const EVENT_DISK_BYTES: u64 = 12 << 10;
 
-/// The longest step whose copied pages fit into `spare_bytes`. A [`SWEEP_STEP`] fits into the node's own reserve.
+/// The longest step whose copied pages fit into `spare_bytes`. A [`SWEEP_STEP`] fits into the node's own
+/// reserve.
 pub(crate) fn longest_step_for(spare_bytes: u64) -> u32 {
     (spare_bytes / EVENT_DISK_BYTES).clamp(SWEEP_STEP.into(), MAX_STEP) as u32
 }
 
-/// The size of the step after the `last` one, if so many events were `written` meanwhile. A step waits behind the clients' writes,
-/// so one of a fixed size would fall behind them. This one gains as much as they add, unless that is a single large write.
+/// The size of the next step, given the `last` one and the number of events `written` since. Steps queue behind
+/// client writes, so a fixed size would fall behind. This size gains on the clients by as much as they add,
+/// unless that comes from a single large write.
 pub(crate) fn sweep_step(last: u32, written: u64) -> u32 {
     let wanted = match written {
         0 => (last + last / 4).min(SWEEP_STEP).into(),
@@ -48,21 +51,26 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Goes on through the events up to the compacted revision. Each deletes the versions that it has replaced, and a deletion
-    /// then deletes itself. But the events of the compacted revision stay, because a watch may begin there.
-    pub(super) fn sweep(&mut self, most: u32) -> Result<(), StateError> {
+    /// Continues through the events up to the compacted revision. Each event removes the versions that it
+    /// replaced, and a tombstone also removes itself. Events at the compacted revision are kept, because a watch
+    /// may start there.
+    pub(super) fn sweep(&mut self, max_events: u32) -> Result<(), StateError> {
         // No event removes a later one.
-        let (compacted, before) = (self.head.compacted, Tables::clone(self.tables));
+        let compacted = self.head.compacted;
+        let before = Tables::clone(self.tables);
         let mut events = Keyspace(&before).events((self.head.sweep_revision, self.head.sweep_position));
-        for _ in 0..most {
+        for _ in 0..max_events {
             let Some(event) = events.next().transpose()?.filter(|event| event.place.0 <= compacted) else {
-                (self.head.sweep_revision, self.head.sweep_position) = (compacted + 1, 0);
+                self.head.sweep_revision = compacted + 1;
+                self.head.sweep_position = 0;
                 break;
             };
             let (revision, position) = event.place;
-            let end = (revision, position + u32::from(event.kv.version == 0));
+            let is_tombstone = event.kv.version == 0;
+            let end = if is_tombstone { (revision, position + 1) } else { event.place };
             self.remove_versions(event, end.min((compacted, 0)))?;
-            (self.head.sweep_revision, self.head.sweep_position) = (revision, position + 1);
+            self.head.sweep_revision = revision;
+            self.head.sweep_position = position + 1;
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! The versions of keys: how they are stored, found and removed.
 //!
-//! Each event names the one before it for the same key, and `KEYS` names the last. So a put changes one row besides its event,
-//! and a read of the present passes no old version. The sweep removes a chain from its old end, so a link that leads nowhere ends it.
+//! Each event links to the previous one for the same key, and `KEYS` points to the latest. So a put changes only
+//! one row besides its event, and a read of the current revision visits no old version. The sweep removes a
+//! chain from its old end, so a dangling link ends the chain.
 
 use bytes::Bytes;
 use openraft_node::StateError;
@@ -14,7 +15,7 @@ use super::rows::{
 use super::writer::Writer;
 use crate::api::KeyValue;
 
-/// No search walks through many more versions than these.
+/// Roughly bounds how many versions a search visits.
 const VERSIONS_BETWEEN_MARKS: i64 = 16;
 /// The link of a key's first version.
 const NOWHERE: Place = (i64::MIN, 0);
@@ -60,7 +61,7 @@ impl Version {
 /// A row of `EVENTS`.
 pub(super) struct Stored {
     pub(super) place: Place,
-    /// The version before it, which may be swept.
+    /// The place of the previous version, which may have been swept.
     pub(super) link: Option<Place>,
     pub(super) kv: KeyValue,
 }
@@ -78,27 +79,20 @@ impl Stored {
     }
 
     fn version(&self) -> Version {
-        let (KeyValue { create_revision, version, lease, .. }, (mod_revision, position)) =
-            (&self.kv, self.place);
+        let KeyValue { create_revision, version, lease, .. } = self.kv;
+        let (mod_revision, position) = self.place;
         let bytes = self.kv.encoded_len() as u64;
-        Version {
-            create_revision: *create_revision,
-            version: *version,
-            lease: *lease,
-            bytes,
-            mod_revision,
-            position,
-        }
+        Version { create_revision, version, lease, bytes, mod_revision, position }
     }
 
-    /// A key that is created again has the version 1, so short lives in a row have marks too.
+    /// A recreated key restarts at version 1, so a key that is often deleted and recreated also gets marks.
     fn is_marked(&self) -> bool {
         self.link.is_some() && self.kv.version % VERSIONS_BETWEEN_MARKS == 1
     }
 }
 
 impl<'a> Keyspace<'a> {
-    /// The last version of `key`, also if that is a deletion.
+    /// The latest version of `key`, even if it is a tombstone.
     pub(super) fn last(self, key: &[u8]) -> Result<Option<Version>, StateError> {
         rows::get(self.0, KEYS, key)
     }
@@ -108,7 +102,7 @@ impl<'a> Keyspace<'a> {
         self.last(key)?.map_or(Ok(None), |last| self.find_from(key, last, revision))
     }
 
-    /// The same for a key whose last version is known.
+    /// Like [`find`](Self::find), for a key whose latest version is known.
     pub(super) fn find_from(
         self,
         key: &[u8],
@@ -136,13 +130,13 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// The event that a link names, unless it is swept.
+    /// The event that a link points to, unless it has been swept.
     pub(super) fn follow(self, link: Option<Place>) -> Result<Option<Stored>, StateError> {
         let Some(place) = link else { return Ok(None) };
         self.0.get(EVENTS, place_key(place))?.map(|row| Stored::decode(place, row)).transpose()
     }
 
-    /// An event that must be there.
+    /// Reads an event that must exist.
     fn stored(self, place: Place) -> Result<Stored, StateError> {
         self.follow(Some(place))?.ok_or_else(|| StateError::new(format!("the event at {place:?} is missing")))
     }
@@ -156,7 +150,7 @@ impl<'a> Keyspace<'a> {
         Ok(mark.transpose()?.and_then(|(mark, _)| mark.last_chunk().map(place_of)))
     }
 
-    /// All events from `from` on, in their order.
+    /// All events from `from` on, in order.
     pub(super) fn events(self, from: Place) -> impl Iterator<Item = Result<Stored, StateError>> + use<'a> {
         self.0.range(EVENTS, place_key(from)..).map(|row| {
             let (place, row) = row?;
@@ -182,29 +176,37 @@ impl<'a> Keyspace<'a> {
         key: &'a [u8],
         mut from: Place,
     ) -> impl Iterator<Item = Result<Stored, StateError>> {
-        // From the next mark back to `from`.
+        // The places from the next mark back to `from`, so the oldest is popped first.
         let mut places = Vec::new();
-        let mut next = move || {
-            if places.is_empty() {
-                let Some(last) = self.last(key)?.filter(|last| last.place() >= from) else { return Ok(None) };
-                let mark = self.first_mark(key, from)?.unwrap_or(last.place());
-                let mut link = Some(mark);
-                while let Some(event) = self.follow(link.filter(|place| *place >= from))? {
-                    places.push(event.place);
-                    link = event.link;
-                }
-                from = (mark.0, mark.1 + 1);
+        std::iter::from_fn(move || self.next_event_of(key, &mut from, &mut places).transpose())
+    }
+
+    /// Pops the next event of `key` from `places`. If that is empty, first refills it and advances `from`.
+    fn next_event_of(
+        self,
+        key: &[u8],
+        from: &mut Place,
+        places: &mut Vec<Place>,
+    ) -> Result<Option<Stored>, StateError> {
+        if places.is_empty() {
+            let Some(last) = self.last(key)?.filter(|last| last.place() >= *from) else { return Ok(None) };
+            let mark = self.first_mark(key, *from)?.unwrap_or(last.place());
+            let mut link = Some(mark);
+            while let Some(event) = self.follow(link.filter(|place| *place >= *from))? {
+                places.push(event.place);
+                link = event.link;
             }
-            self.follow(places.pop())
-        };
-        std::iter::from_fn(move || next().transpose())
+            *from = (mark.0, mark.1 + 1);
+        }
+        self.follow(places.pop())
     }
 }
 
 impl Writer<'_> {
     /// Writes `event` into all tables. `last` is the version that it replaces.
     pub(super) fn store(&mut self, event: &Stored, last: Option<&Version>) {
-        let (Stored { place, link, kv }, version) = (event, event.version());
+        let Stored { place, link, kv } = event;
+        let version = event.version();
         let mut row = Vec::with_capacity(PLACE_BYTES + version.bytes as usize);
         row.extend(place_key(link.unwrap_or(NOWHERE)));
         kv.encode_raw(&mut row);
@@ -224,7 +226,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Removes those of `event` and the earlier versions of its key that are before `end`.
+    /// Removes `event` and the earlier versions of its key, except for those at or after `end`.
     pub(super) fn remove_versions(&mut self, event: Stored, end: Place) -> Result<(), StateError> {
         let mut next = Some(event);
         while let Some(event) = next {

@@ -1,4 +1,4 @@
-//! `View`: the store at one moment.
+//! A consistent, read-only view of the store.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::versions::Keyspace;
 use super::{AnswerBudget, Caller, Fault, Head, Rest, Rights, Role, Use, User, accounts};
 use crate::api::{Error, Member, RangeRequest, RangeResponse, RequestOp, ResponseOp, Span};
 
-/// The store at one moment. Its calls fail if the tables do.
+/// A consistent, read-only view of the store. Its methods fail if the tables cannot be read.
 pub struct View {
     pub(super) tables: Tables,
     head: Head,
@@ -39,12 +39,13 @@ impl View {
         look(self)
     }
 
-    /// What a client may do. Fails if it must say who it is, and has not.
+    /// Looks up what a client may do. Fails if authentication is enabled and the client has not authenticated.
     pub fn rights(&self, caller: Option<&Caller>) -> Result<Rights, Fault> {
         Rights::of(caller, &self.head, &self.tables)
     }
 
-    /// Answers a read. If the answer is long, this is its first piece, and [`list_on`](Self::list_on) gives the others.
+    /// Answers a read. For a long answer, this returns the first piece and [`list_on`](Self::list_on) the
+    /// others.
     pub fn range(
         &self,
         request: &RangeRequest,
@@ -69,7 +70,7 @@ impl View {
         Ok(budget.check().map(|_| answer)?)
     }
 
-    /// Answers a read, or a transaction that has only reads, as a whole.
+    /// Answers a read or a read-only transaction in one piece.
     pub fn answer(&self, request: &RequestOp, rights: &Rights) -> Result<ResponseOp, Fault> {
         self.answer_within(request, rights, AnswerBudget::of(u64::MAX))
     }
@@ -91,7 +92,8 @@ impl View {
         Ok(budget.check().map(|_| with_revision(response, self.head.revision))?)
     }
 
-    /// About how much the answer to a write would take now. The inner error says that it exceeds `budget`.
+    /// Estimates the size that the answer to a write would have in this view. The inner error means that it
+    /// exceeds `budget`.
     pub(crate) fn weigh_answer(
         &self,
         request: &RequestOp,
@@ -114,17 +116,18 @@ impl View {
         Ok(budget.check())
     }
 
-    /// What is true of the store as a whole.
+    /// The metadata of the whole store.
     pub fn head(&self) -> &Head {
         &self.head
     }
 
-    /// What the file takes of the disk. This and the next lag behind the writes by up to five seconds.
+    /// The disk space that the file occupies. This and [`bytes_in_use`](Self::bytes_in_use) lag behind the
+    /// writes by up to five seconds.
     pub fn file_bytes(&self) -> Result<u64, StateError> {
         Ok(self.tables.sizes().allocated)
     }
 
-    /// The part of that which holds rows.
+    /// The part of the file that holds rows.
     pub fn bytes_in_use(&self) -> u64 {
         self.tables.sizes().in_use
     }
@@ -139,14 +142,15 @@ impl View {
         rows::get(&self.tables, LEASES, number_key(id))
     }
 
-    /// The keys that end with a lease, in their order.
+    /// The keys attached to a lease, in key order.
     pub fn keys_of(&self, lease: i64) -> Result<Vec<Bytes>, StateError> {
         rows::keys_of(&self.tables, lease).collect()
     }
 
     pub(crate) fn keys_within(&self, lease: i64, mut budget: AnswerBudget) -> Result<Vec<Bytes>, Fault> {
-        let fits = |key: &Result<Bytes, _>| budget.take(key.as_ref().map_or(0, |key| key.len() as u64));
-        let keys = rows::keys_of(&self.tables, lease).take_while(fits).collect::<Result<_, _>>()?;
+        let keys = rows::keys_of(&self.tables, lease)
+            .take_while(|key| budget.take(key.as_ref().map_or(0, |key| key.len() as u64)))
+            .collect::<Result<_, _>>()?;
         Ok(budget.check().map(|_| keys)?)
     }
 
@@ -175,10 +179,11 @@ impl View {
         rows::all(&self.tables, ROLES)
     }
 
-    /// A hash of the keys at the compacted revision, and of the events from then on to `revision`. It does not depend on how
-    /// far the sweep is. 0 is the last revision.
+    /// Hashes the keys at the compacted revision and the later events up to `revision`, where 0 means the
+    /// latest. The result does not depend on the progress of the sweep.
     pub fn hash_of_keys(&self, revision: i64) -> Result<u32, Fault> {
-        let (compacted, mut hash) = (self.head.compacted, crc32fast::Hasher::new());
+        let compacted = self.head.compacted;
+        let mut hash = crc32fast::Hasher::new();
         let revision = if revision > 0 { revision } else { self.head.revision };
         if !(compacted..=self.head.revision).contains(&revision) {
             return Err(if revision < compacted { Error::COMPACTED } else { Error::FUTURE_REVISION }.into());
@@ -195,7 +200,7 @@ impl View {
         Ok(hash.finalize())
     }
 
-    /// What nodes have announced, who need not be members any more; and with their peer URLs, those who are expected.
+    /// The member rows: what each current or former member announced, and the peer URLs of expected members.
     pub fn members(&self) -> Result<Vec<Member>, StateError> {
         rows::all(&self.tables, MEMBERS)
     }

@@ -1,4 +1,4 @@
-//! `Writer`: carries out one command.
+//! Applies one command to the tables.
 
 use bytes::Bytes;
 use openraft_node::StateError;
@@ -23,20 +23,24 @@ const MIN_TTL: i64 = 2;
 const MAX_TTL: i64 = 9_000_000_000;
 /// How many alarms are kept. Clients can raise them for any member id.
 const MAX_ALARMS: usize = 256;
-/// A deletion looks up this many keys at a time. Its events stay in memory until the next fold.
+/// A deletion looks up this many keys at a time. Its events stay in memory until the next flush.
 const DELETE_BATCH_KEYS: usize = 1_024;
 
 pub(super) struct Writer<'a> {
     pub(super) tables: &'a mut Tables,
     pub(super) head: Head,
-    /// How many events the revision after that of `head` has so far.
+    /// How many events the open revision, `head.revision + 1`, has so far.
     position: u32,
-    /// Those of the whole batch.
+    /// The effects of the whole batch.
     changes: &'a mut Changes,
 }
 
+fn from_later_release() -> StateError {
+    StateError::new("this command was written by a later release of raft-meta: upgrade this node")
+}
+
 impl<'a> Writer<'a> {
-    /// Runs `work`, and stores the head that it leaves.
+    /// Runs `work`, and stores the head if that changed it.
     pub(super) fn run(
         tables: &'a mut Tables,
         changes: &'a mut Changes,
@@ -57,12 +61,12 @@ impl<'a> Writer<'a> {
 
     /// See [`Head::raise_revision`].
     pub(super) fn raise_revision(&mut self, by: i64) -> Result<(), StateError> {
-        // The observer must skip the revisions between.
+        // The observer must skip the revisions in between.
         self.changes.events = None;
         self.head.raise_revision(by)
     }
 
-    /// `index` is that of the command in the log.
+    /// Applies the command at log index `index`.
     pub(super) fn execute(&mut self, index: u64, command: &Command) -> Result<(), StateError> {
         let is_awaited = self.changes.process == Some(command.process);
         let Some(writes) = command.bundled() else {
@@ -80,11 +84,13 @@ impl<'a> Writer<'a> {
     fn answer(&mut self, request: Option<u64>, outcome: Result<Outcome, Fault>) -> Result<(), StateError> {
         let outcome =
             split_fault(outcome)?.map(|outcome| Outcome { revision: self.head.revision, ..outcome });
-        self.changes.answers.extend(request.map(|request| (request, outcome)));
+        if let Some(request) = request {
+            self.changes.answers.push((request, outcome));
+        }
         Ok(())
     }
 
-    /// `write` is that of `command`, or one of its bundle.
+    /// Applies `write`, which is the action of `command` or one write of its bundle.
     fn write_keys(
         &mut self,
         command: &Command,
@@ -99,9 +105,8 @@ impl<'a> Writer<'a> {
     }
 
     fn perform(&mut self, index: u64, command: &Command, is_awaited: bool) -> Result<Outcome, Fault> {
-        let later =
-            || StateError::new("this command was written by a later release of raft-meta: upgrade this node");
-        let (action, mut outcome) = (command.action.as_ref().ok_or_else(later)?, Outcome::default());
+        let action = command.action.as_ref().ok_or_else(from_later_release)?;
+        let mut outcome = Outcome::default();
         if command.process != 0 {
             self.check_rights(action, command.caller.as_ref())?;
         }
@@ -132,7 +137,9 @@ impl<'a> Writer<'a> {
             }
             Action::Announce(member) => self.put_member(member),
             Action::Alarm(request) => outcome.alarm = self.change_alarm(request),
-            Action::Accounts(command) => self.change_accounts(command.change.as_ref().ok_or_else(later)?)?,
+            Action::Accounts(command) => {
+                self.change_accounts(command.change.as_ref().ok_or_else(from_later_release)?)?
+            }
             Action::Expect(member) => self.expect(member)?,
             Action::Forget(id) => {
                 if rows::get::<Member>(self.tables, MEMBERS, id.to_be_bytes())?
@@ -154,13 +161,14 @@ impl<'a> Writer<'a> {
         match action {
             Action::Grant(_) => self.rights(caller).map(drop),
             Action::Revoke(id) => self.rights(caller)?.check_lease(Use::Write, *id, self.tables),
-            // Each of their writes and leases is checked by itself.
+            // Each of their writes and leases is checked separately.
             Action::Keys(_) | Action::Renew(_) => Ok(()),
             _ => Ok(self.rights(caller)?.check_root()?),
         }
     }
 
-    /// Two processes must not find one id by their URL, nor one process two.
+    /// Records a member that has not started yet. Its process finds its id by peer URL, so that mapping must be
+    /// one-to-one.
     fn expect(&mut self, member: &Member) -> Result<(), Fault> {
         let rows: Vec<Member> = rows::all(self.tables, MEMBERS)?;
         if rows.iter().any(|row| row.id != member.id && row.peer_urls == member.peer_urls) {
@@ -178,21 +186,22 @@ impl<'a> Writer<'a> {
         self.tables.put(MEMBERS, member.id.to_be_bytes(), member.encode_to_vec());
     }
 
-    /// The revision that a read sees now.
+    /// The revision that a read sees at this point in the command.
     fn present(&self) -> i64 {
-        self.head.revision + i64::from(self.position > 0)
+        if self.position > 0 { self.head.revision + 1 } else { self.head.revision }
     }
 
     /// Ends the open revision, if it has events.
     fn end_revision(&mut self) {
-        (self.head.revision, self.position) = (self.present(), 0);
+        self.head.revision = self.present();
+        self.position = 0;
     }
 
     fn change_keys(&mut self, request: &RequestOp, is_awaited: bool) -> Result<ResponseOp, Fault> {
         let step = self.keys().plan(request, self.head.revision)?;
         self.check_puts(&step)?;
         step.check_reads(&self.head)?;
-        // Only one member answers. So the room decides what is read, and never what is written.
+        // Only one member builds the answer, so the budget may affect what is read, but never what is written.
         let mut budget = AnswerBudget::of(self.changes.room_for_answer);
         let response = step.run(&mut |single| {
             let answering = (is_awaited && !budget.is_exceeded()).then_some(&mut budget);
@@ -215,7 +224,7 @@ impl<'a> Writer<'a> {
     }
 
     fn check_puts(&self, step: &Step<'_>) -> Result<(), Fault> {
-        // No other deletion can come before a put of its keys: `check` has refused that.
+        // Only an open-ended deletion can precede a put of one of its keys. `check` refuses all other overlaps.
         let mut deleted_from: Option<&Bytes> = None;
         for single in step.singles() {
             match single {
@@ -227,7 +236,7 @@ impl<'a> Writer<'a> {
                     let lacks_key = (put.ignore_value || put.ignore_lease)
                         && (deleted_from.is_some_and(|from| *from <= put.key)
                             || self.keys().find(&put.key, i64::MAX)?.is_none());
-                    // If it lacks both, etcd names the key in a transaction, and otherwise the lease.
+                    // If both are missing, etcd reports the key in a transaction, and the lease otherwise.
                     match (lacks_key, lacks_lease, step) {
                         (false, false, _) => {}
                         (true, false, _) | (true, true, Step::Txn { .. }) => {
@@ -247,23 +256,36 @@ impl<'a> Writer<'a> {
         request: &PutRequest,
         budget: Option<&mut AnswerBudget>,
     ) -> Result<PutResponse, StateError> {
-        let (revision, last) = (self.head.revision + 1, self.keys().last(&request.key)?);
+        let revision = self.head.revision + 1;
+        let last = self.keys().last(&request.key)?;
         let found = last.filter(Version::is_live);
-        let is_told =
-            budget.zip(found).is_some_and(|(budget, found)| request.prev_kv && budget.take(found.bytes));
-        let is_needed = is_told || request.ignore_value;
-        let before = found.filter(|_| is_needed).map(|found| self.keys().load(&found)).transpose()?;
-        let kept_value = before.as_ref().filter(|_| request.ignore_value).map(|before| before.value.clone());
+        let returns_previous = match (budget, found) {
+            (Some(budget), Some(found)) if request.prev_kv => budget.take(found.bytes),
+            _ => false,
+        };
+        let previous = match found {
+            Some(found) if returns_previous || request.ignore_value => Some(self.keys().load(&found)?),
+            _ => None,
+        };
+        let value = match &previous {
+            Some(previous) if request.ignore_value => previous.value.clone(),
+            _ => request.value.clone(),
+        };
+        let lease = match found {
+            Some(found) if request.ignore_lease => found.lease,
+            _ => request.lease,
+        };
         let kv = KeyValue {
             key: request.key.clone(),
             create_revision: found.map_or(revision, |found| found.create_revision),
             mod_revision: revision,
             version: found.map_or(1, |found| found.version + 1),
-            value: kept_value.unwrap_or_else(|| request.value.clone()),
-            lease: found.filter(|_| request.ignore_lease).map_or(request.lease, |found| found.lease),
+            value,
+            lease,
         };
         self.add_event(kv, last)?;
-        Ok(PutResponse { header: ResponseHeader::at(revision), prev_kv: before.filter(|_| is_told) })
+        let prev_kv = if returns_previous { previous } else { None };
+        Ok(PutResponse { header: ResponseHeader::at(revision), prev_kv })
     }
 
     fn delete(
@@ -271,7 +293,8 @@ impl<'a> Writer<'a> {
         request: &DeleteRangeRequest,
         mut budget: Option<&mut AnswerBudget>,
     ) -> Result<DeleteRangeResponse, StateError> {
-        let (mut from, mut response) = (request.key.clone(), DeleteRangeResponse::default());
+        let mut from = request.key.clone();
+        let mut response = DeleteRangeResponse::default();
         loop {
             let mut batch = Vec::new();
             self.keys().scan(&Span::new(&from, &request.range_end), i64::MAX, &mut |key, found| {
@@ -307,11 +330,14 @@ impl<'a> Writer<'a> {
         self.position += 1;
         let Changes { events, room_for_events, written, .. } = self.changes;
         *written += 1;
-        events.take_if(|_| *room_for_events == 0);
+        if *room_for_events == 0 {
+            *events = None;
+        }
         if let Some(kept) = events {
-            // The bytes of the request would keep its whole command in memory.
+            // Copy the bytes, because slices of the request would keep the whole command in memory.
             let KeyValue { key, value, .. } = &mut stored.kv;
-            (*key, *value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            *key = Bytes::copy_from_slice(key);
+            *value = Bytes::copy_from_slice(value);
             let event = Keyspace(self.tables).event(stored, true)?;
             match room_for_events.checked_sub(Page::weight_of(&event)) {
                 Some(left) => {
@@ -351,7 +377,7 @@ impl<'a> Writer<'a> {
         Ok(self.lease(id)?.map_or(0, |lease| self.put_lease(Lease { renewed: index, ..lease })))
     }
 
-    /// Its keys go in one revision, in their order.
+    /// Removes a lease, and deletes its keys in key order within one revision.
     fn revoke(&mut self, id: i64) -> Result<(), StateError> {
         let before = openraft_node::tables::View::clone(self.tables);
         for key in rows::keys_of(&before, id) {
@@ -379,7 +405,7 @@ impl<'a> Writer<'a> {
                 alarms.push(alarm.clone());
                 Some(alarm)
             }
-            (AlarmAction::Deactivate, Some(at)) => Some(alarms.remove(at)),
+            (AlarmAction::Deactivate, Some(index)) => Some(alarms.remove(index)),
             _ => None,
         }
     }

@@ -1,6 +1,7 @@
 //! Counts the parts of an encoded request before it is decoded, without allocating.
 //!
-//! An empty list element takes two bytes on the wire and over a hundred in memory, so a limit on bytes is not enough.
+//! An empty list element takes two bytes on the wire and over a hundred in memory, so a limit on bytes is not
+//! enough.
 
 #[cfg(test)]
 mod tests;
@@ -63,8 +64,8 @@ impl Shape {
         })
     }
 
-    /// The number of list elements in `message`. A malformed one is an error, because prost would build what follows the
-    /// defect before it notices.
+    /// The number of list elements in `message`. A malformed one is an error, because prost would build what
+    /// follows the defect before it notices.
     fn count(self, mut message: &[u8], depth_left: usize) -> Result<usize, Error> {
         let depth_left =
             depth_left.checked_sub(1).ok_or_else(|| Error::malformed("it is nested too deeply"))?;
@@ -96,9 +97,11 @@ fn take_field<'a>(tag: u32, wire_type: WireType, rest: &mut &'a [u8]) -> Result<
     content.map(Some).ok_or_else(|| Error::malformed("a field is longer than its message"))
 }
 
-/// Weighs all values in `text`, because those of unknown fields are built too.
+/// Estimates the memory for all values in `text`. Unknown fields count, because the parser builds them too.
 fn json_weight(text: &[u8]) -> usize {
-    let (mut weight, mut is_in_string, mut is_escaped) = (0, false, false);
+    let mut weight = 0;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     for byte in text {
         match (byte, is_in_string) {
             _ if is_escaped => is_escaped = false,
@@ -123,15 +126,18 @@ impl PartLimit {
 
     pub(crate) fn check_protobuf<M: 'static>(self, message: &[u8]) -> Result<(), Error> {
         // Each part takes at least a byte, so most requests need no count.
-        match Some(message).filter(|it| it.len() > self.0).and_then(|_| Shape::of::<M>()) {
+        if message.len() <= self.0 {
+            return Ok(());
+        }
+        match Shape::of::<M>() {
             Some(shape) if shape.count(message, DEPTH_MAX + 1)? > self.0 => Err(self.refusal::<M>()),
             _ => Ok(()),
         }
     }
 
     pub(crate) fn check_json<M: 'static>(self, text: &[u8]) -> Result<(), Error> {
-        let most = self.0.saturating_mul(PART_WEIGHT);
-        if text.len() > most / OBJECT_WEIGHT && json_weight(text) > most {
+        let max_weight = self.0.saturating_mul(PART_WEIGHT);
+        if text.len() > max_weight / OBJECT_WEIGHT && json_weight(text) > max_weight {
             Err(self.refusal::<M>())
         } else {
             Ok(())

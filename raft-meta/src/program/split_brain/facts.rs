@@ -25,17 +25,17 @@ pub(super) struct Member<'a> {
 
 impl<'a> Member<'a> {
     pub(super) fn of(status: &'a NodeStatus, name: Option<&'a str>, origin: Option<Origin>) -> Self {
-        let has_id_of_flags =
-            |id, name: Option<&str>| name.map(|name| id == member_id(name, &status.cluster));
-        let own = has_id_of_flags(status.id, name);
-        let mut all =
-            status.members.iter().map(|member| has_id_of_flags(member.id, name_of(status, member.id)));
+        let has_own_derived_id = is_derived_id(status, status.id, name);
+        let has_derived_member_id = status
+            .members
+            .iter()
+            .any(|member| is_derived_id(status, member.id, name_of(status, member.id)) == Some(true));
         Self {
             status,
             name,
             origin,
-            has_assigned_id: own == Some(false),
-            has_founder: own == Some(true) || all.any(|has| has == Some(true)),
+            has_assigned_id: has_own_derived_id == Some(false),
+            has_founder: has_own_derived_id == Some(true) || has_derived_member_id,
             has_clock_term: status.term >= LEAST_TERM_AFTER_CUT,
         }
     }
@@ -45,7 +45,7 @@ impl<'a> Member<'a> {
         self.origin.map_or(self.has_founder && !self.has_clock_term, |origin| origin == Origin::Bootstrapped)
     }
 
-    /// Without a record, a member that was added cannot be told from one that was imported.
+    /// Without a record, a member that was added is indistinguishable from one that was imported.
     pub(super) fn may_be_imported(&self) -> bool {
         self.origin.map_or(self.has_assigned_id, |origin| origin != Origin::Bootstrapped)
     }
@@ -68,6 +68,11 @@ impl<'a> Member<'a> {
             && self.status.term > old.status.term
             && !self.replaces(old)
     }
+}
+
+/// Whether `id` is the one that the flags derive from `name`. `None` if the name is unknown.
+fn is_derived_id(status: &NodeStatus, id: u64, name: Option<&str>) -> Option<bool> {
+    name.map(|name| id == member_id(name, &status.cluster))
 }
 
 pub(super) fn name_of(status: &NodeStatus, id: u64) -> Option<&str> {
@@ -98,7 +103,8 @@ pub(super) struct Facts<'a> {
 impl<'a> Facts<'a> {
     /// `listed` is the name that `--initial-cluster` has for the peer's address.
     pub(super) fn of(own: &'a Member<'a>, other: &'a Member<'a>, listed: Option<&str>) -> Self {
-        let (ours, theirs) = (own.status, other.status);
+        let ours = own.status;
+        let theirs = other.status;
         Self {
             own,
             other,

@@ -1,9 +1,9 @@
 //! Keeps a member from serving beside another cluster that has the same data.
 //!
-//! A restore or a recovery names the cluster that it replaces, and the library stops that one once it has no leader. An
-//! import cannot know about an earlier one, and etcd's users are used to restoring on every member. So a member asks its
-//! peers when it starts, and keeps asking while it runs. `facts` turns their answers into typed values, and `table`
-//! decides.
+//! A restore or a recovery names the cluster that it replaces, and the library stops that one once it has no
+//! leader. An import cannot know about an earlier one, and etcd's users are used to restoring on every
+//! member. So a member asks its peers when it starts, and keeps asking while it runs. `facts` turns their
+//! answers into typed values, and `table` decides.
 
 mod facts;
 mod table;
@@ -29,7 +29,7 @@ use super::Options;
 use super::origin::{self, OriginFile};
 use crate::store::Store;
 
-/// In the directory of a member that has met another cluster with its data.
+/// The marker file of a member that has found another cluster with its data.
 const MARK: &str = "twin";
 const ASKS_EVERY: Duration = Duration::from_secs(2);
 
@@ -41,27 +41,27 @@ pub(super) struct Guard<'a> {
 }
 
 impl Guard<'_> {
-    /// Why a member that has just started must not serve.
+    /// Returns the reason why a member that has just started must not serve, if there is one.
     pub(super) async fn second_cluster(&self, node: &Node<Store>) -> Option<String> {
         self.check(node, |_| true).await
     }
 
-    /// Completes when a newer cluster serves at the address of one of the members. That one may not know these addresses,
-    /// or may have been down when this member started.
+    /// Completes when a newer cluster serves at the address of one of the members. That one may not know
+    /// these addresses, or may have been down when this member started.
     pub(super) async fn until_second_cluster(&self, node: &Node<Store>) -> String {
         let mut was_seen = false;
         loop {
             tokio::time::sleep(ASKS_EVERY).await;
             match self.check(node, |conflict| conflict == Conflict::Newer { takes_over: true }).await {
                 Some(reason) if was_seen => return reason,
-                // It may be about to refuse its own start.
+                // Wait for a second sighting, because the peer may be about to refuse its own start.
                 seen => was_seen = seen.is_some(),
             }
         }
     }
 
-    /// Returns the first reason for which `counts` is true. Only a sole member asks the peers in `--initial-cluster`,
-    /// because the flag may still name machines that left long ago.
+    /// Returns the first reason for which `counts` is true. Only a sole member asks the peers in
+    /// `--initial-cluster`, because the flag may still name machines that left long ago.
     async fn check(&self, node: &Node<Store>, counts: fn(Conflict) -> bool) -> Option<String> {
         let status = node.status();
         let own_id = status.cluster_id.as_deref()?;
@@ -81,8 +81,8 @@ impl Guard<'_> {
                 self.origin.learn(self.peers, address, own_id).await;
                 return None;
             }
-            let (origin, name) =
-                (origin::ask(self.peers, address, other_id).await, listed.get(address).copied());
+            let origin = origin::ask(self.peers, address, other_id).await;
+            let name = listed.get(address).copied();
             let other = Member::of(&other, facts::name_of(&other, other.id).or(name), origin);
             let (rule, conflict) = Conflict::of(&Facts::of(&own, &other, name));
             tracing::debug!(address, rule, twin = ?conflict, "a peer is in another cluster");
@@ -92,7 +92,8 @@ impl Guard<'_> {
     }
 }
 
-/// The other cluster may have taken writes, and be down for a moment. So a member that has met it once does not start again.
+/// Writes the marker file. The other cluster may have accepted writes and then be down temporarily, so a member
+/// that has seen it once does not start again.
 pub(super) fn mark(data: &Path, reason: String) -> Failure {
     let mark = data.join(MARK);
     let marked = std::fs::write(&mark, &reason)

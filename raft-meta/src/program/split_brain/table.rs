@@ -6,8 +6,8 @@ use crate::program::origin::Origin;
 /// Why a member must not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Conflict {
-    /// It is the only member of its cluster, and a peer in `--initial-cluster` is in another one. Each member answers
-    /// before it asks, so of two such members at least one notices the other.
+    /// It is the only member of its cluster, and a peer in `--initial-cluster` is in another one. Each member
+    /// answers before it asks, so of two such members at least one notices the other.
     OfLoneMember,
     /// A peer is in a cluster that was imported later. If that one `takes_over`, a running member stops too.
     Newer { takes_over: bool },
@@ -44,7 +44,7 @@ pub(super) const RULES: [Rule; 13] = [
         with_peers: SERVE,
         alone: SERVE,
     },
-    // For a sole member, this means that members which were meant for one cluster have each formed their own.
+    // For a sole member, this means that members meant for one cluster have each bootstrapped their own.
     Rule {
         name: "both bootstrapped, and the flags name the peer",
         applies: |facts| {
@@ -105,7 +105,8 @@ pub(super) const RULES: [Rule; 13] = [
         with_peers: SERVE,
         alone: LONE,
     },
-    // From here on, the peer may be in an import. That takes its first term from the clock, so terms order the two.
+    // From here on, the peer's cluster may be an import. An import takes its first term from the clock, so the
+    // terms show which cluster is newer.
     Rule {
         name: "earlier import",
         applies: |facts| !facts.other_has_higher_term,

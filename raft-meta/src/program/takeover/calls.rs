@@ -1,5 +1,6 @@
-//! The leader calls the addresses at which `member add` expects a member. One that was restored for itself alone knows no peers, and
-//! would otherwise begin a second cluster there. The library does the same for members that have joined.
+//! The leader contacts the addresses at which `member add` expects a member. A member that was restored as a
+//! single-member cluster knows no peers, and would otherwise start a second cluster there. The library does the
+//! same for members that have joined.
 
 use std::time::Duration;
 
@@ -26,7 +27,10 @@ pub(in crate::program) async fn call_expected_members<T>(node: &Node<Store>, pee
 }
 
 async fn call_once(node: &Node<Store>, peers: &Client) -> Option<()> {
-    let status = Some(node.status()).filter(|status| status.leader == Some(status.id))?;
+    let status = node.status();
+    if status.leader != Some(status.id) {
+        return None;
+    }
     let is_absent = |id: u64| status.members.iter().all(|member| member.id != id);
     let rows = node.read_with(Consistency::Stale, |view| view.members()).await.ok()?;
     rows.iter().find(|row| is_absent(row.id) && !row.peer_urls.is_empty())?;

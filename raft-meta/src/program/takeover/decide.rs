@@ -1,13 +1,14 @@
-//! Decides what a restored member does next, from what its peers have said. It has no I/O.
+//! Decides what a restored member does next, based on what its peers report. It has no I/O.
 
 use openraft_node::ClusterId;
 use serde::{Deserialize, Serialize};
 
-/// What a member says of its takeover. Members of different releases exchange this.
+/// The progress of a member's takeover. This is a wire format that members of different releases exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Stage {
-    /// `member` is its id in etcd's list. It `is_ready` if it has listened, and knows of nothing outside that list that is in the way.
+    /// `member` is its id in etcd's list. It `is_ready` once it has finished listening for the old cluster, and
+    /// knows of no blocker outside that list.
     Waiting { member: u64, digest: String, is_ready: bool },
     /// It is in the cluster of the converted data, which has reserved these `ids`.
     Converted { digest: String, ids: Vec<u64> },
@@ -56,20 +57,22 @@ pub(super) fn next(digest: &str, has_listened: bool, peers: &[Peer]) -> Next {
             _ => Next::Join { restored: cluster.zip(reserved_for.map(|(_, ids)| ids.clone())) },
         };
     }
-    let listening =
-        || (!has_listened).then(|| "it listens for the leader of the old cluster first".to_owned());
-    // The digest covers the list, so this is a listed member whose address the flags spell differently. Sole members may share a list.
-    let is_alias = |peer: &Peer| {
-        matches!(&peer.stage, Some(Stage::Waiting { digest: theirs, .. }) if theirs == digest)
-            && !peer.is_old
-            && peer.cluster.is_none()
-            && peers.iter().any(|peer| peer.listed.is_some())
-    };
-    let of_outside =
-        peers.iter().filter(|peer| !is_alias(peer)).find_map(outside_obstacle).or_else(listening);
-    let is_ready = of_outside.is_none();
-    let reason = of_outside.or_else(|| peers.iter().find_map(|peer| disagreement(digest, peer)));
+    let outside_blocker =
+        peers.iter().filter(|peer| !is_alias(peer, digest, peers)).find_map(outside_obstacle).or_else(|| {
+            (!has_listened).then(|| "it listens for the leader of the old cluster first".to_owned())
+        });
+    let is_ready = outside_blocker.is_none();
+    let reason = outside_blocker.or_else(|| peers.iter().find_map(|peer| disagreement(digest, peer)));
     reason.map_or(Next::Agreed, |reason| Next::Wait { reason, is_ready })
+}
+
+/// Whether `peer` is a listed member, possibly at an address that the flags spell differently. The digest covers
+/// the member list, so an equal digest proves that, except for sole members, which may share a list.
+fn is_alias(peer: &Peer, digest: &str, peers: &[Peer]) -> bool {
+    matches!(&peer.stage, Some(Stage::Waiting { digest: theirs, .. }) if theirs == digest)
+        && !peer.is_old
+        && peer.cluster.is_none()
+        && peers.iter().any(|peer| peer.listed.is_some())
 }
 
 fn differs(address: &str) -> String {
@@ -97,7 +100,8 @@ fn outside_obstacle(peer: &Peer) -> Option<String> {
 }
 
 fn disagreement(digest: &str, peer: &Peer) -> Option<String> {
-    let (address, listed) = (&peer.address, peer.listed?);
+    let address = &peer.address;
+    let listed = peer.listed?;
     match &peer.stage {
         Some(Stage::Waiting { digest: theirs, .. }) if theirs != digest => Some(differs(address)),
         Some(Stage::Waiting { member, .. }) if *member != listed => Some(format!(

@@ -1,4 +1,5 @@
-//! etcd's files in `member/`, and the note of a takeover. The note lies there too, so that it outlasts a loss of the store.
+//! etcd's files in `member/`, and the takeover record, which is also kept there so that it survives a lost
+//! store.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -13,19 +14,19 @@ use crate::program::directory::write_atomically;
 use crate::store::Import;
 
 const RECORD_FILE: &str = "raft-meta-takeover";
-/// A store from elsewhere has been started in this directory, so etcd's data in it is older.
+/// Marks that another store was started in this directory, so etcd's data in it is older.
 const SUPERSEDED: &str = "raft-meta-superseded";
-/// Renaming `snap` to this is the step after which the data is never converted again.
+/// Once `snap` has been renamed to this, the data is never converted again.
 const RETIRED: &str = "taken-over";
 const FIRST_LOG: &str = "0000000000000000-0000000000000000.wal";
-/// The log is preallocated. A restore fills far less than this, and etcd would append directly behind that.
+/// How much of the preallocated log is read. A restore fills far less, and etcd would append right after that.
 const LOG_BYTES: u64 = 1 << 20;
 
 /// What a member has learned and decided about its restored directory. This is a stored format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(expecting = "struct Note")] // The name that parse errors show.
 pub(in crate::program) struct TakeoverRecord {
-    /// Of the data and the member list.
+    /// A digest of the data and the member list.
     pub(super) digest: String,
     /// This member's own peer address, and the names and addresses of the others.
     pub(super) address: String,
@@ -46,7 +47,7 @@ pub(in crate::program) struct TakeoverRecord {
 #[derive(Clone)]
 pub(in crate::program) struct EtcdFiles(PathBuf);
 
-/// What `etcdutl snapshot restore` has left, while no other process can use it.
+/// The output of `etcdutl snapshot restore`, locked against other processes.
 pub(in crate::program) struct Restored {
     pub(super) database: File,
     pub(super) own: EtcdMember,
@@ -85,7 +86,7 @@ impl EtcdFiles {
         !self.database().exists()
     }
 
-    /// Whether the files are from a restore that came after the takeover of this `record`.
+    /// Whether the files come from a restore that ran after the takeover in `record`.
     pub(super) fn is_restored_again(&self, record: &TakeoverRecord) -> bool {
         record.has_retired && !self.is_retired() && self.log().is_some()
     }
@@ -96,7 +97,7 @@ impl EtcdFiles {
         wal::read(&log)
     }
 
-    /// `None` unless a restore has made the files and finished, and etcd has not run on them.
+    /// Returns `None` unless a completed restore created the files, and etcd has not run on them.
     pub(super) fn restored(&self) -> Result<Option<Restored>, Failure> {
         if self.0.join(SUPERSEDED).exists() || self.0.join(RETIRED).exists() || self.is_retired() {
             return Ok(None);
@@ -106,7 +107,10 @@ impl EtcdFiles {
         let is_in_use = matches!(database.try_lock(), Err(TryLockError::WouldBlock));
         // etcd prepares a second file as soon as it starts.
         let has_one_log = fs::read_dir(self.0.join("wal")).is_ok_and(|files| files.count() == 1);
-        let Some(RestoredLog { own, members }) = self.log().filter(|_| has_one_log) else { return Ok(None) };
+        let Some(RestoredLog { own, members }) = self.log() else { return Ok(None) };
+        if !has_one_log {
+            return Ok(None);
+        }
         if is_in_use {
             return Err(Failure::error(format!(
                 "{} is in use by another process",
@@ -136,27 +140,29 @@ impl EtcdFiles {
         Ok(())
     }
 
-    /// Moves etcd's files to where neither etcd nor a later takeover finds them. Call it again after a crash. The empty `wal`
-    /// stays, because RKE2 tells an initialized member by it.
+    /// Moves etcd's files to where neither etcd nor a later takeover finds them. Call it again after a crash.
+    /// The empty `wal` directory stays, because RKE2 recognizes an initialized member by it.
     pub(super) fn retire(&self, record: &mut TakeoverRecord) -> Result<(), Failure> {
         if record.has_retired {
             return Ok(());
         }
-        let (retired, wal) = (self.0.join(RETIRED), self.0.join("wal"));
-        let steps = || {
-            if !self.is_retired() {
-                fs::rename(self.0.join("snap"), &retired)?;
-            }
-            File::open(&self.0)?.sync_all()?;
-            if wal.join(FIRST_LOG).exists() && retired.exists() {
-                fs::rename(wal.join(FIRST_LOG), retired.join(FIRST_LOG))?;
-                File::open(&wal)?.sync_all()?;
-            }
-            Ok(())
-        };
-        steps().map_err(self.failed())?;
+        self.move_aside().map_err(self.failed())?;
         record.has_retired = true;
         self.save(record)
+    }
+
+    fn move_aside(&self) -> io::Result<()> {
+        let retired = self.0.join(RETIRED);
+        let wal = self.0.join("wal");
+        if !self.is_retired() {
+            fs::rename(self.0.join("snap"), &retired)?;
+        }
+        File::open(&self.0)?.sync_all()?;
+        if wal.join(FIRST_LOG).exists() && retired.exists() {
+            fs::rename(wal.join(FIRST_LOG), retired.join(FIRST_LOG))?;
+            File::open(&wal)?.sync_all()?;
+        }
+        Ok(())
     }
 }
 

@@ -1,7 +1,8 @@
-//! Starts a member on a directory that `etcdutl snapshot restore` has made. `docs/internals/raft-meta.md` has the rules.
+//! Starts a member on a directory that `etcdutl snapshot restore` created. See `docs/internals/raft-meta.md`.
 //!
 //! - `files`: recognizes such a directory, and retires it. `wal` reads its member list.
-//! - `waiting`: the member until its node starts. It serves the peer `port`, and `decide` tells it what to do.
+//! - `waiting`: what the member does until its node starts. `port` serves its peers, and `decide` picks each
+//!   step.
 //! - `calls`: how a running cluster makes itself known to such a member.
 //! - `quorum`: keeps clients out until enough members have the data.
 
@@ -33,18 +34,19 @@ use super::{Options, directory, listen};
 use crate::server::Url;
 use crate::store::Store;
 
-/// On the peer port. GET tells the member's [`Stage`], and POST brings a waiting one the addresses of a cluster that expects it.
+/// On the peer port. GET returns the member's [`Stage`]. POST gives a waiting member the addresses of a cluster
+/// that expects it.
 const PATH: &str = "/raft-meta/v1/takeover";
 
-/// A directory that etcd's tool has restored, now or before an earlier start.
+/// A directory that `etcdutl` restored, before this start or an earlier one.
 pub(super) struct Takeover {
     files: EtcdFiles,
     record: TakeoverRecord,
-    /// Until etcd's files are retired.
+    /// Present until etcd's files are retired.
     restored: Option<Restored>,
 }
 
-/// Whether the store in `data` is the one that the takeover with this note has made.
+/// Whether the takeover in `record` created the store in `data`.
 fn has_converted(data: &Path, record: &TakeoverRecord) -> bool {
     let owner = owner_of(data).ok().flatten().and_then(|(id, _)| id.parse::<u64>().ok());
     owner.is_some() && owner.as_ref() == record.ids.first()
@@ -55,7 +57,7 @@ fn urls_of(member: &EtcdMember) -> impl Iterator<Item = Url> {
 }
 
 impl Takeover {
-    /// Looks at the directory, and completes `options` from it. It writes nothing.
+    /// Inspects the directory, and completes `options` from it. It writes nothing.
     pub(super) fn find(options: &mut Options) -> Result<Option<Self>, Failure> {
         let files = EtcdFiles::of(&options.data);
         let takeover = match files.record()? {
@@ -75,9 +77,10 @@ impl Takeover {
                     }
                     None => !directory::has_had_store(&options.data),
                 };
-                let Some(restored) = may_begin.then(|| files.restored()).transpose()?.flatten() else {
+                if !may_begin {
                     return Ok(None);
-                };
+                }
+                let Some(restored) = files.restored()? else { return Ok(None) };
                 let (address, others) = addresses(&restored, options)?;
                 Self {
                     files,
@@ -104,7 +107,7 @@ impl Takeover {
             && (self.restored.is_some() || directory::member_count(data).await == Some(1))
     }
 
-    /// Waits until the member may start its node, and tells `options` how it gets into its cluster.
+    /// Waits until the member may start its node, and records in `options` how it enters its cluster.
     pub(super) async fn complete(
         &mut self,
         options: &mut Options,
@@ -145,7 +148,7 @@ impl Takeover {
         Ok(())
     }
 
-    /// Tells the other restored members which data their places are for.
+    /// The route from which the other restored members learn which data their reserved ids belong to.
     pub(super) fn route(&self) -> Router {
         Router::new().route(
             PATH,
@@ -156,45 +159,48 @@ impl Takeover {
         )
     }
 
-    /// Completes when clients may come: until a majority of the restored members vote, a write would have too few copies.
+    /// Completes when clients may be served. Until a majority of the restored members are voters, a write would
+    /// have too few copies.
     pub(super) fn until_replicated(&self, node: Node<Store>) -> impl Future<Output = ()> + Send + use<> {
         quorum::until_reached(self.files.clone(), node)
     }
 }
 
+fn wrong_peer_url(member: &EtcdMember, options: &Options, problem: &str) -> Failure {
+    Failure::error(format!(
+        "{} was restored with the member {} at {}, but {problem}. Repeat the restore with the peer URLs that the members use. \
+         Nothing was changed",
+        options.data.display(),
+        member.name,
+        member.peer_urls.join(",")
+    ))
+}
+
+/// The address in the first peer URL of `member` that has this cluster's scheme.
+fn peer_address_of(member: &EtcdMember, options: &Options) -> Result<String, Failure> {
+    match urls_of(member).find(|url| url.is_tls == options.settings.peers_use_tls) {
+        Some(url) => Ok(url.address),
+        None => Err(wrong_peer_url(member, options, "that does not match the scheme of --listen-peer-urls")),
+    }
+}
+
 /// This member's peer address, and the names and addresses of the others.
 fn addresses(restored: &Restored, options: &Options) -> Result<(String, Vec<(String, String)>), Failure> {
-    let refused = |member: &EtcdMember, what: String| {
-        Failure::error(format!(
-            "{} was restored with the member {} at {}, but {what}. Repeat the restore with the peer URLs that the members use. \
-             Nothing was changed",
-            options.data.display(),
-            member.name,
-            member.peer_urls.join(",")
-        ))
-    };
-    let first_of = |member: &EtcdMember| {
-        let usable = urls_of(member).find(|url| url.is_tls == options.settings.peers_use_tls);
-        usable
-            .map(|url| url.address)
-            .ok_or_else(|| refused(member, "that does not match the scheme of --listen-peer-urls".to_owned()))
-    };
-    let others = restored.members.iter().filter(|member| **member != restored.own);
-    let others: Vec<_> =
-        others.map(|member| Ok((member.name.clone(), first_of(member)?))).collect::<Result<_, Failure>>()?;
+    let mut others = Vec::new();
+    for member in restored.members.iter().filter(|member| **member != restored.own) {
+        others.push((member.name.clone(), peer_address_of(member, options)?));
+    }
     // Nobody else relies on the address of a sole member.
     if others.is_empty() && options.has_peer_address {
         return Ok((options.peer_address.clone(), others));
     }
-    let own = first_of(&restored.own)?;
+    let address = peer_address_of(&restored.own, options)?;
     if options.has_peer_address
-        && own != options.peer_address
-        && !listen::is_same_place(&own, &options.peer_address)
+        && address != options.peer_address
+        && !listen::is_same_place(&address, &options.peer_address)
     {
-        return Err(refused(
-            &restored.own,
-            format!("this member's peer address is {}", options.peer_address),
-        ));
+        let problem = format!("this member's peer address is {}", options.peer_address);
+        return Err(wrong_peer_url(&restored.own, options, &problem));
     }
-    Ok((own, others))
+    Ok((address, others))
 }

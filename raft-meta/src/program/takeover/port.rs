@@ -15,7 +15,7 @@ use tower_service::Service;
 use crate::server::Connection;
 
 const MAX_CONNECTIONS: usize = 256;
-/// Peers ask short questions, and connect again.
+/// Peers only send short requests, and reconnect as needed.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until it is dropped, which also closes all connections.
@@ -42,9 +42,10 @@ async fn answer(stream: TcpStream, tls: Option<ServerTls>, routes: Router) {
         Some(tls) => match tls.accept(stream).await {
             Ok(stream) => Box::new(stream),
             Err(reason) => {
-                return reason
-                    .into_iter()
-                    .for_each(|reason| tracing::warn!(reason, "TLS handshake with a peer failed"));
+                if let Some(reason) = reason {
+                    tracing::warn!(reason, "TLS handshake with a peer failed");
+                }
+                return;
             }
         },
     };

@@ -15,7 +15,8 @@ const WARNS_EVERY: Duration = Duration::from_secs(30);
 
 pub(super) async fn until_reached(files: EtcdFiles, node: Node<Store>) {
     let Ok(Some(mut record @ TakeoverRecord { lacks_voters: Some(_), .. })) = files.record() else { return };
-    let (cluster, mut members) = (record.lacks_voters.take(), record.others.len() + 1);
+    let cluster = record.lacks_voters.take();
+    let mut members = record.others.len() + 1;
     tracing::info!("clients are served once {} of the restored members have the data", members / 2 + 1);
     let mut warned = Instant::now();
     loop {
@@ -30,9 +31,10 @@ pub(super) async fn until_reached(files: EtcdFiles, node: Node<Store>) {
                 "this member does not serve yet: a majority of the {members} restored members must have the data. Start the others. \
                  If they are lost, restore again with a list that leaves them out"
             );
-            // The cluster may have opened and shrunk while this member was down.
-            if let Ok(now) = Expected::read(&node).await {
-                members = members.min(now.members.iter().map(|(id, ..)| id).collect::<BTreeSet<_>>().len());
+            // The cluster may have started serving and then shrunk while this member was down.
+            if let Ok(current) = Expected::read(&node).await {
+                members =
+                    members.min(current.members.iter().map(|(id, ..)| id).collect::<BTreeSet<_>>().len());
             }
         }
         sleep(POLL_INTERVAL).await;

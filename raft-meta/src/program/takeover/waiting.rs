@@ -1,4 +1,5 @@
-//! A restored member until it may start its node: it listens, asks its peers, and converts the data if that falls to it.
+//! What a restored member does before it may start its node: it listens for the old cluster, polls its peers,
+//! and converts the data if it is the first member in the list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Seek, Write};
@@ -33,13 +34,13 @@ use crate::store::{Import, Store};
 
 const ASKS_EVERY: Duration = Duration::from_millis(500);
 const LOGS_EVERY: Duration = Duration::from_secs(30);
-/// The old cluster may need two elections, and its leader then looks for a silent member once a second.
+/// The old cluster may need two elections, and its leader then probes a silent member once a second.
 const LISTENS_FOR: Duration = Duration::from_secs(4);
 const LISTENS_FOR_ELECTION_TIMEOUTS: u32 = 4;
-/// `Restore::replacing` takes no more.
+/// The limit of `Restore::replacing`.
 const MAX_REPLACED: usize = 16;
 
-/// What the port tells the peers, and has heard from them.
+/// The state that the peer port reports to peers, and what it has learned from them.
 #[derive(Default)]
 struct PortState {
     is_ready: bool,
@@ -51,11 +52,14 @@ impl PortState {
     fn add_old_peers(&mut self, peers: Vec<String>) {
         let known = self.old_peers.len();
         self.old_peers.extend(peers);
-        self.is_ready &= self.old_peers.len() == known;
+        if self.old_peers.len() != known {
+            self.is_ready = false;
+        }
     }
 }
 
-/// Completes when the process has run for this long. A paused process hears nothing, so a pause counts as only one tick.
+/// Completes when the process has run for this long. A paused process receives nothing, so a pause counts as
+/// only one tick.
 async fn run_for(time: Duration) {
     const TICK: Duration = Duration::from_millis(100);
     for _ in 0..time.as_millis().div_ceil(TICK.as_millis()) {
@@ -118,10 +122,11 @@ impl<'a> Waiting<'a> {
         ))
     }
 
-    /// The files of two restores of one snapshot differ, so this hashes their content. A sole member compares only with its own
-    /// earlier start, and hashes the file, which is faster.
+    /// Two restores of one snapshot produce different files, so this hashes their logical content. A sole member
+    /// only compares with its own earlier start, so it hashes the file, which is faster.
     fn digest(&self) -> Result<String, StateError> {
-        let (mut hash, mut database) = (Sha256::new(), &self.restored.database);
+        let mut hash = Sha256::new();
+        let mut database = &self.restored.database;
         hash.write_all(&serde_json::to_vec(&self.restored.members)?)?;
         if self.listed.is_empty() {
             database.rewind()?;
@@ -134,9 +139,11 @@ impl<'a> Waiting<'a> {
     }
 
     fn routes(&self) -> Router {
-        let (name, token) = (&*self.options.settings.name, &*self.options.token);
-        let (port_state, member, digest) =
-            (self.port_state.clone(), self.restored.own.id, self.record.digest.clone());
+        let name = &*self.options.settings.name;
+        let token = &*self.options.token;
+        let port_state = self.port_state.clone();
+        let member = self.restored.own.id;
+        let digest = self.record.digest.clone();
         let stage =
             async move || Json(Stage::Waiting { member, digest, is_ready: port_state.lock().is_ready });
         let port_state = self.port_state.clone();
@@ -145,8 +152,10 @@ impl<'a> Waiting<'a> {
             port_state.old_clusters.insert(cluster_id);
             port_state.add_old_peers(others);
         };
-        // A member with listed peers asks those. A forgotten `member add` of an unrelated cluster must not capture it.
-        let (port_state, is_alone) = (self.port_state.clone(), self.listed.is_empty());
+        // A member with listed peers asks those instead, so that a forgotten `member add` in an unrelated
+        // cluster cannot capture it.
+        let port_state = self.port_state.clone();
+        let is_alone = self.listed.is_empty();
         let called = async move |body: Bytes| {
             if is_alone && let Ok(peers) = serde_json::from_slice(&body) {
                 port_state.lock().add_old_peers(peers);
@@ -159,7 +168,8 @@ impl<'a> Waiting<'a> {
     async fn until_decided(&mut self) -> Result<(), Failure> {
         let election = Duration::from_millis(self.options.election_timeout_ms());
         let listening = tokio::spawn(run_for(LISTENS_FOR + LISTENS_FOR_ELECTION_TIMEOUTS * election));
-        let (data, mut logged) = (&self.options.data, None::<(String, Instant)>);
+        let data = &self.options.data;
+        let mut logged: Option<(String, Instant)> = None;
         loop {
             let has_listened = listening.is_finished();
             let peers = self.ask_peers().await;
@@ -184,7 +194,10 @@ impl<'a> Waiting<'a> {
                 Next::Join { restored } => return self.prepare_to_join(restored),
                 Next::Wait { reason, .. } => reason,
             };
-            if logged.as_ref().is_none_or(|(last, at)| *last != reason || at.elapsed() >= LOGS_EVERY) {
+            if logged
+                .as_ref()
+                .is_none_or(|(last, logged_at)| *last != reason || logged_at.elapsed() >= LOGS_EVERY)
+            {
                 tracing::warn!(
                     peer_address = self.record.address,
                     "this restored member does not serve yet: {reason}"
@@ -195,8 +208,8 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    /// A leader stops calling once it has removed this member, so its members are remembered across restarts. Returns whether there
-    /// are new ones.
+    /// Saves the members of the old cluster, because its leader stops calling once it has removed this member.
+    /// Returns whether there are new ones.
     fn remember_old_peers(&mut self) -> Result<bool, Failure> {
         let mut reported = self.port_state.lock().old_peers.clone();
         reported.remove(&self.record.address);
@@ -233,13 +246,13 @@ impl<'a> Waiting<'a> {
                 port_state.old_peers.extend(status.members.into_iter().map(|member| member.address));
             }
         }
-        // This follows the question for a place, so that the digest of a new cluster is never missed.
+        // Ask this after asking for a place, so that the digest of a new cluster is never missed.
         let answer = self.peers.ask(address, &Call::new(Method::GET, PATH)).await;
         Peer {
             address: address.to_owned(),
             listed: self.listed.get(address).copied(),
             is_old: self.record.old_peers.contains(address),
-            place: place.filter(|_| answer.is_ok()),
+            place: if answer.is_ok() { place } else { None },
             stage: answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok()),
             cluster: cluster_id.map(ClusterId),
         }
@@ -247,13 +260,14 @@ impl<'a> Waiting<'a> {
 
     fn prepare_to_lead(&mut self) -> Result<(), Failure> {
         let cluster = directory::cluster_of(&self.options.data).map_err(|error| self.refused(error))?;
-        self.record.lacks_voters = cluster.filter(|_| !self.listed.is_empty()).map(|id| id.to_string());
+        self.record.lacks_voters =
+            if self.listed.is_empty() { None } else { cluster.map(|id| id.to_string()) };
         self.record.reserved.clone_from(&self.record.ids);
         record(&self.options.data, Origin::TakenOver);
         Ok(())
     }
 
-    /// A store that this member has converted has never served, and gives way.
+    /// Sets aside any store that this member has converted, which has never served.
     fn prepare_to_join(&mut self, restored: Option<(ClusterId, Vec<u64>)>) -> Result<(), Failure> {
         if has_converted(&self.options.data, &self.record) {
             set_aside(&self.options.data).map_err(|error| Failure::error(error.to_string()))?;
@@ -266,18 +280,28 @@ impl<'a> Waiting<'a> {
             ),
         }
         let (cluster, reserved) = restored.unzip();
-        (self.record.ids, self.record.reserved) = (Vec::new(), reserved.unwrap_or_default());
+        self.record.ids = Vec::new();
+        self.record.reserved = reserved.unwrap_or_default();
         self.record.lacks_voters = cluster.map(|id| id.to_string());
         Ok(())
+    }
+
+    /// Opens the restored database, and determines the origin of the cluster that is created from it.
+    fn open_import(&self) -> Result<(BackupOrigin, Import<std::fs::File>), StateError> {
+        let database = self.restored.database.try_clone()?;
+        let bytes = database.metadata()?.len();
+        let mut import = Import::open(database, bytes)?;
+        let elsewhere = BackupOrigin::elsewhere(&self.options.token, import.term()?, APP_VERSION);
+        Ok((import.saved_origin()?.unwrap_or(elsewhere), import))
     }
 
     /// Creates the store of a new cluster, which expects the other members.
     async fn convert(&mut self) -> Result<(), Failure> {
         tracing::info!("converting the data that etcd restored");
-        let random = |error| Failure::error(format!("cannot generate random numbers: {error}"));
-        // etcd derives the same ids at every restore. These are new, and exact also as numbers of JavaScript.
+        // etcd derives the same ids at every restore, so pick new ones. With 53 bits, they are exact in
+        // JavaScript.
         let ids = self.restored.members.iter().map(|_| getrandom::u64().map(|id| id >> 11 | 1));
-        self.record.ids = ids.collect::<Result<_, _>>().map_err(random)?;
+        self.record.ids = ids.collect::<Result<_, _>>().map_err(random_failed)?;
         self.files.save(&self.record)?;
 
         let is_tls = self.options.settings.peers_use_tls;
@@ -287,16 +311,10 @@ impl<'a> Waiting<'a> {
                 peer_urls: vec![Url { is_tls, address: address.clone() }.to_string()],
                 ..Member::default()
             });
-        let (expected, mut key): (Vec<_>, _) = (expected.collect(), vec![0; 32]);
-        getrandom::fill(&mut key).map_err(random)?;
-        let open = || {
-            let database = self.restored.database.try_clone()?;
-            let bytes = database.metadata()?.len();
-            let mut import = Import::open(database, bytes)?;
-            let elsewhere = BackupOrigin::elsewhere(&self.options.token, import.term()?, APP_VERSION);
-            Ok::<_, StateError>((import.saved_origin()?.unwrap_or(elsewhere), import))
-        };
-        let (origin, import) = open().map_err(|error| self.refused(error))?;
+        let expected: Vec<_> = expected.collect();
+        let mut key = vec![0; 32];
+        getrandom::fill(&mut key).map_err(random_failed)?;
+        let (origin, import) = self.open_import().map_err(|error| self.refused(error))?;
 
         let data = &self.options.data;
         let replaced: Vec<_> =
@@ -318,4 +336,8 @@ impl<'a> Waiting<'a> {
         });
         writing.await.map(drop).map_err(|error| self.refused(error))
     }
+}
+
+fn random_failed(error: getrandom::Error) -> Failure {
+    Failure::error(format!("cannot generate random numbers: {error}"))
 }

@@ -1,7 +1,8 @@
 //! Reads the log that `etcdutl snapshot restore` writes, and recognizes one to which etcd has added anything.
 //!
-//! A log is a series of frames: a length in eight bytes, a record, and padding. A restore writes a checksum record, the member's
-//! id, an empty snapshot, one entry of term 1 for each member, a state that commits them, and a snapshot at the last of them.
+//! A log is a series of frames: a length in eight bytes, a record, and padding. A restore writes a checksum
+//! record, the member's id, an empty snapshot, one entry of term 1 for each member, a state that commits
+//! them, and a snapshot at the last of them.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ pub(super) struct EtcdMember {
 pub(super) struct RestoredLog {
     /// The id of the member that the directory is for.
     pub(super) own: u64,
-    /// In the order of their ids. They include the own one.
+    /// All members including this one, sorted by id.
     pub(super) members: Vec<EtcdMember>,
 }
 
@@ -43,7 +44,7 @@ struct Record {
     data: Vec<u8>,
 }
 
-/// The metadata has the member's id first, and a snapshot has its index and its term.
+/// Decodes either the metadata (the member's id comes first) or a snapshot (index, term).
 #[derive(Clone, PartialEq, Message)]
 struct Pair {
     #[prost(uint64, tag = "1")]
@@ -52,7 +53,8 @@ struct Pair {
     second: u64,
 }
 
-/// An entry has its type, term and index, and a change has its id, type and node. A state has its term, vote and commit index.
+/// Decodes an entry (type, term, index), a membership change (id, type, node) or a state (term, vote, commit
+/// index).
 #[derive(Clone, PartialEq, Message)]
 struct Triple {
     #[prost(uint64, tag = "1")]
@@ -70,14 +72,15 @@ pub(super) fn read(log: &[u8]) -> Option<RestoredLog> {
     let records = records(log)?;
     let [checksum, metadata, _, entries @ .., state, snapshot] = &records[..] else { return None };
     let kinds = [checksum, metadata, &records[2], state, snapshot].map(|record| record.kind);
-    let members = entries.iter().zip(1..).map(|(record, index)| {
-        let entry = Triple::decode(&record.data[..]).ok()?;
-        ((record.kind, entry.first, entry.second, entry.third) == (ENTRY, CHANGE, 1, index)).then_some(())?;
-        serde_json::from_slice::<EtcdMember>(&Triple::decode(&entry.content[..]).ok()?.content).ok()
-    });
-    let (mut members, count) = (members.collect::<Option<Vec<_>>>()?, entries.len() as u64);
+    let mut members = entries
+        .iter()
+        .zip(1..)
+        .map(|(record, index)| added_member(record, index))
+        .collect::<Option<Vec<_>>>()?;
+    let count = entries.len() as u64;
     members.sort_by_key(|member| member.id);
-    let (own, state) = (Pair::decode(&metadata.data[..]).ok()?.first, Triple::decode(&state.data[..]).ok()?);
+    let own = Pair::decode(&metadata.data[..]).ok()?.first;
+    let state = Triple::decode(&state.data[..]).ok()?;
     let is_restored = kinds == [CHECKSUM, METADATA, SNAPSHOT, STATE, SNAPSHOT]
         && (state.first, state.third) == (1, count)
         && Pair::decode(&snapshot.data[..]).ok()? == Pair { first: count, second: 1 }
@@ -85,24 +88,45 @@ pub(super) fn read(log: &[u8]) -> Option<RestoredLog> {
     is_restored.then_some(RestoredLog { own, members })
 }
 
+/// The member that `record` adds, if it is a membership change of term 1 at `index`.
+fn added_member(record: &Record, index: u64) -> Option<EtcdMember> {
+    let entry = Triple::decode(&record.data[..]).ok()?;
+    if (record.kind, entry.first, entry.second, entry.third) != (ENTRY, CHANGE, 1, index) {
+        return None;
+    }
+    let change = Triple::decode(&entry.content[..]).ok()?;
+    serde_json::from_slice(&change.content).ok()
+}
+
 fn records(mut log: &[u8]) -> Option<Vec<Record>> {
-    let (mut records, mut checksum) = (Vec::new(), 0);
-    while let length @ 1.. = u64::from_le_bytes(*log.first_chunk()?) {
-        // The top byte has the length of the padding.
-        let (length, padding) = (usize::try_from(length << 8 >> 8).ok()?, (length >> 56) as usize & 7);
+    let mut records = Vec::new();
+    let mut checksum = 0;
+    while let header @ 1.. = u64::from_le_bytes(*log.first_chunk()?) {
+        // The top byte holds the length of the padding, and the others the length of the record.
+        let length = usize::try_from(header << 8 >> 8).ok()?;
+        let padding = (header >> 56) as usize & 7;
         let record = Record::decode(log.get(8..8 + length)?).ok()?;
-        (log, checksum) = (log.get(8 + length + padding..)?, crc32c(checksum, &record.data));
-        records.push((record.checksum == checksum).then_some(record)?);
+        log = log.get(8 + length + padding..)?;
+        checksum = crc32c(checksum, &record.data);
+        if record.checksum != checksum {
+            return None;
+        }
+        records.push(record);
     }
     log.iter().all(|byte| *byte == 0).then_some(records)
 }
 
-/// Continues a CRC-32C. The log has only a few hundred bytes for each member.
+/// Continues a CRC-32C, bit by bit. That is fast enough, because the log has only a few hundred bytes per
+/// member.
 fn crc32c(before: u32, bytes: &[u8]) -> u32 {
-    let add = |sum: u32, byte: &u8| {
-        (0..8).fold(sum ^ u32::from(*byte), |sum, _| (sum >> 1) ^ (0x82f6_3b78 * (sum & 1)))
-    };
-    !bytes.iter().fold(!before, add)
+    let mut sum = !before;
+    for byte in bytes {
+        sum ^= u32::from(*byte);
+        for _ in 0..8 {
+            sum = (sum >> 1) ^ (0x82f6_3b78 * (sum & 1));
+        }
+    }
+    !sum
 }
 
 #[cfg(test)]

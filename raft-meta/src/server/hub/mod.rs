@@ -1,9 +1,10 @@
-//! `Hub`: the last events, and which watchers they concern.
+//! Holds the most recent events, and tracks which watchers they concern.
 //!
-//! A watcher has no queue, but a [`Backlog`] of places. One that is *current* is told of each new event that it wants, so a
-//! compaction does not end a watcher to which nothing has happened. One that *lags* waits for a scan of the history, which all
-//! such watchers share. A stream is woken only for events of its own. One lock covers the backlogs, the revision, and the adding
-//! of a watcher.
+//! Instead of a queue of events, each watcher has a [`Backlog`] of places. A *current* watcher gets each
+//! matching event recorded as it is published, so a compaction does not cancel a watcher whose keys have not
+//! changed. A *lagging* watcher waits for a scan of the history, which all lagging watchers share. A stream
+//! is only woken for its own events. One lock covers the backlogs, the revision and the registration of
+//! watchers.
 
 mod backlog;
 mod spans;
@@ -23,12 +24,14 @@ use super::notices::{SharedEvent, WatcherEvent};
 use crate::api::{Event, KeyValue};
 use crate::store::{Head, Page, Place, Run, Selection};
 
-/// How many runs all watchers have together, about, and the bounds on the share of each.
+/// Roughly how many runs all watchers may have together.
 const TOTAL_RUNS: usize = 1 << 20;
-const RUNS_PER_WATCHER: (usize, usize) = (4, 4_096);
-/// A step of a scan ends when it has looked at so many events and watchers. Writes wait for its lock.
+/// The bounds on each watcher's share of those.
+const MIN_RUNS_PER_WATCHER: usize = 4;
+const MAX_RUNS_PER_WATCHER: usize = 4_096;
+/// A scan step ends after examining this many events and watchers, because writes wait for its lock.
 const MAX_CHECKS_PER_STEP: usize = 16_384;
-/// An event is encoded in advance for so many watchers. That doubles its room in the ring.
+/// An event with at least this many watchers is encoded in advance, which doubles its size in the ring.
 const MIN_WATCHERS_TO_ENCODE: usize = 4;
 
 const FIRST_WATCHER: WatcherId = (0, i64::MIN);
@@ -43,7 +46,8 @@ pub(super) struct Hub {
     ring_bytes: usize,
     max_ring_bytes: usize,
     watching: Watching,
-    /// Where the scans of the ring and of the store go on. Each sweeps upwards, and then returns to the oldest watcher.
+    /// Where the scans of the ring and of the store continue. Each moves forward through the history, and then
+    /// returns to the watcher that is furthest behind.
     ring_cursor: Place,
     store_cursor: Place,
     last_stream: u64,
@@ -55,14 +59,14 @@ struct Watching {
     watchers: BTreeMap<WatcherId, Watcher>,
     current: Spans,
     lagging: Spans,
-    /// The lagging ones, by where their scan begins.
+    /// The lagging watchers, sorted by where their scan starts.
     unseen: BTreeSet<(Place, WatcherId)>,
     streams: BTreeMap<u64, Stream>,
-    /// How many runs they may have together.
+    /// How many runs all watchers may have together.
     runs: usize,
-    /// How many events were looked at.
+    /// How many events have been examined.
     examined: u64,
-    /// Is told when a watcher begins to lag.
+    /// Notified when a watcher starts to lag.
     has_lagging: Arc<Notify>,
 }
 
@@ -74,18 +78,18 @@ struct Watcher {
 
 #[derive(Default)]
 struct Stream {
-    /// The watchers that have events to get.
+    /// The watchers that have undelivered events.
     due: BTreeSet<i64>,
-    /// Whether it is also woken when a scan has found nothing for it.
+    /// Whether to wake the stream even if a scan finds nothing for it.
     awaits_scan: bool,
     wake: Arc<Notify>,
 }
 
 /// What a watcher gets next.
 pub(super) enum Next {
-    /// These events are all before this revision.
+    /// Events from the ring, and the first revision that they do not cover.
     Events(Vec<WatcherEvent>, i64),
-    /// These runs are in the store, and are whole up to this revision.
+    /// Runs to read from the store, and the revision up to which they are complete.
     Stored(Vec<Run>, i64),
 }
 
@@ -104,17 +108,17 @@ impl Stream {
 
 impl Watching {
     fn max_runs(&self) -> usize {
-        (self.runs / self.watchers.len().max(1)).clamp(RUNS_PER_WATCHER.0, RUNS_PER_WATCHER.1)
+        (self.runs / self.watchers.len().max(1)).clamp(MIN_RUNS_PER_WATCHER, MAX_RUNS_PER_WATCHER)
     }
 
-    /// Lets `change` move a watcher's backlog, and files the watcher accordingly.
+    /// Applies `change` to a watcher's backlog, and reclassifies the watcher as current, lagging or full.
     fn change(&mut self, id: WatcherId, change: impl FnOnce(&mut Backlog)) {
         let Watcher { selection: Selection { span, .. }, backlog, .. } =
             self.watchers.get_mut(&id).expect("it is known");
         let lagged_at = backlog.unseen.filter(|unseen| self.unseen.remove(&(*unseen, id)));
         change(backlog);
-        match backlog.unseen.filter(|_| !backlog.is_full) {
-            Some(unseen) => {
+        match backlog.unseen {
+            Some(unseen) if !backlog.is_full => {
                 self.unseen.insert((unseen, id));
                 if lagged_at.is_none() {
                     self.current.remove(id, span);
@@ -122,7 +126,7 @@ impl Watching {
                     self.has_lagging.notify_waiters();
                 }
             }
-            None => {
+            _ => {
                 self.lagging.remove(id, span);
                 if backlog.is_full { self.current.remove(id, span) } else { self.current.add(id, span) }
             }
@@ -130,17 +134,21 @@ impl Watching {
         self.streams.get_mut(&id.0).expect("a stream ends after its watchers").settle(id.1, backlog);
     }
 
-    /// Tells the current watchers of a new event. Returns how many want it.
+    /// Records a new event for the current watchers. Returns how many of them want it.
     fn notify_current(&mut self, place: Place, kv: &KeyValue) -> usize {
-        let (max_runs, mut full, mut told) = (self.max_runs(), Vec::new(), 0);
+        let max_runs = self.max_runs();
+        let mut full = Vec::new();
+        let mut recipients = 0;
         self.examined += 1;
         for id in self.current.near(&kv.key) {
             let Watcher { selection, start, backlog } = self.watchers.get_mut(&id).expect("it is known");
             if place.0 >= *start && selection.wants(kv) {
-                told += 1;
+                recipients += 1;
                 let was_empty = backlog.is_empty();
                 backlog.record(place, self.examined, max_runs);
-                full.extend(backlog.is_full.then_some(id));
+                if backlog.is_full {
+                    full.push(id);
+                }
                 if was_empty {
                     self.streams
                         .get_mut(&id.0)
@@ -149,37 +157,42 @@ impl Watching {
                 }
             }
         }
-        full.into_iter().for_each(|id| self.change(id, |_| {}));
-        told
+        for id in full {
+            self.change(id, |_| {});
+        }
+        recipients
     }
 
-    /// One step of a scan through `events`, which are all from `from` to before `end`. Returns where it has stopped.
+    /// Runs one scan step over `events`, which must be all events in `from..end`. Returns where it stopped.
     fn scan<'a>(
         &mut self,
         (from, end): (Place, Place),
         events: impl Iterator<Item = (Place, &'a KeyValue)>,
         revision: i64,
     ) -> Place {
-        let (max_runs, mut examined, mut next) = (self.max_runs(), 0, end);
+        let max_runs = self.max_runs();
+        let mut checks = 0;
+        let mut next = end;
         for (place, kv) in events {
-            if examined >= MAX_CHECKS_PER_STEP {
+            if checks >= MAX_CHECKS_PER_STEP {
                 next = place;
                 break;
             }
-            (self.examined, examined) = (self.examined + 1, examined + 1);
+            self.examined += 1;
+            checks += 1;
             for id in self.lagging.near(&kv.key) {
                 let Watcher { selection, backlog, .. } = self.watchers.get_mut(&id).expect("it is known");
                 let is_unseen = backlog.unseen.is_some_and(|unseen| (from..=place).contains(&unseen));
                 if is_unseen && !backlog.is_full && selection.wants(kv) {
                     backlog.record(place, self.examined, max_runs);
                 }
-                examined += 1;
+                checks += 1;
             }
         }
         let passed: Vec<_> =
             self.unseen.range((from, FIRST_WATCHER)..(next, FIRST_WATCHER)).copied().collect();
         for (before, id) in passed {
-            // One that has become full has moved its place itself.
+            // A backlog that filled up has already moved its `unseen`, so its old entry must be removed here.
             if self.watchers[&id].backlog.is_full {
                 self.unseen.remove(&(before, id));
             }
@@ -192,7 +205,7 @@ impl Watching {
         next
     }
 
-    /// Where the first watcher lags within `places`.
+    /// The first place within `places` at which a lagging watcher's scan starts.
     fn first_unseen(&self, places: impl RangeBounds<Place>) -> Option<Place> {
         let from = places.start_bound().map(|place| (*place, FIRST_WATCHER));
         self.unseen
@@ -235,7 +248,7 @@ impl Hub {
         self.compacted
     }
 
-    /// A stream must have checked its watchers at this revision of the accounts before it sends events.
+    /// A stream must have checked its watchers' permissions at this auth revision before it sends events.
     pub(super) fn auth_revision(&self) -> u64 {
         self.auth_revision
     }
@@ -244,12 +257,12 @@ impl Hub {
         self.watching.watchers.len()
     }
 
-    /// How many wait for a scan, or for their client.
+    /// How many watchers are waiting for a scan or for their client.
     pub(super) fn slow_watchers(&self) -> usize {
         self.watching.watchers.values().filter(|watcher| watcher.backlog.unseen.is_some()).count()
     }
 
-    /// `events` are all that have led to `head`.
+    /// Publishes a batch. `events` must be all events between the previous revision and `head`.
     pub(super) fn publish(&mut self, head: &Head, events: Vec<Event>) {
         let mut place = (self.revision, 0);
         for event in events {
@@ -268,7 +281,7 @@ impl Hub {
         self.reach(head);
     }
 
-    /// The store is at `head`, and only it knows what has happened on the way. So all watchers lag.
+    /// Advances to `head` without the events in between. Watchers lag until a scan finds those in the store.
     pub(super) fn skip_to(&mut self, head: &Head) {
         for id in self.watching.current.all().collect::<Vec<_>>() {
             let from = self.watching.watchers[&id].start.max(self.revision + 1);
@@ -279,17 +292,18 @@ impl Hub {
     }
 
     fn reach(&mut self, head: &Head) {
-        (self.revision, self.compacted) = (head.revision, head.compacted);
+        self.revision = head.revision;
+        self.compacted = head.compacted;
         if std::mem::replace(&mut self.auth_revision, head.auth_revision) != head.auth_revision {
             self.watching.streams.values().for_each(|stream| stream.wake.notify_one());
         }
-        // The ring may have passed one.
+        // The ring may have dropped events that a lagging watcher needs.
         if !self.watching.unseen.is_empty() {
             self.watching.has_lagging.notify_waiters();
         }
     }
 
-    /// What is told when there may be something to scan.
+    /// The signal that there may be something to scan.
     pub(super) fn has_lagging(&self) -> Arc<Notify> {
         self.watching.has_lagging.clone()
     }
@@ -301,9 +315,10 @@ impl Hub {
         ring.range(ring.partition_point(|(place, _)| *place < from)..)
     }
 
-    /// Takes one step for the watchers that lag within the ring. Returns whether there was one.
+    /// Runs one scan step for the watchers that lag within the ring. Returns whether there were any.
     pub(super) fn scan_ring(&mut self) -> bool {
-        let (oldest, watching) = ((self.ring_from, 0), &mut self.watching);
+        let oldest = (self.ring_from, 0);
+        let watching = &mut self.watching;
         let from =
             watching.first_unseen(self.ring_cursor.max(oldest)..).or_else(|| watching.first_unseen(oldest..));
         let Some(from) = from else { return false };
@@ -312,7 +327,7 @@ impl Hub {
         true
     }
 
-    /// Where the scan of the store goes on, and up to which revision. After `None`, the next sweep begins.
+    /// Where the scan of the store continues, and up to which revision. After `None`, a new pass starts.
     pub(super) fn next_store_scan(&mut self) -> Option<(Place, i64)> {
         let from = self.watching.first_unseen(self.store_cursor..(self.ring_from, 0));
         self.store_cursor = from.unwrap_or((0, 0));
@@ -324,7 +339,7 @@ impl Hub {
         self.watching.first_unseen(..(self.ring_from, 0)).is_some()
     }
 
-    /// Takes one step through `events`, which are all from `from` to before `end`. Returns where it has stopped.
+    /// Runs one scan step over `events`, which must be all events in `from..end`. Returns where it stopped.
     pub(super) fn scan_changed_keys(
         &mut self,
         (from, end): (Place, Place),
@@ -339,43 +354,49 @@ impl Hub {
         self.store_cursor
     }
 
-    /// The store has no events before the revision `compacted`. Those who lag there learn that when they read it.
+    /// Stops scanning for watchers that lag before revision `compacted`. They find the gap when they read the
+    /// store.
     pub(super) fn give_up_before(&mut self, compacted: i64) {
         let lost: Vec<_> = self.watching.unseen.range(..((compacted, 0), FIRST_WATCHER)).copied().collect();
         for (unseen, id) in lost {
             self.watching.change(id, |backlog| {
                 backlog.record_roughly(unseen, unseen.0);
-                (backlog.unseen, backlog.is_full) = (Some((unseen.0 + 1, 0)), true);
+                backlog.unseen = Some((unseen.0 + 1, 0));
+                backlog.is_full = true;
             });
         }
     }
 
-    /// What a watcher gets next of the revisions up to `through`, if anything. Then call [`pass`](Self::pass).
+    /// A watcher's next events up to revision `through`, if any. Call [`pass`](Self::pass) after delivering
+    /// them.
     pub(super) fn next(&self, id: WatcherId, through: i64) -> Option<Next> {
         let Watcher { selection, backlog, .. } = &self.watching.watchers[&id];
-        let (first, known) = (backlog.ready(through).next()?.first.0, backlog.known_through(through));
+        let first = backlog.ready(through).next()?.first.0;
+        let known = backlog.known_through(through);
         if first < self.ring_from || first <= backlog.rough_through {
             return Some(Next::Stored(backlog.ready(through).collect(), known));
         }
-        let of_run = |run: Run| {
+        let candidates = backlog.ready(through).flat_map(|run| {
             Self::ring_after(&self.ring, run.first).take_while(move |(place, _)| *place <= run.last)
-        };
-        let (mut page, mut events) = (Page::through(known), Vec::new());
-        for (place, event) in backlog.ready(through).flat_map(of_run) {
+        });
+        let mut page = Page::through(known);
+        let mut events = Vec::new();
+        for (place, event) in candidates {
             let kv = event.kv();
             if !page.covers(place.0) {
                 break;
             }
             if selection.wants(kv) {
-                let told = WatcherEvent { shared: event.clone(), has_prev_kv: selection.wants_prev_kv(kv) };
-                page.count(told.encoded_len());
-                events.push(told);
+                let selected =
+                    WatcherEvent { shared: event.clone(), has_prev_kv: selection.wants_prev_kv(kv) };
+                page.count(selected.encoded_len());
+                events.push(selected);
             }
         }
         Some(Next::Events(events, page.next))
     }
 
-    /// A watcher has got its events before the revision `next`.
+    /// Records that a watcher has received its events before revision `next`.
     pub(super) fn pass(&mut self, id: WatcherId, next: i64) {
         let max_runs = self.watching.max_runs();
         let backlog = &mut self.watching.watchers.get_mut(&id).expect("it is known").backlog;
@@ -385,28 +406,30 @@ impl Hub {
         }
     }
 
-    /// Whether a watcher has got all its events up to `revision`.
+    /// Whether a watcher has received all its events up to `revision`.
     pub(super) fn has_all(&self, id: WatcherId, revision: i64) -> bool {
         let backlog = &self.watching.watchers[&id].backlog;
         backlog.known_through(revision) == revision && backlog.ready(revision).next().is_none()
     }
 
-    /// Returns the number of a new stream, and what is told when it has something to do.
+    /// Registers a stream. Returns its number, and the signal that wakes it when it has work.
     pub(super) fn open_stream(&mut self) -> (u64, Arc<Notify>) {
         self.last_stream += 1;
         (self.last_stream, self.watching.streams.entry(self.last_stream).or_default().wake.clone())
     }
 
-    /// Its watchers must be removed before.
+    /// The stream's watchers must have been removed first.
     pub(super) fn close_stream(&mut self, stream: u64) {
         self.watching.streams.remove(&stream);
     }
 
-    /// The watchers of a stream that have events to get, of the revisions up to `through`.
+    /// The watchers of a stream that have undelivered events up to revision `through`.
     pub(super) fn due(&self, stream: u64, through: i64) -> impl DoubleEndedIterator<Item = i64> {
-        let is_due =
-            move |id: &i64| self.watching.watchers[&(stream, *id)].backlog.ready(through).next().is_some();
-        self.watching.streams[&stream].due.iter().copied().filter(is_due)
+        self.watching.streams[&stream]
+            .due
+            .iter()
+            .copied()
+            .filter(move |id| self.watching.watchers[&(stream, *id)].backlog.ready(through).next().is_some())
     }
 
     /// Wakes a stream when a scan next moves one of its watchers.
@@ -416,7 +439,8 @@ impl Hub {
 
     /// Adds a watcher that begins at the revision `start`.
     pub(super) fn add(&mut self, id: WatcherId, selection: Selection, start: i64) {
-        let (is_single, revision) = (selection.span.is_single(), self.revision);
+        let is_single = selection.span.is_single();
+        let revision = self.revision;
         self.watching.watchers.insert(id, Watcher { selection, start, backlog: Backlog::default() });
         self.watching.change(id, |backlog| match start <= revision {
             // The store finds the history of one key without a scan.
@@ -431,7 +455,11 @@ impl Hub {
         let Some(Watcher { selection, backlog, .. }) = watchers.remove(&id) else { return };
         current.remove(id, &selection.span);
         lagging.remove(id, &selection.span);
-        backlog.unseen.inspect(|place| _ = unseen.remove(&(*place, id)));
-        streams.entry(id.0).and_modify(|stream| _ = stream.due.remove(&id.1));
+        if let Some(place) = backlog.unseen {
+            unseen.remove(&(place, id));
+        }
+        if let Some(stream) = streams.get_mut(&id.0) {
+            stream.due.remove(&id.1);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `Spans`: finds the watchers that a key may concern, without looking at the others.
+//! An index that finds the watchers that a key may concern, without visiting the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ pub(in crate::server) type WatcherId = (u64, i64);
 
 #[derive(Default)]
 pub(super) struct Spans {
-    /// The watchers, by the bytes with which all their keys begin.
+    /// The watchers, by the common prefix of their key range.
     by_prefix: BTreeMap<Bytes, BTreeSet<WatcherId>>,
     /// How many of those prefixes have each length.
     prefix_lengths: BTreeMap<usize, usize>,
@@ -28,7 +28,7 @@ impl Spans {
         watchers.insert(watcher);
     }
 
-    /// Does nothing if it is not here.
+    /// Does nothing if the watcher is not in the index.
     pub(super) fn remove(&mut self, watcher: WatcherId, span: &Span) {
         let prefix = span.common_prefix();
         if self
@@ -48,7 +48,7 @@ impl Spans {
         self.by_prefix.values().flatten().copied()
     }
 
-    /// Those whose spans contain `key`, and perhaps some others.
+    /// The watchers whose spans contain `key`, and possibly some others.
     pub(super) fn near<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = WatcherId> + 'a {
         let lengths = self.prefix_lengths.range(..=key.len());
         lengths.filter_map(|(length, _)| self.by_prefix.get(&key[..*length])).flatten().copied()

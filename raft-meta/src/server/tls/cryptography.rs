@@ -1,5 +1,5 @@
-//! The cryptography of the process: that of `ring`, and from RustCrypto the rest of ECDSA that etcd takes.
-//! `ring` has no curve P-521, and no ECDSA with SHA-512.
+//! The process's crypto provider: `ring`, extended with the other ECDSA variants that etcd accepts. Those come
+//! from RustCrypto, because `ring` supports neither P-521 nor ECDSA with SHA-512.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 
-/// Makes this the cryptography of all TLS in the process, unless it has chosen another. It counts for the
+/// Installs this as the provider for all TLS in the process, unless one is already installed. It applies to
 /// certificates that are read afterwards.
 pub(crate) fn install_cryptography() {
     if CryptoProvider::get_default().is_none() {
@@ -118,11 +118,13 @@ struct Keys;
 impl KeyProvider for Keys {
     fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
         any_supported_type(&key).or_else(|error| {
-            // ring needs the public point in the key, and uncompressed. These compute it.
-            let (der, sec1) = (key.secret_der(), |der: &[u8]| PrivateKeyDer::Sec1(der.to_vec().into()));
+            // ring requires the key to contain the uncompressed public point. Re-encoding the key adds it.
+            let der = key.secret_der();
             let on_p256 = p256::SecretKey::from_der(der).ok().and_then(|key| key.to_sec1_der().ok());
-            if let Some(whole) = on_p256.or_else(|| p384::SecretKey::from_der(der).ok()?.to_sec1_der().ok()) {
-                return any_supported_type(&sec1(&whole));
+            if let Some(complete) =
+                on_p256.or_else(|| p384::SecretKey::from_der(der).ok()?.to_sec1_der().ok())
+            {
+                return any_supported_type(&PrivateKeyDer::Sec1(complete.to_vec().into()));
             }
             // It reads PKCS#8 and SEC1, and refuses a key that names another curve.
             let key = p521::SecretKey::from_der(key.secret_der()).map_err(|_| error)?;

@@ -1,7 +1,7 @@
 //! TLS for clients: the library's [`ServerTls`], and the user that a certificate names.
 //!
-//! - `cryptography`: the curves and hashes that etcd takes and `ring` does not.
-//! - `self_signed`: the certificate of a member that is given none.
+//! - `cryptography`: the curves and hashes that etcd accepts and `ring` lacks.
+//! - `self_signed`: generates a certificate for a member that has none.
 //! - `user`: the common name of a client's certificate.
 
 mod cryptography;
@@ -20,20 +20,20 @@ pub(crate) use self::user::common_name;
 use self::user::user_of;
 use super::port::Connection;
 
-/// The files are in PEM; a list of revocations may be in DER too.
+/// The TLS configuration of client ports. The files are PEM, but a revocation list may also be DER.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// The member's certificate, followed by those between it and the CA.
+    /// The member's certificate, followed by any intermediate certificates.
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// With this, clients must show a certificate that one of these CAs has signed.
+    /// If set, clients must present a certificate signed by one of these CAs.
     pub ca: Option<PathBuf>,
     /// The certificates that are revoked.
     pub revocations: Option<PathBuf>,
     /// Whether the common name of a client's certificate is its user.
     pub names_are_users: bool,
-    /// Whether the versions 1.2 and 1.3 are spoken.
+    /// Whether TLS 1.2 and TLS 1.3 are enabled.
     pub versions: [bool; 2],
 }
 
@@ -49,15 +49,19 @@ impl ClientTls {
     /// Reads the files.
     ///
     /// # Errors
-    /// Which of them cannot be used, and why.
+    /// A message that says which file cannot be used, and why.
     pub fn open(settings: TlsSettings) -> Result<Self, String> {
         let TlsSettings { cert, key, ca, revocations, names_are_users, versions: [tls12, tls13] } = settings;
         if !tls12 && !tls13 {
             return Err("--tls-min-version is above --tls-max-version".to_owned());
         }
-        let options = ServerTlsOptions::new(cert, key).versions(tls12, tls13);
-        let options = ca.into_iter().fold(options, ServerTlsOptions::client_ca);
-        let options = revocations.into_iter().fold(options, ServerTlsOptions::revocations);
+        let mut options = ServerTlsOptions::new(cert, key).versions(tls12, tls13);
+        if let Some(ca) = ca {
+            options = options.client_ca(ca);
+        }
+        if let Some(revocations) = revocations {
+            options = options.revocations(revocations);
+        }
         let library = ServerTls::open(options).map_err(|error| error.to_string())?;
         Ok(Self { library, names_are_users, allowed_names: Vec::new() })
     }
@@ -67,17 +71,18 @@ impl ClientTls {
         Self { allowed_names, ..self }
     }
 
-    /// Takes changed files into use for new connections, unless clients would refuse them. This blocks.
+    /// Reloads changed files for new connections, unless clients would refuse the new certificate. This blocks.
     pub fn reload(&self) {
         self.library.reload_and_log();
     }
 
-    /// Says at which addresses (`host:port`) clients reach this member. A renewal must keep their names.
+    /// Sets the addresses (`host:port`) at which clients reach this member. A renewed certificate must still
+    /// cover their names.
     pub(crate) fn reached_at(&self, addresses: impl IntoIterator<Item = String>) {
         self.library.reached_at(addresses);
     }
 
-    /// Reloads regularly, and warns of a certificate that ends soon. Never completes.
+    /// Reloads periodically, and warns when a certificate is about to expire. Never completes.
     pub(crate) fn keep_loaded(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.library().keep_loaded()
     }
@@ -97,13 +102,14 @@ impl ClientTls {
     ) -> Result<(Box<dyn Connection>, Option<Arc<str>>), Option<String>> {
         let stream = self.library.accept(stream).await?;
         let name = stream.certificate().and_then(user_of);
-        let is_allowed = |allowed: &String| name.as_deref() == Some(allowed.as_str());
-        if !self.allowed_names.is_empty() && !self.allowed_names.iter().any(is_allowed) {
+        let is_listed = self.allowed_names.iter().any(|allowed| name.as_deref() == Some(allowed.as_str()));
+        if !self.allowed_names.is_empty() && !is_listed {
             let name = name.as_deref().unwrap_or_default();
             return Err(Some(format!(
                 "the certificate's common name {name:?} is not among the allowed ones"
             )));
         }
-        Ok((Box::new(stream), name.filter(|_| self.names_are_users)))
+        let user = if self.names_are_users { name } else { None };
+        Ok((Box::new(stream), user))
     }
 }

@@ -1,4 +1,4 @@
-//! The certificate of a member that is given none, as with etcd's `--auto-tls` and `--peer-auto-tls`.
+//! Generates a self-signed certificate, as etcd does for `--auto-tls` and `--peer-auto-tls`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,16 +11,16 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, date_time_ymd};
 
 const DAY_S: u64 = 24 * 3_600;
-/// A certificate that ends within this time is replaced.
+/// A certificate that expires within this time is replaced.
 const RENEWED_WITHIN_S: u64 = 30 * DAY_S;
 /// A date in a certificate has four digits for the year.
 const MAX_YEARS: u32 = 1_000;
 
-/// The files of a certificate and its key in `directory`. They are made for `hosts` and for `years`, unless usable
-/// ones are there that do not end soon.
+/// Returns the paths of a certificate and its key in `directory`. Unless usable files that do not expire soon
+/// already exist, generates them for `hosts`, valid for `years`.
 ///
 /// # Errors
-/// If a host cannot stand in a certificate, or the files cannot be written.
+/// If a host name is not valid in a certificate, or the files cannot be written.
 pub(crate) fn self_signed(
     directory: &Path,
     hosts: &[String],
@@ -35,8 +35,10 @@ fn self_signed_at(
     years: u32,
     now: u64,
 ) -> Result<(PathBuf, PathBuf), String> {
-    let (cert, key) = (directory.join("cert.pem"), directory.join("key.pem"));
-    // A crash between the two files leaves a key that is not the certificate's. Both are made again then.
+    let cert = directory.join("cert.pem");
+    let key = directory.join("key.pem");
+    // A crash between the two writes leaves a key that does not match the certificate. Both are then
+    // regenerated.
     let ends = ServerTls::open(ServerTlsOptions::new(&cert, &key)).map(|there| there.certificate_ends());
     if ends.is_ok_and(|ends| ends.iter().all(|end| end.unix_seconds > now + RENEWED_WITHIN_S)) {
         return Ok((cert, key));
@@ -55,13 +57,14 @@ fn self_signed_at(
 /// A certificate and its key, in PEM.
 fn make(hosts: &[String], years: u32, now: u64) -> Result<(String, String), rcgen::Error> {
     let names: Vec<_> = hosts.iter().map(|host| host.trim_matches(['[', ']']).to_owned()).collect();
-    let (mut params, key) = (CertificateParams::new(names)?, KeyPair::generate()?);
-    let date = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
+    let mut params = CertificateParams::new(names)?;
+    let key = KeyPair::generate()?;
+    let epoch = date_time_ymd(1970, 1, 1);
     // The clock of a client may be behind.
-    params.not_before = date(now.saturating_sub(DAY_S));
-    params.not_after = date(now + u64::from(years.clamp(1, MAX_YEARS)) * 365 * DAY_S);
+    params.not_before = epoch + Duration::from_secs(now.saturating_sub(DAY_S));
+    params.not_after = epoch + Duration::from_secs(now + u64::from(years.clamp(1, MAX_YEARS)) * 365 * DAY_S);
     params.extended_key_usages = vec![ServerAuth, ClientAuth];
-    // Without a common name, which would be a user.
+    // Leave out the common name, which would be taken for a user.
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "raft-meta");
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))

@@ -10,10 +10,12 @@ pub(super) fn user_of(certificate: &[u8]) -> Option<Arc<str>> {
     common_name(webpki::EndEntityCert::try_from(&certificate.into()).ok()?.subject()).map(Arc::from)
 }
 
-/// A subject is sets of pairs of an identifier and a text. The last common name counts. There is none if that is empty,
-/// or if any of them, or the structure around them, cannot be read.
+/// Extracts the common name from a subject, which is a list of sets of identifier and value pairs. The last
+/// common name wins. Returns `None` if it is empty, or if any common name or the enclosing structure is
+/// malformed.
 ///
-/// `X509Name` would not do: it stops without an error at a part that it cannot read, and an earlier name would count.
+/// `X509Name` is unsuitable, because it silently stops at a part that it cannot parse, so an earlier name
+/// would win.
 pub(crate) fn common_name(mut subject: &[u8]) -> Option<String> {
     let mut name = None;
     while !subject.is_empty() {
@@ -35,14 +37,15 @@ fn take<'a>(der: &mut &'a [u8], tag: Tag) -> Option<&'a [u8]> {
     (value.class() == Class::Universal && value.tag() == tag).then_some(value.data)
 }
 
-/// The types of strings that Go takes. Unlike Go, this takes characters that the type forbids, such as `_` in a
-/// PrintableString: the CA has signed that name, and release 0.3.0 knows its user.
+/// Decodes the string types that Go accepts. Unlike Go, this accepts characters that the type forbids, such
+/// as `_` in a PrintableString: the CA has signed that name, and release 0.3.0 recognizes its user.
 fn text(value: &Any<'_>) -> Option<String> {
     if value.class() != Class::Universal || value.header.is_constructed() {
         return None;
     }
     match value.tag() {
-        // Go has passed the bytes of a TeletexString on as they are. Its newer releases take them for Latin-1.
+        // Older Go releases pass the bytes of a TeletexString through unchanged. Newer ones decode them as
+        // Latin-1.
         Tag::Utf8String | Tag::TeletexString | Tag::PrintableString | Tag::Ia5String | Tag::NumericString => {
             str::from_utf8(value.data).ok().map(str::to_owned)
         }
@@ -54,11 +57,13 @@ fn text(value: &Any<'_>) -> Option<String> {
 /// Two bytes for each character, perhaps with a zero at the end. Surrogates and noncharacters are refused.
 fn ucs2(bytes: &[u8]) -> Option<String> {
     let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else { return None };
-    let character = |unit: &[u8; 2]| match u16::from_be_bytes(*unit) {
-        0xfdd0..=0xfdef | 0xfffe.. => None,
-        unit => char::from_u32(unit.into()),
-    };
-    units.iter().map(character).collect()
+    units
+        .iter()
+        .map(|unit| match u16::from_be_bytes(*unit) {
+            0xfdd0..=0xfdef | 0xfffe.. => None,
+            unit => char::from_u32(unit.into()),
+        })
+        .collect()
 }
 
 #[cfg(test)]
