@@ -10,37 +10,46 @@ use openraft_ctl::serve::cannot_listen;
 use socket2::{Domain, Type};
 use tokio::net::{TcpListener, UnixListener, lookup_host};
 
-/// The system may allow fewer.
-const WAITING_CONNECTIONS: i32 = 4_096;
+/// The listen backlog. The kernel may cap it.
+const LISTEN_BACKLOG: i32 = 4_096;
 
-/// `0.0.0.0` and `[::]` both take IPv4 and IPv6. But `0.0.0.0` leaves IPv6 to another of `all` listeners that wants it on that port.
-/// Of a name's addresses, those of IPv4 come first.
+/// Binds `address`. Both `0.0.0.0` and `[::]` accept IPv4 and IPv6, except that `0.0.0.0` leaves IPv6 to another
+/// listener in `all` that wants it on the same port. If a name has several addresses, IPv4 is tried first.
 pub(super) async fn tcp(address: &str, all: &[String]) -> Result<TcpListener, Failure> {
     let mut found: Vec<_> =
         lookup_host(address).await.map_err(|error| cannot_listen(address, &error))?.collect();
     found.sort_by_key(SocketAddr::is_ipv6);
     let mut bound = Err(ErrorKind::AddrNotAvailable.into());
-    for mut one in found {
-        let wants_ipv6 = |other: SocketAddr| other.is_ipv6() && other.port() == one.port();
-        let leaves_ipv6 = one.is_ipv4() && all.iter().filter_map(|other| other.parse().ok()).any(wants_ipv6);
-        if one.ip().is_unspecified() && !leaves_ipv6 {
-            bound = bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), one.port()));
+    for mut candidate in found {
+        let leaves_ipv6 = candidate.is_ipv4() && has_ipv6_listener(all, candidate.port());
+        if candidate.ip().is_unspecified() && !leaves_ipv6 {
+            bound = bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), candidate.port()));
             let is_taken = bound.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
-            if is_taken && one.is_ipv4() {
-                bound = bind(one).inspect(|_| {
+            if is_taken && candidate.is_ipv4() {
+                bound = bind(candidate).inspect(|_| {
                     tracing::warn!(
                         "{address} accepts only IPv4: another listener is using that port for IPv6"
                     )
                 });
             }
             // The machine may have no IPv6.
-            one.set_ip([0; 4].into());
+            candidate.set_ip([0; 4].into());
         }
-        bound = bound.or_else(
-            |error: io::Error| if error.kind() == ErrorKind::AddrInUse { Err(error) } else { bind(one) },
-        );
+        bound =
+            bound.or_else(
+                |error: io::Error| {
+                    if error.kind() == ErrorKind::AddrInUse { Err(error) } else { bind(candidate) }
+                },
+            );
     }
     bound.map_err(|error| cannot_listen(address, &error))
+}
+
+fn has_ipv6_listener(addresses: &[String], port: u16) -> bool {
+    addresses
+        .iter()
+        .filter_map(|address| address.parse::<SocketAddr>().ok())
+        .any(|address| address.is_ipv6() && address.port() == port)
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
@@ -51,25 +60,25 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    socket.listen(WAITING_CONNECTIONS)?;
+    socket.listen(LISTEN_BACKLOG)?;
     TcpListener::from_std(socket.into())
 }
 
-/// Takes the place of a socket that an earlier process has left.
+/// Binds a Unix socket, replacing a stale one that an earlier process left behind.
 pub(super) fn unix(path: &Path) -> Result<UnixListener, Failure> {
     let is_socket = path.symlink_metadata().is_ok_and(|found| found.file_type().is_socket());
-    let is_left = is_socket
+    let is_stale = is_socket
         && std::os::unix::net::UnixStream::connect(path)
-            .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused);
-    let removed = if is_left { std::fs::remove_file(path) } else { Ok(()) };
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+    let removed = if is_stale { std::fs::remove_file(path) } else { Ok(()) };
     removed
         .and_then(|()| UnixListener::bind(path))
         .map_err(|error| Failure::error(format!("cannot listen on {}: {error}", path.display())))
 }
 
-/// As etcd does, this compares what the names stand for.
-pub(super) fn is_same_place(one: &str, other: &str) -> bool {
-    let [one, other] =
-        [one, other].map(|address| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>());
-    one.iter().any(|found| other.contains(found))
+/// Whether two addresses resolve to a common socket address, which is how etcd compares them.
+pub(super) fn is_same_place(left: &str, right: &str) -> bool {
+    let [left, right] =
+        [left, right].map(|address| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>());
+    left.iter().any(|found| right.contains(found))
 }

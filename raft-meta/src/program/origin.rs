@@ -1,8 +1,9 @@
 //! The record of how a member's cluster began.
 //!
-//! The record never changes, so it needs no log entry and is not part of the replicated state. Each member keeps it in a
-//! file beside its store. `import` writes that file, a member writes it when its membership shows a bootstrap, and later
-//! members copy it from a peer. Restores and recoveries need none, because the library lists the clusters they replace.
+//! The record never changes, so it needs no log entry and is not part of the replicated state. Each member
+//! keeps it in a file beside its store. `import` writes that file, a member writes it when its membership
+//! shows a bootstrap, and later members copy it from a peer. Restores and recoveries need none, because the
+//! library lists the clusters they replace.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use openraft_node::axum::{Json, Router};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::directory::{cluster_of, write_note};
+use super::directory::{cluster_of, write_atomically};
 use crate::store::Store;
 
 pub(super) const FILE: &str = "cluster-origin";
@@ -30,7 +31,7 @@ pub(super) enum Origin {
     Bootstrapped,
     /// It began with a snapshot, and cannot know which other clusters hold the same data.
     Imported,
-    /// The same, from a directory that etcd's tool had restored. Nobody may have asked for that.
+    /// Like `Imported`, but from a directory that `etcdutl` restored. An installer may have done that unasked.
     TakenOver,
 }
 
@@ -49,7 +50,7 @@ impl Record {
     /// A failure is not fatal: the guard has rules for clusters without a record.
     fn save(&self, data: &Path) {
         let text = serde_json::to_vec(self).expect("a record is valid JSON");
-        if let Err(error) = write_note(data, FILE, &text) {
+        if let Err(error) = write_atomically(data, FILE, &text) {
             tracing::warn!(%error, "cannot record how the cluster began in {}", data.join(FILE).display());
         }
     }
@@ -115,7 +116,7 @@ impl OriginFile {
 
     async fn keep(&self, record: Record) {
         let earlier = self.record.lock().replace(record.clone());
-        // Several peers may answer at once.
+        // Several peers may answer concurrently. Only the first answer is saved.
         if earlier.is_none_or(|earlier| earlier.cluster_id != record.cluster_id) {
             let data = self.data.clone();
             drop(tokio::task::spawn_blocking(move || record.save(&data)).await);
@@ -123,8 +124,8 @@ impl OriginFile {
     }
 }
 
-/// Whether a current member was admitted in term 0, which only a bootstrap does. A membership from before this member's
-/// own admission does not count: it may be from the history that a recovery kept.
+/// Whether a current member was admitted in term 0, which only a bootstrap does. A membership from before
+/// this member's own admission does not count: it may be from the history that a recovery kept.
 fn has_bootstrap_member(node: &Node<Store>) -> bool {
     let stored = node.raft().metrics().borrow().membership.clone();
     stored.membership.knows(&node.raft().replica())

@@ -1,9 +1,10 @@
-//! Keeps the last use of each token in a file, so that a token in use survives a restart and an expired one does not return.
+//! Keeps the last use of each token in a file, so that a token in use survives a restart and an expired one
+//! does not return.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::directory::write_note;
+use super::directory::write_atomically;
 use crate::server::Shared;
 
 const FILE: &str = "token-uses";
@@ -15,13 +16,16 @@ pub(super) fn load(data: &Path, shared: &Shared) {
 
 /// Saves the uses regularly, and once more when the member closes.
 pub(super) async fn keep_saved(data: PathBuf, shared: Arc<Shared>) {
-    let (mut saved, mut is_closed) = (Vec::new(), false);
+    let mut saved = Vec::new();
+    let mut is_closed = false;
     while !is_closed {
         is_closed = tokio::time::timeout(shared.token_uses_saved_every(), shared.closed()).await.is_ok();
-        let (uses, data) = (shared.lasting_token_uses(), data.clone());
+        let uses = shared.lasting_token_uses();
+        let data = data.clone();
         if uses != saved {
             saved.clone_from(&uses);
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_note(&data, FILE, &uses)).await
+            if let Ok(Err(error)) =
+                tokio::task::spawn_blocking(move || write_atomically(&data, FILE, &uses)).await
             {
                 tracing::warn!(%error, "cannot save the uses of tokens, so clients may have to log in after a restart");
             }

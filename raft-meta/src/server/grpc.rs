@@ -1,4 +1,5 @@
-//! gRPC. tonic cuts the messages of streams. The one answer of any other call is framed here, because it may come in pieces.
+//! The gRPC transport. tonic frames the messages of streams. A unary answer is framed here, because it may come
+//! in pieces.
 //!
 //! Requests may be compressed with gzip. Answers never are, which every client must accept.
 
@@ -30,7 +31,7 @@ use crate::api::Error;
 
 /// The flag and the length before each message.
 const PREFIX_BYTES: usize = 5;
-/// The first piece of an answer gets at most this much room in advance.
+/// The most that is preallocated for the first piece of an answer.
 const RESERVED_BYTES: usize = 512 << 10;
 
 pub(super) async fn call(server: Server, method: &'static Method, request: Request) -> Response {
@@ -57,7 +58,8 @@ async fn unary(
     timeout: Option<Duration>,
     request: Request,
 ) -> Result<Response, Error> {
-    let (context, most_bytes) = (Context::of(&request), server.shared.settings.max_message_bytes());
+    let context = Context::of(&request);
+    let max_bytes = server.shared.settings.max_message_bytes();
     let deadline = timeout.map(|timeout| server.shared.env.now() + timeout);
     let has_gzip = match request.headers().get("grpc-encoding").map(HeaderValue::as_bytes) {
         None | Some(b"identity") => false,
@@ -66,12 +68,12 @@ async fn unary(
             return Err(Error::new(Code::Unimplemented, "raft-meta only supports gzip compression"));
         }
     };
-    let message = match only_message(server.read_body(request.into_body(), most_bytes + PREFIX_BYTES).await?)?
+    let message = match only_message(server.read_body(request.into_body(), max_bytes + PREFIX_BYTES).await?)?
     {
         (false, message) => message,
-        // So it counts among the bodies in memory with its full size.
+        // Read it as a body again, so that its inflated size counts against the memory for bodies.
         (true, message) if has_gzip => {
-            server.read_body(inflate(&message, most_bytes)?.into(), most_bytes).await?
+            server.read_body(inflate(&message, max_bytes)?.into(), max_bytes).await?
         }
         (true, _) => {
             return Err(Error::new(
@@ -91,22 +93,25 @@ async fn unary(
     first.put_u8(0);
     first.put_u32(length);
     answer.put_protobuf(&mut first);
-    let next = async |pieces: Option<Option<Pieces>>| {
-        let Some(mut pieces) = pieces? else { return Some((trailers(None), None)) };
-        Some(match pieces.try_next().await {
-            Ok(Some(piece)) => (Frame::data(piece), Some(Some(pieces))),
-            end => (trailers(end.err()), None),
-        })
-    };
     let left = u64::from(length).saturating_sub((first.len() - PREFIX_BYTES) as u64);
     let more = answer.more_protobuf().map(|pieces| completed(pieces, left));
-    let frames = stream::iter([Frame::data(first.into())]).chain(stream::unfold(Some(more), next));
+    let frames = stream::iter([Frame::data(first.into())]).chain(stream::unfold(Some(more), next_frame));
     let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     Ok(response)
 }
 
-/// Also says whether it is compressed.
+/// Produces the frames after the first one: any further pieces, and then the trailers. The outer `Option` is
+/// `None` once the trailers have been sent.
+async fn next_frame(pieces: Option<Option<Pieces>>) -> Option<(Frame<Bytes>, Option<Option<Pieces>>)> {
+    let Some(mut pieces) = pieces? else { return Some((trailers(None), None)) };
+    Some(match pieces.try_next().await {
+        Ok(Some(piece)) => (Frame::data(piece), Some(Some(pieces))),
+        end => (trailers(end.err()), None),
+    })
+}
+
+/// Extracts the single message of a unary request. Returns whether it is compressed, and its bytes.
 fn only_message(body: Bytes) -> Result<(bool, Bytes), Error> {
     match body.split_first_chunk::<PREFIX_BYTES>() {
         Some((&[flag @ (0 | 1), ref length @ ..], rest))
@@ -118,19 +123,22 @@ fn only_message(body: Bytes) -> Result<(bool, Bytes), Error> {
     }
 }
 
-fn inflate(compressed: &[u8], most_bytes: usize) -> Result<Vec<u8>, Error> {
+fn inflate(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>, Error> {
     let mut message = Vec::new();
-    match MultiGzDecoder::new(compressed).take(most_bytes as u64 + 1).read_to_end(&mut message) {
-        Ok(bytes) if bytes > most_bytes => Err(too_large(None, most_bytes)),
+    match MultiGzDecoder::new(compressed).take(max_bytes as u64 + 1).read_to_end(&mut message) {
+        Ok(bytes) if bytes > max_bytes => Err(too_large(None, max_bytes)),
         Ok(_) => Ok(message),
         Err(error) => Err(Error::new(Code::Internal, format!("the message is not valid gzip: {error}"))),
     }
 }
 
 fn trailers(error: Option<Error>) -> Frame<Bytes> {
-    let success =
-        || HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))]);
-    let mut trailers = error.map_or_else(success, |error| refusal(error).into_parts().0.headers);
+    let mut trailers = match error {
+        Some(error) => refusal(error).into_parts().0.headers,
+        None => {
+            HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))])
+        }
+    };
     trailers.remove(CONTENT_TYPE);
     Frame::trailers(trailers)
 }
@@ -156,10 +164,10 @@ impl StreamingService<Bytes> for Call {
     type Future = Ready<Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let most_bytes = self.server.shared.settings.max_message_bytes();
+        let max_bytes = self.server.shared.settings.max_message_bytes();
         let requests =
             request.into_inner().map_ok(Encoded::Protobuf).map_err(move |status| match status.code() {
-                Code::OutOfRange => too_large(None, most_bytes),
+                Code::OutOfRange => too_large(None, max_bytes),
                 code => Error::new(code, status.message()),
             });
         let answers = self.method.call_within(
@@ -176,7 +184,7 @@ impl StreamingService<Bytes> for Call {
     }
 }
 
-/// Leaves the types of messages to the methods, so that tonic's code is compiled once.
+/// A codec that leaves message types to the methods, so that tonic's code is compiled only once.
 struct Opaque;
 
 impl Codec for Opaque {

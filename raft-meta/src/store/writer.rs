@@ -1,15 +1,16 @@
-//! `Writer`: carries out one command.
+//! Applies one command to the tables.
 
 use bytes::Bytes;
 use openraft_node::StateError;
 use openraft_node::tables::Writer as Tables;
 use prost::Message;
 
-use super::plan::{Single, Step, conclude};
+use super::plan::{Single, Step, with_revision};
 use super::rows::{self, HEAD, LEASES, Lease, MEMBERS, number_key};
 use super::versions::{Keyspace, Stored, Version};
 use super::{
-    Action, Caller, Changes, Command, Fault, Head, Outcome, Page, Renewal, Rights, Room, Use, divide,
+    Action, AnswerBudget, Caller, Changes, Command, Fault, Head, Outcome, Page, Renewal, Rights, Use,
+    split_fault,
 };
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, DeleteRangeResponse, Error,
@@ -18,24 +19,28 @@ use crate::api::{
 };
 
 /// The bounds of a lease's time to live, in seconds.
-const LEAST_TTL: i64 = 2;
-const MOST_TTL: i64 = 9_000_000_000;
+const MIN_TTL: i64 = 2;
+const MAX_TTL: i64 = 9_000_000_000;
 /// How many alarms are kept. Clients can raise them for any member id.
-const MOST_ALARMS: usize = 256;
-/// A deletion looks up this many keys at a time. Its events stay in memory until the next fold.
-const DELETED_AT_ONCE: usize = 1_024;
+const MAX_ALARMS: usize = 256;
+/// A deletion looks up this many keys at a time. Its events stay in memory until the next flush.
+const DELETE_BATCH_KEYS: usize = 1_024;
 
 pub(super) struct Writer<'a> {
     pub(super) tables: &'a mut Tables,
     pub(super) head: Head,
-    /// How many events the revision after that of `head` has so far.
+    /// How many events the open revision, `head.revision + 1`, has so far.
     position: u32,
-    /// Those of the whole batch.
+    /// The effects of the whole batch.
     changes: &'a mut Changes,
 }
 
+fn from_later_release() -> StateError {
+    StateError::new("this command was written by a later release of raft-meta: upgrade this node")
+}
+
 impl<'a> Writer<'a> {
-    /// Runs `work`, and stores the head that it leaves.
+    /// Runs `work`, and stores the head if that changed it.
     pub(super) fn run(
         tables: &'a mut Tables,
         changes: &'a mut Changes,
@@ -56,16 +61,16 @@ impl<'a> Writer<'a> {
 
     /// See [`Head::raise_revision`].
     pub(super) fn raise_revision(&mut self, by: i64) -> Result<(), StateError> {
-        // The observer must skip the revisions between.
+        // The observer must skip the revisions in between.
         self.changes.events = None;
         self.head.raise_revision(by)
     }
 
-    /// `index` is that of the command in the log.
+    /// Applies the command at log index `index`.
     pub(super) fn execute(&mut self, index: u64, command: &Command) -> Result<(), StateError> {
         let is_awaited = self.changes.process == Some(command.process);
         let Some(writes) = command.bundled() else {
-            let outcome = self.carry_out(index, command, is_awaited);
+            let outcome = self.perform(index, command, is_awaited);
             return self.answer(is_awaited.then_some(command.request), outcome);
         };
         for (nth, write) in (0..).zip(writes) {
@@ -77,12 +82,15 @@ impl<'a> Writer<'a> {
 
     /// Keeps the outcome, if this process waits for `request`.
     fn answer(&mut self, request: Option<u64>, outcome: Result<Outcome, Fault>) -> Result<(), StateError> {
-        let outcome = divide(outcome)?.map(|outcome| Outcome { revision: self.head.revision, ..outcome });
-        self.changes.answers.extend(request.map(|request| (request, outcome)));
+        let outcome =
+            split_fault(outcome)?.map(|outcome| Outcome { revision: self.head.revision, ..outcome });
+        if let Some(request) = request {
+            self.changes.answers.push((request, outcome));
+        }
         Ok(())
     }
 
-    /// `write` is that of `command`, or one of its bundle.
+    /// Applies `write`, which is the action of `command` or one write of its bundle.
     fn write_keys(
         &mut self,
         command: &Command,
@@ -96,10 +104,9 @@ impl<'a> Writer<'a> {
         Ok(Outcome { response: self.change_keys(write, is_awaited)?, ..Outcome::default() })
     }
 
-    fn carry_out(&mut self, index: u64, command: &Command, is_awaited: bool) -> Result<Outcome, Fault> {
-        let later =
-            || StateError::new("this command was written by a later release of raft-meta: upgrade this node");
-        let (action, mut outcome) = (command.action.as_ref().ok_or_else(later)?, Outcome::default());
+    fn perform(&mut self, index: u64, command: &Command, is_awaited: bool) -> Result<Outcome, Fault> {
+        let action = command.action.as_ref().ok_or_else(from_later_release)?;
+        let mut outcome = Outcome::default();
         if command.process != 0 {
             self.check_rights(action, command.caller.as_ref())?;
         }
@@ -118,7 +125,7 @@ impl<'a> Writer<'a> {
             Action::Renew(Renewal { ids, callers }) => {
                 for (number, id) in ids.iter().enumerate() {
                     let caller = callers.get(number).filter(|caller| **caller != Caller::default());
-                    outcome.ttls.push(divide(self.renew(*id, caller, index))?);
+                    outcome.ttls.push(split_fault(self.renew(*id, caller, index))?);
                 }
             }
             Action::Expire(expiry) => {
@@ -128,9 +135,11 @@ impl<'a> Writer<'a> {
                     }
                 }
             }
-            Action::Announce(member) => self.keep_member(member),
+            Action::Announce(member) => self.put_member(member),
             Action::Alarm(request) => outcome.alarm = self.change_alarm(request),
-            Action::Accounts(command) => self.change_accounts(command.change.as_ref().ok_or_else(later)?)?,
+            Action::Accounts(command) => {
+                self.change_accounts(command.change.as_ref().ok_or_else(from_later_release)?)?
+            }
             Action::Expect(member) => self.expect(member)?,
             Action::Forget(id) => {
                 if rows::get::<Member>(self.tables, MEMBERS, id.to_be_bytes())?
@@ -152,13 +161,14 @@ impl<'a> Writer<'a> {
         match action {
             Action::Grant(_) => self.rights(caller).map(drop),
             Action::Revoke(id) => self.rights(caller)?.check_lease(Use::Write, *id, self.tables),
-            // Each of their writes and leases is checked by itself.
+            // Each of their writes and leases is checked separately.
             Action::Keys(_) | Action::Renew(_) => Ok(()),
             _ => Ok(self.rights(caller)?.check_root()?),
         }
     }
 
-    /// Two processes must not find one id by their URL, nor one process two.
+    /// Records a member that has not started yet. Its process finds its id by peer URL, so that mapping must be
+    /// one-to-one.
     fn expect(&mut self, member: &Member) -> Result<(), Fault> {
         let rows: Vec<Member> = rows::all(self.tables, MEMBERS)?;
         if rows.iter().any(|row| row.id != member.id && row.peer_urls == member.peer_urls) {
@@ -167,53 +177,54 @@ impl<'a> Writer<'a> {
         if rows.iter().any(|row| row.id == member.id && row.peer_urls.is_empty()) {
             return Err(Error::MEMBER_NOT_FOUND.because("it has started meanwhile: ask again").into());
         }
-        self.keep_member(member);
+        self.put_member(member);
         Ok(())
     }
 
-    pub(super) fn keep_member(&mut self, member: &Member) {
+    pub(super) fn put_member(&mut self, member: &Member) {
         self.changes.has_members = true;
         self.tables.put(MEMBERS, member.id.to_be_bytes(), member.encode_to_vec());
     }
 
-    /// The revision that a read sees now.
+    /// The revision that a read sees at this point in the command.
     fn present(&self) -> i64 {
-        self.head.revision + i64::from(self.position > 0)
+        if self.position > 0 { self.head.revision + 1 } else { self.head.revision }
     }
 
     /// Ends the open revision, if it has events.
     fn end_revision(&mut self) {
-        (self.head.revision, self.position) = (self.present(), 0);
+        self.head.revision = self.present();
+        self.position = 0;
     }
 
     fn change_keys(&mut self, request: &RequestOp, is_awaited: bool) -> Result<ResponseOp, Fault> {
         let step = self.keys().plan(request, self.head.revision)?;
         self.check_puts(&step)?;
         step.check_reads(&self.head)?;
-        // Only one member answers. So the room decides what is read, and never what is written.
-        let mut room = Room::of(self.changes.room_for_answer);
+        // Only one member builds the answer, so the budget may affect what is read, but never what is written.
+        let mut budget = AnswerBudget::of(self.changes.room_for_answer);
         let response = step.run(&mut |single| {
-            let answering = (is_awaited && !room.is_exceeded()).then_some(&mut room);
+            let answering = (is_awaited && !budget.is_exceeded()).then_some(&mut budget);
             match (single, answering) {
-                (Single::Range(range), Some(room)) => {
-                    self.keys().range(range, self.present(), room).map(Into::into)
+                (Single::Range(range), Some(budget)) => {
+                    self.keys().range(range, self.present(), budget).map(Into::into)
                 }
                 (Single::Range(_), None) => Ok(ResponseOp::default()),
-                (Single::Put(put), room) => self.put(put, room).map(Into::into),
-                (Single::Delete(delete), room) => self.delete(delete, room).map(Into::into),
+                (Single::Put(put), budget) => self.put(put, budget).map(Into::into),
+                (Single::Delete(delete), budget) => self.delete(delete, budget).map(Into::into),
             }
         })?;
         self.end_revision();
-        if room.is_exceeded() {
+        if budget.is_exceeded() {
             return Err(Error::TIMED_OUT
                 .because("the write took effect, but its answer has grown too large meanwhile")
                 .into());
         }
-        Ok(conclude(response, self.head.revision))
+        Ok(with_revision(response, self.head.revision))
     }
 
     fn check_puts(&self, step: &Step<'_>) -> Result<(), Fault> {
-        // No other deletion can come before a put of its keys: `check` has refused that.
+        // Only an open-ended deletion can precede a put of one of its keys. `check` refuses all other overlaps.
         let mut deleted_from: Option<&Bytes> = None;
         for single in step.singles() {
             match single {
@@ -225,7 +236,7 @@ impl<'a> Writer<'a> {
                     let lacks_key = (put.ignore_value || put.ignore_lease)
                         && (deleted_from.is_some_and(|from| *from <= put.key)
                             || self.keys().find(&put.key, i64::MAX)?.is_none());
-                    // If it lacks both, etcd names the key in a transaction, and otherwise the lease.
+                    // If both are missing, etcd reports the key in a transaction, and the lease otherwise.
                     match (lacks_key, lacks_lease, step) {
                         (false, false, _) => {}
                         (true, false, _) | (true, true, Step::Txn { .. }) => {
@@ -240,47 +251,66 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest, room: Option<&mut Room>) -> Result<PutResponse, StateError> {
-        let (revision, last) = (self.head.revision + 1, self.keys().last(&request.key)?);
+    fn put(
+        &mut self,
+        request: &PutRequest,
+        budget: Option<&mut AnswerBudget>,
+    ) -> Result<PutResponse, StateError> {
+        let revision = self.head.revision + 1;
+        let last = self.keys().last(&request.key)?;
         let found = last.filter(Version::is_live);
-        let is_told = room.zip(found).is_some_and(|(room, found)| request.prev_kv && room.take(found.bytes));
-        let is_needed = is_told || request.ignore_value;
-        let before = found.filter(|_| is_needed).map(|found| self.keys().load(&found)).transpose()?;
-        let kept_value = before.as_ref().filter(|_| request.ignore_value).map(|before| before.value.clone());
+        let returns_previous = match (budget, found) {
+            (Some(budget), Some(found)) if request.prev_kv => budget.take(found.bytes),
+            _ => false,
+        };
+        let previous = match found {
+            Some(found) if returns_previous || request.ignore_value => Some(self.keys().load(&found)?),
+            _ => None,
+        };
+        let value = match &previous {
+            Some(previous) if request.ignore_value => previous.value.clone(),
+            _ => request.value.clone(),
+        };
+        let lease = match found {
+            Some(found) if request.ignore_lease => found.lease,
+            _ => request.lease,
+        };
         let kv = KeyValue {
             key: request.key.clone(),
             create_revision: found.map_or(revision, |found| found.create_revision),
             mod_revision: revision,
             version: found.map_or(1, |found| found.version + 1),
-            value: kept_value.unwrap_or_else(|| request.value.clone()),
-            lease: found.filter(|_| request.ignore_lease).map_or(request.lease, |found| found.lease),
+            value,
+            lease,
         };
         self.add_event(kv, last)?;
-        Ok(PutResponse { header: ResponseHeader::at(revision), prev_kv: before.filter(|_| is_told) })
+        let prev_kv = if returns_previous { previous } else { None };
+        Ok(PutResponse { header: ResponseHeader::at(revision), prev_kv })
     }
 
     fn delete(
         &mut self,
         request: &DeleteRangeRequest,
-        mut room: Option<&mut Room>,
+        mut budget: Option<&mut AnswerBudget>,
     ) -> Result<DeleteRangeResponse, StateError> {
-        let (mut from, mut response) = (request.key.clone(), DeleteRangeResponse::default());
+        let mut from = request.key.clone();
+        let mut response = DeleteRangeResponse::default();
         loop {
-            let mut doomed = Vec::new();
+            let mut batch = Vec::new();
             self.keys().scan(&Span::new(&from, &request.range_end), i64::MAX, &mut |key, found| {
-                doomed.push((Bytes::copy_from_slice(key), found));
-                Ok(doomed.len() < DELETED_AT_ONCE)
+                batch.push((Bytes::copy_from_slice(key), found));
+                Ok(batch.len() < DELETE_BATCH_KEYS)
             })?;
-            let is_all = doomed.len() < DELETED_AT_ONCE;
-            for (key, found) in doomed {
-                if request.prev_kv && room.as_mut().is_some_and(|room| room.take(found.bytes)) {
+            let is_last_batch = batch.len() < DELETE_BATCH_KEYS;
+            for (key, found) in batch {
+                if request.prev_kv && budget.as_mut().is_some_and(|budget| budget.take(found.bytes)) {
                     response.prev_kvs.push(self.keys().load(&found)?);
                 }
                 self.add_deletion(key.clone(), found)?;
                 response.deleted += 1;
                 from = key;
             }
-            if is_all {
+            if is_last_batch {
                 return Ok(DeleteRangeResponse { header: ResponseHeader::at(self.present()), ..response });
             }
         }
@@ -300,11 +330,14 @@ impl<'a> Writer<'a> {
         self.position += 1;
         let Changes { events, room_for_events, written, .. } = self.changes;
         *written += 1;
-        events.take_if(|_| *room_for_events == 0);
+        if *room_for_events == 0 {
+            *events = None;
+        }
         if let Some(kept) = events {
-            // The bytes of the request would keep its whole command in memory.
+            // Copy the bytes, because slices of the request would keep the whole command in memory.
             let KeyValue { key, value, .. } = &mut stored.kv;
-            (*key, *value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            *key = Bytes::copy_from_slice(key);
+            *value = Bytes::copy_from_slice(value);
             let event = Keyspace(self.tables).event(stored, true)?;
             match room_for_events.checked_sub(Page::weight_of(&event)) {
                 Some(left) => {
@@ -322,29 +355,29 @@ impl<'a> Writer<'a> {
     }
 
     /// Stores a lease, and returns its time to live.
-    pub(super) fn keep_lease(&mut self, lease: Lease) -> i64 {
+    pub(super) fn put_lease(&mut self, lease: Lease) -> i64 {
         self.changes.leases.push((lease.id, Some(lease)));
         self.tables.put(LEASES, number_key(lease.id), lease.encode_to_vec());
         lease.ttl
     }
 
     fn grant(&mut self, request: &LeaseGrantRequest, index: u64) -> Result<i64, Fault> {
-        if request.ttl > MOST_TTL {
+        if request.ttl > MAX_TTL {
             return Err(Error::TTL_TOO_LARGE.into());
         }
         if self.lease(request.id)?.is_some() {
             return Err(Error::LEASE_EXISTS.into());
         }
-        Ok(self.keep_lease(Lease { id: request.id, ttl: request.ttl.max(LEAST_TTL), renewed: index }))
+        Ok(self.put_lease(Lease { id: request.id, ttl: request.ttl.max(MIN_TTL), renewed: index }))
     }
 
     /// Returns the time to live, or 0 if there is no such lease.
     fn renew(&mut self, id: i64, caller: Option<&Caller>, index: u64) -> Result<i64, Fault> {
         self.rights(caller)?.check_lease(Use::Write, id, self.tables)?;
-        Ok(self.lease(id)?.map_or(0, |lease| self.keep_lease(Lease { renewed: index, ..lease })))
+        Ok(self.lease(id)?.map_or(0, |lease| self.put_lease(Lease { renewed: index, ..lease })))
     }
 
-    /// Its keys go in one revision, in their order.
+    /// Removes a lease, and deletes its keys in key order within one revision.
     fn revoke(&mut self, id: i64) -> Result<(), StateError> {
         let before = openraft_node::tables::View::clone(self.tables);
         for key in rows::keys_of(&before, id) {
@@ -367,12 +400,12 @@ impl<'a> Writer<'a> {
         match (request.action(), alarms.iter().position(|raised| *raised == alarm)) {
             (AlarmAction::Activate, Some(_)) => Some(alarm),
             (AlarmAction::Activate, None)
-                if alarm.alarm() != AlarmType::None && alarms.len() < MOST_ALARMS =>
+                if alarm.alarm() != AlarmType::None && alarms.len() < MAX_ALARMS =>
             {
                 alarms.push(alarm.clone());
                 Some(alarm)
             }
-            (AlarmAction::Deactivate, Some(at)) => Some(alarms.remove(at)),
+            (AlarmAction::Deactivate, Some(index)) => Some(alarms.remove(index)),
             _ => None,
         }
     }

@@ -1,5 +1,6 @@
-//! The leader calls the addresses at which `member add` expects a member. One that was restored for itself alone knows no peers, and
-//! would otherwise begin a second cluster there. The library does the same for members that have joined.
+//! The leader contacts the addresses at which `member add` expects a member. A member that was restored as a
+//! single-member cluster knows no peers, and would otherwise start a second cluster there. The library does the
+//! same for members that have joined.
 
 use std::time::Duration;
 
@@ -15,18 +16,21 @@ use crate::server::Expected;
 use crate::store::Store;
 
 const CALLS_EVERY: Duration = Duration::from_secs(1);
-const MOST_ROUNDS: usize = 8;
+const MAX_CONCURRENT_ROUNDS: usize = 8;
 
 /// Never completes.
 pub(in crate::program) async fn call_expected_members<T>(node: &Node<Store>, peers: &Client) -> T {
     // Rounds overlap, so that an address which hangs does not delay the calls to the others.
     let rounds = stream::repeat(CALLS_EVERY).then(tokio::time::sleep);
-    rounds.for_each_concurrent(MOST_ROUNDS, |()| call_once(node, peers).map(drop)).await;
+    rounds.for_each_concurrent(MAX_CONCURRENT_ROUNDS, |()| call_once(node, peers).map(drop)).await;
     std::future::pending().await
 }
 
 async fn call_once(node: &Node<Store>, peers: &Client) -> Option<()> {
-    let status = Some(node.status()).filter(|status| status.leader == Some(status.id))?;
+    let status = node.status();
+    if status.leader != Some(status.id) {
+        return None;
+    }
     let is_absent = |id: u64| status.members.iter().all(|member| member.id != id);
     let rows = node.read_with(Consistency::Stale, |view| view.members()).await.ok()?;
     rows.iter().find(|row| is_absent(row.id) && !row.peer_urls.is_empty())?;

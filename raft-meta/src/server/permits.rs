@@ -1,0 +1,169 @@
+//! Limits the concurrency of reads that may take long. The library has 16 read threads, and some must stay free
+//! for single-key reads and probes.
+
+use std::sync::Arc;
+
+use openraft_node::{Consistency, HeldView, StateError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot};
+
+use super::{Server, WAIT_TIMEOUT};
+use crate::api::{Error, Op, RequestOp};
+use crate::store::{AnswerBudget, Fault, Rights, Store, View, split_fault};
+
+const MAX_CONCURRENT_LISTS: usize = 6;
+const MAX_CONCURRENT_PAGES: usize = 3;
+/// The answer to a write is not estimated if it has at most this many keys, as is true for Kubernetes and locks.
+const UNWEIGHED_KEYS: usize = 2;
+/// The unit in which answers to writes are counted. Smaller answers are free.
+const ANSWER_UNIT_BYTES: u64 = 1 << 20;
+
+pub(super) struct ReadPermits {
+    /// For all reads of many keys.
+    pub(super) lists: Arc<Semaphore>,
+    /// For the events of watchers.
+    pub(super) pages: Arc<Semaphore>,
+    /// For large answers to writes, because one log batch builds all of them at the same time.
+    answers: Semaphore,
+}
+
+impl ReadPermits {
+    pub(super) fn new(answer_bytes: u64) -> Self {
+        Self {
+            lists: Semaphore::new(MAX_CONCURRENT_LISTS).into(),
+            pages: Semaphore::new(MAX_CONCURRENT_PAGES).into(),
+            answers: Semaphore::new((answer_bytes / ANSWER_UNIT_BYTES).min(u32::MAX.into()) as usize),
+        }
+    }
+}
+
+/// The maximum number of keys in the answer to `request`, if that is known without reading the store.
+pub(super) fn max_answered_keys(request: &RequestOp) -> Option<usize> {
+    match request.op()? {
+        Op::Range(range) => range.range_end.is_empty().then_some(1),
+        Op::Delete(delete) if delete.prev_kv => delete.range_end.is_empty().then_some(1),
+        Op::Delete(_) => Some(0),
+        Op::Put(put) => Some(put.prev_kv.into()),
+        Op::Txn(txn) => Some(max_keys_of_branch(&txn.success)?.max(max_keys_of_branch(&txn.failure)?)),
+    }
+}
+
+fn max_keys_of_branch(branch: &[RequestOp]) -> Option<usize> {
+    branch.iter().map(max_answered_keys).sum()
+}
+
+/// Moves the permit into the query, which keeps running even if its caller gives up.
+fn holding_permit<T>(
+    permit: OwnedSemaphorePermit,
+    query: impl FnOnce(&View) -> T,
+) -> impl FnOnce(&View) -> T {
+    move |view| {
+        let _permit = permit;
+        query(view)
+    }
+}
+
+impl Server {
+    pub(super) fn answer_budget(&self) -> AnswerBudget {
+        AnswerBudget::of(self.shared.answer_bytes)
+    }
+
+    /// Like [`read`](Self::read), while holding one of `permits`.
+    pub(super) async fn read_with_permit<T: Send + 'static>(
+        &self,
+        permits: &Arc<Semaphore>,
+        consistency: Consistency,
+        query: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.node.confirm_read(consistency).await.map_err(|error| self.read_failed(error))?;
+        let server = self.clone();
+        self.spawn_with_permit(permits, |permit| async move {
+            server.read(Consistency::Stale, holding_permit(permit, query)).await
+        })
+        .await
+    }
+
+    /// Acquires the permit and reads in a separate task. A stream whose client stops reading is not polled, so
+    /// it would hold the permit forever.
+    fn spawn_with_permit<T, F, R>(
+        &self,
+        permits: &Arc<Semaphore>,
+        read: R,
+    ) -> impl Future<Output = Result<T, Error>> + use<T, F, R>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send,
+        R: FnOnce(OwnedSemaphorePermit) -> F + Send + 'static,
+    {
+        let (mut tx, rx) = oneshot::channel();
+        let permits = permits.clone();
+        self.shared.env.spawn("read", async move {
+            let permit = tokio::select! {
+                biased;
+                () = tx.closed() => return,
+                permit = permits.acquire_owned() => permit.expect("it is never closed"),
+            };
+            // The caller may have given up.
+            drop(tx.send(read(permit).await));
+        });
+        async { rx.await.map_err(|_| Error::STOPPED)? }
+    }
+
+    /// Like [`read_as_caller`](Self::read_as_caller), for many keys.
+    pub(super) async fn scan_as_caller<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        query: impl FnOnce(&View, &Rights) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.read_with_permit(&self.shared.permits.lists, consistency, self.as_caller(query)).await?
+    }
+
+    /// Reads many keys from a held view. The read starts immediately, before its result is awaited.
+    pub(super) fn scan_held<T, L>(
+        &self,
+        held: &Arc<HeldView<Store>>,
+        query: L,
+    ) -> impl Future<Output = Result<T, Error>> + use<T, L>
+    where
+        T: Send + 'static,
+        L: FnOnce(&View) -> Result<T, StateError> + Send + 'static,
+    {
+        let server = self.clone();
+        let held = held.clone();
+        self.spawn_with_permit(&self.shared.permits.lists, |permit| async move {
+            held.look(holding_permit(permit, query)).await.map_err(|error| server.read_failed(error))
+        })
+    }
+
+    /// Refuses a write whose answer would be too large before it is proposed. Otherwise, waits until memory for
+    /// the answer can be reserved.
+    pub(super) async fn reserve_answer(
+        &self,
+        request: &RequestOp,
+    ) -> Result<Option<SemaphorePermit<'_>>, Error> {
+        if max_answered_keys(request).is_some_and(|keys| keys <= UNWEIGHED_KEYS) {
+            return Ok(None);
+        }
+        let request = request.clone();
+        let budget = self.answer_budget();
+        let caller = self.caller.clone();
+        // Any other problem with the request is left for `apply` to report.
+        let query = move |view: &View| {
+            let weighed = view
+                .rights(caller.as_deref())
+                .and_then(|rights| view.weigh_answer(&request, &rights, budget));
+            Ok(split_fault(weighed)?.unwrap_or(Ok(0)))
+        };
+        let weighed =
+            self.read_with_permit(&self.shared.permits.lists, Consistency::Linearizable, query).await;
+        let bytes =
+            weighed.map_err(|error| Error::NO_LEADER.because(format!("nothing was written: {error}")))??;
+        let units = u32::try_from(bytes / ANSWER_UNIT_BYTES).unwrap_or(u32::MAX);
+        let reserved =
+            self.shared.env.timeout(WAIT_TIMEOUT, self.shared.permits.answers.acquire_many(units)).await;
+        match reserved {
+            Ok(Ok(permit)) => Ok(Some(permit)),
+            _ => Err(Error::TOO_MANY_REQUESTS
+                .because("too many writes with large responses are in progress on this member")),
+        }
+    }
+}
