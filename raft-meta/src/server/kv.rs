@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use openraft_node::{Consistency, HeldView};
+use openraft_node::{Consistency, HeldView, ReadError, ReadErrorKind};
 use tonic::Code;
 
 use super::answers::LongRange;
@@ -25,7 +25,7 @@ const LIST_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const LIST_MAX_DURATION: Duration = Duration::from_secs(600);
 
 /// The view that a long list reads. If it had one and lost it, the error holds the reason.
-type ListView = Result<Arc<HeldView<Store>>, Option<String>>;
+type ListView = Result<Arc<HeldView<Store>>, Option<ReadError>>;
 
 /// The later pieces of a long list, each with whether it is the last. None is empty.
 type LaterKeys = BoxStream<'static, Result<(Vec<KeyValue>, bool), Error>>;
@@ -195,9 +195,9 @@ impl Server {
     async fn list_on(&self, rest: Rest, held: &mut ListView) -> Result<(Vec<KeyValue>, Option<Rest>), Error> {
         if let Ok(view) = held {
             let remaining = rest.clone();
-            match self.scan_held(view, move |view: &View| split_fault(view.list_on(remaining))).await {
+            match self.try_scan_held(view, move |view: &View| split_fault(view.list_on(remaining))).await? {
                 Ok(piece) => return piece,
-                Err(error) => *held = Err(error.reason),
+                Err(error) => *held = Err(Some(error)),
             }
         }
         let piece = self
@@ -206,10 +206,10 @@ impl Server {
             })
             .await?;
         piece.map_err(|compacted| match held {
-            // The library's errors differ only in their text. A view that merely expired keeps etcd's error.
-            Err(Some(reason)) if reason.contains("was cancelled") => {
-                tracing::warn!(reason, "a list has failed");
-                compacted.because(reason).spelled_out(&Error::COMPACTED.message)
+            // A view that merely expired keeps etcd's error.
+            Err(Some(error)) if error.kind() == ReadErrorKind::DiskFull => {
+                tracing::warn!(reason = error.to_string(), "a list has failed");
+                compacted.because(error).spelled_out(&Error::COMPACTED.message)
             }
             _ => compacted,
         })

@@ -61,7 +61,7 @@ use std::time::Duration;
 
 use futures::future::join5;
 use openraft_node::api::Effect;
-use openraft_node::{Consistency, LeadershipChange, Node, ReadError, StateError, WriteError};
+use openraft_node::{Consistency, LeadershipChange, Node, ReadError, StateError, WriteError, WriteErrorKind};
 use prost::Message;
 
 pub use self::answers::{Answer, Pieces};
@@ -272,16 +272,13 @@ fn changes_accounts(command: &Command) -> bool {
 /// Only `request timed out` means that the write may have taken effect.
 impl From<WriteError> for Error {
     fn from(error: WriteError) -> Self {
-        if let Some(refusal) = space::too_wide(&error) {
-            return refusal;
-        }
-        let kind = match (&error, error.code().effect()) {
-            (WriteError::NoMember { .. } | WriteError::Stopped(_), Effect::NotTaken | Effect::Refused) => {
-                Self::STOPPED
-            }
+        let kind = match (error.kind(), error.code().effect()) {
+            (WriteErrorKind::TooCostly, _) => return space::too_wide(&error),
+            (WriteErrorKind::TooLarge, _) => Self::TOO_LARGE,
+            (WriteErrorKind::NoMember | WriteErrorKind::Stopped, _) => Self::STOPPED,
             (_, Effect::NotTaken) => Self::NO_LEADER,
             (_, Effect::Overloaded) => Self::TOO_MANY_REQUESTS,
-            // The size of the request is checked before, so this is the quota or a full disk.
+            // Usually the quota or a full disk. Clients of etcd know that this error means "not written".
             (_, Effect::Refused) => Self::NO_SPACE,
             _ => Self::TIMED_OUT,
         };
@@ -295,5 +292,27 @@ impl From<ReadError> for Error {
             ReadError::NoMember { .. } | ReadError::Stopped(_) => Self::STOPPED.because(error),
             _ => Self::TIMED_OUT.because(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error_for(reason: &str) -> Error {
+        WriteError::Refused { reason: reason.to_owned() }.into()
+    }
+
+    #[test]
+    fn only_a_costly_command_gets_the_advice_to_delete_a_narrower_range() {
+        let costly = error_for("the command touches too much data to measure its cost in time: split it");
+        assert!(costly.message.contains("narrower key range"), "{costly}");
+
+        let oversized =
+            error_for("the proposal is 9 bytes, but the limit is 8: split it, or raise max_proposal_bytes");
+        assert_eq!(oversized.message, Error::TOO_LARGE.message);
+
+        let full = error_for("too few voters have space for more data: free some disk space on node 1");
+        assert_eq!(full.message, Error::NO_SPACE.message);
     }
 }

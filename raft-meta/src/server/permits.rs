@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use openraft_node::{Consistency, HeldView, StateError};
+use openraft_node::{Consistency, HeldView, ReadError, StateError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot};
 
 use super::{Server, WAIT_TIMEOUT};
@@ -128,9 +128,23 @@ impl Server {
         L: FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     {
         let server = self.clone();
+        let scanning = self.try_scan_held(held, query);
+        async move { scanning.await?.map_err(|error| server.read_failed(error)) }
+    }
+
+    /// Like [`scan_held`](Self::scan_held), but keeps the library's error, which says why a view has ended.
+    pub(super) fn try_scan_held<T, L>(
+        &self,
+        held: &Arc<HeldView<Store>>,
+        query: L,
+    ) -> impl Future<Output = Result<Result<T, ReadError>, Error>> + use<T, L>
+    where
+        T: Send + 'static,
+        L: FnOnce(&View) -> Result<T, StateError> + Send + 'static,
+    {
         let held = held.clone();
         self.spawn_with_permit(&self.shared.permits.lists, |permit| async move {
-            held.look(holding_permit(permit, query)).await.map_err(|error| server.read_failed(error))
+            Ok(held.look(holding_permit(permit, query)).await)
         })
     }
 

@@ -22,13 +22,11 @@ const COUNT_MARGIN_BYTES: u64 = 256 << 20;
 const PAUSE_FACTOR: u32 = 20;
 
 /// The error for a range deletion that the leader has refused for its cost. etcd's `database space exceeded`
-/// would hide the advice, because clients show only the message. The library's refusals differ only in their
-/// text.
-pub(super) fn too_wide(error: &WriteError) -> Option<Error> {
+/// would hide the advice, because clients show only the message.
+pub(super) fn too_wide(error: &WriteError) -> Error {
     let advice = "Delete a narrower key range at a time, and run `etcdctl compact --physical REVISION` after each \
         part to free its space";
-    matches!(error, WriteError::Refused { reason } if reason.contains("split it"))
-        .then(|| Error::new(Code::FailedPrecondition, format!("{error}. {advice}")))
+    Error::new(Code::FailedPrecondition, format!("{error}. {advice}"))
 }
 
 impl Server {
