@@ -11,7 +11,7 @@ use openraft_adapters::{
 };
 
 use crate::db::format;
-use crate::directory::id::draw_id;
+use crate::directory::id::generate_id;
 use crate::states::StatePlace;
 use crate::store::SledStore;
 
@@ -29,7 +29,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         let value = shared.db().get(&key).map_err(|error| failed(error.to_string()))?;
         let value = value.ok_or_else(|| failed("it does not exist".to_owned()))?;
         let record = format::unseal_value::<GroupRecord<C::Node>>(&key, &value);
-        Ok(record.map_err(|damage| failed(damage.to_string()))?.store_id)
+        Ok(record.map_err(|corruption| failed(corruption.to_string()))?.store_id)
     }
 }
 
@@ -42,7 +42,7 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
             let (key, value): (sled::IVec, sled::IVec) = item.map_err(|e| failed(e.to_string()))?;
             let group = format::number(&key, 0).ok_or_else(|| failed("a key is too short".to_owned()))?;
             let record = format::unseal_value(&key, &value);
-            Ok((group, record.map_err(|damage| failed(format!("group {group}: {damage}")))?))
+            Ok((group, record.map_err(|corruption| failed(format!("group {group}: {corruption}")))?))
         };
         shared.db().scan_prefix(format::group_prefix()).map(record).collect()
     }
@@ -54,7 +54,7 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
     }
 
     fn draw(&self) -> Result<u128, StorageError> {
-        draw_id(self.dir()).map_err(|error| StorageError::new("generating a random id", &error))
+        generate_id(self.dir()).map_err(|error| StorageError::new("generating a random id", &error))
     }
 
     fn log(&self, group: u64) -> Arc<dyn RaftLogStorage<C>> {

@@ -43,7 +43,7 @@ impl<C: RaftTypeConfig> Handle<C> {
         Self { logs, shared, thread: Mutex::new(Some(thread)), has_loss: has_loss.into() }
     }
 
-    pub(crate) fn is_set_back(&self) -> bool {
+    pub(crate) fn is_rolled_back(&self) -> bool {
         self.has_loss.load(Ordering::Relaxed) || self.logs.is_set_back()
     }
 

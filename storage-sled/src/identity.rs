@@ -16,7 +16,7 @@ use crate::directory::error::OpenError;
 use crate::directory::marker::{Marker, Stage};
 
 /// How many ids of replaced clusters are kept: the latest ones.
-const REPLACED_KEPT: usize = 32;
+const MAX_REPLACED_IDS: usize = 32;
 
 /// A value that is recorded once and never changes. It counts from the moment when it is submitted, so that a
 /// second caller cannot record another value, even if the first caller did not wait until its value was
@@ -107,7 +107,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
         shared: &SharedStore,
         mut ids: Vec<ClusterId>,
     ) -> Result<(), StorageError> {
-        ids.drain(..ids.len().saturating_sub(REPLACED_KEPT));
+        ids.drain(..ids.len().saturating_sub(MAX_REPLACED_IDS));
         if ids != self.replaced() {
             let value = format::seal_value(format::REPLACED, &ids);
             shared.queue.write(vec![(format::REPLACED.to_vec(), Some(value))]).await?;

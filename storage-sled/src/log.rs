@@ -57,7 +57,7 @@ impl<C: RaftTypeConfig> SledLog<C> {
 impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
     async fn log_state(&self) -> Result<LogState<C>, StorageError> {
         let mut state = self.log.log_state().await?;
-        if self.handle.is_set_back() && !state.vote.is_contradicted() {
+        if self.handle.is_rolled_back() && !state.vote.is_contradicted() {
             state.vote = SavedVote::set_back(state.vote.vote);
         }
         Ok(state)
@@ -107,7 +107,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
     }
 
     fn is_set_back(&self) -> bool {
-        self.handle.is_set_back()
+        self.handle.is_rolled_back()
     }
 
     fn last_membership(&self) -> Option<StoredMembershipOf<C>> {

@@ -16,7 +16,7 @@ use openraft_adapters::{
 use openraft_log_store::system::blocking;
 
 use crate::db::format;
-use crate::directory::id::draw_id;
+use crate::directory::id::generate_id;
 use crate::directory::marker::{NextIdentity, Stage};
 use crate::store::SledStore;
 
@@ -82,11 +82,11 @@ impl<C: RaftTypeConfig> SledStore<C> {
         node: C::Node,
         requires_token: bool,
     ) -> Result<Identity<C::NodeId>, StorageError> {
-        let (records, is_set_back) = (GroupStore::records(self)?, self.is_set_back());
+        let (records, is_rolled_back) = (GroupStore::records(self)?, self.is_set_back());
         let groups = self.groups_to_recover(&records).await?;
         for (group, record) in &records {
             // If the recovery is cut short, a database that is lost does not keep this record.
-            if is_set_back && record.stage == GroupStage::Removed && !groups.contains(group) {
+            if is_rolled_back && record.stage == GroupStage::Removed && !groups.contains(group) {
                 GroupStore::clear(self, *group).await?;
             }
         }
@@ -97,7 +97,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
             let (log, snapshot) = (self.log(*group), self.snapshot_of(*group));
             recovery::leave_others(&*log, snapshot, me, node.clone(), requires_token && *group == 0).await?;
             // A store that is set back may have lost the record.
-            if records.contains_key(group) || (is_set_back && *group != 0) {
+            if records.contains_key(group) || (is_rolled_back && *group != 0) {
                 // It is the first member of a group with another id, as of another cluster.
                 let group_id = Some(next.cluster_id);
                 let record = GroupRecord { store_id: me.store_id, group_id, stage: GroupStage::Led };
@@ -106,7 +106,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         }
         for (group, record) in &records {
             // The group may have been left since, or its log is lost. The new cluster has no such replica.
-            if is_set_back && record.stage.has_replica() && !groups.contains(group) {
+            if is_rolled_back && record.stage.has_replica() && !groups.contains(group) {
                 GroupStore::clear(self, *group).await?;
                 GroupStore::record(self, *group, None).await?;
             }
@@ -147,9 +147,9 @@ impl<C: RaftTypeConfig> SledStore<C> {
         &self,
         records: &BTreeMap<u64, GroupRecord<C::Node>>,
     ) -> Result<BTreeSet<u64>, StorageError> {
-        let (logs, is_set_back) = (self.groups()?, self.is_set_back());
+        let (logs, is_rolled_back) = (self.groups()?, self.is_set_back());
         let mut held = BTreeSet::from_iter(logs.iter().copied().chain(self.snapshot_groups()));
-        if is_set_back {
+        if is_rolled_back {
             // Its loss must not pass for a program that has no group 0.
             held.insert(0);
         }
@@ -159,7 +159,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
             let has_ended = match stage {
                 Some(GroupStage::Destroyed { .. }) => true,
                 // If the record may be an old one, the node may have joined the group again since.
-                Some(GroupStage::Removed) => !(is_set_back && logs.contains(&group)),
+                Some(GroupStage::Removed) => !(is_rolled_back && logs.contains(&group)),
                 _ => false,
             };
             if has_ended {
@@ -167,9 +167,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
             }
             if !self.membership(group).await?.membership.is_empty() {
                 groups.insert(group);
-            } else if stage.is_none() && (group == 0 || !is_set_back) {
-                let reason =
-                    if is_set_back { "has lost its membership" } else { "does not belong to a cluster yet" };
+            } else if stage.is_none() && (group == 0 || !is_rolled_back) {
+                let reason = if is_rolled_back {
+                    "has lost its membership"
+                } else {
+                    "does not belong to a cluster yet"
+                };
                 return Err(StorageError::message(
                     format!("recovering {}", self.dir().display()),
                     format!("group {group} {reason}, so there is nothing to recover"),
@@ -188,7 +191,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
                 return Ok(next);
             }
             let draw = || {
-                draw_id(&shared.dir).map_err(|error| {
+                generate_id(&shared.dir).map_err(|error| {
                     StorageError::new(format!("recovering {}", shared.dir.display()), &error)
                 })
             };

@@ -10,7 +10,7 @@ use openraft_log_store::{LogOptions, LogStore, OpenError as LogError};
 
 use crate::directory::error::OpenError;
 use crate::directory::lock::{REOPEN_PAUSE, REOPEN_TRIES};
-use crate::directory::marker::EVIDENCE;
+use crate::directory::marker::HIGH_WATER_MARKS;
 use crate::directory::names;
 
 /// The directory of the segments.
@@ -42,31 +42,32 @@ pub(crate) fn open<C: RaftTypeConfig>(
 ) -> Result<Option<LogStore<C>>, OpenError> {
     let mut options = LogOptions::default();
     options.create_if_missing = false;
-    options.demand_evidence = format >= EVIDENCE;
+    options.demand_evidence = format >= HIGH_WATER_MARKS;
     let open = match access {
         Access::ReadOnly => LogStore::open_read_only,
         Access::ReadWrite => LogStore::open,
     };
-    match when_free(|| open(&dir(store), options.clone())) {
+    match retry_while_in_use(|| open(&dir(store), options.clone())) {
         Err(LogError::Missing { .. }) => Ok(None),
-        opened => opened.map(Some).map_err(|error| OpenError::of_log(store, error)),
+        opened => opened.map(Some).map_err(|error| OpenError::from_log_error(store, error)),
     }
 }
 
 /// Begins a new log in `place`, which has none, for the store in `store`.
 pub(crate) fn create<C: RaftTypeConfig>(store: &Path, place: &Path) -> Result<LogStore<C>, OpenError> {
-    let created = when_free(|| LogStore::open(&dir(place), LogOptions::default()));
-    created.map_err(|error| OpenError::of_log(store, error))
+    let created = retry_while_in_use(|| LogStore::open(&dir(place), LogOptions::default()));
+    created.map_err(|error| OpenError::from_log_error(store, error))
 }
 
 /// Removes the log's evidence, which release 0.2.0 does not keep up.
-pub(crate) fn remove_evidence<C: RaftTypeConfig>(store: &Path) -> Result<(), OpenError> {
-    when_free(|| LogStore::<C>::remove_evidence(&dir(store))).map_err(|error| OpenError::of_log(store, error))
+pub(crate) fn remove_high_water_mark<C: RaftTypeConfig>(store: &Path) -> Result<(), OpenError> {
+    retry_while_in_use(|| LogStore::<C>::remove_evidence(&dir(store)))
+        .map_err(|error| OpenError::from_log_error(store, error))
 }
 
 /// Repeats `call` while the log is in use. We hold the lock of the whole directory, so only an earlier handle
 /// of this process can still be closing.
-fn when_free<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
+fn retry_while_in_use<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
     for _ in 0..REOPEN_TRIES {
         match call() {
             Err(LogError::InUse { .. }) => thread::sleep(REOPEN_PAUSE),

@@ -23,7 +23,7 @@ const FORMER_OWNERS: &str = "recovered-from";
 /// A line of that file, in the copy of a replica that was discarded.
 const ANY_OWNER: &str = "any";
 /// An empty file that exists from before a state is completed until it has its checkpoint.
-const UNDESCRIBED: &str = "without-checkpoint";
+const WITHOUT_CHECKPOINT: &str = "without-checkpoint";
 /// How states are copied. Of a file that a migration has put aside, only the name matters.
 const COPY: DirCopy = DirCopy {
     durable: false,
@@ -126,23 +126,23 @@ impl StatePlace {
 
     /// Notes durably that the newest state is about to get further than the log and the checkpoint.
     pub fn note_lack_of_checkpoint(&self) -> io::Result<()> {
-        File::private(&self.dir().join(UNDESCRIBED), Open::Any)?.sync_all()?;
+        File::private(&self.dir().join(WITHOUT_CHECKPOINT), Open::Any)?.sync_all()?;
         sync_dir(&self.dir())
     }
 
     /// Whether the newest state may have entries of which neither the log nor a checkpoint knows.
     pub fn lacks_checkpoint(&self) -> bool {
-        fs::exists(&self.dir().join(UNDESCRIBED))
+        fs::exists(&self.dir().join(WITHOUT_CHECKPOINT))
     }
 
     /// The newest state has its checkpoint, or needs none.
     pub fn note_checkpoint(&self) -> io::Result<()> {
-        self.remove_file(UNDESCRIBED)
+        self.remove_file(WITHOUT_CHECKPOINT)
     }
 
     /// How many bytes are left on the disk of the directory `dir`. Unlimited if the system does not say it.
     pub fn room_in(dir: &Path) -> u64 {
-        crate::directory::disk::room(dir)
+        crate::directory::disk::free_space(dir)
     }
 
     /// A copy of a state in the system's temporary directory, and the number of blocks that could not be read.

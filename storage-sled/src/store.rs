@@ -10,8 +10,8 @@ use openraft_adapters::{
 };
 use openraft_log_store::{LogMetrics, LogStore};
 
+use crate::db::app_records;
 use crate::db::metrics::SledMetrics;
-use crate::db::notes;
 use crate::directory::disk;
 use crate::directory::files::files_len;
 use crate::handle::Handle;
@@ -29,7 +29,7 @@ pub struct SledStore<C: RaftTypeConfig> {
     pub(crate) identity: IdentityState<IdsOf<C>>,
     pub(crate) snapshots: SnapshotRegistry<IdsOf<C>>,
     /// The damage that the opening has found outside the log, in words.
-    pub(crate) found: Vec<String>,
+    pub(crate) problems: Vec<String>,
 }
 
 impl<C: RaftTypeConfig> SledStore<C> {
@@ -53,7 +53,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// [`found_new_cluster`](Self::found_new_cluster).
     #[doc(alias("rolled back", "rollback", "lost writes"))]
     pub fn is_set_back(&self) -> bool {
-        self.handle.is_set_back()
+        self.handle.is_rolled_back()
     }
 
     /// Marks the store as [set back](Self::is_set_back), and changes no vote. For a caller that is about to
@@ -77,7 +77,11 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// reads only a part of the entries, and of each snapshot only its description.
     #[doc(alias("corrupt", "corruption"))]
     pub fn damage(&self) -> Vec<String> {
-        self.found.iter().cloned().chain(self.handle.logs.damage().iter().map(ToString::to_string)).collect()
+        self.problems
+            .iter()
+            .cloned()
+            .chain(self.handle.logs.damage().iter().map(ToString::to_string))
+            .collect()
     }
 
     /// The format of the directory, as its file `openraft-store` states it.
@@ -90,7 +94,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Errors
     /// If it cannot be read or is damaged.
     pub fn get_app(&self, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
-        notes::read(&self.handle.shared, name)
+        app_records::read(&self.handle.shared, name)
     }
 
     /// Stores a note under `name`, and replaces an earlier one. It is durable when this returns.
@@ -101,7 +105,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Cancellation
     /// Dropping the future does not cancel the write.
     pub async fn put_app(&self, name: &str, value: &[u8]) -> Result<(), StorageError> {
-        notes::submit(&self.handle.shared, name, value)?.wait().await
+        app_records::submit(&self.handle.shared, name, value)?.wait().await
     }
 
     /// The directory.
@@ -135,12 +139,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// [`snapshot_room_bytes`](Self::snapshot_room_bytes), no snapshot is written, and the log grows.
     /// Unlimited if the system does not say it, and 0 if the disk has no inodes left.
     pub fn free_bytes(&self) -> u64 {
-        disk::room_for_files(self.dir())
+        disk::free_space_for_files(self.dir())
     }
 
     /// The room that must be left on the disk before a snapshot is written, in bytes.
     pub fn snapshot_room_bytes(&self) -> u64 {
-        self.handle.shared.limits.room_for_snapshot()
+        self.handle.shared.limits.min_free_space_for_snapshot()
     }
 
     /// What the directory takes on the disk, in bytes: the lengths of its files.

@@ -56,7 +56,7 @@ impl Database {
     /// process leaves none behind: sled needs only the file that it has open.
     pub(crate) fn open_copy(dir: &Path, sizes: Sizes) -> Result<Self, OpenError> {
         let failed = |e| OpenError::io(dir, "copying its database", e);
-        let wanted = |name: &str| names::is_of_sled(name) && !names::is_half_written(name);
+        let wanted = |name: &str| names::belongs_to_sled(name) && !names::is_half_written(name);
         let paths = files::list(dir, wanted).map_err(failed)?;
         let bytes: u64 = paths.iter().flat_map(File::open).flat_map(|file| file.len()).sum();
         let copy = files::temporary(dir, bytes + 2 * sizes.segment_bytes as u64)?;
@@ -164,7 +164,7 @@ pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
         Ok(Entry::File(_)) => forget_cached(&File::open(path)?, path),
         _ => Ok(()),
     };
-    let forgotten = files::of_store(dir).and_then(|paths| paths.iter().try_for_each(forget));
+    let forgotten = files::list_store(dir).and_then(|paths| paths.iter().try_for_each(forget));
     forgotten.map_err(|e| OpenError::io(dir, "syncing files left by an earlier process", e))?;
     let read = File::open(dir.join(DB)).and_then(|mut db| io::copy(&mut db, &mut io::sink()));
     let action = "reading its database (remount the disk if it failed earlier)";

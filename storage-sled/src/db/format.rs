@@ -36,7 +36,7 @@ const SNAPSHOT_CHUNK: u8 = 0x31;
 
 /// What is wrong with a stored value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Damage {
+pub(crate) enum Corruption {
     #[error("it is shorter than its header")]
     Short,
     #[error("its format {0} is newer than this version supports")]
@@ -71,18 +71,18 @@ pub(crate) fn seal(key: &[u8], body: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Checks a stored value, and returns its body.
-pub(crate) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], Damage> {
-    let (&version, rest) = value.split_first().ok_or(Damage::Short)?;
-    let (crc, body) = rest.split_first_chunk::<4>().ok_or(Damage::Short)?;
+pub(crate) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], Corruption> {
+    let (&version, rest) = value.split_first().ok_or(Corruption::Short)?;
+    let (crc, body) = rest.split_first_chunk::<4>().ok_or(Corruption::Short)?;
     let stored = u32::from_le_bytes(*crc);
     let computed = checksum(key, version, body);
     // Check the checksum first: a damaged version byte must not be reported as the version of a newer
     // release.
     if stored != computed {
-        return Err(Damage::Checksum { stored, computed });
+        return Err(Corruption::Checksum { stored, computed });
     }
     if version > FORMAT {
-        return Err(Damage::Newer(version));
+        return Err(Corruption::Newer(version));
     }
     Ok(body)
 }
@@ -98,13 +98,13 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 /// Checks and decodes a small value.
-pub(crate) fn unseal_value<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, Damage> {
+pub(crate) fn unseal_value<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, Corruption> {
     decode(unseal(key, value)?)
 }
 
 /// Decodes a small value in postcard, without version and checksum.
-pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Damage> {
-    codec::decode_value(body).map_err(Damage::Decode)
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Corruption> {
+    codec::decode_value(body).map_err(Corruption::Decode)
 }
 
 /// Divides `bytes` into parts of at most `part_bytes`, and returns the key and the value of each.
@@ -123,16 +123,16 @@ pub(crate) fn seal_parts(
 /// Joins parts that [`seal_parts`] has made. The third number of each key is the number of the part.
 pub(crate) fn unseal_parts<K: AsRef<[u8]>, V: AsRef<[u8]>, E>(
     items: impl Iterator<Item = Result<(K, V), E>>,
-) -> Result<Result<Vec<u8>, Damage>, E> {
+) -> Result<Result<Vec<u8>, Corruption>, E> {
     let (mut bytes, mut parts) = (Vec::new(), 0);
     for item in items {
         let (key, value) = item?;
         if number(key.as_ref(), 2) != Some(parts) {
-            return Ok(Err(Damage::Missing));
+            return Ok(Err(Corruption::Missing));
         }
         match unseal(key.as_ref(), value.as_ref()) {
             Ok(body) => bytes.extend_from_slice(body),
-            Err(damage) => return Ok(Err(damage)),
+            Err(corruption) => return Ok(Err(corruption)),
         }
         parts += 1;
     }
@@ -216,7 +216,7 @@ pub(crate) fn snapshot_chunk(group: u64, number: u64, chunk: u64) -> Vec<u8> {
 }
 
 /// The first byte of all keys that belong to logs and snapshots. This release has both in files.
-pub(crate) const OLD_KINDS: [u8; 7] =
+pub(crate) const LEGACY_KINDS: [u8; 7] =
     [HEAD, LEADER_START, MEMBERSHIP, RECORD, SNAPSHOT_CURRENT, SNAPSHOT_MANIFEST, SNAPSHOT_CHUNK];
 
 /// The `n`th number of a key of this crate, counted from 0; `None` if the key is too short.
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn a_value_in_anothers_place_is_noticed() {
         let value = seal(&head(3), &[b"x"]);
-        assert!(matches!(unseal(&head(4), &value), Err(Damage::Checksum { .. })));
+        assert!(matches!(unseal(&head(4), &value), Err(Corruption::Checksum { .. })));
     }
 
     #[test]
@@ -253,7 +253,7 @@ mod tests {
         let mut value = vec![FORMAT + 1, 0, 0, 0, 0, b'x'];
         let crc = checksum(&key, FORMAT + 1, b"x");
         value[1..5].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(unseal(&key, &value), Err(Damage::Newer(FORMAT + 1)));
+        assert_eq!(unseal(&key, &value), Err(Corruption::Newer(FORMAT + 1)));
     }
 
     #[test]

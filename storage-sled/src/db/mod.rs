@@ -5,16 +5,16 @@
 //! - `format`: keys, and values with checksums.
 //! - `queue`, `writer`: the queue of writes, and the thread that carries them out. `metrics`: its counters.
 //! - `shared`: what the handles of a store share with that thread.
-//! - `tally`, `evidence`: a count of sled's batches in sled, and one beside it. They show a database that is
+//! - `tally`, `high_water_mark`: a count of sled's batches in sled, and one beside it. They show a database that is
 //!   behind.
-//! - `notes`: the application's notes.
+//! - `app_records`: the application's notes.
 //! - `old_data`: what an upgrade has left in sled.
 
+pub(crate) mod app_records;
 pub(crate) mod database;
-pub(crate) mod evidence;
 pub(crate) mod format;
+pub(crate) mod high_water_mark;
 pub(crate) mod metrics;
-pub(crate) mod notes;
 pub(crate) mod old_data;
 pub(crate) mod queue;
 pub(crate) mod shared;

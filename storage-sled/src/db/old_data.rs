@@ -8,7 +8,7 @@ use super::tree::Tree;
 /// Some keys of logs and snapshots, as many as may be removed at once. Empty if there are none in sled.
 pub(crate) fn removable(db: &Tree, limits: &Limits) -> Result<Vec<Write>, sled::Error> {
     let (mut found, mut bytes) = (Vec::new(), 0);
-    for kind in format::OLD_KINDS {
+    for kind in format::LEGACY_KINDS {
         for item in db.scan_prefix([kind]) {
             let (key, value) = item?;
             bytes += key.len() + value.len();

@@ -42,7 +42,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn of_segment(segment_size: usize) -> Self {
+    pub(crate) fn for_segment_size(segment_size: usize) -> Self {
         Self {
             part_bytes: segment_size / 128 - SEAL_BYTES - 64,
             batch_bytes: segment_size / 32,
@@ -54,13 +54,13 @@ impl Limits {
 
     /// The room on the disk that must be left before anything is written: sled never recovers from an error
     /// of the disk. Between two looks it writes a segment at most, and begins the next one.
-    pub(crate) fn room_needed(&self) -> u64 {
+    pub(crate) fn min_free_space(&self) -> u64 {
         self.segment_bytes + 2 * self.barrier_bytes
     }
 
     /// A snapshot needs twice the room that other writes need: it fails before they have to wait.
-    pub(crate) fn room_for_snapshot(&self) -> u64 {
-        2 * self.room_needed()
+    pub(crate) fn min_free_space_for_snapshot(&self) -> u64 {
+        2 * self.min_free_space()
     }
 }
 
@@ -155,29 +155,33 @@ impl SharedStore {
     }
 
     /// The room that is left on the disk, in bytes. Unlimited if the system does not say it.
-    pub(crate) fn room(&self) -> u64 {
-        disk::room(&self.dir)
+    pub(crate) fn free_space(&self) -> u64 {
+        disk::free_space(&self.dir)
     }
 
-    /// Blocks until `room` says that the disk has `needed` bytes. It fails only if the store is closed
+    /// Blocks until `free_space` says that the disk has `needed` bytes. It fails only if the store is closed
     /// meanwhile.
-    pub(crate) fn wait_for_room(&self, room: fn(&Path) -> u64, needed: u64) -> Result<(), StorageError> {
-        let mut told = false;
-        while room(&self.dir) < needed {
-            if !told {
+    pub(crate) fn wait_for_free_space(
+        &self,
+        free_space: fn(&Path) -> u64,
+        needed: u64,
+    ) -> Result<(), StorageError> {
+        let mut has_logged = false;
+        while free_space(&self.dir) < needed {
+            if !has_logged {
                 tracing::error!(
                     dir = %self.dir.display(),
                     needed,
                     "the disk is full: database writes are paused until you free some space"
                 );
-                told = true;
+                has_logged = true;
             }
             if !self.queue.pause(SHORTAGE_PAUSE) {
                 let action = format!("writing to {}", self.file());
                 return Err(StorageError::message(action, "the disk is full"));
             }
         }
-        if told {
+        if has_logged {
             tracing::info!(dir = %self.dir.display(), "disk space is available again");
         }
         Ok(())

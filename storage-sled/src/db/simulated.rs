@@ -78,9 +78,9 @@ impl Records {
     }
 }
 
-/// The batch with which `bytes` begin, and its length, if it is whole and was written at position `at`.
-fn batch(bytes: &[u8], at: u64) -> Option<(Vec<Write>, usize)> {
+/// The batch with which `bytes` begin, and its length, if it is whole and was written at position `offset`.
+fn batch(bytes: &[u8], offset: u64) -> Option<(Vec<Write>, usize)> {
     let (len, rest) = bytes.split_first_chunk()?;
     let sealed = rest.get(..u32::from_le_bytes(*len) as usize)?;
-    Some((format::unseal_value(&at.to_le_bytes(), sealed).ok()?, len.len() + sealed.len()))
+    Some((format::unseal_value(&offset.to_le_bytes(), sealed).ok()?, len.len() + sealed.len()))
 }

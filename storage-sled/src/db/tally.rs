@@ -2,7 +2,7 @@
 //! after them.
 //!
 //! sled takes a damaged (corrupt) record for the end of its log, and a segment with a damaged head for a free one. It
-//! opens without them, and says nothing. In the first case the tally is behind the `evidence`; in the second,
+//! opens without them, and says nothing. In the first case the tally is behind the `high_water_mark`; in the second,
 //! it does not match the values.
 
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ impl Tally {
     }
 
     /// A tally that accepts `db` as it is now.
-    pub(crate) fn anew(db: &Tree) -> Self {
+    pub(crate) fn recomputed(db: &Tree) -> Self {
         let digest = checksums(db).map_while(Result::ok).fold(0, u64::wrapping_add);
         Self { batches: Self::stored(db).batches + 1, digest }
     }

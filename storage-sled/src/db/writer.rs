@@ -1,7 +1,7 @@
 //! The writer: the only thread that changes the database.
 //!
 //! It works in rounds (group commit). In each round, it takes the writes that wait, and passes them to sled in atomic
-//! batches. Then it calls sled's flush and one barrier (`fdatasync`), records the round in the `evidence`,
+//! batches. Then it calls sled's flush and one barrier (`fdatasync`), records the round in the `high_water_mark`,
 //! and completes the writes in order.
 //!
 //! **At most one segment is written between two barriers.** sled depends on this after a power failure, in
@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use openraft_adapters::{IoFlushed, StorageError, panic_text};
 
-use super::evidence::{Evidence, Latest};
+use super::high_water_mark::{HighWaterMark, Latest};
 use super::metrics::Counters;
 use super::queue::{Submission, Taken, WhenEmpty, Work, Write};
 use super::shared::{Frozen, Limits, SharedStore};
@@ -68,7 +68,7 @@ pub(crate) struct Writer {
     old_data: bool,
     /// The tally of all batches that were passed to sled.
     tally: Tally,
-    evidence: Evidence,
+    high_water_mark: HighWaterMark,
 }
 
 impl Writer {
@@ -80,21 +80,21 @@ impl Writer {
     pub(crate) fn open(shared: Arc<SharedStore>, latest: Option<Latest>) -> Result<Self, StorageError> {
         let (db, disk, dir) = (shared.db(), &*shared.disk, &shared.dir);
         let failed = |cause| StorageError::new(format!("writing to {}", shared.file()), &cause);
-        let tally = if latest.is_some() { Tally::stored(&db) } else { Tally::anew(&db) };
+        let tally = if latest.is_some() { Tally::stored(&db) } else { Tally::recomputed(&db) };
         if latest.is_none() {
             db.insert(format::TALLY, tally.sealed()).map_err(failed)?;
         }
         db.flush().map_err(failed)?;
         shared.sync()?;
-        let evidence = match latest {
-            Some(latest) => Evidence::open(disk, dir, latest),
-            None => Evidence::create(disk, dir, tally.batches),
+        let high_water_mark = match latest {
+            Some(latest) => HighWaterMark::open(disk, dir, latest),
+            None => HighWaterMark::create(disk, dir, tally.batches),
         };
-        let evidence = evidence.map_err(|cause| evidence_failed(&shared, &cause))?;
+        let high_water_mark = high_water_mark.map_err(|cause| high_water_mark_failed(&shared, &cause))?;
         let barrier_at = shared.position();
         let mut writer =
-            Self { shared, set: WriteSet::default(), barrier_at, old_data: false, tally, evidence };
-        writer.record_evidence()?;
+            Self { shared, set: WriteSet::default(), barrier_at, old_data: false, tally, high_water_mark };
+        writer.record_high_water_mark()?;
         Ok(writer)
     }
 
@@ -103,7 +103,7 @@ impl Writer {
         loop {
             let when_empty = if self.old_data { WhenEmpty::Idle } else { WhenEmpty::Block };
             match self.shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, when_empty) {
-                Taken::Submissions(submissions) => self.guarded(submissions),
+                Taken::Submissions(submissions) => self.run_round(submissions),
                 Taken::Idle => {
                     // If this fails, the queue keeps the error, and the next round returns it.
                     self.old_data = self.unless_failed(Self::remove_old_data).unwrap_or(false);
@@ -114,7 +114,7 @@ impl Writer {
     }
 
     /// Carries out one round. Every write is completed, with an error if the round fails or panics.
-    fn guarded(&mut self, submissions: Vec<Submission>) {
+    fn run_round(&mut self, submissions: Vec<Submission>) {
         let count = submissions.len();
         let mut completions = Vec::with_capacity(count);
         let mut work = Vec::with_capacity(count);
@@ -162,7 +162,7 @@ impl Writer {
         }
         self.finish_batch()?;
         self.barrier()?;
-        self.record_evidence()?;
+        self.record_high_water_mark()?;
         let counters = &self.shared.counters;
         Counters::add(&counters.submissions, count as u64);
         Counters::add(&counters.rounds, 1);
@@ -190,7 +190,7 @@ impl Writer {
         if set.writes.is_empty() {
             return Ok(());
         }
-        self.shared.wait_for_room(disk::room, self.shared.limits.room_needed())?;
+        self.shared.wait_for_free_space(disk::free_space, self.shared.limits.min_free_space())?;
         let counters = &self.shared.counters;
         Counters::add(&counters.batches, 1);
         Counters::add(&counters.payload_bytes, set.bytes as u64);
@@ -207,8 +207,10 @@ impl Writer {
     }
 
     /// Must be called only when all batches are durable.
-    fn record_evidence(&mut self) -> Result<(), StorageError> {
-        self.evidence.record(self.tally.batches).map_err(|cause| evidence_failed(&self.shared, &cause))
+    fn record_high_water_mark(&mut self) -> Result<(), StorageError> {
+        self.high_water_mark
+            .record(self.tally.batches)
+            .map_err(|cause| high_water_mark_failed(&self.shared, &cause))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
@@ -244,8 +246,8 @@ impl Writer {
     }
 }
 
-fn evidence_failed(shared: &SharedStore, cause: &std::io::Error) -> StorageError {
-    StorageError::new(format!("writing to {}", shared.dir.join(names::EVIDENCE).display()), cause)
+fn high_water_mark_failed(shared: &SharedStore, cause: &std::io::Error) -> StorageError {
+    StorageError::new(format!("writing to {}", shared.dir.join(names::HIGH_WATER_MARK_FILE).display()), cause)
 }
 
 fn fail(shared: &SharedStore, cause: &StorageError) {
@@ -267,7 +269,7 @@ pub(crate) fn refuse_frozen(shared: &SharedStore, frozen: Frozen) {
         Frozen::BeforeUpgrade { needed } => {
             refuse_after(
                 shared,
-                &shared.wait_for_room(disk::room_for_files, needed).err().unwrap_or(refusal),
+                &shared.wait_for_free_space(disk::free_space_for_files, needed).err().unwrap_or(refusal),
             );
         }
         Frozen::ReadOnly => refuse(shared, &refusal),

@@ -43,7 +43,7 @@ pub(crate) fn set_aside_on(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, OpenE
     if let Some(aside) = finish(disk, dir)? {
         return Ok(aside);
     }
-    if files::of_store(dir).map_err(|e| failed(dir, e))?.is_empty() {
+    if files::list_store(dir).map_err(|e| failed(dir, e))?.is_empty() {
         return Err(missing());
     }
     let earlier = files::list(dir, names::is_set_aside).map_err(|e| failed(dir, e))?;
@@ -61,7 +61,7 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, Ope
 
 fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
     // The marker goes first: without it, earlier releases refuse what is left.
-    let moved = files::list(dir, |name| names::is_of_store(name) || name == names::FENCED_STATES)?;
+    let moved = files::list(dir, |name| names::belongs_to_store(name) || name == names::FENCED_STATES)?;
     move_all(disk, dir, moved, names::MARKER, part)?;
     let aside = part.with_extension("");
     disk.rename(part, &aside)?;
@@ -77,7 +77,9 @@ fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
 /// subdirectory of its own.
 pub(crate) fn set_database_aside(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let aside = SetAside::new(dir, "database").free();
-    let of_database = |name: &str| names::is_of_sled(name) || [names::BLOBS, names::EVIDENCE].contains(&name);
+    let of_database = |name: &str| {
+        names::belongs_to_sled(name) || [names::BLOBS, names::HIGH_WATER_MARK_FILE].contains(&name)
+    };
     let moved = files::list(dir, of_database).and_then(|paths| {
         disk.create_dir(&aside)?;
         move_all(disk, dir, paths, names::DB, &aside)

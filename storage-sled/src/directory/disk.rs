@@ -34,7 +34,7 @@ pub(crate) trait Disk: Send + Sync + 'static {
 
 /// A power failure may take any part of a write until one of the syncs has returned.
 pub(crate) trait DiskFile: Send + Sync + 'static {
-    fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()>;
+    fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Makes content and length durable.
     fn sync_data(&self) -> io::Result<()>;
@@ -90,8 +90,8 @@ impl Disk for System {
 }
 
 impl DiskFile for File {
-    fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
-        File::write_at(self, bytes, at)
+    fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        File::write_at(self, bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -104,20 +104,20 @@ impl DiskFile for File {
 }
 
 /// The room that is left on the disk of `dir`, in bytes. Unlimited if the system does not say it.
-pub(crate) fn room(dir: &Path) -> u64 {
+pub(crate) fn free_space(dir: &Path) -> u64 {
     if let Some(program) = simulated() {
         return program.room();
     }
     rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Like [`room`], but 0 if the disk has no inodes for a few more files. A file system that does not count
+/// Like [`free_space`], but 0 if the disk has no inodes for a few more files. A file system that does not count
 /// inodes says that it has none.
-pub(crate) fn room_for_files(dir: &Path) -> u64 {
+pub(crate) fn free_space_for_files(dir: &Path) -> u64 {
     const FILES: u64 = 8;
     let lacks_inodes = simulated().is_none()
         && rustix::fs::statvfs(dir).is_ok_and(|disk| disk.f_files > 0 && disk.f_favail < FILES);
-    if lacks_inodes { 0 } else { room(dir) }
+    if lacks_inodes { 0 } else { free_space(dir) }
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_log_store::OpenError as LogError;
 
-use super::names::{LOCK_FILE, RESTORE, is_of_store};
+use super::names::{LOCK_FILE, RESTORE, belongs_to_store};
 
 /// Why a directory could not be opened as the store of this node. Nothing in it was changed, with one
 /// exception: if an earlier process was interrupted while it created the store, the incomplete store may have
@@ -125,7 +125,7 @@ impl OpenError {
     }
 
     /// Why the segments of the log could not be opened.
-    pub(crate) fn of_log(dir: &Path, error: LogError) -> Self {
+    pub(crate) fn from_log_error(dir: &Path, error: LogError) -> Self {
         match error {
             LogError::InUse { .. } => {
                 Self::InUse { dir: dir.to_owned(), process: openraft_adapters::system::process_id() }
@@ -145,7 +145,7 @@ impl OpenError {
 fn advice(found: &str) -> &'static str {
     match found {
         RESTORE => "a restore was interrupted, so run the same restore again",
-        _ if is_of_store(found) => {
+        _ if belongs_to_store(found) => {
             "if a node has used it, it is corrupt, because the file openraft-store is missing. In that case, \
              keep it and see `raftctl member replace`; otherwise use an empty or new directory"
         }

@@ -10,12 +10,12 @@ use tempfile::TempDir;
 
 use super::disk::{self, Disk};
 use super::error::OpenError;
-use super::id::draw_id;
+use super::id::generate_id;
 use super::names::{self, BLOBS, DB, LOCK_FILE};
 
 /// What `dir` holds of the store, in the order of the names.
-pub(crate) fn of_store(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    list(dir, names::is_of_store)
+pub(crate) fn list_store(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    list(dir, names::belongs_to_store)
 }
 
 /// What `dir` holds under the names that `which` accepts, in their order.
@@ -57,7 +57,7 @@ impl Temporary {
 /// The system's temporary directory may be on the store's own disk, so the one in memory is tried too.
 pub(crate) fn temporary(dir: &Path, bytes: u64) -> Result<Temporary, OpenError> {
     if is_simulated() {
-        let path = PathBuf::from(format!("/tmp/{:032x}", draw_id(dir)?));
+        let path = PathBuf::from(format!("/tmp/{:032x}", generate_id(dir)?));
         fs::create_dir_all(&path, 0o700).map_err(|e| OpenError::io(dir, "making a temporary copy", e))?;
         return Ok(Temporary::Simulated(path));
     }
@@ -66,8 +66,8 @@ pub(crate) fn temporary(dir: &Path, bytes: u64) -> Result<Temporary, OpenError> 
     #[cfg(unix)]
     builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
     let places = [std::env::temp_dir(), PathBuf::from("/dev/shm")];
-    let mut with_room = places.iter().filter(|place| disk::room_for_files(place) >= bytes);
-    with_room.find_map(|place| builder.tempdir_in(place).ok().map(Temporary::Real)).ok_or_else(|| {
+    let mut large_enough = places.iter().filter(|place| disk::free_space_for_files(place) >= bytes);
+    large_enough.find_map(|place| builder.tempdir_in(place).ok().map(Temporary::Real)).ok_or_else(|| {
         let needed = bytes.div_ceil(1 << 20);
         let cause =
             format!("cannot store {needed} MiB in {}; set TMPDIR to another directory", places[0].display());
@@ -96,7 +96,7 @@ pub(crate) fn restore_owner(dir: &Path) {
         return;
     }
     let Some(owner) = Owner::of_first([&dir.join(names::MARKER), dir]) else { return };
-    let mut paths = of_store(dir).unwrap_or_default();
+    let mut paths = list_store(dir).unwrap_or_default();
     paths.push(dir.join(LOCK_FILE));
     while let Some(path) = paths.pop() {
         owner.take(&path);

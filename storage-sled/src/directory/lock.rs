@@ -17,7 +17,7 @@ use openraft_adapters::system::{self, thread};
 
 use super::error::OpenError;
 use super::files;
-use super::id::draw_id;
+use super::id::generate_id;
 use super::names::LOCK_FILE;
 
 /// How often, and at which interval, opening is retried while this process still closes an earlier handle.
@@ -67,11 +67,11 @@ impl Drop for Lock {
 
 /// Locks `file`, and returns the description of this process.
 fn acquire(dir: &Path, file: &File, kind: LockKind) -> Result<Holder, OpenError> {
-    let own = Holder::this_process(dir)?;
+    let current = Holder::this_process(dir)?;
     let mut tries = REOPEN_TRIES;
     loop {
         match file.try_lock(kind) {
-            Ok(()) => return Ok(own),
+            Ok(()) => return Ok(current),
             Err(TryLockError::Error(e)) => return Err(OpenError::io(dir, "locking it", e)),
             Err(TryLockError::WouldBlock) => {}
         }
@@ -80,8 +80,8 @@ fn acquire(dir: &Path, file: &File, kind: LockKind) -> Result<Holder, OpenError>
         let text = if is_read { Vec::new() } else { fs::read(&dir.join(LOCK_FILE)).unwrap_or_default() };
         let holder = Holder::parse(&text);
         // A cancelled read, or a completion that held the last handle, may still be running.
-        if (holder.name != own.name && !is_read) || tries == 0 {
-            return Err(holder.refuses(&own, dir));
+        if (holder.name != current.name && !is_read) || tries == 0 {
+            return Err(holder.in_use_error(&current, dir));
         }
         tries -= 1;
         thread::sleep(REOPEN_PAUSE);
@@ -101,7 +101,7 @@ const HOST: &str = "host: ";
 impl Holder {
     fn this_process(dir: &Path) -> Result<Self, OpenError> {
         static DRAWN: OnceLock<u128> = OnceLock::new();
-        let new = draw_id(dir)?;
+        let new = generate_id(dir)?;
         if system::is_simulated() {
             // A simulated machine runs one program at a time.
             return Ok(Self {
@@ -128,11 +128,11 @@ impl Holder {
         }
     }
 
-    /// The error for the process `own`, which finds the directory locked by `self`.
-    fn refuses(&self, own: &Self, dir: &Path) -> OpenError {
-        let here = self.host.is_empty() || self.host == own.host;
+    /// The error for the process `current`, which finds the directory locked by `self`.
+    fn in_use_error(&self, current: &Self, dir: &Path) -> OpenError {
+        let here = self.host.is_empty() || self.host == current.host;
         // The number of a process elsewhere may be that of an innocent one here, or of this one.
-        let known = self.name == own.name || (here && self.process != own.process);
+        let known = self.name == current.name || (here && self.process != current.process);
         OpenError::InUse { dir: dir.to_owned(), process: if known { self.process } else { 0 } }
     }
 }

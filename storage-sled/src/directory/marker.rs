@@ -30,14 +30,14 @@ pub(crate) const SEGMENTS: u32 = 5;
 /// The format in which the snapshots are in files, too. Release 0.2.0 writes it.
 pub(crate) const SNAPSHOT_FILES: u32 = 6;
 /// The format in which sled and the log have evidence of how far they have come.
-pub(crate) const EVIDENCE: u32 = 7;
+pub(crate) const HIGH_WATER_MARKS: u32 = 7;
 /// The format of the made-up release after this one.
 #[cfg(feature = "next-release")]
 const MADE_UP: u32 = 1000;
 
 /// Whether this release opens a directory of this format, which is not older than the first one.
 fn is_known(format: u32) -> bool {
-    format <= EVIDENCE || format == format_for(ClusterVersion::NEWEST)
+    format <= HIGH_WATER_MARKS || format == format_for(ClusterVersion::NEWEST)
 }
 
 /// The oldest format that a running node may have in a cluster of this version. Data that an earlier release
@@ -62,7 +62,8 @@ const RECOVERING: &str = "recovering";
 const CHECKSUM: &str = "checksum: ";
 /// What a directory may hold and still count as empty. Some file systems have `lost+found` in the root of an
 /// empty disk. `rejoin` is the note of a node that is being replaced.
-pub(crate) const BESIDE_NO_STORE: [&str; 5] = [LOCK_FILE, NEW_MARKER, "lost+found", "rejoin", "rejoin.new"];
+pub(crate) const ALLOWED_WITHOUT_STORE: [&str; 5] =
+    [LOCK_FILE, NEW_MARKER, "lost+found", "rejoin", "rejoin.new"];
 
 /// `content`, followed by the line with its checksum.
 pub(crate) fn sealed(content: &str) -> String {
@@ -74,14 +75,15 @@ fn checksum(content: &str) -> String {
     format!("{:08x}\n", crc32fast::hash(content.as_bytes()))
 }
 
-fn is_whole(text: &str) -> bool {
+fn matches_checksum(text: &str) -> bool {
     text.rsplit_once(CHECKSUM).is_some_and(|(content, stated)| stated == checksum(content))
 }
 
 /// Whether `text` matches its checksum with a known format in the place of the `stated` one.
 fn has_changed_format(text: &str, stated: &str) -> bool {
     let stated = format!("format: {stated}\n");
-    (FIRST_FORMAT..=EVIDENCE).any(|known| is_whole(&text.replacen(&stated, &format!("format: {known}\n"), 1)))
+    (FIRST_FORMAT..=HIGH_WATER_MARKS)
+        .any(|known| matches_checksum(&text.replacen(&stated, &format!("format: {known}\n"), 1)))
 }
 
 /// The state of a directory.
@@ -131,7 +133,7 @@ impl MarkerError {
         let dir = dir.to_owned();
         match self {
             Self::Damaged(reason) => OpenError::damaged(&dir, reason),
-            Self::Newer(found) => OpenError::Newer { dir, found, known: EVIDENCE },
+            Self::Newer(found) => OpenError::Newer { dir, found, known: HIGH_WATER_MARKS },
             Self::Older(found) => OpenError::Older { dir, found, known: FIRST_FORMAT },
         }
     }
@@ -142,7 +144,7 @@ impl Marker {
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
         let bytes = match fs::read_uncached(&dir.join(MARKER)) {
             Ok(bytes) => bytes,
-            Err(e) if e.kind() == ErrorKind::NotFound => return Self::none_in(dir),
+            Err(e) if e.kind() == ErrorKind::NotFound => return Self::check_empty(dir),
             Err(e) => return Err(OpenError::io(dir, format!("reading {MARKER}"), e)),
         };
         // Bytes that are no text are damage, which the checksum shows.
@@ -165,7 +167,7 @@ impl Marker {
                 .map_err(|_| damaged(format!("has an invalid number in its {name:?} line")))
         };
         let format = number("format")?;
-        let whole = is_whole(text);
+        let whole = matches_checksum(text);
         // Another release may seal its marker in another way, so a wrong checksum alone shows no damage.
         if whole || !has_changed_format(text, &value("format")?) {
             if !is_known(format) {
@@ -202,12 +204,12 @@ impl Marker {
         })
     }
 
-    fn none_in(dir: &Path) -> Result<Option<Self>, OpenError> {
-        Self::none_beside(dir, None)
+    fn check_empty(dir: &Path) -> Result<Option<Self>, OpenError> {
+        Self::check_empty_ignoring(dir, None)
     }
 
     /// Fails unless a store may be created in `dir`, apart from the file `ignored`.
-    pub(super) fn none_beside(dir: &Path, ignored: Option<&str>) -> Result<Option<Self>, OpenError> {
+    pub(super) fn check_empty_ignoring(dir: &Path, ignored: Option<&str>) -> Result<Option<Self>, OpenError> {
         let listed = files::list(dir, |_| true).map_err(|e| OpenError::io(dir, "listing it", e))?;
         let names = listed.iter().filter_map(|path| Some(path.file_name()?.to_string_lossy()));
         let names: Vec<_> = names.filter(|name| Some(&**name) != ignored).collect();
@@ -220,11 +222,11 @@ impl Marker {
         let is_foreign = |name: &str| match (had_store, is_shared) {
             (true, _) => is_remnant_of_store(name) && name != names::FENCED_STATES,
             (false, true) => is_remnant_of_store(name),
-            (false, false) => !BESIDE_NO_STORE.contains(&name),
+            (false, false) => !ALLOWED_WITHOUT_STORE.contains(&name),
         };
         // The advice depends on the name. `false` comes before `true`.
         let foreign = names.iter().filter(|name| is_foreign(name));
-        match foreign.min_by_key(|name| (**name != RESTORE, !names::is_of_store(name))) {
+        match foreign.min_by_key(|name| (**name != RESTORE, !names::belongs_to_store(name))) {
             Some(name) => Err(OpenError::Foreign { dir: dir.to_owned(), found: name.to_string() }),
             None => Ok(None),
         }

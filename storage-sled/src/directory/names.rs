@@ -21,7 +21,7 @@ pub(crate) const FENCED_STATES: &str = "fenced-states";
 /// With this file, a store may be created beside files of others.
 pub(crate) const SHARED: &str = "shared-directory";
 /// The evidence of how far sled's log has come.
-pub(crate) const EVIDENCE: &str = "db-evidence";
+pub(crate) const HIGH_WATER_MARK_FILE: &str = "db-evidence";
 /// The name of a subdirectory ends with this until all files are in it.
 pub(crate) const UNFINISHED: &str = ".part";
 /// sled's log.
@@ -32,7 +32,7 @@ pub(crate) const CONF: &str = "conf";
 pub(crate) const BLOBS: &str = "blobs";
 
 /// Whether sled takes a file with this name for its own.
-pub(crate) fn is_of_sled(name: &str) -> bool {
+pub(crate) fn belongs_to_sled(name: &str) -> bool {
     name == DB || name == CONF || name.starts_with("snap.")
 }
 
@@ -43,9 +43,9 @@ pub(crate) fn is_half_written(name: &str) -> bool {
 }
 
 /// Whether a file or directory with this name holds a part of the store. The lock does not.
-pub(crate) fn is_of_store(name: &str) -> bool {
-    let others = [BLOBS, MARKER, NEW_MARKER, EVIDENCE, LOG, SNAPSHOTS, APP_STATES];
-    is_of_sled(name) || others.contains(&name)
+pub(crate) fn belongs_to_store(name: &str) -> bool {
+    let others = [BLOBS, MARKER, NEW_MARKER, HIGH_WATER_MARK_FILE, LOG, SNAPSHOTS, APP_STATES];
+    belongs_to_sled(name) || others.contains(&name)
 }
 
 /// The number in the name of a store that was set aside.

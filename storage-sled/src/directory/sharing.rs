@@ -6,7 +6,7 @@ use openraft_adapters::system::fs;
 
 use super::disk::{Disk, System};
 use super::error::OpenError;
-use super::marker::BESIDE_NO_STORE;
+use super::marker::ALLOWED_WITHOUT_STORE;
 use super::marker::Marker;
 use super::names::{self, FENCED_STATES, RESTORE, SHARED};
 
@@ -21,9 +21,9 @@ use super::names::{self, FENCED_STATES, RESTORE, SHARED};
 pub fn share_directory(dir: &Path) -> Result<(), OpenError> {
     let share = || {
         System.create_dir(dir)?;
-        let note = dir.join(SHARED);
-        if !fs::exists(&note) {
-            System.create(&note, None)?.sync_all()?;
+        let marker = dir.join(SHARED);
+        if !fs::exists(&marker) {
+            System.create(&marker, None)?.sync_all()?;
         }
         System.sync_dir(dir)
     };
@@ -36,13 +36,14 @@ pub fn share_directory(dir: &Path) -> Result<(), OpenError> {
 /// [`OpenError::Foreign`] names another file that does.
 #[doc(hidden)]
 pub fn check_beside_restore(dir: &Path) -> Result<(), OpenError> {
-    Marker::none_beside(dir, Some(RESTORE)).map(drop)
+    Marker::check_empty_ignoring(dir, Some(RESTORE)).map(drop)
 }
 
 /// Whether a file with this name, in a directory without a store, is left of one or of an unfinished restore. No store is
 /// created beside it: the node may have voted, and these may be the last good data.
 pub fn is_remnant_of_store(name: &str) -> bool {
-    !BESIDE_NO_STORE.contains(&name) && (names::is_of_store(name) || [FENCED_STATES, RESTORE].contains(&name))
+    !ALLOWED_WITHOUT_STORE.contains(&name)
+        && (names::belongs_to_store(name) || [FENCED_STATES, RESTORE].contains(&name))
 }
 
 #[cfg(test)]

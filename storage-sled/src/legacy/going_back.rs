@@ -20,7 +20,7 @@ use super::logs::{Head, OldLog};
 use super::snapshots::OldSnapshot;
 use crate::db::queue::{Pending, Write};
 use crate::db::shared::SharedStore;
-use crate::db::{evidence, format, old_data};
+use crate::db::{format, high_water_mark, old_data};
 use crate::directory::disk::System;
 use crate::directory::error::OpenError;
 use crate::directory::lock::Lock;
@@ -153,10 +153,10 @@ impl<C: RaftTypeConfig> SledStore<C> {
                 segments::remove(dir)?;
                 snapshot_dir::remove(dir).map_err(|e| OpenError::io(dir, "removing snapshots", e))?;
             }
-            SEGMENTS..=SNAPSHOT_FILES => segments::remove_evidence::<C>(dir)?,
+            SEGMENTS..=SNAPSHOT_FILES => segments::remove_high_water_mark::<C>(dir)?,
             _ => return Ok(()),
         }
-        Ok(evidence::remove(&System, dir)
+        Ok(high_water_mark::remove(&System, dir)
             .map_err(|e| OpenError::io(dir, "removing its high-water mark", e))?)
     }
 
@@ -238,10 +238,10 @@ impl<C: RaftTypeConfig> SledStore<C> {
     async fn copy_snapshot(&self, group: u64, output: &mut BatchWriter<'_>) -> Result<(), StorageError> {
         let Some(snapshot) = self.snapshots(group).current() else { return Ok(()) };
         let mut old = OldSnapshot::new(group, self.handle.shared.limits.part_bytes);
-        let mut at = 0;
-        while at < snapshot.source.len() {
-            let chunk = snapshot.source.read_at(at, old.chunk_bytes()).await?;
-            at += chunk.len() as u64;
+        let mut offset = 0;
+        while offset < snapshot.source.len() {
+            let chunk = snapshot.source.read_at(offset, old.chunk_bytes()).await?;
+            offset += chunk.len() as u64;
             old.add(&chunk, &mut |key, value| output.put(key, value));
             output.wait_until(IN_FLIGHT).await?;
         }

@@ -13,7 +13,7 @@ use openraft_adapters::{EntryRange, LogIdOf, LogState, RaftTypeConfig, SavedVote
 use serde::{Deserialize, Serialize};
 
 use super::record::{self, RecordError};
-use crate::db::format::{self, Damage};
+use crate::db::format::{self, Corruption};
 use crate::db::shared::Limits;
 use crate::db::tree::Tree;
 
@@ -51,8 +51,8 @@ impl<C: RaftTypeConfig> Head<C> {
 /// Why logs in sled cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OldLogError {
-    #[error("the log header of group {group}: {damage}")]
-    Head { group: u64, damage: Damage },
+    #[error("the log header of group {group}: {corruption}")]
+    Head { group: u64, corruption: Corruption },
     #[error("the log of group {group}: {source}")]
     Record { group: u64, source: RecordError },
     #[error("the log of group {group}: entry {index} is missing")]
@@ -68,10 +68,10 @@ pub(crate) fn heads<C: RaftTypeConfig>(db: &Tree) -> Result<LiteMap<u64, Head<C>
         let (key, value) = item?;
         let group = format::number(&key, 0).unwrap_or(u64::MAX);
         let head = format::unseal_value(&key, &value);
-        heads.insert(group, head.map_err(|damage| OldLogError::Head { group, damage })?);
+        heads.insert(group, head.map_err(|corruption| OldLogError::Head { group, corruption })?);
     }
-    match record::group_beside(db, &heads)? {
-        Some(group) => Err(OldLogError::Head { group, damage: Damage::Missing }),
+    match record::find_unlisted_group(db, &heads)? {
+        Some(group) => Err(OldLogError::Head { group, corruption: Corruption::Missing }),
         None => Ok(heads),
     }
 }

@@ -10,7 +10,7 @@ use litemap::LiteMap;
 use openraft_adapters::codec::CodecError;
 use openraft_adapters::{EntryBatch, EntryRange, RaftTypeConfig};
 
-use crate::db::format::{self, Damage};
+use crate::db::format::{self, Corruption};
 use crate::db::tree::Tree;
 
 const HEAD_BYTES: usize = 12;
@@ -18,8 +18,8 @@ const HEAD_BYTES: usize = 12;
 /// Why the entries of a record cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecordError {
-    #[error("the record starting at entry {first} (part {part}) is corrupt: {damage}")]
-    Damaged { first: u64, part: u64, damage: Damage },
+    #[error("the record starting at entry {first} (part {part}) is corrupt: {corruption}")]
+    Corrupt { first: u64, part: u64, corruption: Corruption },
     #[error("the record starting at entry {first} cannot be decoded: {source}")]
     Entries { first: u64, source: CodecError },
     #[error("database error: {0}")]
@@ -72,7 +72,10 @@ pub(crate) fn locate(db: &Tree, group: u64, index: u64) -> Result<Option<u64>, s
 }
 
 /// Finds a group that has records but is not in `groups`.
-pub(crate) fn group_beside<G>(db: &Tree, groups: &LiteMap<u64, G>) -> Result<Option<u64>, sled::Error> {
+pub(crate) fn find_unlisted_group<G>(
+    db: &Tree,
+    groups: &LiteMap<u64, G>,
+) -> Result<Option<u64>, sled::Error> {
     let (mut from, end) = (format::record_prefix(0), format::record(u64::MAX, u64::MAX, u64::MAX));
     // Go directly from one group to the next, without reading their records.
     while let Some(found) = db.range(from..=end.clone()).next() {
@@ -97,18 +100,18 @@ pub(crate) fn assemble<V: AsRef<[u8]>>(
     first: u64,
     mut get: impl FnMut(&[u8]) -> Result<Option<V>, sled::Error>,
 ) -> Result<Record, RecordError> {
-    let damaged = |part, damage| RecordError::Damaged { first, part, damage };
+    let damaged = |part, corruption| RecordError::Corrupt { first, part, corruption };
     let (mut bytes, mut count, mut parts, mut part) = (Vec::new(), 0, 1, 0);
     while part < parts {
         let key = format::record(group, first, part);
-        let value = get(&key)?.ok_or_else(|| damaged(part, Damage::Missing))?;
-        let body = format::unseal(&key, value.as_ref()).map_err(|damage| damaged(part, damage))?;
+        let value = get(&key)?.ok_or_else(|| damaged(part, Corruption::Missing))?;
+        let body = format::unseal(&key, value.as_ref()).map_err(|corruption| damaged(part, corruption))?;
         let field = |at: usize| body.get(at..at + 4).map(|b| u32::from_le_bytes([b[0], b[1], b[2], b[3]]));
         let (Some(n), Some(of), Some(number)) = (field(0), field(4), field(8)) else {
-            return Err(damaged(part, Damage::Short));
+            return Err(damaged(part, Corruption::Short));
         };
         if u64::from(number) != part || of == 0 || (part > 0 && u64::from(of) != parts) {
-            return Err(damaged(part, Damage::Decode(format!("it is part {number} of {of}"))));
+            return Err(damaged(part, Corruption::Decode(format!("it is part {number} of {of}"))));
         }
         (count, parts, part) = (u64::from(n), u64::from(of), part + 1);
         bytes.extend_from_slice(&body[HEAD_BYTES..]);
@@ -129,12 +132,12 @@ impl Record {
             .map_err(|source| RecordError::Entries { first, source })?;
         let entries = batch.entries();
         if entries[0].log_id.index != first || entries.len() as u64 != count {
-            let damage = Damage::Decode(format!(
+            let corruption = Corruption::Decode(format!(
                 "it contains {} entries starting at {}, instead of {count}",
                 entries.len(),
                 entries[0].log_id.index
             ));
-            return Err(RecordError::Damaged { first, part: 0, damage });
+            return Err(RecordError::Corrupt { first, part: 0, corruption });
         }
         Ok(EntryRange::from_batch(batch))
     }
@@ -176,7 +179,7 @@ mod tests {
         db.apply_batch(vec![(format::record(1, 10, 3), None)]).unwrap();
         assert!(matches!(
             load(&db, 1, 10),
-            Err(RecordError::Damaged { part: 3, damage: Damage::Missing, .. })
+            Err(RecordError::Corrupt { part: 3, corruption: Corruption::Missing, .. })
         ));
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
 
-use crate::db::format::{self, Damage};
+use crate::db::format::{self, Corruption};
 use crate::db::tree::Tree;
 use crate::directory::disk::Disk;
 use crate::directory::error::OpenError;
@@ -22,7 +22,7 @@ enum OldSnapshotError {
     #[error("database error: {0}")]
     Sled(#[from] sled::Error),
     #[error("{0}")]
-    Damaged(#[from] Damage),
+    Corrupt(#[from] Corruption),
 }
 
 /// How many bytes the current snapshots have, as far as this can be read.
@@ -48,8 +48,8 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(
         let group = format::number(&key, 0).unwrap_or(u64::MAX);
         let (number, manifest) = match find::<C>(db, group, &key, &value) {
             Ok(found) => found,
-            Err(OldSnapshotError::Damaged(damage)) => {
-                tracing::error!(dir = %dir.display(), group, %damage, "ignoring a corrupt snapshot");
+            Err(OldSnapshotError::Corrupt(corruption)) => {
+                tracing::error!(dir = %dir.display(), group, damage = %corruption, "ignoring a corrupt snapshot");
                 // An empty file is a snapshot with a damaged description, too.
                 disk.create(&snapshot_dir::path(place, group, 1), None).map_err(io)?;
                 continue;
@@ -87,7 +87,7 @@ fn copy_content(
             _ => {
                 let mut content = value.get(format::SEAL_BYTES..).unwrap_or_default().to_vec();
                 content.resize(size, 0);
-                file.write_damaged(&content)
+                file.write_corrupt(&content)
             }
         }
         .map_err(|error| move_failed(dir, error))?;

@@ -8,8 +8,8 @@ use openraft_adapters::{RaftLogStorage, RaftTypeConfig, ReplicaOf};
 use openraft_log_store::LogStore;
 
 use crate::db::database::Database;
-use crate::db::evidence::{self, Latest};
-use crate::db::format::{self, Damage};
+use crate::db::format::{self, Corruption};
+use crate::db::high_water_mark::{self, Latest};
 use crate::db::tally::Tally;
 use crate::db::tree::Tree;
 use crate::directory::error::OpenError;
@@ -18,7 +18,7 @@ use crate::snapshot::dir::FoundSnapshots;
 
 /// Returns the database that was `opened`, or else why it is lost: sled cannot open it, or cannot read what
 /// every start needs.
-pub(crate) fn of_whole_database(
+pub(crate) fn usable_database(
     opened: Result<Database, OpenError>,
 ) -> Result<Result<Database, String>, OpenError> {
     match opened {
@@ -37,8 +37,8 @@ pub(crate) fn of_whole_database(
 fn read_essentials(db: &Tree) -> Result<(), String> {
     let unreadable = |error: sled::Error| format!("cannot read its database: {error}");
     let check = |key: &[u8], value: &[u8]| match format::unseal(key, value) {
-        Ok(_) | Err(Damage::Newer(_)) => Ok(()),
-        Err(damage) => Err(format!("cannot read its identity: {damage}")),
+        Ok(_) | Err(Corruption::Newer(_)) => Ok(()),
+        Err(corruption) => Err(format!("cannot read its identity: {corruption}")),
     };
     let identity = db.get(format::IDENTITY).map_err(unreadable)?;
     check(format::IDENTITY, &identity.ok_or("cannot read its identity: it is missing from the database")?)?;
@@ -50,13 +50,18 @@ fn read_essentials(db: &Tree) -> Result<(), String> {
 }
 
 /// Compares the database of a directory that has evidence with it. Returns the evidence, or else the loss.
-pub(crate) fn of_database(dir: &Path, db: &Tree) -> Result<Result<Latest, String>, OpenError> {
-    let latest = evidence::read(dir).map_err(|e| OpenError::io(dir, "reading its high-water mark", e))?;
+pub(crate) fn compare_with_high_water_mark(
+    dir: &Path,
+    db: &Tree,
+) -> Result<Result<Latest, String>, OpenError> {
+    let latest =
+        high_water_mark::read(dir).map_err(|e| OpenError::io(dir, "reading its high-water mark", e))?;
     Ok(match latest {
         Some(latest) => Tally::loss(db, latest.batches).map_or(Ok(latest), Err),
-        None => {
-            Err(format!("the file {} is corrupt or missing, so db may be an older copy", names::EVIDENCE))
-        }
+        None => Err(format!(
+            "the file {} is corrupt or missing, so db may be an older copy",
+            names::HIGH_WATER_MARK_FILE
+        )),
     })
 }
 
@@ -65,7 +70,7 @@ pub(crate) fn of_database(dir: &Path, db: &Tree) -> Result<Result<Latest, String
 ///
 /// A program may also use logs without any records. Then this node has the directory's store id in every
 /// group, whereas a replica with a record has a store id of its own.
-pub(crate) fn of_records<C: RaftTypeConfig>(
+pub(crate) fn find_missing_record<C: RaftTypeConfig>(
     db: &Tree,
     logs: &LogStore<C>,
     snapshots: &FoundSnapshots<C>,

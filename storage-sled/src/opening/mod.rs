@@ -25,7 +25,7 @@ use crate::db::queue::{Submission, Work};
 use crate::db::shared::SharedStore;
 use crate::directory::disk::{Disk, System};
 use crate::directory::error::OpenError;
-use crate::directory::id::draw_id;
+use crate::directory::id::generate_id;
 use crate::directory::lock::Lock;
 use crate::directory::marker::{Marker, SNAPSHOT_FILES, Stage};
 use crate::directory::{aside, files, names};
@@ -226,13 +226,13 @@ fn begin_creation(
     options: SledOptions<String>,
 ) -> Result<(Marker, StoreId), OpenError> {
     let (node, cluster) = owner_as_text(&options);
-    let store_id = StoreId::marked(draw_id(dir)?);
+    let store_id = StoreId::marked(generate_id(dir)?);
     let (store, segment_size) = (store_id.to_string(), options.segment_size_bytes);
     let marker =
         Marker { format: SNAPSHOT_FILES, stage: Stage::Creating, node, cluster, store, segment_size };
     sync_path(dir).map_err(|e| OpenError::io(dir, "syncing it", e))?;
     marker.write(disk, dir)?;
-    files::remove(dir, names::is_of_sled)?;
+    files::remove(dir, names::belongs_to_sled)?;
     segments::remove(dir)?;
     snapshot_dir::remove(dir).map_err(|e| OpenError::io(dir, "removing snapshots", e))?;
     files::create_data_files(disk, dir)?;

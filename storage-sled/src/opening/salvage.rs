@@ -17,7 +17,7 @@ use crate::db::format;
 use crate::db::tree::Tree;
 use crate::directory::disk::Disk;
 use crate::directory::error::OpenError;
-use crate::directory::marker::{EVIDENCE, Marker, Stage};
+use crate::directory::marker::{HIGH_WATER_MARKS, Marker, Stage};
 use crate::directory::names;
 use crate::segments::{self, Access};
 use crate::snapshot::dir as snapshot_dir;
@@ -39,7 +39,7 @@ impl<C: RaftTypeConfig> Salvage<C> {
     ) -> Result<Self, OpenError> {
         let refused = |more: String| OpenError::damaged(dir, format!("{cause}, and {more}"));
         let logs = segments::open::<C>(dir, marker.format, Access::ReadOnly)?;
-        if logs.is_none() && marker.format < EVIDENCE {
+        if logs.is_none() && marker.format < HIGH_WATER_MARKS {
             return Err(refused(format!("the directory {} is empty or missing", names::LOG)));
         }
         let snapshots = snapshot_dir::survey::<C>(disk, dir);
@@ -67,10 +67,10 @@ impl<C: RaftTypeConfig> Salvage<C> {
 
         // If the log has losses too, a snapshot may be all that is left of a live group. A recovery makes new
         // logs one by one.
-        let log_is_whole = marker.stage == Stage::Complete
+        let log_is_intact = marker.stage == Stage::Complete
             && membership(0).is_some()
             && logs.as_ref().is_some_and(|logs| logs.damage().is_empty());
-        let removed = snapshots.keys().copied().filter(|group| log_is_whole && !logged.contains(group));
+        let removed = snapshots.keys().copied().filter(|group| log_is_intact && !logged.contains(group));
         Ok(Self {
             identity: Identity { replica, cluster_name, cluster_id: None },
             removed: removed.collect(),

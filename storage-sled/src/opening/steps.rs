@@ -23,14 +23,14 @@ use super::opener::Opener;
 use super::salvage::Salvage;
 use super::writer_start::WriterStart;
 use crate::db::database::{self, Database, Sizes};
-use crate::db::evidence;
+use crate::db::high_water_mark;
 use crate::db::shared::{Frozen, Limits, SharedStore};
 use crate::db::tree::Tree;
 use crate::directory::disk::{self, Disk};
 use crate::directory::error::OpenError;
 use crate::directory::files::Temporary;
 use crate::directory::lock::Lock;
-use crate::directory::marker::{EVIDENCE, Marker, SEGMENTS, SNAPSHOT_FILES, Stage};
+use crate::directory::marker::{HIGH_WATER_MARKS, Marker, SEGMENTS, SNAPSHOT_FILES, Stage};
 use crate::directory::{aside, files, names};
 use crate::handle::Handle;
 use crate::identity::IdentityState;
@@ -54,7 +54,7 @@ struct Opened<C: RaftTypeConfig> {
     handle: Arc<Handle<C>>,
     identity: IdentityState<C>,
     snapshots: SnapshotRegistry<C>,
-    found: Vec<String>,
+    problems: Vec<String>,
 }
 
 /// [`legacy::upgrade::move_logs`], the only step that needs the type of the application's proposals.
@@ -70,8 +70,8 @@ impl Opening {
     ) -> Result<Arc<SledStore<C>>, OpenError> {
         let move_logs: MoveLogs<IdsOf<C>> =
             |dir, place, db| Ok(legacy::upgrade::move_logs::<C>(dir, place, db)?.cast());
-        let Opened { handle, identity, snapshots, found } = self.open_or_catch(new, move_logs)?;
-        Ok(Arc::new(SledStore { handle, identity, snapshots, found }))
+        let Opened { handle, identity, snapshots, problems } = self.open_or_catch(new, move_logs)?;
+        Ok(Arc::new(SledStore { handle, identity, snapshots, problems }))
     }
 
     #[inline(never)]
@@ -92,40 +92,47 @@ impl Opening {
         move_logs: MoveLogs<C>,
     ) -> Result<Opened<C>, OpenError> {
         let (dir, created) = (self.dir.as_path(), new.is_some());
-        let mut found = Vec::new();
-        let (db, identity) = self.open_with_identity::<C>(new, &mut found)?;
-        let has_evidence = !created && found.is_empty() && self.marker.format >= EVIDENCE;
-        let compared = has_evidence.then(|| losses::of_database(dir, &db)).transpose()?;
-        let evidence = compared.and_then(|compared| compared.map_err(|loss| found.push(loss)).ok());
+        let mut problems = Vec::new();
+        let (db, identity) = self.open_with_identity::<C>(new, &mut problems)?;
+        let has_high_water_mark = !created && problems.is_empty() && self.marker.format >= HIGH_WATER_MARKS;
+        let compared =
+            has_high_water_mark.then(|| losses::compare_with_high_water_mark(dir, &db)).transpose()?;
+        let high_water_mark = compared.and_then(|compared| compared.map_err(|loss| problems.push(loss)).ok());
 
         let frozen = self.frozen::<C>(&db)?;
         let mut temporary = None;
-        let logs = Arc::new(self.open_logs::<C>(&db, frozen, &mut temporary, &mut found, move_logs)?);
+        let logs = Arc::new(self.open_logs::<C>(&db, frozen, &mut temporary, &mut problems, move_logs)?);
         let mut snapshots = self.open_snapshots::<C>(&db, frozen, &mut temporary)?;
-        if found.is_empty() && !logs.is_set_back() {
-            found.extend(losses::of_records(&db, &logs, &snapshots, identity.replica()));
+        if problems.is_empty() && !logs.is_set_back() {
+            problems.extend(losses::find_missing_record(&db, &logs, &snapshots, identity.replica()));
         }
-        for loss in &found {
+        for loss in &problems {
             tracing::error!(
                 dir = %dir.display(),
                 loss,
                 "the store is rolled back: it has lost acknowledged writes"
             );
         }
-        let is_set_back = !found.is_empty();
-        found.append(&mut snapshots.damage);
+        let is_rolled_back = !problems.is_empty();
+        problems.append(&mut snapshots.corruption);
 
         let sizes = self.sizes();
         let (id, store_id) = (&self.marker.node, &self.marker.store);
         tracing::info!(dir = %dir.display(), %id, %store_id, created, "store opened");
         let opener = self.opener;
         let shared = self.into_shared(db, frozen, temporary);
-        let start =
-            WriterStart { shared: shared.clone(), logs: logs.clone(), sizes, opener, is_set_back, evidence };
+        let start = WriterStart {
+            shared: shared.clone(),
+            logs: logs.clone(),
+            sizes,
+            opener,
+            is_rolled_back,
+            high_water_mark,
+        };
         let thread = start.spawn()?;
-        let handle = Arc::new(Handle::new(logs, shared, thread, is_set_back));
+        let handle = Arc::new(Handle::new(logs, shared, thread, is_rolled_back));
         let snapshots = SnapshotRegistry::new(&handle, snapshots.found);
-        Ok(Opened { handle, identity, snapshots, found })
+        Ok(Opened { handle, identity, snapshots, problems })
     }
 
     fn into_shared(
@@ -138,7 +145,7 @@ impl Opening {
         Arc::new(SharedStore {
             dir,
             disk,
-            limits: Limits::of_segment(marker.segment_size),
+            limits: Limits::for_segment_size(marker.segment_size),
             queue: Default::default(),
             counters: Default::default(),
             frozen,
@@ -153,14 +160,14 @@ impl Opening {
         Sizes { cache_bytes: self.cache_bytes, segment_bytes: self.marker.segment_size }
     }
 
-    fn room_needed(&self) -> u64 {
-        Limits::of_segment(self.marker.segment_size).room_needed()
+    fn min_free_space(&self) -> u64 {
+        Limits::for_segment_size(self.marker.segment_size).min_free_space()
     }
 
     fn open_with_identity<C: RaftTypeConfig>(
         &self,
         new: Option<Identity<C::NodeId>>,
-        found: &mut Vec<String>,
+        problems: &mut Vec<String>,
     ) -> Result<(Database, IdentityState<C>), OpenError> {
         let dir = self.dir.as_path();
         let db = if new.is_some() || self.marker.format < SNAPSHOT_FILES {
@@ -168,7 +175,7 @@ impl Opening {
         } else {
             match self.open_unless_lost()? {
                 Ok(db) => db,
-                Err(cause) => return self.replace_database(&cause, found),
+                Err(cause) => return self.replace_database(&cause, problems),
             }
         };
         let identity = match new {
@@ -185,18 +192,18 @@ impl Opening {
             // aside as it was found.
             let copy = database::check_present(&self.dir)
                 .and_then(|()| Database::open_copy(&self.dir, self.sizes()));
-            if let Ok(Err(cause)) = losses::of_whole_database(copy) {
+            if let Ok(Err(cause)) = losses::usable_database(copy) {
                 return Ok(Err(cause));
             }
         }
-        losses::of_whole_database(self.open_database())
+        losses::usable_database(self.open_database())
     }
 
     /// Gives a tool an empty database in the place of a lost one.
     fn replace_database<C: RaftTypeConfig>(
         &self,
         cause: &str,
-        found: &mut Vec<String>,
+        problems: &mut Vec<String>,
     ) -> Result<(Database, IdentityState<C>), OpenError> {
         let dir = self.dir.as_path();
         if matches!(self.opener, Opener::Node | Opener::GoingBack) {
@@ -213,7 +220,7 @@ impl Opening {
             Database::open(&*self.disk, dir, self.sizes())?
         };
         salvage.record_removed(dir, &db)?;
-        found.push(format!(
+        problems.push(format!(
             "the database is lost, including the cluster id, the group records and the application's notes \
              ({cause})"
         ));
@@ -228,7 +235,7 @@ impl Opening {
                 return Database::open_copy(dir, self.sizes());
             }
             database::check_readable(dir)?;
-            if self.opener == Opener::Node && disk::room_for_files(dir) < self.room_needed() {
+            if self.opener == Opener::Node && disk::free_space_for_files(dir) < self.min_free_space() {
                 match Database::open_copy(dir, self.sizes()) {
                     // The little room that the disk has may still be enough.
                     Err(error @ OpenError::Io { .. }) => {
@@ -249,8 +256,8 @@ impl Opening {
         if self.marker.format >= SNAPSHOT_FILES {
             return Ok(None);
         }
-        let needed = self.room_for_upgrade::<C>(db);
-        if !db.is_copy() && disk::room_for_files(&self.dir) >= needed {
+        let needed = self.space_for_upgrade::<C>(db);
+        if !db.is_copy() && disk::free_space_for_files(&self.dir) >= needed {
             Ok(None)
         } else if self.opener == Opener::Node {
             Ok(Some(Frozen::BeforeUpgrade { needed }))
@@ -261,11 +268,11 @@ impl Opening {
     }
 
     /// The room that is needed to move logs and snapshots out of sled, in bytes.
-    fn room_for_upgrade<C: RaftTypeConfig>(&self, db: &Database) -> u64 {
+    fn space_for_upgrade<C: RaftTypeConfig>(&self, db: &Database) -> u64 {
         let logs = if self.marker.format < SEGMENTS { legacy::logs::bytes::<C>(db) } else { 0 };
         let snapshots =
             if self.marker.format < SNAPSHOT_FILES { legacy::snapshots::bytes::<C>(db) } else { 0 };
-        logs.saturating_add(snapshots).saturating_add(self.room_needed())
+        logs.saturating_add(snapshots).saturating_add(self.min_free_space())
     }
 
     /// The directory that gets the logs and snapshots which this opening has to create.
@@ -276,7 +283,7 @@ impl Opening {
         temporary: &'a mut Option<Temporary>,
     ) -> Result<&'a Path, OpenError> {
         if frozen.is_some() && temporary.is_none() {
-            *temporary = Some(files::temporary(&self.dir, self.room_for_upgrade::<C>(db))?);
+            *temporary = Some(files::temporary(&self.dir, self.space_for_upgrade::<C>(db))?);
         }
         Ok(temporary.as_ref().map_or(self.dir.as_path(), Temporary::path))
     }
@@ -286,7 +293,7 @@ impl Opening {
         db: &Database,
         frozen: Option<Frozen>,
         temporary: &mut Option<Temporary>,
-        found: &mut Vec<String>,
+        problems: &mut Vec<String>,
         move_logs: MoveLogs<C>,
     ) -> Result<LogStore<C>, OpenError> {
         let (dir, format) = (self.dir.as_path(), self.marker.format);
@@ -302,13 +309,13 @@ impl Opening {
         }
         let loss =
             format!("the directory {} is empty or missing, so all entries and votes are lost", names::LOG);
-        if format < EVIDENCE || (db.is_copy() && frozen.is_none()) {
+        if format < HIGH_WATER_MARKS || (db.is_copy() && frozen.is_none()) {
             return Err(OpenError::damaged(dir, loss));
         }
-        found.push(loss);
+        problems.push(loss);
         if frozen.is_none() {
             // If a crash comes before the new log is marked, the next start sees the loss by this.
-            evidence::remove(&*self.disk, dir)
+            high_water_mark::remove(&*self.disk, dir)
                 .map_err(|e| OpenError::io(dir, "removing its high-water mark", e))?;
         }
         segments::create(dir, self.place::<C>(db, frozen, temporary)?)

@@ -9,12 +9,12 @@ use openraft_adapters::system::thread::Thread;
 
 use super::opener::Opener;
 use crate::db::database::{self, Database, Sizes};
-use crate::db::evidence::Latest;
+use crate::db::high_water_mark::Latest;
 use crate::db::shared::SharedStore;
 use crate::db::tally::Tally;
 use crate::db::writer::{self, Writer};
 use crate::directory::error::OpenError;
-use crate::directory::marker::{EVIDENCE, SNAPSHOT_FILES, Stage};
+use crate::directory::marker::{HIGH_WATER_MARKS, SNAPSHOT_FILES, Stage};
 use crate::directory::{disk, files};
 use crate::segments::LogMarks;
 
@@ -26,9 +26,9 @@ pub(super) struct WriterStart {
     pub(super) sizes: Sizes,
     pub(super) opener: Opener,
     /// Whether this opening has found a loss.
-    pub(super) is_set_back: bool,
+    pub(super) is_rolled_back: bool,
     /// The evidence, if it exists and the database agrees with it.
-    pub(super) evidence: Option<Latest>,
+    pub(super) high_water_mark: Option<Latest>,
 }
 
 impl WriterStart {
@@ -39,7 +39,7 @@ impl WriterStart {
         let is_copy = shared.db().is_copy();
         let run: Box<dyn FnOnce() + Send> = match shared.frozen {
             Some(frozen) => Box::new(move || writer::refuse_frozen(&shared, frozen)),
-            None if is_copy => Box::new(move || match self.write_when_there_is_room() {
+            None if is_copy => Box::new(move || match self.write_once_space_is_free() {
                 Ok(writer) => writer.run(),
                 Err(cause) => writer::refuse_after(&shared, &cause),
             }),
@@ -51,9 +51,9 @@ impl WriterStart {
         Thread::start("sled-writer", run).map_err(|e| OpenError::io(&dir, "starting a thread", e))
     }
 
-    fn write_when_there_is_room(self) -> Result<Writer, StorageError> {
+    fn write_once_space_is_free(self) -> Result<Writer, StorageError> {
         let shared = &self.shared;
-        shared.wait_for_room(disk::room_for_files, shared.limits.room_needed())?;
+        shared.wait_for_free_space(disk::free_space_for_files, shared.limits.min_free_space())?;
         let action = format!("opening {}", shared.file());
         let open = || {
             database::check_readable(&shared.dir)
@@ -67,7 +67,7 @@ impl WriterStart {
         let db = opened
             .expect("its only error is retried")
             .map_err(|error| StorageError::new(action.clone(), &error))?;
-        if Tally::anew(&db) != Tally::anew(&shared.db()) {
+        if Tally::recomputed(&db) != Tally::recomputed(&shared.db()) {
             return Err(StorageError::message(action, "it has changed since the node started"));
         }
         *shared.database.lock() = Arc::new(db);
@@ -77,12 +77,13 @@ impl WriterStart {
     /// The order lets a crash come anywhere. The mark is durable before a new tally hides the loss. Logs,
     /// snapshots and evidence are durable before the marker makes them count.
     fn write(self) -> Result<Writer, StorageError> {
-        if self.is_set_back {
+        if self.is_rolled_back {
             self.logs.mark_set_back()?;
         }
-        let writer = Writer::open(self.shared.clone(), self.evidence.filter(|_| !self.is_set_back))?;
-        let has_evidence = self.logs.has_evidence() && self.opener != Opener::GoingBack;
-        let format = if has_evidence { EVIDENCE } else { SNAPSHOT_FILES };
+        let writer =
+            Writer::open(self.shared.clone(), self.high_water_mark.filter(|_| !self.is_rolled_back))?;
+        let has_high_water_mark = self.logs.has_evidence() && self.opener != Opener::GoingBack;
+        let format = if has_high_water_mark { HIGH_WATER_MARKS } else { SNAPSHOT_FILES };
         self.shared.change_marker(|marker| {
             marker.format = marker.format.max(format);
             if marker.stage == Stage::Creating {

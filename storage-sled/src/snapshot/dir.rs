@@ -20,7 +20,7 @@ use crate::directory::{files, names};
 pub(crate) struct FoundSnapshots<C: RaftTypeConfig> {
     pub(crate) found: LiteMap<u64, FoundGroup<C>>,
     /// The snapshots that are lost, in words.
-    pub(crate) damage: Vec<String>,
+    pub(crate) corruption: Vec<String>,
     /// The files that are not needed.
     obsolete: Vec<PathBuf>,
 }
@@ -89,8 +89,8 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
             }
             continue;
         };
-        let of_group = found.entry(group).or_insert(FoundGroup { current: None, number });
-        of_group.number = number.max(of_group.number);
+        let found_group = found.entry(group).or_insert(FoundGroup { current: None, number });
+        found_group.number = number.max(found_group.number);
         let snapshot = match SnapshotFile::read(disk.clone(), &File::open_uncached(&path)?, path.clone()) {
             Ok(snapshot) => snapshot,
             Err(error) => {
@@ -102,20 +102,20 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
         // Of two that cover the same, the later one counts: it may have replaced one that was damaged.
         let rank =
             |snapshot: &SnapshotFile<C>| (snapshot.manifest.meta.last_log_id, numbers(snapshot.path()));
-        let other = match &of_group.current {
+        let other = match &found_group.current {
             Some(current) if rank(current) > rank(&snapshot) => Some(snapshot),
-            _ => of_group.current.replace(snapshot),
+            _ => found_group.current.replace(snapshot),
         };
         obsolete.extend(other.map(|other| other.path().to_owned()));
     }
     // Keep a damaged snapshot until its group has a later one that is intact: the disk may read it again.
-    let mut damage = Vec::new();
+    let mut corruption = Vec::new();
     for (group, path, error) in lost {
         if found[&group].current.as_ref().is_some_and(|current| numbers(current.path()) > numbers(&path)) {
             obsolete.push(path);
         } else {
-            damage.push(format!("the snapshot {} of group {group} is corrupt: {error}", path.display()));
+            corruption.push(format!("the snapshot {} of group {group} is corrupt: {error}", path.display()));
         }
     }
-    Ok(FoundSnapshots { found, damage, obsolete })
+    Ok(FoundSnapshots { found, corruption, obsolete })
 }

@@ -17,15 +17,15 @@ use openraft_adapters::system::timed;
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
 use serde::{Deserialize, Serialize};
 
-use crate::db::format::{self, Damage};
+use crate::db::format::{self, Corruption};
 use crate::directory::disk::{Disk, DiskFile, with_descriptor};
 
 /// The content in a chunk, in bytes.
-const CHUNK: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// The checksum after it.
-const SUM: usize = 4;
-const FOOT: usize = 16;
-const LAST_BYTES: &[u8; 8] = b"raftsnap";
+const CHECKSUM_BYTES: usize = 4;
+const FOOTER_BYTES: usize = 16;
+const MAGIC: &[u8; 8] = b"raftsnap";
 /// How much content is written at once, in bytes.
 pub(crate) const WRITE_BYTES: usize = 256 << 10;
 /// The file is synced after this many bytes. With more, a sync of the log would have to wait longer.
@@ -40,10 +40,10 @@ pub(crate) struct Manifest<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Manifest<C> {
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Damage> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Corruption> {
         let manifest: Self = format::decode(bytes)?;
         match manifest.chunk_bytes {
-            0 => Err(Damage::Decode("its chunk size is zero".to_owned())),
+            0 => Err(Corruption::Decode("its chunk size is zero".to_owned())),
             _ => Ok(manifest),
         }
     }
@@ -63,7 +63,7 @@ pub(crate) struct Encoder {
     /// The content that does not fill a chunk yet.
     rest: Vec<u8>,
     /// Whether `rest` was damaged where it was read.
-    damaged: bool,
+    is_corrupt: bool,
     chunks: u64,
     /// What is to be written to the file.
     out: Vec<u8>,
@@ -73,10 +73,10 @@ impl Encoder {
     pub(crate) fn add(&mut self, mut content: &[u8]) {
         self.len += content.len() as u64;
         while !content.is_empty() {
-            let (now, later) = content.split_at(content.len().min(CHUNK - self.rest.len()));
+            let (now, later) = content.split_at(content.len().min(CHUNK_BYTES - self.rest.len()));
             self.rest.extend_from_slice(now);
             content = later;
-            if self.rest.len() == CHUNK {
+            if self.rest.len() == CHUNK_BYTES {
                 self.end_chunk();
             }
         }
@@ -84,7 +84,7 @@ impl Encoder {
 
     fn end_chunk(&mut self) {
         let sum = checksum(self.chunks, &self.rest);
-        let sum = if mem::take(&mut self.damaged) { !sum } else { sum };
+        let sum = if mem::take(&mut self.is_corrupt) { !sum } else { sum };
         self.out.extend_from_slice(&self.rest);
         self.out.extend_from_slice(&sum.to_le_bytes());
         self.rest.clear();
@@ -95,12 +95,12 @@ impl Encoder {
         if !self.rest.is_empty() {
             self.end_chunk();
         }
-        let manifest = Manifest { meta, len: self.len, chunk_bytes: CHUNK as u64 };
+        let manifest = Manifest { meta, len: self.len, chunk_bytes: CHUNK_BYTES as u64 };
         let encoded = format::encode(&manifest);
         self.out.extend_from_slice(&encoded);
         self.out.extend_from_slice(&(encoded.len() as u32).to_le_bytes());
         self.out.extend_from_slice(&crc32fast::hash(&encoded).to_le_bytes());
-        self.out.extend_from_slice(LAST_BYTES);
+        self.out.extend_from_slice(MAGIC);
         manifest
     }
 
@@ -117,7 +117,7 @@ pub(crate) enum FileError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
-    Damaged(#[from] Damage),
+    Corrupt(#[from] Corruption),
 }
 
 /// Reads bytes at a position of a file.
@@ -125,24 +125,28 @@ pub(crate) type Read<'a> = &'a dyn Fn(&mut [u8], u64) -> io::Result<()>;
 
 /// Reads the manifest of a file that has `len` bytes.
 pub(crate) fn manifest<C: RaftTypeConfig>(len: u64, read: Read<'_>) -> Result<Manifest<C>, FileError> {
-    let foot_at = len.checked_sub(FOOT as u64).ok_or(Damage::Short)?;
-    let mut foot = [0; FOOT];
-    read(&mut foot, foot_at)?;
-    let number = |at: usize| u32::from_le_bytes([foot[at], foot[at + 1], foot[at + 2], foot[at + 3]]);
+    let footer_offset = len.checked_sub(FOOTER_BYTES as u64).ok_or(Corruption::Short)?;
+    let mut footer = [0; FOOTER_BYTES];
+    read(&mut footer, footer_offset)?;
+    let number = |offset: usize| {
+        u32::from_le_bytes([footer[offset], footer[offset + 1], footer[offset + 2], footer[offset + 3]])
+    };
     let (size, stored) = (u64::from(number(0)), number(4));
-    if foot[8..] != *LAST_BYTES || size > foot_at {
-        return Err(Damage::Decode("its footer is invalid".to_owned()).into());
+    if footer[8..] != *MAGIC || size > footer_offset {
+        return Err(Corruption::Decode("its footer is invalid".to_owned()).into());
     }
     let mut encoded = vec![0; size as usize];
-    read(&mut encoded, foot_at - size)?;
+    read(&mut encoded, footer_offset - size)?;
     let computed = crc32fast::hash(&encoded);
     if stored != computed {
-        return Err(Damage::Checksum { stored, computed }.into());
+        return Err(Corruption::Checksum { stored, computed }.into());
     }
     let manifest = Manifest::<C>::decode(&encoded)?;
-    let sums = manifest.len.div_ceil(CHUNK as u64) * SUM as u64;
-    if manifest.chunk_bytes != CHUNK as u64 || manifest.len.checked_add(sums) != Some(foot_at - size) {
-        return Err(Damage::Short.into());
+    let sums = manifest.len.div_ceil(CHUNK_BYTES as u64) * CHECKSUM_BYTES as u64;
+    if manifest.chunk_bytes != CHUNK_BYTES as u64
+        || manifest.len.checked_add(sums) != Some(footer_offset - size)
+    {
+        return Err(Corruption::Short.into());
     }
     Ok(manifest)
 }
@@ -151,23 +155,23 @@ pub(crate) fn manifest<C: RaftTypeConfig>(len: u64, read: Read<'_>) -> Result<Ma
 /// the chunk.
 pub(crate) fn content(len: u64, from: u64, end: u64, read: Read<'_>) -> Result<Vec<u8>, (u64, FileError)> {
     let mut out = Vec::with_capacity(end.saturating_sub(from) as usize);
-    let mut bytes = vec![0; CHUNK + SUM];
-    let mut at = from;
-    while at < end {
-        let chunk = at / CHUNK as u64;
-        let begin = chunk * CHUNK as u64;
-        let size = (len - begin).min(CHUNK as u64) as usize;
-        read(&mut bytes[..size + SUM], chunk * (CHUNK + SUM) as u64)
+    let mut bytes = vec![0; CHUNK_BYTES + CHECKSUM_BYTES];
+    let mut offset = from;
+    while offset < end {
+        let chunk = offset / CHUNK_BYTES as u64;
+        let begin = chunk * CHUNK_BYTES as u64;
+        let size = (len - begin).min(CHUNK_BYTES as u64) as usize;
+        read(&mut bytes[..size + CHECKSUM_BYTES], chunk * (CHUNK_BYTES + CHECKSUM_BYTES) as u64)
             .map_err(|error| (chunk, error.into()))?;
-        let (content, sum) = bytes[..size + SUM].split_at(size);
+        let (content, sum) = bytes[..size + CHECKSUM_BYTES].split_at(size);
         let stored = u32::from_le_bytes([sum[0], sum[1], sum[2], sum[3]]);
         let computed = checksum(chunk, content);
         if stored != computed {
-            return Err((chunk, Damage::Checksum { stored, computed }.into()));
+            return Err((chunk, Corruption::Checksum { stored, computed }.into()));
         }
         let until = (end - begin).min(size as u64);
-        out.extend_from_slice(&content[(at - begin) as usize..until as usize]);
-        at = begin + until;
+        out.extend_from_slice(&content[(offset - begin) as usize..until as usize]);
+        offset = begin + until;
     }
     Ok(out)
 }
@@ -204,11 +208,11 @@ impl FileWriter {
     }
 
     /// Writes content that was damaged where it was read. Its chunks are damaged in this file, too.
-    pub(crate) fn write_damaged(&mut self, content: &[u8]) -> io::Result<()> {
+    pub(crate) fn write_corrupt(&mut self, content: &[u8]) -> io::Result<()> {
         let mut content = content;
         while !content.is_empty() {
-            let (now, later) = content.split_at(content.len().min(CHUNK - self.encoder.rest.len()));
-            self.encoder.damaged = true;
+            let (now, later) = content.split_at(content.len().min(CHUNK_BYTES - self.encoder.rest.len()));
+            self.encoder.is_corrupt = true;
             self.encoder.add(now);
             content = later;
         }
@@ -265,7 +269,7 @@ pub(crate) struct SnapshotFile<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> SnapshotFile<C> {
     /// Reads the manifest of the installed snapshot `path`.
     pub(crate) fn read(disk: Arc<dyn Disk>, file: &File, path: PathBuf) -> Result<Self, FileError> {
-        let manifest = manifest(file.len()?, &|bytes, at| file.read_at(bytes, at))?;
+        let manifest = manifest(file.len()?, &|bytes, offset| file.read_at(bytes, offset))?;
         Ok(Self { manifest, disk, path, installed: SlowMutex::new(true) })
     }
 

@@ -31,10 +31,10 @@ enum OutputFile {
 impl OutputFile {
     /// The file for the next write, if the disk has room for it.
     fn open(self, shared: &SharedStore, caller: &Weak<()>, is_checkpoint: bool) -> io::Result<FileWriter> {
-        let (room, needed) = (shared.room(), shared.limits.room_for_snapshot());
+        let (free_space, needed) = (shared.free_space(), shared.limits.min_free_space_for_snapshot());
         // A checkpoint takes about one block, and is what lets a full node purge its log.
-        if room < if is_checkpoint { needed / 64 } else { needed } {
-            let (left, needed) = (room >> 20, needed >> 20);
+        if free_space < if is_checkpoint { needed / 64 } else { needed } {
+            let (left, needed) = (free_space >> 20, needed >> 20);
             return Err(io::Error::other(format!(
                 "the disk has {left} MiB free, but snapshots need at least {needed} MiB"
             )));
@@ -49,11 +49,11 @@ impl OutputFile {
 
 /// Creates the file. While the disk has no inode for it, this waits for as long as the `caller` does.
 fn create(shared: &SharedStore, path: &Path, caller: &Weak<()>) -> io::Result<FileWriter> {
-    let mut told = false;
+    let mut has_logged = false;
     loop {
         match FileWriter::create(shared.disk.clone(), path.to_owned()) {
             Err(error) if is_shortage(&error) && caller.strong_count() > 0 => {
-                if !mem::replace(&mut told, true) {
+                if !mem::replace(&mut has_logged, true) {
                     tracing::error!(
                         path = %path.display(),
                         %error,
@@ -194,7 +194,7 @@ impl<C: RaftTypeConfig> SnapshotSource for Source<C> {
         };
         let read = self.stored.handle.blocking(read).await;
         if read.is_err() {
-            self.stored.note_unreadable();
+            self.stored.mark_unreadable();
         }
         read
     }
@@ -220,7 +220,7 @@ fn read_content(
             opened.get_or_init(|| file)
         }
     };
-    file::content(len, range.start, range.end, &|bytes, at| file.read_at(bytes, at))
+    file::content(len, range.start, range.end, &|bytes, offset| file.read_at(bytes, offset))
         .map(Bytes::from)
         .map_err(|(chunk, error)| failed(format!("chunk {chunk} of the snapshot {path}"), &error))
 }

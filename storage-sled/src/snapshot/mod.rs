@@ -103,8 +103,8 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
     #[inline(never)]
     pub(crate) fn group(&self, handle: &Arc<Handle<C>>, group: u64) -> GroupSnapshots<C> {
         let Groups { known, first_number } = &mut *self.0.lock();
-        let of_group = known.entry(group).or_insert_with(|| Group::new(None, *first_number, false)).clone();
-        GroupSnapshots { handle: handle.clone(), group, of_group }
+        let inner = known.entry(group).or_insert_with(|| Group::new(None, *first_number, false)).clone();
+        GroupSnapshots { handle: handle.clone(), group, inner }
     }
 
     /// Forgets the groups that have no snapshot, have lost none, and of which nobody has a [`GroupSnapshots`].
@@ -131,12 +131,12 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
 pub(crate) struct GroupSnapshots<C: RaftTypeConfig> {
     handle: Arc<Handle<C>>,
     group: u64,
-    of_group: Arc<Group<C>>,
+    inner: Arc<Group<C>>,
 }
 
 impl<C: RaftTypeConfig> Clone for GroupSnapshots<C> {
     fn clone(&self) -> Self {
-        Self { handle: self.handle.clone(), group: self.group, of_group: self.of_group.clone() }
+        Self { handle: self.handle.clone(), group: self.group, inner: self.inner.clone() }
     }
 }
 
@@ -154,16 +154,16 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
     }
 
     fn current(&self) -> Option<Snapshot<C>> {
-        self.of_group.state.lock().current.clone().map(|stored| self.snapshot_of(stored))
+        self.inner.state.lock().current.clone().map(|stored| self.snapshot_of(stored))
     }
 
     fn is_lost(&self) -> bool {
-        let state = self.of_group.state.lock();
+        let state = self.inner.state.lock();
         state.found_lost && state.current.is_none()
     }
 
     fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>> {
-        let received = self.of_group.state.lock().received.clone();
+        let received = self.inner.state.lock().received.clone();
         received.filter(|stored| stored.meta() == meta).map(|stored| self.snapshot_of(stored))
     }
 
@@ -181,7 +181,7 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
 
     fn output(&self, meta: SnapshotMetaOf<C>) -> SnapshotOutput<C> {
         let number = {
-            let mut state = self.of_group.state.lock();
+            let mut state = self.inner.state.lock();
             state.next_number += 1;
             state.next_number - 1
         };
@@ -197,7 +197,7 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
                 Err(StorageError::message(action, reason))
             };
             let (received, current) = {
-                let mut state = this.of_group.state.lock();
+                let mut state = this.inner.state.lock();
                 let current = state.current.as_ref().is_some_and(|current| *current.meta() == meta);
                 (state.received.take_if(|stored| *stored.meta() == meta), current)
             };
@@ -221,7 +221,7 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
 
     /// Keeps a received snapshot until it is installed. It replaces one that was received before.
     pub(crate) fn keep_received(&self, stored: Arc<StoredSnapshot<C>>) -> Result<(), StorageError> {
-        let mut state = self.of_group.state.lock();
+        let mut state = self.inner.state.lock();
         state.check_not_removed(&stored)?;
         let old = state.received.replace(stored);
         drop(state);
@@ -234,7 +234,7 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
         let this = self.clone();
         Box::pin(self.replace(move |shared| {
             let old = {
-                let mut state = this.of_group.state.lock();
+                let mut state = this.inner.state.lock();
                 (state.found_lost, state.removed_below) = (false, state.next_number);
                 (state.current.take(), state.received.take())
             };
@@ -250,10 +250,10 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
         &self,
         step: impl FnOnce(&SharedStore) -> Result<(), StorageError> + Send + 'static,
     ) -> Result<(), StorageError> {
-        let of_group = self.of_group.clone();
+        let inner = self.inner.clone();
         let step = move |shared: &SharedStore| {
             shared.check_writable()?;
-            let _replacing = of_group.replacing.lock();
+            let _replacing = inner.replacing.lock();
             step(shared)
         };
         self.handle.blocking(step).await
@@ -267,7 +267,7 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
         stored: Arc<StoredSnapshot<C>>,
         origin: Origin,
     ) -> Result<bool, StorageError> {
-        let state = &self.of_group.state;
+        let state = &self.inner.state;
         state.lock().check_not_removed(&stored)?;
         let stays = |current: &Arc<StoredSnapshot<C>>| {
             let is_useless = origin == Origin::Received && current.unreadable.load(Ordering::Acquire);
@@ -387,7 +387,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = SledStore::<T>::open(dir.path(), SledOptions::new(1, "test")).unwrap();
         let known = || store.snapshots.0.lock().known.keys().copied().collect::<Vec<_>>();
-        let next_number = |group| store.snapshots(group).0.of_group.state.lock().next_number;
+        let next_number = |group| store.snapshots(group).0.inner.state.lock().next_number;
         let meta = SnapshotMetaOf::<T> {
             last_log_id: None,
             membership: Default::default(),

@@ -42,7 +42,7 @@ impl<C: RaftTypeConfig> StoredSnapshot<C> {
     }
 
     /// Notes that a read of its content has failed.
-    pub(crate) fn note_unreadable(&self) {
+    pub(crate) fn mark_unreadable(&self) {
         self.unreadable.store(true, Ordering::Release);
     }
 }

@@ -11,9 +11,9 @@ use rustix::io::Errno;
 use tempfile::tempdir;
 
 use super::test_disk::{Step, TestDisk, after_each_cut, copy};
-use crate::db::evidence;
+use crate::db::high_water_mark;
 use crate::directory::disk::{Disk, System};
-use crate::directory::marker::{EVIDENCE, Marker, SNAPSHOT_FILES};
+use crate::directory::marker::{HIGH_WATER_MARKS, Marker, SNAPSHOT_FILES};
 use crate::directory::{aside, files, names};
 use crate::opening::SledOptions;
 use crate::snapshot::{self, dir as snapshot_dir};
@@ -39,7 +39,7 @@ fn meta(last: u8) -> SnapshotMetaOf<T> {
 fn snapshot_in(dir: &Path) -> u8 {
     let disk: Arc<dyn Disk> = Arc::new(System);
     let snapshots = snapshot_dir::load::<T>(&disk, dir).unwrap();
-    assert_eq!(snapshots.damage, [""; 0]);
+    assert_eq!(snapshots.corruption, [""; 0]);
     let Some(found) = snapshots.found.get(&1) else { return 0 };
     let snapshot = found.current.as_ref().unwrap();
     let (file, len) = (snapshot.open().unwrap(), snapshot.manifest.len);
@@ -88,7 +88,7 @@ fn a_snapshot_is_the_old_or_the_new_one_after_a_power_cut_and_the_new_one_once_i
 fn the_marker_is_the_old_or_the_new_one_after_a_power_cut_and_the_new_one_once_it_is_written() {
     let (dir, before) = (tempdir().unwrap(), tempdir().unwrap());
     let old = Marker::sample(1 << 20);
-    let new = Marker { format: EVIDENCE, ..old.clone() };
+    let new = Marker { format: HIGH_WATER_MARKS, ..old.clone() };
     old.write(&System, dir.path()).unwrap();
     copy(dir.path(), before.path());
     let disk = TestDisk::new(dir.path());
@@ -109,13 +109,13 @@ async fn a_power_cut_anywhere_in_the_upgrade_from_format_6_sets_no_store_back() 
     store.put_app("a", b"note").await.unwrap();
     store.handle.shared.change_marker(|marker| marker.format = SNAPSHOT_FILES).unwrap();
     drop(store);
-    evidence::remove(&System, dir.path()).unwrap();
+    high_water_mark::remove(&System, dir.path()).unwrap();
     let marker = fs::read(dir.path().join(names::MARKER)).unwrap();
     let disk = TestDisk::new(dir.path());
-    assert_eq!(open_on(disk.clone(), dir.path()).format(), EVIDENCE);
+    assert_eq!(open_on(disk.clone(), dir.path()).format(), HIGH_WATER_MARKS);
     // sled's files and the log as the upgrade has left them: it syncs both before its first own write.
     copy(dir.path(), before.path());
-    evidence::remove(&System, before.path()).unwrap();
+    high_water_mark::remove(&System, before.path()).unwrap();
     fs::write(before.path().join(names::MARKER), marker).unwrap();
     let steps = disk.steps();
     let first = steps.iter().position(|step| matches!(step, Step::Create(_))).unwrap();
@@ -125,7 +125,7 @@ async fn a_power_cut_anywhere_in_the_upgrade_from_format_6_sets_no_store_back() 
         after_each_cut(before.path(), &steps[..cut], |dir| {
             let store = open(dir);
             let found = (store.is_set_back(), store.format(), store.get_app("a").unwrap());
-            assert_eq!(found, (false, EVIDENCE, Some(b"note".to_vec())), "after {cut} steps");
+            assert_eq!(found, (false, HIGH_WATER_MARKS, Some(b"note".to_vec())), "after {cut} steps");
         });
     }
 }
@@ -135,7 +135,7 @@ async fn the_evidence_is_written_after_the_barrier_and_is_durable_before_the_com
     let (dir, before) = (tempdir().unwrap(), tempdir().unwrap());
     drop(open(dir.path()));
     copy(dir.path(), before.path());
-    let batches = |dir: &Path| evidence::read(dir).unwrap().unwrap().batches;
+    let batches = |dir: &Path| high_water_mark::read(dir).unwrap().unwrap().batches;
     let disk = TestDisk::new(dir.path());
     let store = open_on(disk.clone(), dir.path());
     let opened = disk.steps();
@@ -161,7 +161,11 @@ fn after_a_power_cut_a_store_is_in_its_place_or_set_aside_whole() {
     let old = open(dir.path()).identity();
     copy(dir.path(), before.path());
     let names = |dir: &Path| -> Vec<PathBuf> {
-        files::of_store(dir).unwrap().iter().map(|path| path.strip_prefix(dir).unwrap().to_owned()).collect()
+        files::list_store(dir)
+            .unwrap()
+            .iter()
+            .map(|path| path.strip_prefix(dir).unwrap().to_owned())
+            .collect()
     };
     let disk = TestDisk::new(dir.path());
     aside::set_aside_on(&*disk, dir.path()).unwrap();

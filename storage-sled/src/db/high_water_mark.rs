@@ -15,11 +15,11 @@ use openraft_adapters::system::fs::File;
 
 use super::format::{self, SEAL_BYTES};
 use crate::directory::disk::{Disk, DiskFile};
-use crate::directory::names::EVIDENCE;
+use crate::directory::names::HIGH_WATER_MARK_FILE;
 
 const BLOCK: u64 = 4096;
 
-pub(crate) struct Evidence {
+pub(crate) struct HighWaterMark {
     file: Box<dyn DiskFile>,
     latest: Latest,
 }
@@ -32,31 +32,31 @@ pub(crate) struct Latest {
 }
 
 fn encode(batches: u64) -> Vec<u8> {
-    let mut block = format::seal(EVIDENCE.as_bytes(), &[&batches.to_le_bytes()]);
+    let mut block = format::seal(HIGH_WATER_MARK_FILE.as_bytes(), &[&batches.to_le_bytes()]);
     block.resize(BLOCK as usize, 0);
     block
 }
 
 /// What the evidence in `dir` says; `None` if it is missing, or neither block can be read.
 pub(crate) fn read(dir: &Path) -> io::Result<Option<Latest>> {
-    let file = match File::open_uncached(dir.join(EVIDENCE)) {
+    let file = match File::open_uncached(dir.join(HIGH_WATER_MARK_FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
     let of_block = |block: u64| {
         let mut sealed = [0; SEAL_BYTES + 8];
         file.read_at(&mut sealed, block * BLOCK).ok()?;
-        let number = format::unseal(EVIDENCE.as_bytes(), &sealed).ok()?;
+        let number = format::unseal(HIGH_WATER_MARK_FILE.as_bytes(), &sealed).ok()?;
         Some(Latest { batches: u64::from_le_bytes(number.try_into().ok()?), block })
     };
     Ok(of_block(0).max(of_block(1)))
 }
 
-impl Evidence {
+impl HighWaterMark {
     /// Replaces the file. This is durable when it returns, but not atomic: nothing may depend on the old
     /// file.
     pub(crate) fn create(disk: &dyn Disk, dir: &Path, batches: u64) -> io::Result<Self> {
-        let mut file = disk.create(&dir.join(EVIDENCE), None)?;
+        let mut file = disk.create(&dir.join(HIGH_WATER_MARK_FILE), None)?;
         file.write_at(&encode(batches).repeat(2), 0)?;
         file.sync_all()?;
         disk.sync_dir(dir)?;
@@ -65,7 +65,7 @@ impl Evidence {
 
     /// Continues the file in which [`read`] has found `latest`.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path, latest: Latest) -> io::Result<Self> {
-        Ok(Self { file: disk.open(&dir.join(EVIDENCE))?, latest })
+        Ok(Self { file: disk.open(&dir.join(HIGH_WATER_MARK_FILE))?, latest })
     }
 
     /// Records that so many batches are durable. The record is durable when this returns.
@@ -82,7 +82,7 @@ impl Evidence {
 
 /// Removes the file. It is durable when this returns.
 pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    disk.remove(&dir.join(EVIDENCE))?;
+    disk.remove(&dir.join(HIGH_WATER_MARK_FILE))?;
     disk.sync_dir(dir)
 }
 
@@ -94,11 +94,11 @@ mod tests {
     #[test]
     fn a_changed_bit_costs_one_number_at_most_and_never_gives_a_greater_one() {
         let dir = tempfile::tempdir().unwrap();
-        let mut evidence = Evidence::create(&System, dir.path(), 1).unwrap();
-        (2..=6).for_each(|batches| evidence.record(batches).unwrap());
-        let whole = std::fs::read(dir.path().join(EVIDENCE)).unwrap();
+        let mut high_water_mark = HighWaterMark::create(&System, dir.path(), 1).unwrap();
+        (2..=6).for_each(|batches| high_water_mark.record(batches).unwrap());
+        let whole = std::fs::read(dir.path().join(HIGH_WATER_MARK_FILE)).unwrap();
         let found = |bytes: &[u8]| {
-            std::fs::write(dir.path().join(EVIDENCE), bytes).unwrap();
+            std::fs::write(dir.path().join(HIGH_WATER_MARK_FILE), bytes).unwrap();
             read(dir.path()).unwrap().map(|latest| latest.batches)
         };
         for (at, left) in [(0, 5), (BLOCK as usize, 6)] {
