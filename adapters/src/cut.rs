@@ -12,7 +12,7 @@ use std::fmt;
 pub const LEAST_TERM_AFTER_CUT: u64 = 1_735_689_600_000_000;
 /// A clock counts up to here, the year 2184. That leaves 2^51 numbers below 2^53, up to which JSON's numbers and
 /// Prometheus are exact.
-const LATEST_CLOCK: u64 = 3 << 51;
+const MAX_CLOCK_MICROS: u64 = 3 << 51;
 
 /// A gap in the log indexes of a group, where a restore or a recovery has begun a new history. Whatever the old history had
 /// after [`last_kept`](Self::last_kept) may be lost.
@@ -62,7 +62,7 @@ impl fmt::Display for HistoryCut {
 
 /// The first term after a cut, if the data has terms up to `known`.
 pub(crate) fn term_after(known: u64, unix_micros: u64) -> u64 {
-    (known + 1).max(unix_micros.clamp(LEAST_TERM_AFTER_CUT, LATEST_CLOCK))
+    (known + 1).max(unix_micros.clamp(LEAST_TERM_AFTER_CUT, MAX_CLOCK_MICROS))
 }
 
 #[cfg(test)]
@@ -78,8 +78,8 @@ mod tests {
             (NOW + 3, NOW + 1_000, NOW + 1_000),
             (NOW + 3, NOW - 1_000, NOW + 4),
             (7, 0, LEAST_TERM_AFTER_CUT),
-            (7, u64::MAX, LATEST_CLOCK),
-            (LATEST_CLOCK + 3, u64::MAX, LATEST_CLOCK + 4),
+            (7, u64::MAX, MAX_CLOCK_MICROS),
+            (MAX_CLOCK_MICROS + 3, u64::MAX, MAX_CLOCK_MICROS + 4),
         ] {
             assert_eq!(term_after(known, clock), term);
             assert!(term < 1 << 53);

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The upper limit of the first bucket. Each further limit is twice as long.
-const SHORTEST: Duration = Duration::from_micros(100);
+const FIRST_LIMIT: Duration = Duration::from_micros(100);
 const LIMITS: usize = 18;
 
 /// Counts how long something took, in buckets from 100 µs to 13 s. Any thread may add to it.
@@ -17,14 +17,14 @@ pub struct Durations {
 impl Durations {
     /// Counts `times` events, each of which `took` so long.
     pub fn add(&self, times: u64, took: Duration) {
-        let limit = (0..LIMITS).find(|i| took <= SHORTEST * (1 << i)).unwrap_or(LIMITS);
+        let limit = (0..LIMITS).find(|i| took <= FIRST_LIMIT * (1 << i)).unwrap_or(LIMITS);
         self.counts[limit].fetch_add(times, Ordering::Relaxed);
         self.sum_us.fetch_add(times.saturating_mul(took.as_micros() as u64), Ordering::Relaxed);
     }
 
     /// Each limit, and how many events took up to it and longer than the limit before. The last one is [`Duration::MAX`].
     pub fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
-        let limits = (0..LIMITS).map(|i| SHORTEST * (1 << i)).chain([Duration::MAX]);
+        let limits = (0..LIMITS).map(|i| FIRST_LIMIT * (1 << i)).chain([Duration::MAX]);
         limits.zip(&self.counts).map(|(limit, count)| (limit, count.load(Ordering::Relaxed)))
     }
 

@@ -41,7 +41,7 @@ pub struct StateFence<NID: NodeId> {
     is_raised: AtomicBool,
     fenced: Mutex<Option<Box<Fenced<NID>>>>,
     raised: Notify,
-    tell: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    notify: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl<NID: NodeId> Default for StateFence<NID> {
@@ -50,7 +50,7 @@ impl<NID: NodeId> Default for StateFence<NID> {
             is_raised: false.into(),
             fenced: Mutex::new(None),
             raised: Notify::new(),
-            tell: OnceLock::new(),
+            notify: OnceLock::new(),
         }
     }
 }
@@ -66,7 +66,7 @@ impl<NID: NodeId> StateFence<NID> {
     pub fn raise(&self, fenced: Fenced<NID>) {
         self.set(Some(fenced));
         self.raised.notify_waiters();
-        self.tell.get().inspect(|tell| tell());
+        self.notify.get().inspect(|notify| notify());
     }
 
     /// Replaces the donors, unless the fence was lifted meanwhile.
@@ -108,9 +108,9 @@ impl<NID: NodeId> StateFence<NID> {
         }
     }
 
-    /// From now on, calls `tell` whenever the fence is raised. Only the core calls this.
+    /// From now on, calls `notify` whenever the fence is raised. Only the core calls this.
     #[doc(hidden)]
-    pub fn on_raise(&self, tell: Box<dyn Fn() + Send + Sync>) {
-        self.tell.get_or_init(|| tell);
+    pub fn on_raise(&self, notify: Box<dyn Fn() + Send + Sync>) {
+        self.notify.get_or_init(|| notify);
     }
 }

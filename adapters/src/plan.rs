@@ -107,7 +107,7 @@ impl PlanTable {
 
     /// The row with this key.
     pub fn get(&self, key: PlanKey) -> Option<&PlanRow> {
-        self.find(key).ok().map(|at| &self.rows()[at])
+        self.find(key).ok().map(|index| &self.rows()[index])
     }
 
     /// The generation of that row.
@@ -151,7 +151,7 @@ impl PlanTable {
         if weight > MAX_PLAN_BYTES || key == ATTACHMENT || self.has_changed(&seen) {
             return None;
         }
-        let place = self.find(key).map_or_else(|at| at..at, |at| at..at + 1);
+        let place = self.find(key).map_or_else(|index| index..index, |index| index..index + 1);
         let rows = Arc::make_mut(self.0.get_or_insert_default());
         // Most groups have one row for ever.
         rows.rows.reserve_exact(usize::from(rows.rows.is_empty()));

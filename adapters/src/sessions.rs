@@ -253,15 +253,15 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             (EntryPayload::Normal(proposal), Some(write)) => Some(match self.earlier_result(write) {
                 Some(result) => result,
                 None => match execute(proposal)? {
-                    Ok(reply) => Ok((entry.log_id, self.note_write(entry.log_id, write, reply))),
-                    Err(refusal) => Err(self.note_refusal(entry.log_id, write, refusal)),
+                    Ok(reply) => Ok((entry.log_id, self.record_write(entry.log_id, write, reply))),
+                    Err(refusal) => Err(self.record_refusal(entry.log_id, write, refusal)),
                 },
             }),
             (EntryPayload::Blank, Some(&ClientSession { client_id: ClientSession::TIME, sequence })) => {
-                self.pass(sequence);
+                self.advance_time(sequence);
                 let changed = entry.plan_change().map(|change| self.plan.apply(entry.log_id.index, change));
-                if let (Some(noted), Some(changed)) = (&mut self.changed_in_plan, changed) {
-                    noted.extend(changed);
+                if let (Some(pending), Some(changed)) = (&mut self.changed_in_plan, changed) {
+                    pending.extend(changed);
                 }
                 None
             }
@@ -300,7 +300,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
     }
 
     /// Keeps the reply to a write that was executed, and returns it.
-    fn note_write(&mut self, log_id: LogIdOf<C>, write: &ClientSession, reply: C::R) -> C::R {
+    fn record_write(&mut self, log_id: LogIdOf<C>, write: &ClientSession, reply: C::R) -> C::R {
         let key = self.by_client[&write.client_id];
         self.forget(key);
         let kept = (self.replies.encode)(&reply).filter(|kept| kept.len() <= self.limits.reply_bytes);
@@ -316,7 +316,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         reply
     }
 
-    fn note_refusal(
+    fn record_refusal(
         &mut self,
         mut log_id: LogIdOf<C>,
         write: &ClientSession,
@@ -344,7 +344,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
     }
 
     /// Leaders have counted `ms` more milliseconds.
-    fn pass(&mut self, ms: u64) {
+    fn advance_time(&mut self, ms: u64) {
         self.time_ms = self.time_ms.saturating_add(ms);
         let lifetime = SESSION_LIFETIME.as_millis() as u64;
         while let Some((&oldest, session)) = self.by_use.first_key_value()

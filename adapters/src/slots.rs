@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// How many slots there are. This never changes.
 pub const SLOTS: u16 = 16_384;
 /// How many ranges the text of a set names.
-const NAMED: usize = 20;
+const MAX_DISPLAYED_RANGES: usize = 20;
 
 /// The slot of a key: its CRC-32, as in zlib and gzip, modulo [`SLOTS`]. This never changes.
 pub fn slot_of(key: &[u8]) -> u16 {
@@ -56,7 +56,7 @@ impl SlotSet {
         self.0.is_empty()
     }
 
-    fn others(&self) -> Self {
+    fn complement(&self) -> Self {
         let firsts = [0].into_iter().chain(self.0.iter().map(|(_, last)| last + 1));
         let ends = self.0.iter().map(|(first, _)| *first).chain([SLOTS]);
         firsts.zip(ends).filter(|(first, end)| first < end).map(|(first, end)| first..=end - 1).collect()
@@ -104,7 +104,7 @@ impl Sub for &SlotSet {
     type Output = SlotSet;
 
     fn sub(self, other: Self) -> SlotSet {
-        self.others().bitor(other).others()
+        self.complement().bitor(other).complement()
     }
 }
 
@@ -112,7 +112,7 @@ impl BitAnd for &SlotSet {
     type Output = SlotSet;
 
     fn bitand(self, other: Self) -> SlotSet {
-        self.sub(&other.others())
+        self.sub(&other.complement())
     }
 }
 
@@ -122,11 +122,11 @@ impl fmt::Display for SlotSet {
         let text = |(first, last): &(u16, u16)| {
             if first == last { first.to_string() } else { format!("{first}-{last}") }
         };
-        let named = self.0.iter().take(NAMED).map(text).collect::<Vec<_>>().join(", ");
+        let named = self.0.iter().take(MAX_DISPLAYED_RANGES).map(text).collect::<Vec<_>>().join(", ");
         match self.0.len() {
             0 => f.write_str("none"),
-            1..=NAMED => f.write_str(&named),
-            all => write!(f, "{named} and {} more ranges", all - NAMED),
+            1..=MAX_DISPLAYED_RANGES => f.write_str(&named),
+            all => write!(f, "{named} and {} more ranges", all - MAX_DISPLAYED_RANGES),
         }
     }
 }

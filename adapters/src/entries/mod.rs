@@ -4,8 +4,8 @@ mod batch;
 pub mod codec;
 mod entry;
 mod few;
-mod form;
 mod range;
+mod serialization;
 
 pub use batch::{EntryBatch, EntryRun};
 pub use entry::{ClientSession, ENTRY_OVERHEAD_BYTES, Entry, EntryPayload, proposal_weight};

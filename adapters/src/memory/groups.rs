@@ -15,9 +15,9 @@ pub struct MemGroups<C: RaftTypeConfig>(Arc<Mutex<GroupStores<C>>>);
 
 struct GroupStores<C: RaftTypeConfig> {
     /// The last number that was drawn.
-    drawn: u128,
+    last_id: u128,
     /// It stays empty. The disks of all groups share its mark that the node was rolled back.
-    marked: MemDisk<C>,
+    rollback_flag: MemDisk<C>,
     records: BTreeMap<u64, GroupRecord<C::Node>>,
     stores: BTreeMap<u64, (MemDisk<C>, MemSnapshots<C>)>,
     old_logs: BTreeMap<u64, u64>,
@@ -45,15 +45,20 @@ impl<C: RaftTypeConfig> MemGroups<C> {
     /// Stores without a group. Give each node another `seed`: the ids of its replicas begin with it.
     pub fn new(seed: u64) -> Self {
         let (records, stores, old_logs) = Default::default();
-        let groups =
-            GroupStores { drawn: u128::from(seed) << 64, marked: MemDisk::new(), records, stores, old_logs };
+        let groups = GroupStores {
+            last_id: u128::from(seed) << 64,
+            rollback_flag: MemDisk::new(),
+            records,
+            stores,
+            old_logs,
+        };
         Self(Arc::new(Mutex::new(groups)))
     }
 
     /// The snapshots of a group, in the form that [`MemStateMachine::open`](super::MemStateMachine::open)
     /// takes.
     pub fn mem_snapshots(&self, group: u64) -> MemSnapshots<C> {
-        self.of_group(group).1
+        self.stores_of(group).1
     }
 
     /// For tests: from now on, the log of `group` counts as [old](GroupStore::old_logs), and as so many bytes
@@ -64,16 +69,19 @@ impl<C: RaftTypeConfig> MemGroups<C> {
 
     /// For tests: from now on, the stores count as [rolled back](GroupStore::is_set_back).
     pub fn set_back(&self) {
-        self.lock().marked.set_back();
+        self.lock().rollback_flag.set_back();
     }
 
     fn lock(&self) -> MutexGuard<'_, GroupStores<C>> {
         self.0.lock().expect("no code panics while it holds the groups")
     }
 
-    fn of_group(&self, group: u64) -> (MemDisk<C>, MemSnapshots<C>) {
-        let GroupStores { marked, stores, .. } = &mut *self.lock();
-        stores.entry(group).or_insert_with(|| (marked.another_group(), MemSnapshots::default())).clone()
+    fn stores_of(&self, group: u64) -> (MemDisk<C>, MemSnapshots<C>) {
+        let GroupStores { rollback_flag, stores, .. } = &mut *self.lock();
+        stores
+            .entry(group)
+            .or_insert_with(|| (rollback_flag.another_group(), MemSnapshots::default()))
+            .clone()
     }
 }
 
@@ -94,12 +102,12 @@ impl<C: RaftTypeConfig> GroupStore<C> for MemGroups<C> {
 
     fn draw(&self) -> Result<u128, StorageError> {
         let mut groups = self.lock();
-        groups.drawn += 1;
-        Ok(groups.drawn)
+        groups.last_id += 1;
+        Ok(groups.last_id)
     }
 
     fn log(&self, group: u64) -> Arc<dyn RaftLogStorage<C>> {
-        self.of_group(group).0.open()
+        self.stores_of(group).0.open()
     }
 
     fn snapshots(&self, group: u64) -> Arc<dyn SnapshotStore<C>> {
@@ -116,7 +124,7 @@ impl<C: RaftTypeConfig> GroupStore<C> for MemGroups<C> {
     }
 
     fn is_set_back(&self) -> bool {
-        self.lock().marked.open().is_set_back()
+        self.lock().rollback_flag.open().is_set_back()
     }
 
     fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {

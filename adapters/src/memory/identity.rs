@@ -28,7 +28,7 @@ use crate::{Identity, IdentityStore, RaftTypeConfig, ReplicaOf, StorageError};
 pub struct MemIdentity<C: RaftTypeConfig>(Mutex<Records<C>>);
 
 struct Records<C: RaftTypeConfig> {
-    own: Identity<C::NodeId>,
+    identity: Identity<C::NodeId>,
     peers: BTreeMap<C::NodeId, ReplicaOf<C>>,
 }
 
@@ -36,7 +36,7 @@ impl<C: RaftTypeConfig> MemIdentity<C> {
     /// A store with this identity, which has recorded no other node. A node that is to form or join a cluster
     /// has no `cluster_id` yet. A node that has lost its log must get a new store id.
     pub fn new(identity: Identity<C::NodeId>) -> Self {
-        Self(Mutex::new(Records { own: identity, peers: BTreeMap::new() }))
+        Self(Mutex::new(Records { identity: identity, peers: BTreeMap::new() }))
     }
 
     fn lock(&self) -> MutexGuard<'_, Records<C>> {
@@ -53,7 +53,7 @@ impl<C: RaftTypeConfig> fmt::Debug for MemIdentity<C> {
 #[async_trait]
 impl<C: RaftTypeConfig> IdentityStore<C> for MemIdentity<C> {
     fn identity(&self) -> Identity<C::NodeId> {
-        self.lock().own.clone()
+        self.lock().identity.clone()
     }
 
     async fn record_peer(&self, peer: ReplicaOf<C>) -> Result<ReplicaOf<C>, StorageError> {
@@ -61,7 +61,7 @@ impl<C: RaftTypeConfig> IdentityStore<C> for MemIdentity<C> {
     }
 
     async fn record_cluster(&self, cluster_id: ClusterId) -> Result<(), StorageError> {
-        let recorded = *self.lock().own.cluster_id.get_or_insert(cluster_id);
+        let recorded = *self.lock().identity.cluster_id.get_or_insert(cluster_id);
         if recorded != cluster_id {
             return Err(StorageError::message(
                 format!("recording cluster {cluster_id}"),

@@ -14,7 +14,7 @@ use openraft_engine::{
 use tokio::sync::oneshot;
 
 use super::faults::{Fate, MessageKind, Transit};
-use super::router::{RouterState, Way, gone};
+use super::router::{Route, RouterState, gone};
 use super::stream::{FaultyStream, OpenStream};
 use crate::{
     AppendEntriesRequest, AppendStream, Env, LogPart, NetworkError, RaftNetwork, RaftServer, RaftTypeConfig,
@@ -104,11 +104,11 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
         deliver: impl FnOnce(&dyn RaftServer<C>) -> BoxFuture<'static, ServerResult<T>> + Send + 'static,
     ) -> Result<T, NetworkError> {
         let exchange = async {
-            let answer = match self.shared.way(self.from, self.to, self.group) {
-                Way::Gone => return Err(gone(self.to)),
-                Way::Cut => pending().await,
-                Way::Open(server) => deliver(&*server).await,
-                Way::Faulty => self.deliver_with_faults(kind, deliver).await?,
+            let answer = match self.shared.route(self.from, self.to, self.group) {
+                Route::Gone => return Err(gone(self.to)),
+                Route::Cut => pending().await,
+                Route::Open(server) => deliver(&*server).await,
+                Route::Faulty => self.deliver_with_faults(kind, deliver).await?,
             };
             if matches!(answer, Err(ServerError::Stopped(_))) {
                 return answer.map_err(|error| self.refusal(error));
@@ -275,10 +275,10 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for MemNetwork<C> {
         let link = (*self).clone();
         // Read the version first. If the topology changes after that, the stream notices it.
         let version = self.shared.version();
-        match self.shared.way(self.from, self.to, self.group) {
-            Way::Open(server) => Box::new(OpenStream::new(link, within, version, Some(server))),
-            Way::Gone | Way::Cut => Box::new(OpenStream::new(link, within, version, None)),
-            Way::Faulty => Box::new(FaultyStream::new(link, within, version)),
+        match self.shared.route(self.from, self.to, self.group) {
+            Route::Open(server) => Box::new(OpenStream::new(link, within, version, Some(server))),
+            Route::Gone | Route::Cut => Box::new(OpenStream::new(link, within, version, None)),
+            Route::Faulty => Box::new(FaultyStream::new(link, within, version)),
         }
     }
 

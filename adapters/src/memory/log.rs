@@ -79,7 +79,7 @@ impl<C: RaftTypeConfig> Log<C> {
 
     /// Carries out one write. If [`RaftLogStorage`](crate::RaftLogStorage) does not allow this write, it is
     /// refused and changes nothing.
-    pub(super) fn carry_out(&mut self, submission: Submission<C>) -> Result<(), StorageError> {
+    pub(super) fn apply(&mut self, submission: Submission<C>) -> Result<(), StorageError> {
         match submission {
             Submission::SaveVote(vote) => self.vote = vote,
             Submission::Append(entries) => self.append(entries)?,

@@ -79,7 +79,7 @@ impl<C: RaftTypeConfig> SharedDisk<C> {
 struct Disk<C: RaftTypeConfig> {
     /// Counts how often the disk was opened or crashed. A store that was opened earlier has a smaller number,
     /// and its calls fail.
-    life: u64,
+    epoch: u64,
     /// The state after all writes, durable or not. Reads use it.
     log: Log<C>,
     /// The committed log id, which is written together with the next write.
@@ -89,18 +89,18 @@ struct Disk<C: RaftTypeConfig> {
     failed: Option<StorageError>,
     /// The error of every read until the disk is opened again.
     unreadable: Option<StorageError>,
-    damage: Damage,
+    corruption: Corruption,
 }
 
 /// Damaged records, as checksums would detect them. They stay damaged after a crash.
 #[derive(Default)]
-struct Damage {
+struct Corruption {
     vote: bool,
     /// The indexes of the damaged entries, and whether a read has found the damage.
     entries: BTreeMap<u64, bool>,
 }
 
-impl Damage {
+impl Corruption {
     /// A record that is overwritten or removed is no longer damaged.
     fn overwritten<C: RaftTypeConfig>(&mut self, submission: &Submission<C>) {
         match submission {
@@ -137,15 +137,15 @@ struct Unflushed<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> HeldWrites<C> {
     /// Makes the oldest `count` writes durable. Returns their completions in order.
-    fn flush(&mut self, count: usize, damage: &mut Damage) -> Vec<IoFlushed> {
+    fn flush(&mut self, count: usize, corruption: &mut Corruption) -> Vec<IoFlushed> {
         let count = count.min(self.unflushed.len());
         let mut completions = Vec::with_capacity(count);
         for Unflushed { hint, submission, flushed } in self.unflushed.drain(..count) {
             if let Some(hint) = hint {
                 self.durable.save_committed(hint);
             }
-            damage.overwritten(&submission);
-            self.durable.carry_out(submission).expect("this log accepted the same write before");
+            corruption.overwritten(&submission);
+            self.durable.apply(submission).expect("this log accepted the same write before");
             completions.push(flushed);
         }
         completions
@@ -158,7 +158,7 @@ impl<C: RaftTypeConfig> HeldWrites<C> {
             && entries > 0
         {
             let whole = Submission::Append(range.slice(first..first.saturating_add(entries)));
-            self.durable.carry_out(whole).expect("this log accepted the same write before");
+            self.durable.apply(whole).expect("this log accepted the same write before");
         }
     }
 }
@@ -181,8 +181,8 @@ impl<C: RaftTypeConfig> MemDisk<C> {
     }
 
     fn with(held: Option<HeldWrites<C>>, rolled_back: Arc<AtomicBool>) -> Self {
-        let (log, damage) = (Log::default(), Damage::default());
-        let disk = Disk { life: 0, log, hint: None, held, failed: None, unreadable: None, damage };
+        let (log, corruption) = (Log::default(), Corruption::default());
+        let disk = Disk { epoch: 0, log, hint: None, held, failed: None, unreadable: None, corruption };
         Self {
             shared: Arc::new(SharedDisk { disk: Mutex::new(disk), submitted: Notify::new(), rolled_back }),
         }
@@ -192,8 +192,8 @@ impl<C: RaftTypeConfig> MemDisk<C> {
     /// now on, as if its process had ended.
     pub fn open(&self) -> Arc<MemLogStore<C>> {
         self.crash(0);
-        let life = self.shared.lock().life;
-        Arc::new(MemLogStore { shared: self.shared.clone(), life })
+        let epoch = self.shared.lock().epoch;
+        Arc::new(MemLogStore { shared: self.shared.clone(), epoch })
     }
 
     /// The number of writes that are not durable yet. Always 0 if the disk is not held.
@@ -213,8 +213,8 @@ impl<C: RaftTypeConfig> MemDisk<C> {
     pub fn flush(&self, count: usize) -> usize {
         let completions = {
             let mut disk = self.shared.lock();
-            let Disk { held, damage, .. } = &mut *disk;
-            held.as_mut().map(|held| held.flush(count, damage)).unwrap_or_default()
+            let Disk { held, corruption, .. } = &mut *disk;
+            held.as_mut().map(|held| held.flush(count, corruption)).unwrap_or_default()
         };
         let fired = completions.len();
         // The disk is not locked here, because a completion may submit the next write.
@@ -242,17 +242,17 @@ impl<C: RaftTypeConfig> MemDisk<C> {
     pub fn crash_tearing(&self, keep: usize, entries: u64) {
         let lost = {
             let mut disk = self.shared.lock();
-            disk.life += 1;
+            disk.epoch += 1;
             disk.hint = None;
             disk.failed = None;
             disk.unreadable = None;
-            let Disk { log, held, damage, .. } = &mut *disk;
+            let Disk { log, held, corruption, .. } = &mut *disk;
             held.as_mut().map(|held| {
-                let mut owed = held.flush(keep, damage);
+                let mut completions = held.flush(keep, corruption);
                 held.tear(entries);
-                owed.extend(held.unflushed.drain(..).map(|u| u.flushed));
+                completions.extend(held.unflushed.drain(..).map(|u| u.flushed));
                 *log = held.durable.clone();
-                owed
+                completions
             })
         };
         for flushed in lost.into_iter().flatten() {
@@ -292,17 +292,17 @@ impl<C: RaftTypeConfig> MemDisk<C> {
     pub fn rot(&self, index: u64) -> bool {
         let mut disk = self.shared.lock();
         let durable = disk.held.as_ref().map_or(&disk.log, |held| &held.durable);
-        let there = durable.holds(index);
-        if there {
-            disk.damage.entries.entry(index).or_insert(false);
+        let exists = durable.holds(index);
+        if exists {
+            disk.corruption.entries.entry(index).or_insert(false);
         }
-        there
+        exists
     }
 
     /// Damages the stored vote. The store then returns it as [lost](openraft_engine::SavedVote::lost), unless
     /// another vote is saved before.
     pub fn rot_vote(&self) {
-        self.shared.lock().damage.vote = true;
+        self.shared.lock().corruption.vote = true;
     }
 
     /// Marks the disk as rolled back, so that it has lost acknowledged writes: see
@@ -313,7 +313,7 @@ impl<C: RaftTypeConfig> MemDisk<C> {
 
     /// The indexes of the damaged entries.
     pub fn rotten(&self) -> Vec<u64> {
-        self.shared.lock().damage.entries.keys().copied().collect()
+        self.shared.lock().corruption.entries.keys().copied().collect()
     }
 
     /// Waits until a held disk has a write that is not durable. For one task that simulates the disk:
@@ -347,12 +347,12 @@ fn closed() -> StorageError {
 /// neither copies nor encodes them.
 pub struct MemLogStore<C: RaftTypeConfig> {
     shared: Arc<SharedDisk<C>>,
-    life: u64,
+    epoch: u64,
 }
 
 impl<C: RaftTypeConfig> fmt::Debug for MemLogStore<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "MemLogStore(life {})", self.life)
+        write!(f, "MemLogStore(life {})", self.epoch)
     }
 }
 
@@ -373,17 +373,17 @@ impl<C: RaftTypeConfig> MemLogStore<C> {
         flushed: IoFlushed,
     ) -> Result<Option<IoFlushed>, (StorageError, IoFlushed)> {
         let mut disk = self.shared.lock();
-        if disk.life != self.life {
+        if disk.epoch != self.epoch {
             return Err((closed(), flushed));
         }
         if let Some(error) = &disk.failed {
             return Err((error.clone(), flushed));
         }
-        let again = disk.held.is_some().then(|| submission.clone());
-        if again.is_none() {
-            disk.damage.overwritten(&submission);
+        let held_copy = disk.held.is_some().then(|| submission.clone());
+        if held_copy.is_none() {
+            disk.corruption.overwritten(&submission);
         }
-        if let Err(error) = disk.log.carry_out(submission) {
+        if let Err(error) = disk.log.apply(submission) {
             disk.failed = Some(error.clone());
             return Err((error, flushed));
         }
@@ -391,7 +391,7 @@ impl<C: RaftTypeConfig> MemLogStore<C> {
         if let Some(hint) = hint {
             disk.log.save_committed(hint);
         }
-        match (&mut disk.held, again) {
+        match (&mut disk.held, held_copy) {
             (Some(held), Some(submission)) => {
                 held.unflushed.push_back(Unflushed { hint, submission, flushed });
                 Ok(None)
@@ -405,7 +405,7 @@ impl<C: RaftTypeConfig> MemLogStore<C> {
 impl<C: RaftTypeConfig> RaftLogStorage<C> for MemLogStore<C> {
     async fn log_state(&self) -> Result<LogState<C>, StorageError> {
         let disk = self.shared.lock();
-        match (disk.life == self.life, disk.damage.vote) {
+        match (disk.epoch == self.epoch, disk.corruption.vote) {
             (true, false) => Ok(disk.log.state()),
             (true, true) => {
                 let state = disk.log.state();
@@ -416,7 +416,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for MemLogStore<C> {
     }
 
     fn reader(&self) -> Arc<dyn RaftLogReader<C>> {
-        Arc::new(MemLogReader { shared: self.shared.clone(), life: self.life })
+        Arc::new(MemLogReader { shared: self.shared.clone(), epoch: self.epoch })
     }
 
     fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed) {
@@ -444,14 +444,14 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for MemLogStore<C> {
 
     fn save_committed(&self, committed: LogIdOf<C>) {
         let mut disk = self.shared.lock();
-        if disk.life == self.life {
+        if disk.epoch == self.epoch {
             disk.hint = Some(committed);
         }
     }
 
     fn damaged(&self) -> Vec<Range<u64>> {
         let disk = self.shared.lock();
-        let found = disk.damage.entries.iter().filter(|(_, found)| **found);
+        let found = disk.corruption.entries.iter().filter(|(_, found)| **found);
         found.map(|(index, _)| *index..index + 1).collect()
     }
 
@@ -462,14 +462,14 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for MemLogStore<C> {
 
 struct MemLogReader<C: RaftTypeConfig> {
     shared: Arc<SharedDisk<C>>,
-    life: u64,
+    epoch: u64,
 }
 
 #[async_trait]
 impl<C: RaftTypeConfig> RaftLogReader<C> for MemLogReader<C> {
     async fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<EntryRange<C>, ReadError> {
         let mut disk = self.shared.lock();
-        if disk.life != self.life {
+        if disk.epoch != self.epoch {
             return Err(closed().into());
         }
         if let Some(error) = &disk.unreadable {
@@ -478,10 +478,10 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for MemLogReader<C> {
         let entries = disk.log.read(indexes, max_bytes)?;
         // Check only the entries that were read: real stores do not notice damage behind them.
         let read = entries.first_index().unwrap_or(0)..entries.end_index().unwrap_or(0);
-        match disk.damage.entries.range_mut(read).next() {
+        match disk.corruption.entries.range_mut(read).next() {
             Some((index, found)) => {
                 *found = true;
-                Err(Damage::of(format_args!("the entry at index {index}")).into())
+                Err(Corruption::of(format_args!("the entry at index {index}")).into())
             }
             None => Ok(entries),
         }

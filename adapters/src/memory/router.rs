@@ -192,7 +192,7 @@ impl<C: RaftTypeConfig> MemRouter<C> {
 }
 
 /// What would happen to a message now.
-pub(super) enum Way<C: RaftTypeConfig> {
+pub(super) enum Route<C: RaftTypeConfig> {
     /// The receiver is not registered.
     Gone,
     /// It is lost.
@@ -212,13 +212,13 @@ impl<C: RaftTypeConfig> RouterState<C> {
         self.version.load(Ordering::Acquire)
     }
 
-    pub(super) fn way(&self, from: C::NodeId, to: C::NodeId, group: u64) -> Way<C> {
+    pub(super) fn route(&self, from: C::NodeId, to: C::NodeId, group: u64) -> Route<C> {
         let topology = self.lock();
         match topology.servers.get(&(to, group)) {
-            None => Way::Gone,
-            Some(_) if topology.faults.is_some() => Way::Faulty,
-            Some(_) if topology.cuts.contains(&(from, to)) => Way::Cut,
-            Some(server) => Way::Open(server.clone()),
+            None => Route::Gone,
+            Some(_) if topology.faults.is_some() => Route::Faulty,
+            Some(_) if topology.cuts.contains(&(from, to)) => Route::Cut,
+            Some(server) => Route::Open(server.clone()),
         }
     }
 

@@ -14,7 +14,7 @@ use crate::{
 /// The current snapshot of one node, and one that was received but is not installed yet. It is cheap to
 /// clone, and all clones contain the same snapshots.
 pub struct MemSnapshots<C: RaftTypeConfig> {
-    kept: Arc<Mutex<StoredSnapshots<C>>>,
+    stored: Arc<Mutex<StoredSnapshots<C>>>,
 }
 
 struct StoredSnapshots<C: RaftTypeConfig> {
@@ -29,28 +29,28 @@ struct StoredSnapshots<C: RaftTypeConfig> {
 pub(super) struct MemSnapshot<C: RaftTypeConfig> {
     pub(super) meta: SnapshotMetaOf<C>,
     content: Bytes,
-    is_damaged: bool,
+    is_corrupt: bool,
 }
 
 impl<C: RaftTypeConfig> MemSnapshot<C> {
     fn new(meta: SnapshotMetaOf<C>, content: impl Into<Bytes>) -> Self {
-        Self { meta, content: content.into(), is_damaged: false }
+        Self { meta, content: content.into(), is_corrupt: false }
     }
 
     pub(super) fn to_snapshot(&self) -> Snapshot<C> {
         let (content, id) = (self.content.clone(), self.meta.snapshot_id.clone());
-        let damaged = self.is_damaged.then_some(id);
+        let damaged = self.is_corrupt.then_some(id);
         Snapshot { meta: self.meta.clone(), source: Box::new(MemSource { content, damaged }) }
     }
 
     pub(super) fn content(&self) -> Result<&Bytes, StorageError> {
-        if self.is_damaged { Err(damaged(self.meta.name())) } else { Ok(&self.content) }
+        if self.is_corrupt { Err(damaged(self.meta.name())) } else { Ok(&self.content) }
     }
 }
 
 impl<C: RaftTypeConfig> Clone for MemSnapshots<C> {
     fn clone(&self) -> Self {
-        Self { kept: self.kept.clone() }
+        Self { stored: self.stored.clone() }
     }
 }
 
@@ -69,16 +69,16 @@ impl<C: RaftTypeConfig> fmt::Debug for MemSnapshots<C> {
 impl<C: RaftTypeConfig> MemSnapshots<C> {
     /// Without any snapshot.
     pub fn new() -> Self {
-        Self { kept: Arc::new(Mutex::new(StoredSnapshots { current: None, received: None, built: 0 })) }
+        Self { stored: Arc::new(Mutex::new(StoredSnapshots { current: None, received: None, built: 0 })) }
     }
 
     /// Damages the content of the current snapshot: it cannot be read any more. Returns whether there was
     /// one.
     pub fn rot(&self) -> bool {
-        let mut kept = self.lock();
-        let Some(current) = &kept.current else { return false };
+        let mut stored = self.lock();
+        let Some(current) = &stored.current else { return false };
         let (meta, content) = (current.meta.clone(), current.content.clone());
-        kept.current = Some(Arc::new(MemSnapshot { is_damaged: true, ..MemSnapshot::new(meta, content) }));
+        stored.current = Some(Arc::new(MemSnapshot { is_corrupt: true, ..MemSnapshot::new(meta, content) }));
         true
     }
 
@@ -88,7 +88,7 @@ impl<C: RaftTypeConfig> MemSnapshots<C> {
     }
 
     fn lock(&self) -> MutexGuard<'_, StoredSnapshots<C>> {
-        self.kept.lock().expect("no code panics while it holds the snapshots")
+        self.stored.lock().expect("no code panics while it holds the snapshots")
     }
 
     pub(super) fn current(&self) -> Option<Arc<MemSnapshot<C>>> {
@@ -103,12 +103,12 @@ impl<C: RaftTypeConfig> MemSnapshots<C> {
         membership: StoredMembershipOf<C>,
         content: Vec<u8>,
     ) -> SnapshotMetaOf<C> {
-        let mut kept = self.lock();
-        kept.built += 1;
+        let mut stored = self.lock();
+        stored.built += 1;
         let place = last_log_id.map_or_else(|| "empty".to_owned(), |id| id.to_string());
-        let snapshot_id = format!("{place}-{}", kept.built);
+        let snapshot_id = format!("{place}-{}", stored.built);
         let meta = SnapshotMetaOf::<C> { last_log_id, membership, snapshot_id };
-        kept.keep_built(MemSnapshot::new(meta.clone(), content));
+        stored.keep_built(MemSnapshot::new(meta.clone(), content));
         meta
     }
 
@@ -125,9 +125,9 @@ impl<C: RaftTypeConfig> MemSnapshots<C> {
 
     /// Makes the received `content` the current snapshot.
     pub(super) fn install(&self, meta: &SnapshotMetaOf<C>, content: Bytes) {
-        let mut kept = self.lock();
-        kept.received = None;
-        kept.current = Some(Arc::new(MemSnapshot::new(meta.clone(), content)));
+        let mut stored = self.lock();
+        stored.received = None;
+        stored.current = Some(Arc::new(MemSnapshot::new(meta.clone(), content)));
     }
 }
 
@@ -228,10 +228,10 @@ impl<C: RaftTypeConfig> SnapshotSink for MemSink<C> {
 
     async fn finish(self: Box<Self>) -> Result<(), StorageError> {
         let snapshot = MemSnapshot::new(self.meta, self.content);
-        let mut kept = self.snapshots.lock();
+        let mut stored = self.snapshots.lock();
         match self.built_here {
-            true => kept.keep_built(snapshot),
-            false => kept.received = Some(snapshot),
+            true => stored.keep_built(snapshot),
+            false => stored.received = Some(snapshot),
         }
         Ok(())
     }

@@ -190,9 +190,9 @@ impl<C: RaftTypeConfig, A> fmt::Debug for MemStateReader<C, A> {
 }
 
 impl<C: RaftTypeConfig, A> MemStateReader<C, A> {
-    /// Calls `look` with the state and returns its result. No entries are applied meanwhile.
-    pub fn with<T>(&self, look: impl FnOnce(&A) -> T) -> T {
-        look(&lock(&self.state).app)
+    /// Calls `read` with the state and returns its result. No entries are applied meanwhile.
+    pub fn with<T>(&self, read: impl FnOnce(&A) -> T) -> T {
+        read(&lock(&self.state).app)
     }
 
     /// The last entry whose effect is in the state.

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::faults::{Fate, MessageKind};
 use super::link::{Direction, MemNetwork};
-use super::router::{Way, gone};
+use super::router::{Route, gone};
 use crate::{
     Alarm, AppendEntriesRequest, AppendStream, Env, NetworkError, RaftServer, RaftTypeConfig, ServerError,
 };
@@ -83,16 +83,16 @@ impl<C: RaftTypeConfig> OpenStream<C> {
     fn follow_topology(&mut self) {
         let (from, to) = (self.link.from, self.link.to);
         self.version = self.link.shared.version();
-        match (self.link.shared.way(from, to, self.link.group), &self.server) {
-            (Way::Gone, _) => self.broken = Some(gone(to)),
-            (Way::Faulty, _) => {
+        match (self.link.shared.route(from, to, self.link.group), &self.server) {
+            (Route::Gone, _) => self.broken = Some(gone(to)),
+            (Route::Faulty, _) => {
                 self.broken = Some(NetworkError::unreachable_because(to, "faults were set meanwhile"));
             }
-            (Way::Open(now), Some(before)) if !Arc::ptr_eq(&now, before) => {
+            (Route::Open(now), Some(before)) if !Arc::ptr_eq(&now, before) => {
                 self.broken = Some(NetworkError::unreachable_because(to, "the node was started again"));
             }
-            (Way::Cut, _) => self.server = None,
-            (Way::Open(_), _) => {}
+            (Route::Cut, _) => self.server = None,
+            (Route::Open(_), _) => {}
         }
         if self.link.shared.is_cut(to, from) {
             // Replies that have not arrived yet are lost, and so are all later ones.
@@ -184,11 +184,11 @@ impl<C: RaftTypeConfig> FaultyStream<C> {
         let version = self.link.shared.version();
         if self.version != version {
             self.version = version;
-            match self.link.shared.way(self.link.from, self.link.to, self.link.group) {
+            match self.link.shared.route(self.link.from, self.link.to, self.link.group) {
                 // `fate` takes cuts into account for each message.
-                Way::Faulty => {}
-                Way::Gone => self.broken = Some(gone(self.link.to)),
-                Way::Cut | Way::Open(_) => {
+                Route::Faulty => {}
+                Route::Gone => self.broken = Some(gone(self.link.to)),
+                Route::Cut | Route::Open(_) => {
                     let reason = "faults were cleared meanwhile";
                     self.broken = Some(NetworkError::unreachable_because(self.link.to, reason));
                 }

@@ -13,13 +13,13 @@ use crate::runtime::Clock;
 #[derive(Clone)]
 pub struct NodeClock {
     /// Called when a sleep ends.
-    rings: Arc<dyn Fn() + Send + Sync>,
+    on_wake: Arc<dyn Fn() + Send + Sync>,
     origin: tokio::time::Instant,
     offset_nanos: u64,
     /// How many nanoseconds this clock counts in a million true nanoseconds.
     rate: u64,
     /// For how many true nanoseconds the clock was stopped.
-    stood_still: Arc<AtomicU64>,
+    suspended_nanos: Arc<AtomicU64>,
 }
 
 /// The true virtual time.
@@ -41,37 +41,37 @@ pub async fn sleep_until(instant: tokio::time::Instant) {
 
 impl NodeClock {
     /// A clock that shows `offset_nanos` now, and counts `rate` nanoseconds in a million true ones. It calls
-    /// `rings` whenever a sleep ends.
-    pub fn new(offset_nanos: u64, rate: u64, rings: impl Fn() + Send + Sync + 'static) -> Self {
+    /// `on_wake` whenever a sleep ends.
+    pub fn new(offset_nanos: u64, rate: u64, on_wake: impl Fn() + Send + Sync + 'static) -> Self {
         Self {
-            rings: Arc::new(rings),
+            on_wake: Arc::new(on_wake),
             origin: virtual_now(),
             offset_nanos,
             rate,
-            stood_still: Arc::default(),
+            suspended_nanos: Arc::default(),
         }
     }
 
     /// Notes that the clock was stopped for `duration`, because its machine was suspended.
     pub fn stand_still(&self, duration: Duration) {
-        self.stood_still.fetch_add(duration.as_nanos() as u64, Ordering::Relaxed);
+        self.suspended_nanos.fetch_add(duration.as_nanos() as u64, Ordering::Relaxed);
     }
 
     /// The virtual time at which this clock will show `deadline`, if it is not stopped before.
-    fn truth(&self, deadline: Timestamp) -> tokio::time::Instant {
+    fn virtual_time_at(&self, deadline: Timestamp) -> tokio::time::Instant {
         let counted = deadline.as_nanos().saturating_sub(self.offset_nanos);
         // Round up: a sleep must not end before the clock of the node has reached the deadline.
-        let truth = (u128::from(counted) * 1_000_000).div_ceil(u128::from(self.rate)) as u64;
-        self.origin + Duration::from_nanos(truth + self.stood_still.load(Ordering::Relaxed))
+        let true_nanos = (u128::from(counted) * 1_000_000).div_ceil(u128::from(self.rate)) as u64;
+        self.origin + Duration::from_nanos(true_nanos + self.suspended_nanos.load(Ordering::Relaxed))
     }
 }
 
 impl Clock for NodeClock {
     fn now(&self) -> Timestamp {
         let passed = (virtual_now() - self.origin).as_nanos() as u64;
-        let truth = passed.saturating_sub(self.stood_still.load(Ordering::Relaxed));
+        let true_nanos = passed.saturating_sub(self.suspended_nanos.load(Ordering::Relaxed));
         Timestamp::from_nanos(
-            self.offset_nanos + (u128::from(truth) * u128::from(self.rate) / 1_000_000) as u64,
+            self.offset_nanos + (u128::from(true_nanos) * u128::from(self.rate) / 1_000_000) as u64,
         )
     }
 
@@ -82,13 +82,13 @@ impl Clock for NodeClock {
                 return;
             }
             loop {
-                sleep_until(clock.truth(deadline)).await;
+                sleep_until(clock.virtual_time_at(deadline)).await;
                 // The clock may have been stopped meanwhile.
                 if clock.now() >= deadline {
                     break;
                 }
             }
-            (clock.rings)();
+            (clock.on_wake)();
         })
     }
 }

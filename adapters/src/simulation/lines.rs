@@ -18,9 +18,9 @@ use super::world::{Conditions, Record};
 use crate::system::net::{SimulatedListener, SimulatedSocket};
 
 /// When TCP sends a lost packet again.
-const RESEND: Duration = Duration::from_millis(200);
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 /// When it repeats the first packet of a connection.
-const DIAL_AGAIN: Duration = Duration::from_secs(1);
+const SYN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The lines between the machines of a [`World`](super::World). It is cheap to clone.
 ///
@@ -51,7 +51,7 @@ struct State {
     /// How often the connections of two machines were reset.
     resets: BTreeMap<(IpAddr, IpAddr), u64>,
     /// How often each machine was switched on or off. An odd number means on.
-    switches: BTreeMap<IpAddr, u64>,
+    power_toggles: BTreeMap<IpAddr, u64>,
     listeners: BTreeMap<SocketAddr, Weak<Listener>>,
     last_port: u16,
 }
@@ -62,15 +62,15 @@ fn pair(one: IpAddr, other: IpAddr) -> (IpAddr, IpAddr) {
 
 /// The way of one connection, as it was when that was made.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Way {
+pub(super) struct Route {
     from: (IpAddr, u64),
     to: (IpAddr, u64),
     resets: u64,
 }
 
-/// What becomes of a packet on a [`Way`].
+/// What becomes of a packet on a [`Route`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Passage {
+pub(super) enum RouteState {
     Open,
     /// It is sent again and again, and is not acknowledged.
     Silent,
@@ -80,7 +80,7 @@ pub(super) enum Passage {
     Unsent,
 }
 
-impl Way {
+impl Route {
     pub(super) fn back(self) -> Self {
         Self { from: self.to, to: self.from, ..self }
     }
@@ -153,8 +153,8 @@ impl Lines {
 
     pub(super) fn set_power(&self, machine: IpAddr, is_on: bool) {
         self.change(|state| {
-            let switches = state.switches.entry(machine).or_default();
-            *switches += u64::from((*switches % 2 == 1) != is_on);
+            let power_toggles = state.power_toggles.entry(machine).or_default();
+            *power_toggles += u64::from((*power_toggles % 2 == 1) != is_on);
         });
     }
 
@@ -170,46 +170,55 @@ impl Lines {
         &self.0.chance
     }
 
-    /// How long the next packet takes on `way`.
-    pub(super) fn delay(&self, way: Way) -> Duration {
+    /// How long the next packet takes on `route`.
+    pub(super) fn delay(&self, route: Route) -> Duration {
         let Shared { chance, conditions, state, .. } = &*self.0;
-        let more = state.lock().slow.get(&(way.from.0, way.to.0)).copied().unwrap_or_default();
+        let more = state.lock().slow.get(&(route.from.0, route.to.0)).copied().unwrap_or_default();
         // Timers count in milliseconds, so only a packet without any delay arrives in the same one.
         let usual = chance.micros(0, conditions.latency.as_micros() as u64 + 1_000).as_millis() as u64;
-        Duration::from_millis(usual) + more + RESEND * u32::from(chance.one_in(conditions.lose_one_in))
+        Duration::from_millis(usual)
+            + more
+            + RETRANSMIT_DELAY * u32::from(chance.one_in(conditions.lose_one_in))
     }
 
-    pub(super) fn passage(&self, way: Way) -> Passage {
+    pub(super) fn route_state(&self, route: Route) -> RouteState {
         let state = self.0.state.lock();
-        let (ends, switches) = (pair(way.from.0, way.to.0), |machine| state.switches.get(&machine).copied());
-        if switches(way.from.0) != Some(way.from.1) {
-            Passage::Unsent
-        } else if state.resets.get(&ends).copied().unwrap_or(0) != way.resets {
-            Passage::Reset
-        } else if state.cut.contains(&ends) || switches(way.to.0).is_none_or(|switches| switches % 2 == 0) {
-            Passage::Silent
-        } else if switches(way.to.0) != Some(way.to.1) {
-            Passage::Reset
+        let (ends, power_toggles) =
+            (pair(route.from.0, route.to.0), |machine| state.power_toggles.get(&machine).copied());
+        if power_toggles(route.from.0) != Some(route.from.1) {
+            RouteState::Unsent
+        } else if state.resets.get(&ends).copied().unwrap_or(0) != route.resets {
+            RouteState::Reset
+        } else if state.cut.contains(&ends)
+            || power_toggles(route.to.0).is_none_or(|power_toggles| power_toggles % 2 == 0)
+        {
+            RouteState::Silent
+        } else if power_toggles(route.to.0) != Some(route.to.1) {
+            RouteState::Reset
         } else {
-            Passage::Open
+            RouteState::Open
         }
     }
 
-    /// Waits until the passage on `way` is not `unwanted`, and returns it.
-    pub(super) async fn other_than(&self, unwanted: Passage, way: Way) -> Passage {
+    /// Waits until the passage on `route` is not `unwanted`, and returns it.
+    pub(super) async fn wait_while(&self, unwanted: RouteState, route: Route) -> RouteState {
         loop {
-            let (changed, passage) = (self.0.changed.notified(), self.passage(way));
-            if passage != unwanted {
-                return passage;
+            let (changed, route_state) = (self.0.changed.notified(), self.route_state(route));
+            if route_state != unwanted {
+                return route_state;
             }
             changed.await;
         }
     }
 
-    fn way(&self, from: IpAddr, to: IpAddr) -> Way {
+    fn route(&self, from: IpAddr, to: IpAddr) -> Route {
         let state = self.0.state.lock();
-        let end = |machine| (machine, state.switches.get(&machine).copied().unwrap_or(0));
-        Way { from: end(from), to: end(to), resets: state.resets.get(&pair(from, to)).copied().unwrap_or(0) }
+        let end = |machine| (machine, state.power_toggles.get(&machine).copied().unwrap_or(0));
+        Route {
+            from: end(from),
+            to: end(to),
+            resets: state.resets.get(&pair(from, to)).copied().unwrap_or(0),
+        }
     }
 
     pub(super) async fn connect(
@@ -217,28 +226,29 @@ impl Lines {
         from: IpAddr,
         dialled: SocketAddr,
     ) -> io::Result<Box<dyn SimulatedSocket>> {
-        let (way, to) = loop {
+        let (route, to) = loop {
             let to = self.0.state.lock().redirected.get(&(from, dialled)).copied().unwrap_or(dialled);
-            sleep(self.delay(self.way(from, to.ip()))).await;
-            let way = self.way(from, to.ip());
-            if self.passage(way) == Passage::Open && !self.0.state.lock().firewalls.contains(&(from, to.ip()))
+            sleep(self.delay(self.route(from, to.ip()))).await;
+            let route = self.route(from, to.ip());
+            if self.route_state(route) == RouteState::Open
+                && !self.0.state.lock().firewalls.contains(&(from, to.ip()))
             {
-                break (way, to);
+                break (route, to);
             }
-            sleep(DIAL_AGAIN).await;
+            sleep(SYN_RETRY_DELAY).await;
         };
-        let (listener, own) = {
+        let (listener, local_address) = {
             let mut state = self.0.state.lock();
             (state.listeners.get(&to).and_then(Weak::upgrade), SocketAddr::new(from, state.next_port()))
         };
         let dialler = listener.map(|listener| {
-            let (dialler, accepted) = Socket::pair(&self, way, own, dialled);
+            let (dialler, accepted) = Socket::pair(&self, route, local_address, dialled);
             let mut backlog = listener.backlog.lock();
             backlog.sockets.push_back(accepted);
             backlog.wakers.drain(..).for_each(Waker::wake);
             dialler
         });
-        sleep(self.delay(way.back())).await;
+        sleep(self.delay(route.back())).await;
         Ok(Box::new(dialler.ok_or(io::ErrorKind::ConnectionRefused)?))
     }
 

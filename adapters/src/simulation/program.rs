@@ -98,9 +98,9 @@ impl Program {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> impl Future<Output = Option<T>> + Send + 'static {
-        let (tell, told) = oneshot::channel();
-        self.0.spawn("program", Box::pin(async move { drop(tell.send(task.await)) }));
-        told.map(Result::ok)
+        let (result_tx, result_rx) = oneshot::channel();
+        self.0.spawn("program", Box::pin(async move { drop(result_tx.send(task.await)) }));
+        result_rx.map(Result::ok)
     }
 
     /// Stops its tasks and threads like SIGSTOP. Its clock goes on, and its machine still takes connections.
@@ -383,6 +383,6 @@ impl SimulatedFiles for Running {
     }
 
     fn room(&self) -> u64 {
-        self.disk.room()
+        self.disk.free_space()
     }
 }

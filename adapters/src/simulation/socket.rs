@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::clock::{sleep, sleep_until, virtual_now};
-use super::lines::{Lines, Passage, Way};
+use super::lines::{Lines, Route, RouteState};
 use super::process::start;
 use crate::system::net::SimulatedSocket;
 
@@ -51,7 +51,7 @@ struct End {
 
 type SharedEnd = Arc<Mutex<End>>;
 
-fn break_off(end: &SharedEnd, cause: ErrorKind) {
+fn break_connection(end: &SharedEnd, cause: ErrorKind) {
     let mut end = end.lock();
     end.broken.get_or_insert(cause);
     [end.reader.take(), end.writer.take()].into_iter().flatten().for_each(Waker::wake);
@@ -59,10 +59,10 @@ fn break_off(end: &SharedEnd, cause: ErrorKind) {
 
 pub(super) struct Socket {
     lines: Lines,
-    way: Way,
+    route: Route,
     peer: SocketAddr,
-    own: SharedEnd,
-    other: SharedEnd,
+    local: SharedEnd,
+    remote: SharedEnd,
     /// Each packet with the time of its arrival. `None` after a shutdown.
     sent: Option<mpsc::UnboundedSender<(Instant, Packet)>>,
 }
@@ -75,20 +75,30 @@ impl fmt::Debug for Socket {
 
 impl Socket {
     /// The end that has dialled from `from`, and the one that accepts at `to`.
-    pub(super) fn pair(lines: &Lines, way: Way, from: SocketAddr, to: SocketAddr) -> (Self, Self) {
+    pub(super) fn pair(lines: &Lines, route: Route, from: SocketAddr, to: SocketAddr) -> (Self, Self) {
         let (dialler, accepter) = (SharedEnd::default(), SharedEnd::default());
-        let socket = |way, peer, own: &SharedEnd, other: &SharedEnd| {
+        let socket = |route, peer, local: &SharedEnd, remote: &SharedEnd| {
             let (sent, packets) = mpsc::unbounded_channel();
-            start(lines.record(), carry(lines.clone(), way, packets, own.clone(), other.clone()));
-            Self { lines: lines.clone(), way, peer, own: own.clone(), other: other.clone(), sent: Some(sent) }
+            start(
+                lines.record(),
+                deliver_packets(lines.clone(), route, packets, local.clone(), remote.clone()),
+            );
+            Self {
+                lines: lines.clone(),
+                route,
+                peer,
+                local: local.clone(),
+                remote: remote.clone(),
+                sent: Some(sent),
+            }
         };
-        (socket(way, to, &dialler, &accepter), socket(way.back(), from, &accepter, &dialler))
+        (socket(route, to, &dialler, &accepter), socket(route.back(), from, &accepter, &dialler))
     }
 
     fn send(&self, packet: Packet) {
         if let Some(sent) = &self.sent {
             // If nothing is carried any more, the connection has broken.
-            let _ = sent.send((virtual_now() + self.lines.delay(self.way), packet));
+            let _ = sent.send((virtual_now() + self.lines.delay(self.route), packet));
         }
     }
 
@@ -107,9 +117,9 @@ impl Socket {
 }
 
 /// Carries the packets of one direction, in their order.
-async fn carry(
+async fn deliver_packets(
     lines: Lines,
-    way: Way,
+    route: Route,
     mut packets: mpsc::UnboundedReceiver<(Instant, Packet)>,
     from: SharedEnd,
     to: SharedEnd,
@@ -118,15 +128,15 @@ async fn carry(
         if due > virtual_now() {
             sleep_until(due).await;
         }
-        let was_held_up = lines.passage(way) == Passage::Silent;
-        match lines.other_than(Passage::Silent, way).await {
-            Passage::Open => {}
-            Passage::Reset => return break_off(&from, ErrorKind::ConnectionReset),
-            Passage::Unsent | Passage::Silent => return,
+        let was_delayed = lines.route_state(route) == RouteState::Silent;
+        match lines.wait_while(RouteState::Silent, route).await {
+            RouteState::Open => {}
+            RouteState::Reset => return break_connection(&from, ErrorKind::ConnectionReset),
+            RouteState::Unsent | RouteState::Silent => return,
         }
         // A kernel that has given the connection up does not send this again.
         let sender = from.lock();
-        if sender.broken.is_some() || (was_held_up && sender.is_closed && sender.resets_on_close) {
+        if sender.broken.is_some() || (was_delayed && sender.is_closed && sender.resets_on_close) {
             packet = Packet::Reset;
         }
         drop(sender);
@@ -134,7 +144,7 @@ async fn carry(
         match packet {
             Packet::Data(_) if end.is_closed || end.broken.is_some() => {
                 drop(end);
-                return break_off(&from, ErrorKind::ConnectionReset);
+                return break_connection(&from, ErrorKind::ConnectionReset);
             }
             Packet::Data(bytes) => {
                 lines.record().step(bytes.len());
@@ -143,7 +153,7 @@ async fn carry(
             Packet::End => end.has_ended = true,
             Packet::Reset => {
                 drop(end);
-                return break_off(&to, ErrorKind::ConnectionReset);
+                return break_connection(&to, ErrorKind::ConnectionReset);
             }
         }
         end.reader.take().into_iter().for_each(Waker::wake);
@@ -151,17 +161,17 @@ async fn carry(
 }
 
 /// Breaks the connection when the other machine has been silent for too long, or has forgotten it.
-async fn watch(lines: Lines, way: Way, end: SharedEnd, silence: Duration) {
+async fn watch(lines: Lines, route: Route, end: SharedEnd, silence: Duration) {
     loop {
-        lines.other_than(Passage::Open, way).await;
-        let changed = lines.other_than(Passage::Silent, way);
+        lines.wait_while(RouteState::Open, route).await;
+        let changed = lines.wait_while(RouteState::Silent, route);
         match select(pin!(changed), pin!(sleep(silence))).await {
-            Either::Left((Passage::Open, _)) => {}
+            Either::Left((RouteState::Open, _)) => {}
             Either::Left((_, next_probe)) => {
                 next_probe.await;
-                return break_off(&end, ErrorKind::ConnectionReset);
+                return break_connection(&end, ErrorKind::ConnectionReset);
             }
-            Either::Right(_) => return break_off(&end, ErrorKind::TimedOut),
+            Either::Right(_) => return break_connection(&end, ErrorKind::TimedOut),
         }
     }
 }
@@ -172,19 +182,19 @@ impl SimulatedSocket for Socket {
     }
 
     fn poll_peek(&self, context: &mut Context<'_>) -> Poll<io::Result<Option<u8>>> {
-        let mut end = self.own.lock();
+        let mut end = self.local.lock();
         ready!(Self::poll_arrived(&mut end, context))?;
         Poll::Ready(Ok(end.arrived.front().map(|bytes| bytes[0])))
     }
 
     fn break_after(&self, silence: Duration) {
         let watchdog =
-            start(self.lines.record(), watch(self.lines.clone(), self.way, self.own.clone(), silence));
-        self.own.lock().watchdog.replace(watchdog).inspect(|earlier| earlier.abort());
+            start(self.lines.record(), watch(self.lines.clone(), self.route, self.local.clone(), silence));
+        self.local.lock().watchdog.replace(watchdog).inspect(|earlier| earlier.abort());
     }
 
     fn reset_on_close(&self) {
-        self.own.lock().resets_on_close = true;
+        self.local.lock().resets_on_close = true;
     }
 }
 
@@ -194,7 +204,7 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (mut end, mut read) = (self.own.lock(), 0);
+        let (mut end, mut read) = (self.local.lock(), 0);
         ready!(Self::poll_arrived(&mut end, context))?;
         while let Some(bytes) = end.arrived.front_mut().filter(|_| buffer.remaining() > 0) {
             let count = bytes.len().min(buffer.remaining());
@@ -206,7 +216,7 @@ impl AsyncRead for Socket {
             }
         }
         drop(end);
-        let mut sender = self.other.lock();
+        let mut sender = self.remote.lock();
         sender.unread_bytes -= read;
         sender.writer.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(()))
@@ -223,17 +233,17 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut end = self.own.lock();
+        let mut end = self.local.lock();
         if let Some(cause) = end.broken.or(self.sent.is_none().then_some(ErrorKind::BrokenPipe)) {
             return Poll::Ready(Err(cause.into()));
         }
-        let (room, mut bytes) = (WINDOW_BYTES - end.unread_bytes, Vec::new());
-        if room == 0 {
+        let (capacity, mut bytes) = (WINDOW_BYTES - end.unread_bytes, Vec::new());
+        if capacity == 0 {
             end.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
         for slice in slices {
-            bytes.extend_from_slice(&slice[..slice.len().min(room - bytes.len())]);
+            bytes.extend_from_slice(&slice[..slice.len().min(capacity - bytes.len())]);
         }
         let (written, mut bytes) = (bytes.len(), Bytes::from(bytes));
         end.unread_bytes += written;
@@ -267,7 +277,7 @@ impl AsyncWrite for Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        let mut end = self.own.lock();
+        let mut end = self.local.lock();
         end.is_closed = true;
         end.watchdog.take().inspect(|watchdog| watchdog.abort());
         // Like Linux, this resets a connection that is closed with unread bytes.

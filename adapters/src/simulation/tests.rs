@@ -213,8 +213,8 @@ async fn written_blocks_and_descriptors_count_until_their_file_is_closed() {
         file.write_at(&[1], 0).unwrap();
         assert_eq!(file.write_at(&[1], 2 * BLOCK_BYTES).unwrap_err().kind(), ErrorKind::StorageFull);
         fs::remove_file(Path::new("/file")).unwrap();
-        assert_eq!((machine.disk().room(), File::create("/other").is_ok()), (0, false));
+        assert_eq!((machine.disk().free_space(), File::create("/other").is_ok()), (0, false));
         drop(file);
-        assert_eq!((machine.disk().room(), File::create("/other").is_ok()), (2 * BLOCK_BYTES, true));
+        assert_eq!((machine.disk().free_space(), File::create("/other").is_ok()), (2 * BLOCK_BYTES, true));
     });
 }

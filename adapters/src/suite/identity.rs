@@ -78,7 +78,7 @@ async fn the_first_record_of_a_peer_stays<C: RaftTypeConfig>(harness: &mut impl 
     require(record(&*store, one, 2).await == 1, "the record of a node must never change");
     let raced = join_all((10..20).map(|number| record(&*store, other, number))).await;
     require(
-        raced.iter().all(|it| *it == raced[0] && *it >= 10),
+        raced.iter().all(|number| *number == raced[0] && *number >= 10),
         "concurrent calls for one node must agree on one of their stores",
     );
     drop(store);

@@ -66,7 +66,9 @@ impl Owner {
             return None;
         }
         let mut found = paths.into_iter().filter_map(|path| path.as_ref().metadata().ok());
-        found.find(|it| it.uid() != 0).map(|it| Self { user: it.uid(), group: it.gid() })
+        found
+            .find(|metadata| metadata.uid() != 0)
+            .map(|metadata| Self { user: metadata.uid(), group: metadata.gid() })
     }
 
     /// Takes a file or a directory, if it is root's. A symbolic link is not followed.
@@ -146,7 +148,7 @@ impl DirCopy {
         };
         let blocks = match input {
             Some(input) => {
-                fs::copy_readable(|bytes, at| input.read_at(bytes, at), input.len()?, &mut output)?
+                fs::copy_readable(|bytes, offset| input.read_at(bytes, offset), input.len()?, &mut output)?
             }
             None => 0,
         };
@@ -177,14 +179,17 @@ mod tests {
     #[test]
     fn each_kind_that_is_set_aside_counts_from_one() {
         let dir = tempfile::tempdir().unwrap();
-        let at = |name: &str| dir.path().join(name);
+        let offset = |name: &str| dir.path().join(name);
         for name in ["set-aside-state-7-1", "set-aside-state-7-2", "set-aside-group-7.partial"] {
-            std::fs::create_dir(at(name)).unwrap();
+            std::fs::create_dir(offset(name)).unwrap();
         }
         let (states, groups) = (SetAside::states(dir.path(), 7), SetAside::new(dir.path(), "group-7"));
-        assert_eq!(states.taken(), ["set-aside-state-7-1", "set-aside-state-7-2"].map(at));
-        assert_eq!([states.free(), groups.free()], ["set-aside-state-7-3", "set-aside-group-7-1"].map(at));
-        assert_eq!(groups.partial(), at("set-aside-group-7.partial"));
+        assert_eq!(states.taken(), ["set-aside-state-7-1", "set-aside-state-7-2"].map(offset));
+        assert_eq!(
+            [states.free(), groups.free()],
+            ["set-aside-state-7-3", "set-aside-group-7-1"].map(offset)
+        );
+        assert_eq!(groups.partial(), offset("set-aside-group-7.partial"));
     }
 
     const COPY: DirCopy = DirCopy {
@@ -223,20 +228,20 @@ mod tests {
     #[ignore = "needs root"]
     fn what_root_writes_changes_its_owner_and_what_a_link_names_does_not() {
         let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let at = |name: &str| dir.path().join(name);
+        let offset = |name: &str| dir.path().join(name);
         let [hard, soft] = ["hard", "soft"].map(|name| elsewhere.path().join(name));
-        for path in [&hard, &soft, &at("new"), &at("foreign")] {
+        for path in [&hard, &soft, &offset("new"), &offset("foreign")] {
             std::fs::write(path, "").unwrap();
         }
-        std::fs::create_dir(at("dir")).unwrap();
-        std::fs::hard_link(&hard, at("hard")).unwrap();
-        symlink(&soft, at("soft")).unwrap();
-        chown(at("foreign"), Some(7), Some(8)).unwrap();
+        std::fs::create_dir(offset("dir")).unwrap();
+        std::fs::hard_link(&hard, offset("hard")).unwrap();
+        symlink(&soft, offset("soft")).unwrap();
+        chown(offset("foreign"), Some(7), Some(8)).unwrap();
         chown(dir.path(), Some(4711), Some(4712)).unwrap();
 
         let owners = ["new", "dir", "hard", "soft", "foreign"].map(|name| {
-            inherit_owner(&at(name));
-            at(name).metadata().map(|found| (found.uid(), found.gid())).unwrap()
+            inherit_owner(&offset(name));
+            offset(name).metadata().map(|found| (found.uid(), found.gid())).unwrap()
         });
         assert_eq!(owners, [(4711, 4712), (4711, 4712), (0, 0), (0, 0), (7, 8)]);
     }

@@ -33,8 +33,8 @@ pub trait SimulatedFile: Debug + Send + Sync {
         self.len()
     }
     /// Reads up to the end of `bytes` or of the file, and returns the number of bytes.
-    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize>;
-    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     fn set_len(&self, len: u64) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
     /// Drops the unchanged blocks from the page cache.
@@ -172,20 +172,20 @@ impl File {
         }
     }
 
-    /// Fills `bytes` with what the file holds from position `at` on. It fails if the file ends before.
-    pub fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
+    /// Fills `bytes` with what the file holds from position `offset` on. It fails if the file ends before.
+    pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         match &self.0 {
-            Opened::Real(file) => read_exact_at(file, bytes, at),
-            Opened::Simulated(file, _) if file.read_at(bytes, at)? == bytes.len() => Ok(()),
+            Opened::Real(file) => read_exact_at(file, bytes, offset),
+            Opened::Simulated(file, _) if file.read_at(bytes, offset)? == bytes.len() => Ok(()),
             Opened::Simulated(..) => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
 
-    /// Writes all `bytes` at position `at`.
-    pub fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+    /// Writes all `bytes` at position `offset`.
+    pub fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         match &self.0 {
-            Opened::Real(file) => write_all_at(file, bytes, at),
-            Opened::Simulated(file, _) => file.write_at(bytes, at),
+            Opened::Real(file) => write_all_at(file, bytes, offset),
+            Opened::Simulated(file, _) => file.write_at(bytes, offset),
         }
     }
 
@@ -248,7 +248,9 @@ impl Read for File {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         match &mut self.0 {
             Opened::Real(file) => file.read(bytes),
-            Opened::Simulated(file, at) => file.read_at(bytes, *at).inspect(|read| *at += *read as u64),
+            Opened::Simulated(file, offset) => {
+                file.read_at(bytes, *offset).inspect(|read| *offset += *read as u64)
+            }
         }
     }
 }
@@ -257,9 +259,9 @@ impl Write for File {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.0 {
             Opened::Real(file) => file.write(bytes),
-            Opened::Simulated(file, at) => {
-                file.write_at(bytes, *at)?;
-                *at += bytes.len() as u64;
+            Opened::Simulated(file, offset) => {
+                file.write_at(bytes, *offset)?;
+                *offset += bytes.len() as u64;
                 Ok(bytes.len())
             }
         }
@@ -271,31 +273,31 @@ impl Write for File {
 }
 
 #[cfg(unix)]
-fn read_exact_at(file: &std::fs::File, bytes: &mut [u8], at: u64) -> io::Result<()> {
-    std::os::unix::fs::FileExt::read_exact_at(file, bytes, at)
+fn read_exact_at(file: &std::fs::File, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+    std::os::unix::fs::FileExt::read_exact_at(file, bytes, offset)
 }
 
 #[cfg(unix)]
-fn write_all_at(file: &std::fs::File, bytes: &[u8], at: u64) -> io::Result<()> {
-    std::os::unix::fs::FileExt::write_all_at(file, bytes, at)
+fn write_all_at(file: &std::fs::File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    std::os::unix::fs::FileExt::write_all_at(file, bytes, offset)
 }
 
 #[cfg(windows)]
-fn read_exact_at(file: &std::fs::File, mut bytes: &mut [u8], mut at: u64) -> io::Result<()> {
+fn read_exact_at(file: &std::fs::File, mut bytes: &mut [u8], mut offset: u64) -> io::Result<()> {
     while !bytes.is_empty() {
-        match std::os::windows::fs::FileExt::seek_read(file, bytes, at)? {
+        match std::os::windows::fs::FileExt::seek_read(file, bytes, offset)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            read => (bytes, at) = (&mut bytes[read..], at + read as u64),
+            read => (bytes, offset) = (&mut bytes[read..], offset + read as u64),
         }
     }
     Ok(())
 }
 
 #[cfg(windows)]
-fn write_all_at(file: &std::fs::File, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
+fn write_all_at(file: &std::fs::File, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
     while !bytes.is_empty() {
-        let written = std::os::windows::fs::FileExt::seek_write(file, bytes, at)?;
-        (bytes, at) = (&bytes[written..], at + written as u64);
+        let written = std::os::windows::fs::FileExt::seek_write(file, bytes, offset)?;
+        (bytes, offset) = (&bytes[written..], offset + written as u64);
     }
     Ok(())
 }
@@ -473,11 +475,11 @@ pub fn copy_readable(
     output: &mut impl Write,
 ) -> io::Result<u64> {
     let (mut buffer, mut unreadable) = (vec![0; CHUNK_BYTES], 0);
-    for at in (0..len).step_by(CHUNK_BYTES) {
-        let piece = &mut buffer[..(len - at).min(CHUNK_BYTES as u64) as usize];
-        if read(piece, at).is_err() {
-            for (block, at) in piece.chunks_mut(BLOCK_BYTES).zip((at..).step_by(BLOCK_BYTES)) {
-                if read(block, at).is_err() {
+    for offset in (0..len).step_by(CHUNK_BYTES) {
+        let piece = &mut buffer[..(len - offset).min(CHUNK_BYTES as u64) as usize];
+        if read(piece, offset).is_err() {
+            for (block, offset) in piece.chunks_mut(BLOCK_BYTES).zip((offset..).step_by(BLOCK_BYTES)) {
+                if read(block, offset).is_err() {
                     block.fill(0);
                     unreadable += 1;
                 }
@@ -494,10 +496,10 @@ mod tests {
 
     #[test]
     fn a_block_that_cannot_be_read_costs_only_that_block() {
-        let mut content: Vec<u8> = (0..CHUNK_BYTES + 10_000).map(|at| (at % 251) as u8 + 1).collect();
+        let mut content: Vec<u8> = (0..CHUNK_BYTES + 10_000).map(|offset| (offset % 251) as u8 + 1).collect();
         let bad = 3 * BLOCK_BYTES..4 * BLOCK_BYTES;
-        let read = |bytes: &mut [u8], at: u64| {
-            let wanted = at as usize..at as usize + bytes.len();
+        let read = |bytes: &mut [u8], offset: u64| {
+            let wanted = offset as usize..offset as usize + bytes.len();
             if wanted.contains(&bad.start) {
                 return Err(io::Error::other("a bad sector"));
             }

@@ -57,15 +57,15 @@ impl Thread {
         let Some(program) = simulated() else {
             return Ok(Self(Running::Real(thread::Builder::new().name(name.to_owned()).spawn(work)?)));
         };
-        let (id, (tell, told)) = (Arc::new(OnceLock::new()), tokio::sync::oneshot::channel());
-        let own_id = id.clone();
+        let (id, (done_tx, done_rx)) = (Arc::new(OnceLock::new()), tokio::sync::oneshot::channel());
+        let id_slot = id.clone();
         program.start_thread(Box::new(move || {
-            own_id.get_or_init(|| thread::current().id());
+            id_slot.get_or_init(|| thread::current().id());
             work();
             // Nobody may wait for it.
-            let _ = tell.send(());
+            let _ = done_tx.send(());
         }));
-        let returned = Mutex::new(told.map(|told| told.is_ok()).boxed());
+        let returned = Mutex::new(done_rx.map(|done_rx| done_rx.is_ok()).boxed());
         Ok(Self(Running::Simulated { program, id, returned }))
     }
 
@@ -187,18 +187,18 @@ impl Condvar {
         MutexGuard::unlocked(guard, || program.block_on(pin!(notified)));
     }
 
-    /// Waits while `condition` holds, for `longest` at most.
+    /// Waits while `condition` holds, for `timeout` at most.
     pub fn wait_while_for<T>(
         &self,
         guard: &mut MutexGuard<'_, T>,
         condition: impl Fn(&mut T) -> bool,
-        longest: Duration,
+        timeout: Duration,
     ) {
         let Some(program) = simulated() else {
-            self.real.wait_while_for(guard, condition, longest);
+            self.real.wait_while_for(guard, condition, timeout);
             return;
         };
-        let (mut pause, mut is_over) = (program.pause(longest), false);
+        let (mut pause, mut is_over) = (program.pause(timeout), false);
         while !is_over && condition(guard) {
             let either = select(&mut pause, Box::pin(self.simulated.notified()));
             is_over = matches!(MutexGuard::unlocked(guard, || block_in(&*program, either)), Either::Left(_));

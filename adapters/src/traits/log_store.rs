@@ -67,12 +67,12 @@ impl fmt::Debug for IoFlushed {
 /// # Cancellation
 /// Dropping the future does not cancel the write: it was submitted at the first poll.
 pub async fn flushed(submit: impl FnOnce(IoFlushed)) -> Result<(), StorageError> {
-    let (tell, told) = oneshot::channel();
+    let (result_tx, result_rx) = oneshot::channel();
     submit(IoFlushed::new(move |result| {
         // The caller may no longer wait.
-        let _ = tell.send(result);
+        let _ = result_tx.send(result);
     }));
-    told.await.unwrap_or_else(|_| {
+    result_rx.await.unwrap_or_else(|_| {
         Err(StorageError::message(
             "a write to the log store",
             "its completion callback was leaked without being called",

@@ -172,8 +172,8 @@ pub trait DurableState: Send + Sync + 'static {
         }
     }
 
-    /// From now on, calls `tell` after each new fault. It does not block.
-    fn on_fault(&self, tell: Box<dyn Fn() + Send + Sync>);
+    /// From now on, calls `notify` after each new fault. It does not block.
+    fn on_fault(&self, notify: Box<dyn Fn() + Send + Sync>);
 
     /// Whether the disk has room for `bytes` of entries, besides its reserve. While it has, a leader keeps all
     /// that a follower needs after a snapshot. This must not block.

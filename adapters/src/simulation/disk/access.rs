@@ -68,7 +68,7 @@ impl Access {
         (kind, path, at): (DiskCallKind, &Path, Option<u64>),
         change: impl FnOnce(&mut State) -> io::Result<T>,
     ) -> io::Result<T> {
-        let result = match self.meet_faults(self.begin()?, DiskCall { kind, path, at })? {
+        let result = match self.inject_faults(self.begin()?, DiskCall { kind, path, at })? {
             (mut state, false) => change(&mut state),
             (_, true) => Err(device_error()),
         };
@@ -77,7 +77,7 @@ impl Access {
     }
 
     /// Counts a change or a sync, and says whether the device fails it.
-    fn meet_faults<'a>(
+    fn inject_faults<'a>(
         &'a self,
         mut state: MutexGuard<'a, State>,
         call: DiskCall<'_>,
@@ -109,7 +109,7 @@ impl Access {
             if state.names.find(path).is_ok() {
                 return Err(ErrorKind::AlreadyExists.into());
             }
-            state.check_room(path, true, 0)?;
+            state.check_space(path, true, 0)?;
             let node = state.names.new_node(file);
             state.names.change(Change { removed: None, added: Some((name, node.clone())) });
             Ok(node)
@@ -189,7 +189,7 @@ impl Access {
 }
 
 impl State {
-    fn check_room(&mut self, path: &Path, grows: bool, new_bytes: u64) -> io::Result<()> {
+    fn check_space(&mut self, path: &Path, grows: bool, new_bytes: u64) -> io::Result<()> {
         let is_refused = self.is_full && grows
             || self.quota.is_some_and(|refuses| refuses(path, grows))
             || (new_bytes > 0 && new_bytes > self.limits.free_bytes(&self.names));
@@ -234,7 +234,7 @@ impl OpenFile {
             let content = self.content()?;
             let grows = at + len as u64 > content.lock().cached.len;
             let new_bytes = content.lock().bytes_to_allocate(at, len);
-            state.check_room(&self.path, grows, new_bytes)?;
+            state.check_space(&self.path, grows, new_bytes)?;
             change(&mut content.lock());
             Ok(())
         })
@@ -280,7 +280,7 @@ impl SimulatedFile for OpenFile {
         let slow = access.state()?.sync_time;
         access.program.delay_thread(stall + slow + Duration::from_millis(usual));
         let call = DiskCall { kind: DiskCallKind::Sync, path: &self.path, at: None };
-        let (mut state, fails) = access.meet_faults(access.state()?, call)?;
+        let (mut state, fails) = access.inject_faults(access.state()?, call)?;
         disk.record.step(self.node.number);
         match (&self.node.file, fails) {
             (Some(content), false) => content.lock().sync(),

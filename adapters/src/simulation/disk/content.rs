@@ -16,7 +16,7 @@ const BLOCK: usize = BLOCK_BYTES as usize;
 const SECTOR: usize = 512;
 const ZEROS: Block = [0; BLOCK];
 /// So many syncs of a file can be taken back.
-const KEPT_SYNCS: usize = 8;
+const MAX_UNDOABLE_SYNCS: usize = 8;
 
 type Block = [u8; BLOCK];
 
@@ -87,12 +87,12 @@ pub(super) struct Content {
 /// The blocks that a sync has replaced on the device, in that order.
 type Replaced = Vec<(u64, Option<Arc<Block>>)>;
 
-/// The parts of the range of `len` bytes from `at` on: the number of a block, the place in it, and the part of
+/// The parts of the range of `len` bytes from `offset` on: the number of a block, the place in it, and the part of
 /// the range.
-fn parts(at: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+fn parts(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
-        let (number, within) = ((at + done as u64) / BLOCK_BYTES, (at as usize + done) % BLOCK);
+        let (number, within) = ((offset + done as u64) / BLOCK_BYTES, (offset as usize + done) % BLOCK);
         let part = done..len.min(done + BLOCK - within);
         done = part.end;
         (!part.is_empty()).then_some((number, within, part))
@@ -110,9 +110,10 @@ impl Content {
         BLOCK_BYTES * self.allocated.len() as u64
     }
 
-    /// How much a write of `len` bytes at `at` would add to that.
-    pub(super) fn bytes_to_allocate(&self, at: u64, len: usize) -> u64 {
-        BLOCK_BYTES * parts(at, len).filter(|(number, ..)| !self.allocated.contains(number)).count() as u64
+    /// How much a write of `len` bytes at `offset` would add to that.
+    pub(super) fn bytes_to_allocate(&self, offset: u64, len: usize) -> u64 {
+        BLOCK_BYTES
+            * parts(offset, len).filter(|(number, ..)| !self.allocated.contains(number)).count() as u64
     }
 
     fn free_beyond_end(&mut self) {
@@ -120,9 +121,9 @@ impl Content {
     }
 
     /// Returns the number of bytes that were read, or `None` if a block is unreadable.
-    pub(super) fn read(&self, bytes: &mut [u8], at: u64) -> Option<usize> {
-        let len = self.cached.len.saturating_sub(at).min(bytes.len() as u64) as usize;
-        for (number, within, part) in parts(at, len) {
+    pub(super) fn read(&self, bytes: &mut [u8], offset: u64) -> Option<usize> {
+        let len = self.cached.len.saturating_sub(offset).min(bytes.len() as u64) as usize;
+        for (number, within, part) in parts(offset, len) {
             if self.unreadable.contains(&number) {
                 return None;
             }
@@ -135,8 +136,8 @@ impl Content {
         self.cached.len.saturating_sub(1) / BLOCK_BYTES
     }
 
-    pub(super) fn write(&mut self, bytes: &[u8], at: u64) {
-        for (number, within, part) in parts(at, bytes.len()) {
+    pub(super) fn write(&mut self, bytes: &[u8], offset: u64) {
+        for (number, within, part) in parts(offset, bytes.len()) {
             let end = within + part.len();
             let write = |block: &mut Block| block[within..end].copy_from_slice(&bytes[part]);
             let block = self.cached.change(number, write);
@@ -150,8 +151,8 @@ impl Content {
             self.unreadable.remove(&number);
             self.allocated.insert(number);
         }
-        if at + bytes.len() as u64 > self.cached.len {
-            self.set_len(at + bytes.len() as u64);
+        if offset + bytes.len() as u64 > self.cached.len {
+            self.set_len(offset + bytes.len() as u64);
         }
     }
 
@@ -159,8 +160,8 @@ impl Content {
     pub(super) fn flip_bit(&mut self, block: u64, end: usize, bytes: u64, pick: u64) {
         let Some(last) = self.cached.block(block)[..end].iter().rposition(|byte| *byte != 0) else { return };
         let among = bytes.clamp(1, last as u64 + 1);
-        let (at, bit) = (last + 1 - (among - pick / 8 % among) as usize, 1 << (pick % 8));
-        self.damage(|blocks| drop(blocks.change(block, |bytes| bytes[at] ^= bit)));
+        let (offset, bit) = (last + 1 - (among - pick / 8 % among) as usize, 1 << (pick % 8));
+        self.corrupt(|blocks| drop(blocks.change(block, |bytes| bytes[offset] ^= bit)));
     }
 
     pub(super) fn set_len(&mut self, len: u64) {
@@ -184,7 +185,7 @@ impl Content {
         self.durable.len = self.cached.len;
         if !replaced.is_empty() {
             self.replaced.push_back(replaced);
-            self.replaced.drain(..self.replaced.len().saturating_sub(KEPT_SYNCS));
+            self.replaced.drain(..self.replaced.len().saturating_sub(MAX_UNDOABLE_SYNCS));
         }
     }
 
@@ -194,7 +195,7 @@ impl Content {
         while let Some(mut replaced) = self.replaced.pop_back() {
             replaced.retain(|(number, _)| *number < last);
             for (number, block) in replaced.iter().rev() {
-                self.damage(|blocks| blocks.put(*number, block.clone()));
+                self.corrupt(|blocks| blocks.put(*number, block.clone()));
             }
             if !replaced.is_empty() {
                 return;
@@ -239,8 +240,8 @@ impl Content {
     }
 
     /// Changes the file on the device and in the cache, and tells nobody.
-    pub(super) fn damage(&mut self, damage: impl Fn(&mut Blocks)) {
-        damage(&mut self.cached);
-        damage(&mut self.durable);
+    pub(super) fn corrupt(&mut self, corrupt: impl Fn(&mut Blocks)) {
+        corrupt(&mut self.cached);
+        corrupt(&mut self.durable);
     }
 }

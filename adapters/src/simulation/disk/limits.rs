@@ -10,7 +10,7 @@ use super::names::{Names, Node};
 use crate::simulation::program::Program;
 
 /// The free space of a disk without a capacity.
-const PLENTY: u64 = 1 << 40;
+const DEFAULT_FREE_BYTES: u64 = 1 << 40;
 
 #[derive(Default)]
 pub(super) struct Limits {
@@ -28,7 +28,7 @@ impl Limits {
 
     /// The caller must not have locked any file's content.
     pub(super) fn free_bytes(&self, names: &Names) -> u64 {
-        let Some(capacity) = self.capacity else { return PLENTY };
+        let Some(capacity) = self.capacity else { return DEFAULT_FREE_BYTES };
         let mut files = names.reachable_files();
         files.extend(self.open_nodes().flat_map(|node| &node.file));
         files.sort_unstable_by_key(|file| Arc::as_ptr(file));

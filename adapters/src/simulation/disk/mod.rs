@@ -49,7 +49,7 @@ struct State {
     locks: access::Locks,
     limits: limits::Limits,
     is_full: bool,
-    told_room: Option<u64>,
+    reported_free_space: Option<u64>,
     quota: Option<Quota>,
     stalled_until: Option<Instant>,
     /// How long each read takes.
@@ -184,7 +184,7 @@ impl Disk {
     /// Programs that ask are told that so many `bytes` are free, whatever their writes meet: a disk that is nearly
     /// full, or with [`set_full`](Self::set_full) a quota. With `None` they are told the truth.
     pub fn tell_room(&self, bytes: Option<u64>) {
-        self.0.state.lock().told_room = bytes;
+        self.0.state.lock().reported_free_space = bytes;
     }
 
     /// Fails the creations and writes that `refuses` selects for lack of space, while the disk still reports free space.
@@ -229,14 +229,14 @@ impl Disk {
     pub fn is_impaired(&self) -> bool {
         let state = self.0.state.lock();
         let is_slow = !(state.read_time + state.sync_time).is_zero();
-        let lacks_space = state.is_full || state.told_room.is_some() || state.quota.is_some();
+        let lacks_space = state.is_full || state.reported_free_space.is_some() || state.quota.is_some();
         lacks_space || is_slow || state.stalled_until > Some(virtual_now())
     }
 
     /// Ends the faults above. Damage stays.
     pub fn heal(&self) {
         let state = &mut *self.0.state.lock();
-        (state.aim, state.told_room, state.quota) = (None, None, None);
+        (state.aim, state.reported_free_space, state.quota) = (None, None, None);
         (state.is_full, state.stalled_until, state.read_time) = (false, None, Duration::ZERO);
         (state.sync_time, state.failure_after, state.power_failure_after) = (Duration::ZERO, None, None);
     }
@@ -299,7 +299,7 @@ impl Disk {
             let (block, at) = content.cached.blocks.iter().find_map(|(number, block)| {
                 Some((*number, block.windows(text.len()).position(|bytes| bytes == text)?))
             })?;
-            content.damage(|blocks| drop(blocks.change(block, |bytes| bytes[at] ^= 1)));
+            content.corrupt(|blocks| drop(blocks.change(block, |bytes| bytes[at] ^= 1)));
             Some(())
         });
         found.flatten().is_some()
@@ -313,7 +313,7 @@ impl Disk {
 
     /// From now on, a block reads as zeros.
     pub fn zero_block(&self, file: &Path, block: u64) {
-        self.with_content(file, |content| content.damage(|blocks| drop(blocks.blocks.remove(&block))));
+        self.with_content(file, |content| content.corrupt(|blocks| drop(blocks.blocks.remove(&block))));
     }
 
     /// Like [`zero_block`](Self::zero_block), but the page cache keeps the intact block until it is dropped.
@@ -328,7 +328,7 @@ impl Disk {
 
     /// Cuts a file to `len` bytes.
     pub fn cut(&self, file: &Path, len: u64) {
-        self.with_content(file, |content| content.damage(|blocks| blocks.set_len(len.min(blocks.len))));
+        self.with_content(file, |content| content.corrupt(|blocks| blocks.set_len(len.min(blocks.len))));
     }
 
     /// Removes a file, or a directory with all that is in it.
@@ -346,7 +346,7 @@ impl Disk {
 
     /// Like [`copy`](Self::copy), after a power failure that keeps nothing which was not synced. The disk stays as it is.
     pub fn durable_copy(&self, path: &Path) -> Option<Image> {
-        Image::of(&self.0.state.lock().names.on_the_device(), path, |content| &content.durable)
+        Image::of(&self.0.state.lock().names.durable_view(), path, |content| &content.durable)
     }
 
     /// Puts a copy in the place of what has this path, durably. Missing parents are created.
@@ -368,9 +368,13 @@ impl Disk {
         Some(work(&mut content.lock()))
     }
 
-    pub(super) fn room(&self) -> u64 {
+    pub(super) fn free_space(&self) -> u64 {
         let state = self.0.state.lock();
-        state.told_room.unwrap_or(if state.is_full { 0 } else { state.limits.free_bytes(&state.names) })
+        state.reported_free_space.unwrap_or(if state.is_full {
+            0
+        } else {
+            state.limits.free_bytes(&state.names)
+        })
     }
 
     pub(super) fn lose_power(&self) {

@@ -58,24 +58,24 @@ impl Names {
     }
 
     /// The names that are durable.
-    pub(super) fn on_the_device(&self) -> Self {
+    pub(super) fn durable_view(&self) -> Self {
         Self { cached: self.durable.clone(), ..Self::default() }
     }
 
     pub(super) fn find(&self, path: &Path) -> io::Result<Node> {
-        let mut way = vec![ROOT];
+        let mut ancestors = vec![ROOT];
         for component in path.components() {
-            match (component, &way[way.len() - 1]) {
+            match (component, &ancestors[ancestors.len() - 1]) {
                 (_, Node { file: Some(_), .. }) => return Err(ErrorKind::NotADirectory.into()),
                 (Component::Normal(name), dir) => {
                     let node = self.cached.get(&(dir.number, name.to_owned())).ok_or(ErrorKind::NotFound)?;
-                    way.push(node.clone());
+                    ancestors.push(node.clone());
                 }
-                (Component::ParentDir, _) => way.truncate(1.max(way.len() - 1)),
+                (Component::ParentDir, _) => ancestors.truncate(1.max(ancestors.len() - 1)),
                 _ => {}
             }
         }
-        Ok(way.swap_remove(way.len() - 1))
+        Ok(ancestors.swap_remove(ancestors.len() - 1))
     }
 
     /// The name that `path` stands for. Its directory must exist.

@@ -25,13 +25,13 @@ type Completion = (u64, Result<(), StorageError>);
 pub(super) struct Fixture<'h, C: RaftTypeConfig, H> {
     harness: &'h mut H,
     /// The name of the check and, in a random history, the seed and the step. Failures contain it.
-    pub(super) place: String,
+    pub(super) context: String,
     /// `None` only while the store is being opened again.
     store: Option<Arc<dyn RaftLogStorage<C>>>,
     pub(super) model: Model<C>,
     env: Env,
-    tell: mpsc::UnboundedSender<Completion>,
-    told: mpsc::UnboundedReceiver<Completion>,
+    completions_tx: mpsc::UnboundedSender<Completion>,
+    completions_rx: mpsc::UnboundedReceiver<Completion>,
     submitted: u64,
     completed: u64,
     /// The number of proposals so far. It makes every proposal different.
@@ -42,15 +42,15 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     /// Opens an empty store and checks that it is empty.
     pub(super) async fn begin(harness: &'h mut H, check: &str) -> Self {
         tracing::debug!(check, "checking a log store");
-        let (tell, told) = mpsc::unbounded_channel();
+        let (completions_tx, completions_rx) = mpsc::unbounded_channel();
         let mut fixture = Self {
             harness,
-            place: check.to_owned(),
+            context: check.to_owned(),
             store: None,
             model: Model::default(),
             env: Env::tokio(),
-            tell,
-            told,
+            completions_tx,
+            completions_rx,
             submitted: 0,
             completed: 0,
             proposals: 0,
@@ -63,7 +63,7 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     }
 
     pub(super) fn broken(&self, rule: &str, seen: std::fmt::Arguments<'_>) -> ! {
-        panic!("the log store breaks a rule in {}: {rule}; seen: {seen}", self.place)
+        panic!("the log store breaks a rule in {}: {rule}; seen: {seen}", self.context)
     }
 
     pub(super) fn store(&self) -> &Arc<dyn RaftLogStorage<C>> {
@@ -121,10 +121,10 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     // ---- writes: none of these functions waits
 
     fn completion(&mut self) -> IoFlushed {
-        let (n, tell) = (self.submitted, self.tell.clone());
+        let (n, completions_tx) = (self.submitted, self.completions_tx.clone());
         self.submitted += 1;
         IoFlushed::new(move |result| {
-            let _ = tell.send((n, result));
+            let _ = completions_tx.send((n, result));
         })
     }
 
@@ -179,7 +179,7 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     /// Waits for all completions.
     pub(super) async fn settle(&mut self) {
         while self.completed < self.submitted {
-            let next = self.env.timeout(COMPLETION_DEADLINE, self.told.recv()).await;
+            let next = self.env.timeout(COMPLETION_DEADLINE, self.completions_rx.recv()).await;
             let Ok(Some((n, result))) = next else {
                 self.broken(
                     "every write must be completed",
@@ -260,8 +260,8 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
         let found = self.reader().read(indexes.clone(), max_bytes).await;
         let asked = format!("read({indexes:?}, {max_bytes})");
         match (self.model.read(indexes.clone(), max_bytes), found) {
-            (ExpectedRead::Compacted { first }, Err(ReadError::Compacted { wanted, first: said }))
-                if (wanted, said) == (indexes.start, first) => {}
+            (ExpectedRead::Compacted { first }, Err(ReadError::Compacted { wanted, first: reported }))
+                if (wanted, reported) == (indexes.start, first) => {}
             (ExpectedRead::Compacted { first }, found) => self.broken(
                 "a read that begins at a purged index must return Compacted, with that index and the first one of the log",
                 format_args!("{asked} where the log begins at {first}: {found:?}"),

@@ -42,10 +42,10 @@
 //! ```
 
 mod checks;
-mod cutting;
 mod fixture;
 mod model;
 mod random;
+mod truncation;
 
 use std::sync::Arc;
 
@@ -57,11 +57,11 @@ pub use self::checks::{
     payloads_come_back_as_they_were, reads_see_every_submission_made_before, thousands_in_one_batch_survive,
     what_the_log_does_not_hold_is_an_error,
 };
-pub use self::cutting::{
+pub use self::random::{random_histories, random_history};
+pub use self::truncation::{
     a_purge_beyond_the_last_entry_empties_the_log, a_purge_drops_exactly_what_it_names,
     a_truncated_log_takes_another_leaders_entries, leader_starts_and_memberships_follow_the_log,
 };
-pub use self::random::{random_histories, random_history};
 use crate::{RaftLogStorage, RaftTypeConfig, StorageError};
 
 /// Gives the suite access to a store, and makes values of the application's types.

@@ -36,7 +36,7 @@ pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &
         fixture.append_initial_membership();
     }
     for step in 0..STEPS {
-        fixture.place = format!("random_history, seed {seed}, step {step}");
+        fixture.context = format!("random_history, seed {seed}, step {step}");
         let (first, next) = (fixture.model.first_index(), fixture.model.next_index());
         match rng.random_range(0..100) {
             0..40 => {
@@ -86,7 +86,7 @@ pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &
             _ => fixture.check_reads().await,
         }
     }
-    fixture.place = format!("random_history, seed {seed}, at its end");
+    fixture.context = format!("random_history, seed {seed}, at its end");
     fixture.check_reads().await;
     fixture.reopen().await;
 }

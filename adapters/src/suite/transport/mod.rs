@@ -19,7 +19,7 @@ use openraft_engine::{
     SnapshotMeta, StoreId, StoredMembership, TimeoutNowRequest, Vote, VoteRequest,
 };
 
-use self::peer::Mood;
+use self::peer::Behavior;
 pub use self::peer::Peer;
 use crate::{
     AppendEntriesRequest, ClientSession, Entry, EntryPayload, EntryRange, Env, FormRequest, FormationNetwork,
@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// A step that takes this long counts as stuck.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit of calls that must succeed.
 const WITHIN: Duration = Duration::from_secs(600);
 const CLUSTER: ClusterId = ClusterId(u128::MAX - 1);
@@ -74,11 +74,11 @@ fn broken(rule: &str, seen: &dyn Debug) -> ! {
     panic!("the transport breaks a rule: {rule}; seen: {seen:?}")
 }
 
-async fn in_time<T>(rule: &str, work: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(rule: &str, work: impl Future<Output = T>) -> T {
     Env::tokio()
-        .timeout(PATIENCE, work)
+        .timeout(STEP_TIMEOUT, work)
         .await
-        .unwrap_or_else(|_| broken(rule, &format_args!("nothing for {PATIENCE:?}")))
+        .unwrap_or_else(|_| broken(rule, &format_args!("nothing for {STEP_TIMEOUT:?}")))
 }
 
 struct Link<'h, C: RaftTypeConfig, H: TransportHarness<C>> {
@@ -112,7 +112,7 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
 
     fn membership(&self) -> Membership<C::NodeId, C::Node> {
         Membership::new_initial(
-            [self.from, self.to].map(|it| (it.node_id, it.store_id, self.address.clone())),
+            [self.from, self.to].map(|replica| (replica.node_id, replica.store_id, self.address.clone())),
         )
     }
 
@@ -162,7 +162,7 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
         request: &dyn Debug,
         call: impl Future<Output = Result<T, NetworkError>>,
     ) {
-        let reply = in_time(rule, call).await.unwrap_or_else(|error| broken(rule, &(request, error)));
+        let reply = with_timeout(rule, call).await.unwrap_or_else(|error| broken(rule, &(request, error)));
         let (sent, seen) = (
             (format!("{request:?}"), format!("{reply:?}")),
             self.peer.seen.borrow().exchanges.last().cloned(),
@@ -219,7 +219,7 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
             stream.send(append).unwrap_or_else(|error| broken(rule, &error));
         }
         for position in 0..50 {
-            match in_time(rule, stream.recv()).await {
+            match with_timeout(rule, stream.recv()).await {
                 Ok(reply) if reply.position == position => {}
                 other => broken(rule, &other),
             }
@@ -247,7 +247,7 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
         }
         let rule = "a snapshot whose source fails must not be finished";
         let failing = Box::new(Source::new(UNKNOWN_LENGTH, 1 << 20));
-        let sent = in_time(rule, self.network.snapshot(self.snapshot(12), failing, WITHIN)).await;
+        let sent = with_timeout(rule, self.network.snapshot(self.snapshot(12), failing, WITHIN)).await;
         if sent.is_ok() || self.peer.seen.borrow().finished != 2 {
             broken(rule, &sent);
         }
@@ -255,7 +255,7 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
 
     async fn small_calls_overtake_large_ones(self) {
         let rule = "votes, heartbeats and reads must not wait behind appends or snapshots";
-        self.peer.mood.send_replace(Mood::HasSlowDisk);
+        self.peer.behavior.send_replace(Behavior::HasSlowDisk);
         let append = self.network.append(self.append(1, 1 << 20), WITHIN);
         let snapshot = self.network.snapshot(
             self.snapshot(10),
@@ -271,10 +271,10 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
                     .await,
             );
             self.small_calls(rule).await;
-            self.peer.mood.send_replace(Mood::Answers);
+            self.peer.behavior.send_replace(Behavior::Answers);
         };
         if let failed @ ((Err(_), ..) | (_, Err(_), _)) =
-            in_time(rule, async { futures::join!(append, snapshot, small) }).await
+            with_timeout(rule, async { futures::join!(append, snapshot, small) }).await
         {
             broken("a slow append or snapshot must succeed within its time limit", &failed);
         }
@@ -282,16 +282,16 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
 
     async fn a_call_without_a_reply_fails(self) {
         self.small_calls(SUCCEEDS).await;
-        for (mood, within, rule) in [
-            (Mood::Overloaded, WITHIN, "an error of the server must fail the call"),
-            (Mood::Silent, Duration::from_millis(200), "a call must fail when its time limit is over"),
+        for (behavior, within, rule) in [
+            (Behavior::Overloaded, WITHIN, "an error of the server must fail the call"),
+            (Behavior::Silent, Duration::from_millis(200), "a call must fail when its time limit is over"),
         ] {
-            self.peer.mood.send_replace(mood);
-            if let Ok(reply) = in_time(rule, self.network.heartbeat(self.heartbeat(), within)).await {
+            self.peer.behavior.send_replace(behavior);
+            if let Ok(reply) = with_timeout(rule, self.network.heartbeat(self.heartbeat(), within)).await {
                 broken(rule, &reply);
             }
         }
-        self.peer.mood.send_replace(Mood::Answers);
+        self.peer.behavior.send_replace(Behavior::Answers);
         let (rule, heartbeat) =
             ("the link must work again, and a late reply must not answer another call", self.heartbeat());
         let retries = async {
@@ -303,7 +303,7 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
                 }
             }
         };
-        in_time(rule, retries).await;
+        with_timeout(rule, retries).await;
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
 pub struct Peer<C: RaftTypeConfig> {
     me: ReplicaOf<C>,
     pub(super) seen: watch::Sender<Seen>,
-    pub(super) mood: watch::Sender<Mood>,
+    pub(super) behavior: watch::Sender<Behavior>,
 }
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ pub(super) struct Seen {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Mood {
+pub(super) enum Behavior {
     Answers,
     /// Appends and chunks of snapshots wait.
     HasSlowDisk,
@@ -59,10 +59,10 @@ impl<C: RaftTypeConfig> fmt::Debug for Peer<C> {
 
 impl<C: RaftTypeConfig> Peer<C> {
     pub(super) fn new(me: ReplicaOf<C>) -> Arc<Self> {
-        Arc::new(Self { me, seen: watch::Sender::default(), mood: watch::Sender::new(Mood::Answers) })
+        Arc::new(Self { me, seen: watch::Sender::default(), behavior: watch::Sender::new(Behavior::Answers) })
     }
 
-    fn note<T: fmt::Debug>(&self, request: &dyn fmt::Debug, reply: T) -> T {
+    fn record<T: fmt::Debug>(&self, request: &dyn fmt::Debug, reply: T) -> T {
         self.seen.send_modify(|seen| seen.exchanges.push((format!("{request:?}"), format!("{reply:?}"))));
         reply
     }
@@ -73,11 +73,13 @@ impl<C: RaftTypeConfig> Peer<C> {
         reply: T,
         needs_disk: bool,
     ) -> Answer<T> {
-        let (reply, mut mood) = (self.note(request, reply), self.mood.subscribe());
-        let waits = move |mood: &Mood| *mood == Mood::Silent || needs_disk && *mood == Mood::HasSlowDisk;
+        let (reply, mut behavior) = (self.record(request, reply), self.behavior.subscribe());
+        let waits = move |behavior: &Behavior| {
+            *behavior == Behavior::Silent || needs_disk && *behavior == Behavior::HasSlowDisk
+        };
         async move {
-            match mood.wait_for(|mood| !waits(mood)).await.map(|mood| *mood) {
-                Ok(Mood::Overloaded) | Err(_) => Err(ServerError::Overloaded),
+            match behavior.wait_for(|behavior| !waits(behavior)).await.map(|behavior| *behavior) {
+                Ok(Behavior::Overloaded) | Err(_) => Err(ServerError::Overloaded),
                 Ok(_) => Ok(reply),
             }
         }
@@ -134,7 +136,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
 
     fn begin_snapshot(&self, _: SnapshotHeaderOf<C>) -> Answer<Box<dyn SnapshotSink>> {
         self.seen.send_modify(|seen| seen.content.clear());
-        let sink = Sink { seen: self.seen.clone(), mood: self.mood.subscribe() };
+        let sink = Sink { seen: self.seen.clone(), behavior: self.behavior.subscribe() };
         async move { Ok(Box::new(sink) as _) }.boxed()
     }
 
@@ -157,20 +159,20 @@ impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
 impl<C: RaftTypeConfig> FormationServer<C> for Peer<C> {
     async fn form(&self, request: FormRequest<C::NodeId>) -> FormReply<C::NodeId> {
         let known = [self.me, request.from].map(|replica| (replica.node_id, replica.store_id)).into();
-        self.note(&request, FormReply::Recorded { from: self.me, known })
+        self.record(&request, FormReply::Recorded { from: self.me, known })
     }
 }
 
 #[async_trait]
 impl<C: RaftTypeConfig> JoinServer<C> for Peer<C> {
     async fn join(&self, request: JoinRequest<C::NodeId, C::Node>) -> JoinReply<C::Node> {
-        self.note(&request, JoinReply::AskLeader { node: request.node.clone() })
+        self.record(&request, JoinReply::AskLeader { node: request.node.clone() })
     }
 }
 
 struct Sink {
     seen: watch::Sender<Seen>,
-    mood: watch::Receiver<Mood>,
+    behavior: watch::Receiver<Behavior>,
 }
 
 #[async_trait]
@@ -184,7 +186,7 @@ impl SnapshotSink for Sink {
         }
         self.seen.send_modify(|seen| seen.content.extend_from_slice(&chunk));
         // Without a peer, the check is over.
-        let _ = self.mood.wait_for(|mood| *mood != Mood::HasSlowDisk).await;
+        let _ = self.behavior.wait_for(|behavior| *behavior != Behavior::HasSlowDisk).await;
         Ok(())
     }
 

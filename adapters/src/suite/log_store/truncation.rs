@@ -16,7 +16,7 @@ pub async fn a_truncated_log_takes_another_leaders_entries<C: RaftTypeConfig, H:
     for since in [0, 1, 3, 6, 10, 11, 15, 16] {
         for reopen_between in [false, true] {
             let mut fixture = Fixture::begin(harness, "a_truncated_log_takes_another_leaders_entries").await;
-            fixture.place = format!("{}, cut from {since} on", fixture.place);
+            fixture.context = format!("{}, cut from {since} on", fixture.context);
             fixture.append_initial_membership();
             for _ in 0..3 {
                 fixture.append_proposals(1, 5, 40);
@@ -46,7 +46,7 @@ pub async fn a_purge_drops_exactly_what_it_names<C: RaftTypeConfig, H: LogStoreH
     // Batches begin at 1, 6 and 11; the log ends with 15.
     for upto in [0, 1, 3, 5, 6, 10, 14, 15] {
         let mut fixture = Fixture::begin(harness, "a_purge_drops_exactly_what_it_names").await;
-        fixture.place = format!("{}, purged up to {upto}", fixture.place);
+        fixture.context = format!("{}, purged up to {upto}", fixture.context);
         fixture.append_initial_membership();
         for term in 1..4 {
             fixture.append_proposals(term, 5, 40);
@@ -75,7 +75,7 @@ pub async fn a_purge_beyond_the_last_entry_empties_the_log<C: RaftTypeConfig, H:
 ) {
     for held in [0, 1, 8] {
         let mut fixture = Fixture::begin(harness, "a_purge_beyond_the_last_entry_empties_the_log").await;
-        fixture.place = format!("{}, {held} entries held", fixture.place);
+        fixture.context = format!("{}, {held} entries held", fixture.context);
         if held > 0 {
             fixture.append_initial_membership();
             fixture.append_proposals(1, held - 1, 40);

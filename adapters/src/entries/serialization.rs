@@ -48,8 +48,8 @@ struct Named<C: RaftTypeConfig> {
 
 struct EntryVisitor<C>(PhantomData<C>);
 
-fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(fields: &mut A, at: usize) -> Result<T, A::Error> {
-    fields.next_element()?.ok_or_else(|| Error::missing_field(FIELDS[at]))
+fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(fields: &mut A, index: usize) -> Result<T, A::Error> {
+    fields.next_element()?.ok_or_else(|| Error::missing_field(FIELDS[index]))
 }
 
 impl<'de, C: RaftTypeConfig> Visitor<'de> for EntryVisitor<C> {
