@@ -22,22 +22,27 @@ openraft_adapters::declare_raft_types!(
 async fn main() {
     let mut arguments = std::env::args().skip(1);
     let parent = arguments.next().map_or_else(std::env::temp_dir, PathBuf::from);
-    let mut number = |usual| arguments.next().map_or(usual, |n| n.parse().expect("a number"));
-    let (mib, snapshots) = (number(300), number(4));
+    let mib = arguments.next().map_or(300, parse_number);
+    let snapshots = arguments.next().map_or(4, parse_number);
     let dir = parent.join(format!("snapshot-rate-{}", std::process::id()));
     let store = SledStore::<T>::open(&dir, SledOptions::new(1, "measure")).expect("the store opens");
     append_during(&store, 1, tokio::time::sleep(Duration::from_secs(3))).await;
     append_during(&store, 2, write_snapshots(&store, mib, snapshots)).await;
     drop(store);
-    // What is left over is a temporary directory.
+    // If this fails, only a temporary directory is left behind.
     let _ = std::fs::remove_dir_all(&dir);
+}
+
+fn parse_number(argument: String) -> u64 {
+    argument.parse().expect("a number")
 }
 
 async fn write_snapshots(store: &SledStore<T>, mib: u64, snapshots: u64) {
     let piece = bytes::Bytes::from(vec![7; 64 << 10]);
     let begun = Instant::now();
     for last in 1..=snapshots {
-        let (last_log_id, snapshot_id) = (Some(LogId::new(1, 1, last)), last.to_string());
+        let last_log_id = Some(LogId::new(1, 1, last));
+        let snapshot_id = last.to_string();
         let meta = SnapshotMeta { last_log_id, membership: StoredMembership::default(), snapshot_id };
         let mut writer = store.snapshots(1).writer(meta);
         for _ in 0..mib * 16 {
@@ -50,7 +55,8 @@ async fn write_snapshots(store: &SledStore<T>, mib: u64, snapshots: u64) {
 
 /// Appends entries of 128 bytes to the log of `group`, one after the other, until `work` is done.
 async fn append_during(store: &SledStore<T>, group: u64, work: impl Future<Output = ()>) {
-    let (log, done) = (store.log(group), Arc::new(AtomicBool::new(false)));
+    let log = store.log(group);
+    let done = Arc::new(AtomicBool::new(false));
     let ended = done.clone();
     let appends = tokio::spawn(async move {
         let mut times = Vec::new();
@@ -69,7 +75,8 @@ async fn append_during(store: &SledStore<T>, group: u64, work: impl Future<Outpu
     done.store(true, Ordering::Relaxed);
     let mut times = appends.await.expect("it does not panic");
     times.sort_unstable();
-    let (rate, p99) = (times.len() as f64 / elapsed.as_secs_f64(), times[times.len() * 99 / 100]);
+    let rate = times.len() as f64 / elapsed.as_secs_f64();
+    let p99 = times[times.len() * 99 / 100];
     println!("{rate:.0} appends/s, p99 {:.1} ms, at most {:.0} ms", ms(p99), ms(times[times.len() - 1]));
 }
 

@@ -1,4 +1,4 @@
-//! The records of the groups of a node that has several. The group 0, which every node has, has none.
+//! The group records of a node with several groups. Group 0, which every node has, has no record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +16,16 @@ use crate::states::StatePlace;
 use crate::store::SledStore;
 
 impl<C: RaftTypeConfig> SledStore<C> {
-    /// The id of the store of this node's replica of `group`.
+    /// The store id of this node's replica of `group`.
     ///
     /// # Errors
-    /// If the group has no record, or that cannot be read.
+    /// If the group has no record, or the record cannot be read.
     pub fn store_id_of(&self, group: u64) -> Result<StoreId, StorageError> {
         if group == 0 {
             return Ok(self.identity().replica.store_id);
         }
-        let (shared, key) = (&self.handle.shared, format::group(group));
+        let shared = &self.handle.shared;
+        let key = format::group(group);
         let failed = |cause: String| shared.read_failed(format!("the record of group {group}"), cause);
         let value = shared.db().get(&key).map_err(|error| failed(error.to_string()))?;
         let value = value.ok_or_else(|| failed("it does not exist".to_owned()))?;
@@ -38,13 +39,15 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
     fn records(&self) -> Result<BTreeMap<u64, GroupRecord<C::Node>>, StorageError> {
         let shared = &self.handle.shared;
         let failed = |cause: String| shared.read_failed("the group records", cause);
-        let record = |item: Result<_, sled::Error>| {
-            let (key, value): (sled::IVec, sled::IVec) = item.map_err(|e| failed(e.to_string()))?;
+        let mut records = BTreeMap::new();
+        for item in shared.db().scan_prefix(format::group_prefix()) {
+            let (key, value) = item.map_err(|e| failed(e.to_string()))?;
             let group = format::number(&key, 0).ok_or_else(|| failed("a key is too short".to_owned()))?;
-            let record = format::unseal_value(&key, &value);
-            Ok((group, record.map_err(|corruption| failed(format!("group {group}: {corruption}")))?))
-        };
-        shared.db().scan_prefix(format::group_prefix()).map(record).collect()
+            let record = format::unseal_value(&key, &value)
+                .map_err(|corruption| failed(format!("group {group}: {corruption}")))?;
+            records.insert(group, record);
+        }
+        Ok(records)
     }
 
     async fn record(&self, group: u64, record: Option<GroupRecord<C::Node>>) -> Result<(), StorageError> {
@@ -82,8 +85,9 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
         self.handle.shared.check_writable()?;
         let place = StatePlace::new(self.dir(), group);
         let action = format!("moving {} aside", place.dir().display());
-        let set_aside = move || place.numbers()?.into_iter().try_for_each(|it| place.set_aside(it).map(drop));
-        self.handle.blocking(move |_| set_aside().map_err(|error| StorageError::new(action, &error))).await?;
+        self.handle
+            .blocking(move |_| place.set_all_aside().map_err(|error| StorageError::new(action, &error)))
+            .await?;
         SledStore::snapshots(self, group).remove_all().await
     }
 

@@ -17,8 +17,8 @@ pub(crate) struct Handle<C: RaftTypeConfig> {
     pub(crate) logs: Arc<LogStore<C>>,
     pub(crate) shared: Arc<SharedStore>,
     thread: Mutex<Option<Thread>>,
-    /// Whether the opening has found a loss. The logs do not know of it if the store is frozen, or still
-    /// waits for room.
+    /// Whether a loss was found when the store was opened. The logs do not know about it if the store is frozen,
+    /// or is still waiting for free space.
     has_loss: AtomicBool,
 }
 
@@ -47,7 +47,7 @@ impl<C: RaftTypeConfig> Handle<C> {
         self.has_loss.load(Ordering::Relaxed) || self.logs.is_set_back()
     }
 
-    /// From now on, it does not matter what the store has lost. Completes when this is durable.
+    /// Clears the record of what the store has lost. Completes when that is durable.
     pub(crate) async fn forget_losses(&self) -> Result<(), StorageError> {
         self.logs.forget_lost_votes().await?;
         self.has_loss.store(false, Ordering::Relaxed);

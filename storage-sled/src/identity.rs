@@ -15,12 +15,12 @@ use crate::db::tree::Tree;
 use crate::directory::error::OpenError;
 use crate::directory::marker::{Marker, Stage};
 
-/// How many ids of replaced clusters are kept: the latest ones.
+/// How many ids of replaced clusters are kept. The oldest are dropped first.
 const MAX_REPLACED_IDS: usize = 32;
 
-/// A value that is recorded once and never changes. It counts from the moment when it is submitted, so that a
-/// second caller cannot record another value, even if the first caller did not wait until its value was
-/// durable. But callers get the value only when it is durable.
+/// A value that is recorded once and never changes. It takes effect when it is submitted, so a second caller
+/// cannot record a different value even if the first did not wait for durability. But callers only see the
+/// value once it is durable.
 struct Recorded<T> {
     value: T,
     durable: bool,
@@ -38,7 +38,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
     /// Writes the identity of a directory that is being created.
     pub(crate) fn create(dir: &Path, db: &Tree, new: Identity<C::NodeId>) -> Result<Self, OpenError> {
         let value = format::seal_value(format::IDENTITY, &new);
-        db.insert(format::IDENTITY, value).map_err(|e| damaged(dir, &e))?;
+        db.insert(format::IDENTITY, value).map_err(|e| unreadable(dir, &e))?;
         Ok(Self::unrecorded(new))
     }
 
@@ -58,11 +58,10 @@ impl<C: RaftTypeConfig> IdentityState<C> {
 
     /// Reads the identity and compares it with the marker.
     pub(crate) fn load(dir: &Path, db: &Tree, marker: &Marker) -> Result<Self, OpenError> {
-        let damaged = |cause: &dyn Display| damaged(dir, cause);
-        let value = db.get(format::IDENTITY).map_err(|e| damaged(&e))?;
-        let value = value.ok_or_else(|| damaged(&"it is missing from the database"))?;
+        let value = db.get(format::IDENTITY).map_err(|e| unreadable(dir, &e))?;
+        let value = value.ok_or_else(|| unreadable(dir, &"it is missing from the database"))?;
         let found: Identity<C::NodeId> =
-            format::unseal_value(format::IDENTITY, &value).map_err(|e| damaged(&e))?;
+            format::unseal_value(format::IDENTITY, &value).map_err(|e| unreadable(dir, &e))?;
         let Replica { node_id, store_id } = found.replica;
         let recovered = matches!(marker.stage, Stage::Recovering(next) if next.store_id == store_id);
         if node_id.to_string() != marker.node
@@ -74,19 +73,21 @@ impl<C: RaftTypeConfig> IdentityState<C> {
                  {}, store {}",
                 marker.node, marker.store
             );
-            return Err(damaged(&reason));
+            return Err(unreadable(dir, &reason));
         }
         let mut peers = LiteMap::new();
         for item in db.scan_prefix(format::peer_prefix()) {
-            let (key, value) = item.map_err(|e| damaged(&e))?;
-            let peer: ReplicaOf<C> = format::unseal_value(&key, &value).map_err(|e| damaged(&e))?;
+            let (key, value) = item.map_err(|e| unreadable(dir, &e))?;
+            let peer: ReplicaOf<C> = format::unseal_value(&key, &value).map_err(|e| unreadable(dir, &e))?;
             peers.insert(peer.node_id, Recorded { value: peer, durable: true });
         }
         let cluster_id = found.cluster_id.map(|value| Recorded { value, durable: true });
-        let replaced = db.get(format::REPLACED).map_err(|e| damaged(&e))?;
-        let replaced = replaced.map(|value| format::unseal_value(format::REPLACED, &value));
+        let replaced = match db.get(format::REPLACED).map_err(|e| unreadable(dir, &e))? {
+            Some(value) => format::unseal_value(format::REPLACED, &value).map_err(|e| unreadable(dir, &e))?,
+            None => Vec::new(),
+        };
         Ok(Self {
-            replaced: Mutex::new(replaced.transpose().map_err(|e| damaged(&e))?.unwrap_or_default()),
+            replaced: Mutex::new(replaced),
             base: Identity { cluster_id: None, ..found },
             cluster_id: Mutex::new(cluster_id),
             peers: Mutex::new(peers),
@@ -177,6 +178,6 @@ impl<C: RaftTypeConfig> IdentityState<C> {
     }
 }
 
-fn damaged(dir: &Path, cause: &dyn Display) -> OpenError {
+fn unreadable(dir: &Path, cause: &dyn Display) -> OpenError {
     OpenError::damaged(dir, format!("cannot read its identity: {cause}"))
 }

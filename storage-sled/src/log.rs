@@ -18,9 +18,9 @@ use crate::handle::Handle;
 /// The durable log of one group, returned by [`SledStore::log`](crate::SledStore::log). The store stays open
 /// as long as this value exists.
 ///
-/// One write and one `fdatasync` make the waiting writes of all groups durable. A truncation of purged
-/// entries, and an append that would leave a gap, are refused. This ends all writing to this log until the
-/// store is opened again. The logs of other groups are not affected.
+/// One write and one `fdatasync` make the queued writes of all groups durable. Truncating purged entries is
+/// refused, and so is an append that would leave a gap. Either stops all writes to this log until the store is
+/// reopened. The logs of other groups are not affected.
 #[doc(alias("WAL", "write-ahead log"))]
 pub struct SledLog<C: RaftTypeConfig> {
     // Dropped before the handle, which unlocks the directory.
@@ -40,8 +40,8 @@ impl<C: RaftTypeConfig> SledLog<C> {
         Self { log: handle.logs.cast().log(group), handle, group }
     }
 
-    /// Submits a write by `submit`. The write to a frozen store goes to sled's writer instead, which refuses
-    /// it in its time.
+    /// Submits a write with `submit`. In a frozen store, the write goes to sled's writer instead, which decides
+    /// when to refuse it.
     fn write(&self, flushed: IoFlushed, submit: impl FnOnce(IoFlushed)) {
         let shared = &self.handle.shared;
         match shared.frozen {
@@ -75,8 +75,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
         let versions = entries.runs().filter_map(|run| run.membership().map(|stated| stated.version()));
         let version = versions.max();
         self.write(flushed, |flushed| {
-            // This writes a file only if the version of the cluster rises beyond what the marker allows:
-            // hardly ever.
+            // This only writes a file if the cluster version rises beyond what the marker allows, which is rare.
             match version.map_or(Ok(()), |version| self.handle.shared.prepare_for(version)) {
                 Ok(()) => self.log.append(entries, flushed),
                 Err(error) => flushed.done(Err(error)),

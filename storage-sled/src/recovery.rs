@@ -1,10 +1,10 @@
 //! Recovery of a cluster that has permanently lost its majority: a surviving directory becomes a cluster of
 //! its own.
 //!
-//! The marker comes first: it names the new identity, and no node starts on the directory from then on. Then
-//! each group gets a membership of this node alone, in a higher term, and the database the new identity; at
-//! last the marker is complete again. Each step can be repeated. If a crash comes between, the same call
-//! finishes what was begun, with the same identity.
+//! The marker is written first. It names the new identity, and from then on no node starts on the directory.
+//! Next, each group gets a membership with only this node, in a higher term, and the database gets the new
+//! identity. Finally, the marker is set to complete again. Every step is idempotent, so after a crash the
+//! same call finishes the recovery with the same identity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.snapshots(group).current().map(|snapshot| snapshot.meta)
     }
 
-    /// Whether [`found_new_cluster`](Self::found_new_cluster) was begun on this directory and not finished.
+    /// Whether [`found_new_cluster`](Self::found_new_cluster) was started on this directory and has not
+    /// finished.
     pub fn is_recovering(&self) -> bool {
         matches!(self.handle.shared.marker().stage, Stage::Recovering(_))
     }
@@ -54,18 +55,18 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// Makes this node the only member of a new cluster that keeps the log and the snapshots of the old one.
     /// For use when a majority of the old cluster is permanently lost.
     ///
-    /// The whole log counts as committed from then on, also entries that the old cluster had not committed.
-    /// The directory gets a new store id and a new cluster id, so that the members of the old cluster and
-    /// this node refuse each other. They could still serve clients among themselves: stop them permanently
-    /// first. The old id is [listed as replaced](IdentityStore::replaced_clusters). `node` is what the others
-    /// will know of this node, as its address. Drop the store afterwards and open it again.
+    /// The whole log counts as committed from then on, including entries that the old cluster had not committed.
+    /// The directory gets a new store id and a new cluster id, so that this node and the members of the old
+    /// cluster refuse each other. Those could still serve clients among themselves, so stop them permanently
+    /// first. The old id is [listed as replaced](IdentityStore::replaced_clusters). `node` is what other nodes
+    /// will know about this one, such as its address. Afterwards, drop the store and open it again.
     ///
-    /// The store may be [set back](Self::is_set_back), have lost votes, or have been contradicted: the new
-    /// cluster begins with what is there, and these marks are cleared.
+    /// The store may be [rolled back](Self::is_set_back), have lost votes, or have been contradicted. The new
+    /// cluster starts with whatever is there, and these flags are cleared.
     ///
     /// # Errors
-    /// If a group belongs to no cluster yet, or something cannot be read or written. A recovery that was
-    /// begun must be finished by the same call before a node can start.
+    /// If a group does not belong to a cluster yet, or a read or write fails. Once a recovery has started, it
+    /// must be finished by repeating the call before a node can start.
     ///
     /// # Cancellation
     /// As after a crash: repeat the call.
@@ -74,18 +75,20 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.found_new_cluster_with(node, false).await
     }
 
-    /// Like [`found_new_cluster`](Self::found_new_cluster). With `requires_token`, the new cluster requires the token
-    /// even if the entry that said so was cut off.
+    /// Like [`found_new_cluster`](Self::found_new_cluster). With `requires_token`, the new cluster requires the
+    /// token even if the entry that enabled it was truncated.
     #[doc(hidden)]
     pub async fn found_new_cluster_with(
         &self,
         node: C::Node,
         requires_token: bool,
     ) -> Result<Identity<C::NodeId>, StorageError> {
-        let (records, is_rolled_back) = (GroupStore::records(self)?, self.is_set_back());
+        let records = GroupStore::records(self)?;
+        let is_rolled_back = self.is_set_back();
         let groups = self.groups_to_recover(&records).await?;
         for (group, record) in &records {
-            // If the recovery is cut short, a database that is lost does not keep this record.
+            // Finish the removal first: if the recovery is interrupted, a lost database will not keep this
+            // record.
             if is_rolled_back && record.stage == GroupStage::Removed && !groups.contains(group) {
                 GroupStore::clear(self, *group).await?;
             }
@@ -94,29 +97,30 @@ impl<C: RaftTypeConfig> SledStore<C> {
         let old = self.identity();
         let me = ReplicaOf::<C> { store_id: next.store_id, ..old.replica };
         for group in &groups {
-            let (log, snapshot) = (self.log(*group), self.snapshot_of(*group));
+            let log = self.log(*group);
+            let snapshot = self.snapshot_of(*group);
             recovery::leave_others(&*log, snapshot, me, node.clone(), requires_token && *group == 0).await?;
-            // A store that is set back may have lost the record.
+            // A rolled-back store may have lost the record.
             if records.contains_key(group) || (is_rolled_back && *group != 0) {
-                // It is the first member of a group with another id, as of another cluster.
+                // The replica becomes the first member of a group with a new id, as if in another cluster.
                 let group_id = Some(next.cluster_id);
                 let record = GroupRecord { store_id: me.store_id, group_id, stage: GroupStage::Led };
                 GroupStore::record(self, *group, Some(record)).await?;
             }
         }
         for (group, record) in &records {
-            // The group may have been left since, or its log is lost. The new cluster has no such replica.
+            // The node may have left the group since, or lost its log. The new cluster has no such replica.
             if is_rolled_back && record.stage.has_replica() && !groups.contains(group) {
                 GroupStore::clear(self, *group).await?;
                 GroupStore::record(self, *group, None).await?;
             }
         }
-        // Only now, so that a recovery which is cut short still knows that the records may be behind.
+        // Clear the flag this late, so that an interrupted recovery still knows that the records may be stale.
         if self.has_lost_votes() {
             self.handle.forget_losses().await?;
         }
         let mut replaced = self.replaced_clusters();
-        // A recovery that was cut short may have listed the old id, or have written the new one.
+        // An interrupted recovery may already have listed the old id, or written the new one.
         if let Some(id) = old.cluster_id.filter(|id| *id != next.cluster_id && !replaced.contains(id)) {
             replaced.push(id);
             self.record_replaced_clusters(replaced).await?;
@@ -142,15 +146,16 @@ impl<C: RaftTypeConfig> SledStore<C> {
         Ok(identity)
     }
 
-    /// The groups of which the store has a membership, and whose replicas have not ended.
+    /// The groups for which the store has a membership, and whose replicas were not removed or destroyed.
     async fn groups_to_recover(
         &self,
         records: &BTreeMap<u64, GroupRecord<C::Node>>,
     ) -> Result<BTreeSet<u64>, StorageError> {
-        let (logs, is_rolled_back) = (self.groups()?, self.is_set_back());
+        let logs = self.groups()?;
+        let is_rolled_back = self.is_set_back();
         let mut held = BTreeSet::from_iter(logs.iter().copied().chain(self.snapshot_groups()));
         if is_rolled_back {
-            // Its loss must not pass for a program that has no group 0.
+            // A lost group 0 must not be mistaken for an application that has no group 0.
             held.insert(0);
         }
         let mut groups = BTreeSet::new();
@@ -158,7 +163,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
             let stage = records.get(&group).map(|record| &record.stage);
             let has_ended = match stage {
                 Some(GroupStage::Destroyed { .. }) => true,
-                // If the record may be an old one, the node may have joined the group again since.
+                // If the record may be stale, the node may have rejoined the group since.
                 Some(GroupStage::Removed) => !(is_rolled_back && logs.contains(&group)),
                 _ => false,
             };
@@ -182,7 +187,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         Ok(groups)
     }
 
-    /// Draws the new identity, or finds the one of a recovery that was cut short.
+    /// Generates the new identity, or returns the one that an interrupted recovery has chosen.
     async fn begin_recovery(&self) -> Result<NextIdentity, StorageError> {
         let handle = self.handle.clone();
         blocking(move || {

@@ -34,7 +34,7 @@ pub(crate) enum Access {
     ReadWrite,
 }
 
-/// Opens the segments of a directory of this format; `None` if nothing is left of them.
+/// Opens the segments of a directory of this format. Returns `None` if they are all missing.
 pub(crate) fn open<C: RaftTypeConfig>(
     store: &Path,
     format: u32,
@@ -53,20 +53,20 @@ pub(crate) fn open<C: RaftTypeConfig>(
     }
 }
 
-/// Begins a new log in `place`, which has none, for the store in `store`.
+/// Creates a new log in `place`, which has none. Errors name `store`.
 pub(crate) fn create<C: RaftTypeConfig>(store: &Path, place: &Path) -> Result<LogStore<C>, OpenError> {
     let created = retry_while_in_use(|| LogStore::open(&dir(place), LogOptions::default()));
     created.map_err(|error| OpenError::from_log_error(store, error))
 }
 
-/// Removes the log's evidence, which release 0.2.0 does not keep up.
+/// Removes the log's high-water mark, which release 0.2.0 does not maintain.
 pub(crate) fn remove_high_water_mark<C: RaftTypeConfig>(store: &Path) -> Result<(), OpenError> {
     retry_while_in_use(|| LogStore::<C>::remove_evidence(&dir(store)))
         .map_err(|error| OpenError::from_log_error(store, error))
 }
 
-/// Repeats `call` while the log is in use. We hold the lock of the whole directory, so only an earlier handle
-/// of this process can still be closing.
+/// Retries `call` while the log is in use. We hold the lock on the whole directory, so the only possible user is
+/// an earlier handle of this process that is still closing.
 fn retry_while_in_use<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
     for _ in 0..REOPEN_TRIES {
         match call() {
@@ -77,10 +77,10 @@ fn retry_while_in_use<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, Lo
     call()
 }
 
-/// What the writer's thread needs of the logs. Behind this trait, the start of that thread is not compiled in
-/// every application.
+/// What the writer's thread needs from the logs. The trait erases their type, so that the code that starts the
+/// thread is not compiled again in every application.
 pub(crate) trait LogMarks: Send + Sync {
-    /// Marks the logs as set back, and blocks until this is durable.
+    /// Marks the logs as rolled back, and blocks until this is durable.
     fn mark_set_back(&self) -> Result<(), StorageError>;
 
     fn has_evidence(&self) -> bool;

@@ -1,7 +1,7 @@
 //! The directory `app-states/` of a store: the files of applications that keep their state on disk.
 //!
-//! `GROUP/NUMBER/` is a complete state, and the one with the greatest number counts. A new one is made in
-//! `GROUP/ID.part/`, and is renamed when it is durable. All calls block.
+//! `GROUP/NUMBER/` is a complete state, and the one with the highest number is current. A new state is built in
+//! `GROUP/ID.part/`, and renamed once it is durable. All calls block.
 #![allow(clippy::missing_errors_doc)] // Each returns the errors of the file system.
 
 use std::fmt;
@@ -18,13 +18,13 @@ use serde::{Deserialize, Serialize};
 use crate::directory::files::{Temporary, files_len, temporary};
 use crate::directory::names::{APP_STATES, UNFINISHED};
 
-/// Names the replicas that this one was before a recovery, one in each line.
+/// Lists the identities that this replica had before a recovery, one per line.
 const FORMER_OWNERS: &str = "recovered-from";
-/// A line of that file, in the copy of a replica that was discarded.
+/// A line in that file that matches every owner. It is written to the copy of a discarded replica.
 const ANY_OWNER: &str = "any";
 /// An empty file that exists from before a state is completed until it has its checkpoint.
 const WITHOUT_CHECKPOINT: &str = "without-checkpoint";
-/// How states are copied. Of a file that a migration has put aside, only the name matters.
+/// How states are copied. For a file that a migration has retired, only the name matters.
 const COPY: DirCopy = DirCopy {
     durable: false,
     left_out: |_| false,
@@ -76,8 +76,9 @@ impl StatePlace {
 
     /// The numbers of the complete states, in ascending order.
     pub fn numbers(&self) -> io::Result<Vec<u64>> {
-        let number = |path: PathBuf| path.file_name()?.to_str()?.parse().ok();
-        let mut numbers: Vec<u64> = self.list()?.into_iter().filter_map(number).collect();
+        let paths = self.list()?;
+        let mut numbers: Vec<u64> =
+            paths.iter().filter_map(|path| path.file_name()?.to_str()?.parse().ok()).collect();
         numbers.sort_unstable();
         Ok(numbers)
     }
@@ -89,15 +90,15 @@ impl StatePlace {
         }
     }
 
-    /// The lengths of the files of a state.
+    /// The total size of a state's files.
     pub fn bytes(&self, number: u64) -> io::Result<u64> {
         files_len(&self.state(number))
     }
 
-    /// Makes the next reads of a state ask the device. After a failed sync, the page cache may have what the
-    /// device has not.
+    /// Evicts a state from the page cache, so that the next reads come from the device. After a failed sync, the
+    /// cache may hold data that the device lacks.
     pub fn forget_cached(&self, number: u64) -> io::Result<()> {
-        // An earlier process may have been killed after it had renamed the state, and before it synced that.
+        // An earlier process may have been killed between renaming the state and syncing the directory.
         sync_dir(&self.dir())?;
         visit(&self.state(number), &mut |path| forget_cached(&File::open(path)?, path))
     }
@@ -124,36 +125,36 @@ impl StatePlace {
         sync_dir(&self.dir())
     }
 
-    /// Notes durably that the newest state is about to get further than the log and the checkpoint.
+    /// Durably records that the newest state is about to get ahead of the log and the checkpoint.
     pub fn note_lack_of_checkpoint(&self) -> io::Result<()> {
         File::private(&self.dir().join(WITHOUT_CHECKPOINT), Open::Any)?.sync_all()?;
         sync_dir(&self.dir())
     }
 
-    /// Whether the newest state may have entries of which neither the log nor a checkpoint knows.
+    /// Whether the newest state may contain entries that neither the log nor a checkpoint covers.
     pub fn lacks_checkpoint(&self) -> bool {
         fs::exists(&self.dir().join(WITHOUT_CHECKPOINT))
     }
 
-    /// The newest state has its checkpoint, or needs none.
+    /// Records that the newest state has its checkpoint, or does not need one.
     pub fn note_checkpoint(&self) -> io::Result<()> {
         self.remove_file(WITHOUT_CHECKPOINT)
     }
 
-    /// How many bytes are left on the disk of the directory `dir`. Unlimited if the system does not say it.
+    /// The free space on the disk of `dir` in bytes, or `u64::MAX` if the system does not report it.
     pub fn room_in(dir: &Path) -> u64 {
         crate::directory::disk::free_space(dir)
     }
 
-    /// A copy of a state in the system's temporary directory, and the number of blocks that could not be read.
-    /// A database may write when it is opened.
+    /// Copies a state into the system's temporary directory, because a database may write when it is opened.
+    /// Also returns the number of blocks that could not be read.
     pub fn temporary_copy(&self, number: u64) -> io::Result<(StateCopy, u64)> {
         let copy = StateCopy(temporary(&self.store, self.bytes(number)?).map_err(io::Error::other)?);
         COPY.copy(&self.state(number), copy.path()).map(|unreadable| (copy, unreadable))
     }
 
-    /// Copies all states, durably, to a place that has none. Its replica adopts them. Returns the number of blocks
-    /// that could not be read.
+    /// Durably copies all states to a place that has none, whose replica then adopts them. Returns the number of
+    /// blocks that could not be read.
     pub fn copy_to(&self, to: &Self) -> io::Result<u64> {
         to.create()?;
         let unreadable = COPY.copy(&self.dir(), &to.dir())?;
@@ -163,20 +164,32 @@ impl StatePlace {
 
     /// Removes the states that a crash has left unfinished.
     pub fn remove_unfinished(&self) -> io::Result<()> {
-        let unfinished = self.list()?.into_iter().filter(|path| path.to_string_lossy().ends_with(UNFINISHED));
-        // An earlier attempt of the same start may still be removing one.
-        unfinished.into_iter().try_for_each(|path| match fs::remove_dir_all(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        })
+        for path in self.list()? {
+            if !path.to_string_lossy().ends_with(UNFINISHED) {
+                continue;
+            }
+            match fs::remove_dir_all(&path) {
+                // An earlier attempt of the same start may still be removing it.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                removed => removed?,
+            }
+        }
+        Ok(())
     }
 
-    /// Moves a state into a subdirectory of the node's, and returns that.
+    /// Moves a state into a subdirectory of the node's directory, and returns its path.
     pub fn set_aside(&self, number: u64) -> io::Result<PathBuf> {
         let aside = SetAside::states(&self.store, self.group).free();
         fs::rename(&self.state(number), &aside)?;
         sync_dir(&self.store)?;
         sync_dir(&self.dir()).map(|()| aside)
+    }
+
+    pub(crate) fn set_all_aside(&self) -> io::Result<()> {
+        for number in self.numbers()? {
+            self.set_aside(number)?;
+        }
+        Ok(())
     }
 
     /// Removes all states of the group, durably.
@@ -185,7 +198,7 @@ impl StatePlace {
         sync_dir(&self.store.join(APP_STATES))
     }
 
-    /// Whether a recovery has said that the state of `owner` belongs to this replica now.
+    /// Whether a recovery has assigned the state of `owner` to this replica.
     pub fn was_owned_by(&self, owner: StateOwner) -> io::Result<bool> {
         Ok(self.former_owners()?.lines().any(|line| line == ANY_OWNER || line == owner.to_string()))
     }
@@ -197,7 +210,7 @@ impl StatePlace {
         }
     }
 
-    /// Notes that the replica `owner` is about to get another store id. Does nothing if there is no state.
+    /// Records that the replica `owner` is about to get a new store id. Does nothing if there is no state.
     pub fn add_former_owner(&self, owner: StateOwner) -> io::Result<()> {
         if !fs::exists(&self.dir()) {
             return Ok(());
@@ -211,7 +224,8 @@ impl StatePlace {
 
     fn add_line(&self, owner: &str) -> io::Result<()> {
         let path = self.dir().join(FORMER_OWNERS);
-        let (new, text) = (path.with_extension("new"), format!("{}{owner}\n", self.former_owners()?));
+        let new = path.with_extension("new");
+        let text = format!("{}{owner}\n", self.former_owners()?);
         let mut file = File::private(&new, Open::Emptied)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
@@ -219,7 +233,7 @@ impl StatePlace {
         sync_dir(&self.dir())
     }
 
-    /// Call this when it is durable that the state names its present owner.
+    /// Call this once the state durably names its current owner.
     pub fn forget_former_owners(&self) -> io::Result<()> {
         self.remove_file(FORMER_OWNERS)
     }

@@ -1,4 +1,4 @@
-//! `SledStore`: the store of one node, with its logs, snapshots and notes.
+//! `SledStore`: the store of one node, with its logs, snapshots and application records.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub struct SledStore<C: RaftTypeConfig> {
     pub(crate) handle: Arc<Handle<IdsOf<C>>>,
     pub(crate) identity: IdentityState<IdsOf<C>>,
     pub(crate) snapshots: SnapshotRegistry<IdsOf<C>>,
-    /// The damage that the opening has found outside the log, in words.
+    /// Descriptions of the losses and corruption that were found outside the log when the store was opened.
     pub(crate) problems: Vec<String>,
 }
 
@@ -48,16 +48,16 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.snapshots.groups()
     }
 
-    /// Whether the store has lost writes that it had acknowledged, in its logs or in sled. Its node then
-    /// takes no part in any group. The store remembers this until
+    /// Whether the store is rolled back: it has lost acknowledged writes, in its logs or in sled. Its node is
+    /// then quarantined in every group. The store remembers this until
     /// [`found_new_cluster`](Self::found_new_cluster).
     #[doc(alias("rolled back", "rollback", "lost writes"))]
     pub fn is_set_back(&self) -> bool {
         self.handle.is_rolled_back()
     }
 
-    /// Marks the store as [set back](Self::is_set_back), and changes no vote. For a caller that is about to
-    /// remove entries which the node has acknowledged. Completes when the mark is durable.
+    /// Marks the store as [rolled back](Self::is_set_back), without changing any vote. Call this before removing
+    /// entries that the node has acknowledged. Completes when the mark is durable.
     ///
     /// # Errors
     /// If it could not be written.
@@ -67,14 +67,14 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.handle.logs.mark_set_back().await
     }
 
-    /// Whether votes may be lost: a part of the log cannot be read, or the store [is set
-    /// back](Self::is_set_back).
+    /// Whether votes may have been lost: part of the log is unreadable, or the store
+    /// [is rolled back](Self::is_set_back).
     pub fn has_lost_votes(&self) -> bool {
         self.handle.logs.has_lost_votes() || self.is_set_back()
     }
 
-    /// What was found damaged or missing when the store was opened, in words for an operator. An opening
-    /// reads only a part of the entries, and of each snapshot only its description.
+    /// Describes, for an operator, what was corrupt or missing when the store was opened. Opening only reads
+    /// some of the entries, and only the metadata of each snapshot.
     #[doc(alias("corrupt", "corruption"))]
     pub fn damage(&self) -> Vec<String> {
         self.problems
@@ -89,18 +89,18 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.handle.shared.marker().format
     }
 
-    /// A note that the application left under `name`.
+    /// The value that the application stored under `name`.
     ///
     /// # Errors
-    /// If it cannot be read or is damaged.
+    /// If it cannot be read or is corrupt.
     pub fn get_app(&self, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
         app_records::read(&self.handle.shared, name)
     }
 
-    /// Stores a note under `name`, and replaces an earlier one. It is durable when this returns.
+    /// Stores a small value under `name`, replacing any earlier one. It is durable when this returns.
     ///
     /// # Errors
-    /// If it could not be made durable, or `name` or `value` is too large: 1 KiB and a 128th of a segment.
+    /// If it could not be made durable, `name` exceeds 1 KiB, or `value` exceeds about 1/128 of a segment.
     ///
     /// # Cancellation
     /// Dropping the future does not cancel the write.
@@ -124,7 +124,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.handle.logs.metrics()
     }
 
-    /// How long each sync of the logs has taken. The store goes on counting in it.
+    /// The durations of the logs' syncs. The store keeps updating the returned value.
     #[doc(alias = "fsync")]
     pub fn log_sync_times(&self) -> Arc<openraft_adapters::Durations> {
         self.handle.logs.sync_times()
@@ -135,19 +135,19 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.handle.shared.counters.read()
     }
 
-    /// The room that is left on the disk, in bytes. If it is less than
-    /// [`snapshot_room_bytes`](Self::snapshot_room_bytes), no snapshot is written, and the log grows.
-    /// Unlimited if the system does not say it, and 0 if the disk has no inodes left.
+    /// The free space on the disk, in bytes. Below [`snapshot_room_bytes`](Self::snapshot_room_bytes), no
+    /// snapshot is written, and the log grows. `u64::MAX` if the system does not report it, and 0 if the disk
+    /// has no inodes left.
     pub fn free_bytes(&self) -> u64 {
         disk::free_space_for_files(self.dir())
     }
 
-    /// The room that must be left on the disk before a snapshot is written, in bytes.
+    /// The free space that is required to write a snapshot, in bytes.
     pub fn snapshot_room_bytes(&self) -> u64 {
         self.handle.shared.limits.min_free_space_for_snapshot()
     }
 
-    /// What the directory takes on the disk, in bytes: the lengths of its files.
+    /// The total size of the directory's files, in bytes.
     ///
     /// # Errors
     /// If it cannot be listed.

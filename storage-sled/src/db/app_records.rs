@@ -1,4 +1,4 @@
-//! The notes that an application leaves in the database.
+//! Small named values that the application stores in the database. Error messages call them notes.
 
 use openraft_adapters::StorageError;
 
@@ -9,11 +9,12 @@ use super::shared::SharedStore;
 pub(crate) fn read(shared: &SharedStore, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
     let key = format::app(name);
     let failed = |cause: String| shared.read_failed(format_args!("the note {name:?}"), cause);
-    let value = shared.db().get(&key).map_err(|e| failed(e.to_string()))?;
-    value.map(|v| format::unseal(&key, &v).map(<[u8]>::to_vec)).transpose().map_err(|e| failed(e.to_string()))
+    let Some(sealed) = shared.db().get(&key).map_err(|e| failed(e.to_string()))? else { return Ok(None) };
+    let value = format::unseal(&key, &sealed).map_err(|e| failed(e.to_string()))?;
+    Ok(Some(value.to_vec()))
 }
 
-/// Submits a note, unless it is too large.
+/// Queues the record for writing, unless it is too large.
 pub(crate) fn submit(shared: &SharedStore, name: &str, value: &[u8]) -> Result<Pending, StorageError> {
     let limit = shared.limits.part_bytes;
     if name.len() > 1024 || value.len() > limit {

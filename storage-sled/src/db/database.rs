@@ -1,7 +1,7 @@
 //! `Database`: sled, opened in the store's directory or from a copy of its files.
 //!
-//! sled writes whenever it opens: it overwrites the rest of its newest segment, and stores its page table. So
-//! a directory that must not change, or has no room, is read from a copy.
+//! sled writes whenever it opens: it overwrites the rest of its newest segment and stores its page table. So a
+//! directory that must not change, or whose disk is full, is read from a copy.
 
 use std::io;
 use std::ops::Deref;
@@ -30,7 +30,7 @@ pub(crate) struct Database {
     dir: PathBuf,
     /// `None` only while this value is being dropped.
     db: Option<Tree>,
-    /// Another descriptor of sled's file, for the barrier. `None` for a copy.
+    /// A second descriptor of sled's file, used for the barrier. `None` for a copy.
     barrier: Option<Box<dyn DiskFile>>,
 }
 
@@ -52,12 +52,12 @@ impl Database {
         Ok(database)
     }
 
-    /// Opens a private copy of the database in `dir`. The copy loses its name at once, so that a killed
-    /// process leaves none behind: sled needs only the file that it has open.
+    /// Opens a private copy of the database in `dir`. The copy is unlinked immediately, so that a killed process
+    /// leaves nothing behind: sled only needs the file that it has open.
     pub(crate) fn open_copy(dir: &Path, sizes: Sizes) -> Result<Self, OpenError> {
         let failed = |e| OpenError::io(dir, "copying its database", e);
-        let wanted = |name: &str| names::belongs_to_sled(name) && !names::is_half_written(name);
-        let paths = files::list(dir, wanted).map_err(failed)?;
+        let paths = files::list(dir, |name| names::belongs_to_sled(name) && !names::is_half_written(name))
+            .map_err(failed)?;
         let bytes: u64 = paths.iter().flat_map(File::open).flat_map(|file| file.len()).sum();
         let copy = files::temporary(dir, bytes + 2 * sizes.segment_bytes as u64)?;
         for path in paths {
@@ -105,7 +105,7 @@ impl Drop for Database {
     }
 }
 
-/// Opens sled in `place`, for the store in `dir`.
+/// Opens sled in `place`. Errors name `dir`, the directory of the store.
 fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<Tree, OpenError> {
     if openraft_adapters::system::is_simulated() {
         #[cfg(feature = "testing")]
@@ -123,8 +123,8 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<Tree, OpenError> 
         .print_profile_on_drop(false);
     let mut tries = REOPEN_TRIES;
     loop {
-        // This process holds the directory's lock. So only its own threads can hold sled's lock, while they
-        // close an earlier handle.
+        // This process holds the directory's lock, so sled's lock can only be held by one of our own threads
+        // that is still closing an earlier handle.
         match catch_unwind(AssertUnwindSafe(|| config.open())) {
             Ok(Ok(db)) => return Ok(Tree::Sled(db)),
             Ok(Err(sled::Error::Io(e))) if e.to_string().contains("could not acquire lock") => {
@@ -134,7 +134,7 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<Tree, OpenError> 
                 tries -= 1;
                 thread::sleep(REOPEN_PAUSE);
             }
-            // sled reports a file that ends too early as an error of the system.
+            // sled reports a truncated file as an I/O error (`UnexpectedEof`), but that is corruption.
             Ok(Err(sled::Error::Io(e))) if e.kind() != io::ErrorKind::UnexpectedEof => {
                 return Err(OpenError::io(dir, "opening its database", e));
             }
@@ -144,7 +144,7 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<Tree, OpenError> 
     }
 }
 
-/// Refuses a store whose database is gone or empty: sled would begin a new one.
+/// Refuses a store whose database is missing or empty, because sled would silently create a new one.
 pub(crate) fn check_present(dir: &Path) -> Result<(), OpenError> {
     match fs::entry(&dir.join(DB)) {
         Ok(Entry::File(1..) | Entry::Dir) => Ok(()),
@@ -156,17 +156,21 @@ pub(crate) fn check_present(dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Makes the next reads of the store's files ask the device, and reads sled's log once. If a read fails while
-/// sled opens it, sled takes the whole segment for an unfinished write and overwrites it, with all values in
-/// it.
+/// Evicts the store's files from the page cache, and reads sled's log once. If a read fails while sled opens
+/// the log, sled mistakes the whole segment for an unfinished write and overwrites it, with all its values.
 pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
-    let forget = |path: &PathBuf| match fs::entry(path) {
-        Ok(Entry::File(_)) => forget_cached(&File::open(path)?, path),
-        _ => Ok(()),
-    };
-    let forgotten = files::list_store(dir).and_then(|paths| paths.iter().try_for_each(forget));
-    forgotten.map_err(|e| OpenError::io(dir, "syncing files left by an earlier process", e))?;
+    evict_from_page_cache(dir)
+        .map_err(|e| OpenError::io(dir, "syncing files left by an earlier process", e))?;
     let read = File::open(dir.join(DB)).and_then(|mut db| io::copy(&mut db, &mut io::sink()));
     let action = "reading its database (remount the disk if it failed earlier)";
     read.map(drop).map_err(|e| OpenError::io(dir, action, e))
+}
+
+fn evict_from_page_cache(dir: &Path) -> io::Result<()> {
+    for path in files::list_store(dir)? {
+        if let Ok(Entry::File(_)) = fs::entry(&path) {
+            forget_cached(&File::open(&path)?, &path)?;
+        }
+    }
+    Ok(())
 }

@@ -1,9 +1,9 @@
 //! The format of the database: its keys, and its values with a version and a checksum.
 //!
-//! A key has one byte for the kind of the value, then the group and other numbers. They are big-endian, so
-//! that sled sorts the keys by these numbers. Small values that change in every round have other kinds than
-//! entries and snapshot chunks. So they are in other leaves of sled's tree, and a new vote does not rewrite a
-//! leaf with much data.
+//! A key is one byte for the kind of value, followed by the group and other numbers. These are big-endian, so
+//! that sled sorts keys numerically. Small values that change in every round use different kinds from entries
+//! and snapshot chunks. That puts them in different leaves of sled's tree, so a new vote does not rewrite a
+//! large leaf.
 //!
 //! A value has the format version (1 byte), a CRC-32 of key, version and body (4 bytes, little-endian), and
 //! the body. The checksum includes the key, so that a value under a wrong key is detected.
@@ -22,7 +22,7 @@ pub(crate) const IDENTITY: &[u8] = &[0x01];
 const PEER: u8 = 0x02;
 const APP: u8 = 0x03;
 const GROUP: u8 = 0x04;
-/// The ids of the clusters that this one replaces. Release 0.3.0 leaves the value as it is.
+/// The ids of the clusters that this one replaces. Release 0.3.0 leaves this value untouched.
 pub(crate) const REPLACED: &[u8] = &[0x05];
 /// The tally of all values with smaller keys.
 pub(crate) const TALLY: &[u8] = &[0x0f];
@@ -76,8 +76,7 @@ pub(crate) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], Corrup
     let (crc, body) = rest.split_first_chunk::<4>().ok_or(Corruption::Short)?;
     let stored = u32::from_le_bytes(*crc);
     let computed = checksum(key, version, body);
-    // Check the checksum first: a damaged version byte must not be reported as the version of a newer
-    // release.
+    // Verify the checksum first, so that a corrupt version byte is not mistaken for a newer format.
     if stored != computed {
         return Err(Corruption::Checksum { stored, computed });
     }
@@ -107,7 +106,7 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Corruption> 
     codec::decode_value(body).map_err(Corruption::Decode)
 }
 
-/// Divides `bytes` into parts of at most `part_bytes`, and returns the key and the value of each.
+/// Splits `bytes` into parts of at most `part_bytes`, and returns the key and the sealed value of each.
 pub(crate) fn seal_parts(
     bytes: &[u8],
     part_bytes: usize,
@@ -120,21 +119,20 @@ pub(crate) fn seal_parts(
     })
 }
 
-/// Joins parts that [`seal_parts`] has made. The third number of each key is the number of the part.
+/// Joins the parts produced by [`seal_parts`]. The third number in each key is the part number.
 pub(crate) fn unseal_parts<K: AsRef<[u8]>, V: AsRef<[u8]>, E>(
     items: impl Iterator<Item = Result<(K, V), E>>,
 ) -> Result<Result<Vec<u8>, Corruption>, E> {
-    let (mut bytes, mut parts) = (Vec::new(), 0);
-    for item in items {
+    let mut bytes = Vec::new();
+    for (part, item) in (0..).zip(items) {
         let (key, value) = item?;
-        if number(key.as_ref(), 2) != Some(parts) {
+        if number(key.as_ref(), 2) != Some(part) {
             return Ok(Err(Corruption::Missing));
         }
         match unseal(key.as_ref(), value.as_ref()) {
             Ok(body) => bytes.extend_from_slice(body),
             Err(corruption) => return Ok(Err(corruption)),
         }
-        parts += 1;
     }
     Ok(Ok(bytes))
 }
@@ -215,7 +213,8 @@ pub(crate) fn snapshot_chunk(group: u64, number: u64, chunk: u64) -> Vec<u8> {
     key(SNAPSHOT_CHUNK, &[group, number, chunk])
 }
 
-/// The first byte of all keys that belong to logs and snapshots. This release has both in files.
+/// The first bytes of the keys under which earlier formats store logs and snapshots. This release keeps both in
+/// files.
 pub(crate) const LEGACY_KINDS: [u8; 7] =
     [HEAD, LEADER_START, MEMBERSHIP, RECORD, SNAPSHOT_CURRENT, SNAPSHOT_MANIFEST, SNAPSHOT_CHUNK];
 

@@ -1,12 +1,11 @@
-//! The evidence of how far sled's log has come (its high-water mark): a file beside it with the number of
-//! batches that are durable.
+//! The high-water mark of sled's log: a separate file that holds the number of durable batches.
 //!
-//! The writer writes it after the barrier of a round, and syncs it before it completes the round's writes. So
-//! the number is never ahead of a sound database, whenever the power fails, and never behind what a caller
-//! was told.
+//! The writer updates it after a round's barrier, and syncs it before completing the round's writes. So
+//! whenever the power fails, the mark is never ahead of an intact database, and never behind an acknowledged
+//! write.
 //!
-//! The file has two blocks, which are written in turn, so a torn write leaves the number before. Each begins
-//! with the number (8 bytes, little-endian), sealed like a value of sled.
+//! The file has two blocks that are written alternately, so a torn write leaves the previous number readable.
+//! Each block starts with the number (8 bytes, little-endian), sealed like a value in sled.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -24,7 +23,7 @@ pub(crate) struct HighWaterMark {
     latest: Latest,
 }
 
-/// The greatest number in the file, and the block that has it.
+/// The highest number in the file, and the block that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Latest {
     pub(crate) batches: u64,
@@ -37,19 +36,20 @@ fn encode(batches: u64) -> Vec<u8> {
     block
 }
 
-/// What the evidence in `dir` says; `None` if it is missing, or neither block can be read.
+/// Reads the mark in `dir`. Returns `None` if the file is missing, or neither block is readable.
 pub(crate) fn read(dir: &Path) -> io::Result<Option<Latest>> {
     let file = match File::open_uncached(dir.join(HIGH_WATER_MARK_FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
-    let of_block = |block: u64| {
-        let mut sealed = [0; SEAL_BYTES + 8];
-        file.read_at(&mut sealed, block * BLOCK).ok()?;
-        let number = format::unseal(HIGH_WATER_MARK_FILE.as_bytes(), &sealed).ok()?;
-        Some(Latest { batches: u64::from_le_bytes(number.try_into().ok()?), block })
-    };
-    Ok(of_block(0).max(of_block(1)))
+    Ok(read_block(&file, 0).max(read_block(&file, 1)))
+}
+
+fn read_block(file: &File, block: u64) -> Option<Latest> {
+    let mut sealed = [0; SEAL_BYTES + 8];
+    file.read_at(&mut sealed, block * BLOCK).ok()?;
+    let number = format::unseal(HIGH_WATER_MARK_FILE.as_bytes(), &sealed).ok()?;
+    Some(Latest { batches: u64::from_le_bytes(number.try_into().ok()?), block })
 }
 
 impl HighWaterMark {
@@ -63,12 +63,12 @@ impl HighWaterMark {
         Ok(Self { file, latest: Latest { batches, block: 1 } })
     }
 
-    /// Continues the file in which [`read`] has found `latest`.
+    /// Opens the existing file, in which [`read`] found `latest`.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path, latest: Latest) -> io::Result<Self> {
         Ok(Self { file: disk.open(&dir.join(HIGH_WATER_MARK_FILE))?, latest })
     }
 
-    /// Records that so many batches are durable. The record is durable when this returns.
+    /// Raises the mark to `batches`. The mark is durable when this returns.
     pub(crate) fn record(&mut self, batches: u64) -> io::Result<()> {
         if batches > self.latest.batches {
             let block = 1 - self.latest.block;
@@ -80,7 +80,7 @@ impl HighWaterMark {
     }
 }
 
-/// Removes the file. It is durable when this returns.
+/// Removes the file. The removal is durable when this returns.
 pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.remove(&dir.join(HIGH_WATER_MARK_FILE))?;
     disk.sync_dir(dir)

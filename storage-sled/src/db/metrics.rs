@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// What the writer has done since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SledMetrics {
-    /// The number of rounds. Each round takes the writes that wait, and makes them durable together.
+    /// The number of rounds. Each round takes the queued writes and makes them durable together.
     pub rounds: u64,
     /// The number of writes that were made durable.
     pub submissions: u64,
@@ -15,10 +15,10 @@ pub struct SledMetrics {
     pub barriers: u64,
     /// The size of all keys and values that were passed to sled, in bytes.
     pub payload_bytes: u64,
-    /// By how many bytes sled's log has grown. Divided by `payload_bytes`, this is the write amplification.
+    /// How many bytes sled's log has grown. Divided by `payload_bytes`, this is the write amplification.
     pub log_bytes: u64,
-    /// By how many bytes sled's log has grown between two `fdatasync` calls, at most. It must be less than
-    /// the segment size.
+    /// The largest growth of sled's log between two `fdatasync` calls, in bytes. It must stay below the segment
+    /// size.
     pub log_bytes_between_barriers_max: u64,
 }
 
@@ -39,15 +39,14 @@ impl Counters {
     }
 
     pub(crate) fn read(&self) -> SledMetrics {
-        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         SledMetrics {
-            rounds: get(&self.rounds),
-            submissions: get(&self.submissions),
-            batches: get(&self.batches),
-            barriers: get(&self.barriers),
-            payload_bytes: get(&self.payload_bytes),
-            log_bytes: get(&self.log_bytes),
-            log_bytes_between_barriers_max: get(&self.log_bytes_between_barriers_max),
+            rounds: self.rounds.load(Ordering::Relaxed),
+            submissions: self.submissions.load(Ordering::Relaxed),
+            batches: self.batches.load(Ordering::Relaxed),
+            barriers: self.barriers.load(Ordering::Relaxed),
+            payload_bytes: self.payload_bytes.load(Ordering::Relaxed),
+            log_bytes: self.log_bytes.load(Ordering::Relaxed),
+            log_bytes_between_barriers_max: self.log_bytes_between_barriers_max.load(Ordering::Relaxed),
         }
     }
 }

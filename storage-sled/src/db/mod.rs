@@ -1,14 +1,14 @@
 //! The sled database of a store, and the one thread that writes to it.
 //!
-//! - `database`: sled, in place or from a copy. `tree`: its keys and values. `simulated`: what takes
-//!   its place in a simulation.
+//! - `database`: opens sled, in place or from a copy. `tree`: its keys and values. `simulated`: its
+//!   replacement in simulations.
 //! - `format`: keys, and values with checksums.
-//! - `queue`, `writer`: the queue of writes, and the thread that carries them out. `metrics`: its counters.
-//! - `shared`: what the handles of a store share with that thread.
-//! - `tally`, `high_water_mark`: a count of sled's batches in sled, and one beside it. They show a database that is
-//!   behind.
-//! - `app_records`: the application's notes.
-//! - `old_data`: what an upgrade has left in sled.
+//! - `queue`, `writer`: the queue of writes, and the thread that executes them. `metrics`: its counters.
+//! - `shared`: the state that a store's handles share with that thread.
+//! - `tally`, `high_water_mark`: two counts of sled's batches, one inside sled and one in a separate file.
+//!   Comparing them reveals a database that has lost writes.
+//! - `app_records`: small values that the application stores.
+//! - `old_data`: what an upgrade has left behind in sled.
 
 pub(crate) mod app_records;
 pub(crate) mod database;

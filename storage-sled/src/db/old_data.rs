@@ -1,13 +1,14 @@
-//! What an upgrade has left in sled: the logs and snapshots that are in files now.
+//! What an upgrade leaves behind in sled: logs and snapshots that have been copied into files.
 
 use super::format;
 use super::queue::Write;
 use super::shared::Limits;
 use super::tree::Tree;
 
-/// Some keys of logs and snapshots, as many as may be removed at once. Empty if there are none in sled.
+/// Returns one batch of removals for such keys, or an empty batch if none are left.
 pub(crate) fn removable(db: &Tree, limits: &Limits) -> Result<Vec<Write>, sled::Error> {
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     for kind in format::LEGACY_KINDS {
         for item in db.scan_prefix([kind]) {
             let (key, value) = item?;

@@ -1,4 +1,4 @@
-//! The queue of writes for the writer. It also knows the first failure.
+//! The writer's queue. It also remembers the store's first failure.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,10 +13,10 @@ pub(crate) type Write = (Vec<u8>, Option<Vec<u8>>);
 
 /// A write, by kind.
 pub(crate) enum Work {
-    /// Keys that are written atomically. Together they have at most
+    /// Keys that are written atomically. Their total size is at most
     /// [`Limits::batch_bytes`](crate::db::shared::Limits).
     Keys(Vec<Write>),
-    /// Removes the logs and snapshots that an earlier release kept in sled, when there is nothing else to do.
+    /// Removes the logs and snapshots that an earlier release kept in sled, whenever the writer is idle.
     RemoveOldData,
 }
 
@@ -63,14 +63,14 @@ pub(crate) struct Queue {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WhenEmpty {
     Block,
-    /// It returns [`Taken::Idle`].
+    /// Return [`Taken::Idle`].
     Idle,
 }
 
 /// The result of [`Queue::take`].
 pub(crate) enum Taken {
     Submissions(Vec<Submission>),
-    /// The queue is empty, so there is time to remove what is not needed.
+    /// The queue is empty, so there is time to remove old data.
     Idle,
     /// The last handle was dropped, and the queue is empty.
     Closed,
@@ -82,27 +82,27 @@ impl Queue {
         self.work.notify_all();
     }
 
-    /// Submits changes of keys, and waits until they are durable.
+    /// Submits changes to keys, and waits until they are durable.
     ///
     /// If the future is dropped, the changes are still written.
     pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), StorageError> {
         self.submit_keys(writes).wait().await
     }
 
-    /// Submits changes of keys.
+    /// Submits changes to keys without waiting.
     pub(crate) fn submit_keys(&self, writes: Vec<Write>) -> Pending {
         let (sender, receiver) = oneshot::channel();
         let flushed = IoFlushed::new(move |result| {
-            // Sending fails only if the caller no longer waits.
+            // Sending only fails if the caller has stopped waiting.
             let _ = sender.send(result);
         });
         self.submit(Submission { work: Work::Keys(writes), flushed: Some(flushed) });
         Pending(receiver)
     }
 
-    /// Takes writes from the front of the queue: at least one, and at most `count` with at most `bytes`
-    /// together.
-    pub(crate) fn take(&self, bytes: u64, count: usize, when_empty: WhenEmpty) -> Taken {
+    /// Takes up to `max_count` writes from the front of the queue, with up to `max_bytes` in total. The first
+    /// write is taken whatever its size.
+    pub(crate) fn take(&self, max_bytes: u64, max_count: usize, when_empty: WhenEmpty) -> Taken {
         let mut state = self.state.lock();
         while state.items.is_empty() {
             if state.closed {
@@ -113,12 +113,13 @@ impl Queue {
             }
             self.work.wait(&mut state);
         }
-        let (mut taken, mut total) = (Vec::new(), 0);
-        while taken.len() < count
+        let mut taken = Vec::new();
+        let mut total = 0;
+        while taken.len() < max_count
             && let Some(next) = state.items.front()
         {
             total += next.weight();
-            if total > bytes && !taken.is_empty() {
+            if total > max_bytes && !taken.is_empty() {
                 break;
             }
             taken.extend(state.items.pop_front());
@@ -126,24 +127,24 @@ impl Queue {
         Taken::Submissions(taken)
     }
 
-    /// Notes that the store has failed and writes nothing more. Only the first cause is kept.
+    /// Records that the store has failed and must not write any more. Only the first cause is kept.
     pub(crate) fn fail(&self, cause: &StorageError) {
         self.state.lock().failed.get_or_insert_with(|| cause.clone());
     }
 
-    /// Why the store writes nothing more; `None` if it works.
+    /// Why the store has stopped writing, or `None` if it is healthy.
     pub(crate) fn failure(&self) -> Option<StorageError> {
         self.state.lock().failed.clone()
     }
 
-    /// Waits for `time`, but not after [`close`](Self::close). Returns whether the queue is open.
+    /// Sleeps for `time`, or until [`close`](Self::close) is called. Returns whether the queue is still open.
     pub(crate) fn pause(&self, time: Duration) -> bool {
         let mut state = self.state.lock();
         self.work.wait_while_for(&mut state, |state| !state.closed, time);
         !state.closed
     }
 
-    /// Tells the writer to end when the queue is empty.
+    /// Makes the writer exit once the queue is empty.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
         self.work.notify_all();

@@ -52,23 +52,24 @@ impl Limits {
         }
     }
 
-    /// The room on the disk that must be left before anything is written: sled never recovers from an error
-    /// of the disk. Between two looks it writes a segment at most, and begins the next one.
+    /// The free space that any write requires, because sled never recovers from a disk error. Between two checks
+    /// it writes at most one segment and starts the next.
     pub(crate) fn min_free_space(&self) -> u64 {
         self.segment_bytes + 2 * self.barrier_bytes
     }
 
-    /// A snapshot needs twice the room that other writes need: it fails before they have to wait.
+    /// A snapshot requires twice the free space of other writes, so snapshots fail before those have to wait.
     pub(crate) fn min_free_space_for_snapshot(&self) -> u64 {
         2 * self.min_free_space()
     }
 }
 
-/// Why a store takes no write for as long as it is open.
+/// Why a store accepts no writes for as long as it is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Frozen {
     ReadOnly,
-    /// The disk lacks these bytes for the upgrade, so logs and snapshots are read from a temporary directory.
+    /// The upgrade needs `needed` bytes of free space, which the disk lacks. Logs and snapshots are read from a
+    /// temporary directory.
     BeforeUpgrade {
         needed: u64,
     },
@@ -95,13 +96,13 @@ pub(crate) struct SharedStore {
     pub(crate) queue: Queue,
     pub(crate) counters: Counters,
     pub(crate) frozen: Option<Frozen>,
-    /// The marker of the directory, equal to the one in its file.
+    /// The directory's marker. It always matches the marker file.
     pub(crate) marker: SlowMutex<Marker>,
-    /// A store that was opened on a full disk has a copy here, until there is room.
+    /// If the store was opened on a full disk, this is a copy until space becomes available.
     pub(crate) database: Mutex<Arc<Database>>,
     /// Holds the logs and snapshots of a frozen store whose directory does not have them in files.
     pub(crate) _temporary: Option<Temporary>,
-    /// Released after the database was closed.
+    /// Declared last, so that it is released after the database is closed.
     pub(crate) _lock: Lock,
 }
 
@@ -115,9 +116,8 @@ impl SharedStore {
         self.frozen.map_or(Ok(()), |frozen| Err(frozen.refusal(&self.dir)))
     }
 
-    /// Must be called before anything is written that contains `version`. It changes the marker, so that
-    /// releases which do not know this version refuse to open the directory. The marker is durable when this
-    /// returns.
+    /// Must be called before writing anything that contains `version`. Updates the marker so that releases which
+    /// do not know this version refuse to open the directory. The marker is durable when this returns.
     pub(crate) fn prepare_for(&self, version: ClusterVersion) -> Result<(), StorageError> {
         let Some(raised) = self.marker().raised_for(version) else { return Ok(()) };
         let format = raised.format;
@@ -137,8 +137,9 @@ impl SharedStore {
         let mut changed = marker.clone();
         change(&mut changed);
         if changed != *marker {
-            let action = || format!("updating the marker file in {}", self.dir.display());
-            changed.write(&*self.disk, &self.dir).map_err(|error| StorageError::new(action(), &error))?;
+            changed.write(&*self.disk, &self.dir).map_err(|error| {
+                StorageError::new(format!("updating the marker file in {}", self.dir.display()), &error)
+            })?;
             *marker = changed;
         }
         Ok(())
@@ -154,13 +155,12 @@ impl SharedStore {
         self.db().sync().map_err(|e| StorageError::new(format!("fdatasync of {}", self.file()), &e))
     }
 
-    /// The room that is left on the disk, in bytes. Unlimited if the system does not say it.
+    /// The free space on the disk in bytes, or `u64::MAX` if the system does not report it.
     pub(crate) fn free_space(&self) -> u64 {
         disk::free_space(&self.dir)
     }
 
-    /// Blocks until `free_space` says that the disk has `needed` bytes. It fails only if the store is closed
-    /// meanwhile.
+    /// Blocks until `free_space` reports at least `needed` bytes. Only fails if the store is closed meanwhile.
     pub(crate) fn wait_for_free_space(
         &self,
         free_space: fn(&Path) -> u64,
@@ -192,7 +192,7 @@ impl SharedStore {
         self.dir.join(DB).display().to_string()
     }
 
-    /// The error if `what` cannot be read because of `cause`.
+    /// The error for a failed read of `what`.
     pub(crate) fn read_failed(&self, what: impl std::fmt::Display, cause: impl ToString) -> StorageError {
         StorageError::message(format!("reading {what} from {}", self.file()), cause)
     }

@@ -1,7 +1,7 @@
-//! `Records`: takes the place of sled in a simulation, because sled has threads and files of its own.
+//! `Records`: replaces sled in simulations, because sled uses its own threads and files.
 //!
-//! The file `db` is a sequence of batches, each with its length and a checksum. Like sled, this takes a
-//! damaged batch for the end of the file, says nothing, and overwrites all later ones.
+//! The file `db` is a sequence of batches, each with a length and a checksum. Like sled, this silently treats a
+//! corrupt batch as the end of the file, and overwrites all later ones.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,10 +28,10 @@ impl Records {
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         File::private(&dir.join(CONF), Open::Any)?;
         let file = File::private(&dir.join(DB), Open::Any)?;
-        let (records, bytes) =
-            (Self { file, end: SlowMutex::new(0), values: Mutex::default() }, fs::read(&dir.join(DB))?);
+        let records = Self { file, end: SlowMutex::new(0), values: Mutex::default() };
+        let bytes = fs::read(&dir.join(DB))?;
         let mut end = 0;
-        while let Some((writes, len)) = batch(&bytes[end..], end as u64) {
+        while let Some((writes, len)) = decode_batch(&bytes[end..], end as u64) {
             records.apply(writes);
             end += len;
         }
@@ -78,8 +78,9 @@ impl Records {
     }
 }
 
-/// The batch with which `bytes` begin, and its length, if it is whole and was written at position `offset`.
-fn batch(bytes: &[u8], offset: u64) -> Option<(Vec<Write>, usize)> {
+/// Decodes the first batch in `bytes`, and returns it with its length. Returns `None` unless the batch is intact
+/// and was written at `offset`.
+fn decode_batch(bytes: &[u8], offset: u64) -> Option<(Vec<Write>, usize)> {
     let (len, rest) = bytes.split_first_chunk()?;
     let sealed = rest.get(..u32::from_le_bytes(*len) as usize)?;
     Some((format::unseal_value(&offset.to_le_bytes(), sealed).ok()?, len.len() + sealed.len()))

@@ -1,9 +1,9 @@
-//! The tally: one value in sled that says how many batches have changed the database, and what it must hold
-//! after them.
+//! The tally: a value in sled with the number of batches that have changed the database, and a digest of its
+//! expected content.
 //!
-//! sled takes a damaged (corrupt) record for the end of its log, and a segment with a damaged head for a free one. It
-//! opens without them, and says nothing. In the first case the tally is behind the `high_water_mark`; in the second,
-//! it does not match the values.
+//! sled treats a corrupt record as the end of its log, and a segment with a corrupt header as free. It silently
+//! opens without them. In the first case the tally is behind the high-water mark. In the second, the digest
+//! does not match the values.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,8 +11,8 @@ use super::format;
 use super::queue::Write;
 use super::tree::Tree;
 
-/// Each batch that changes a value which counts writes the tally too, so no crash separates them. Logs and
-/// snapshots of earlier formats do not count.
+/// Every batch that changes a counted value also writes the tally, so a crash cannot separate them. The logs and
+/// snapshots of earlier formats are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tally {
     pub(crate) batches: u64,
@@ -27,25 +27,25 @@ fn checksum(key: &[u8], value: &[u8]) -> u64 {
     hasher.finalize().into()
 }
 
-/// The checksum of each value that counts, up to the first one that cannot be read.
+/// The checksum of each counted value. Callers stop at the first read error.
 fn checksums(db: &Tree) -> impl Iterator<Item = Result<u64, sled::Error>> {
     db.range(..format::TALLY).map(|item| item.map(|(key, value)| checksum(&key, &value)))
 }
 
 impl Tally {
-    /// The tally in `db`; that of an empty database if it is missing or cannot be read.
+    /// The tally stored in `db`. If it is missing or unreadable, returns the tally of an empty database.
     pub(crate) fn stored(db: &Tree) -> Self {
         let value = db.get(format::TALLY).ok().flatten();
         value.and_then(|value| format::unseal_value(format::TALLY, &value).ok()).unwrap_or_default()
     }
 
-    /// A tally that accepts `db` as it is now.
+    /// Computes a tally that matches the current content of `db`.
     pub(crate) fn recomputed(db: &Tree) -> Self {
         let digest = checksums(db).map_while(Result::ok).fold(0, u64::wrapping_add);
         Self { batches: Self::stored(db).batches + 1, digest }
     }
 
-    /// What `db` has lost, in words, if the evidence says that `batches` were durable.
+    /// Describes what `db` has lost, if anything, given a high-water mark of `batches`.
     pub(crate) fn loss(db: &Tree, batches: u64) -> Option<String> {
         let tally = Self::stored(db);
         if tally.batches < batches {
@@ -58,18 +58,20 @@ impl Tally {
         }
     }
 
-    /// Counts a batch that is about to change `db`. Returns whether it changes a value that counts. Each key
-    /// must occur once.
+    /// Accounts for a batch that is about to be applied to `db`. Returns whether it changes a counted value. No
+    /// key may occur twice in the batch.
     pub(crate) fn count(&mut self, db: &Tree, batch: &[Write]) -> Result<bool, sled::Error> {
-        let mut counts = false;
+        let mut is_counted = false;
         for (key, value) in batch.iter().filter(|(key, _)| key.as_slice() < format::TALLY) {
             let old = db.get(key)?.map_or(0, |old| checksum(key, &old));
             let new = value.as_ref().map_or(0, |new| checksum(key, new));
             self.digest = self.digest.wrapping_sub(old).wrapping_add(new);
-            counts = true;
+            is_counted = true;
         }
-        self.batches += u64::from(counts);
-        Ok(counts)
+        if is_counted {
+            self.batches += 1;
+        }
+        Ok(is_counted)
     }
 
     /// The value to store under [`format::TALLY`].

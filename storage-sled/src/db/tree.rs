@@ -8,7 +8,7 @@ use super::queue::Write;
 #[cfg(feature = "testing")]
 use super::simulated::Records;
 
-/// Keys with their values, in the order of the keys.
+/// Keys and their values, sorted by key.
 pub(crate) type Items = Box<dyn DoubleEndedIterator<Item = Result<(IVec, IVec)>>>;
 
 /// The keys between two bounds.
@@ -58,7 +58,7 @@ impl Tree {
         }
     }
 
-    /// Makes all of these changes, or after a crash none.
+    /// Applies the changes atomically: a crash keeps all of them or none.
     pub(crate) fn apply_batch(&self, writes: Vec<Write>) -> Result<()> {
         match self {
             Self::Sled(db) => {
@@ -76,7 +76,7 @@ impl Tree {
         }
     }
 
-    /// Passes all changes to the system. Only the barrier makes them survive a power failure.
+    /// Hands all changes to the operating system. Only the barrier makes them survive a power failure.
     pub(crate) fn flush(&self) -> Result<()> {
         match self {
             Self::Sled(db) => db.flush().map(drop),
@@ -89,8 +89,8 @@ impl Tree {
     /// a flush.
     pub(crate) fn position(&self) -> u64 {
         match self {
-            // This function of sled is public, but not documented. If another version of sled counts something
-            // else, the tests that count barriers, and the bytes between them, fail.
+            // This sled function is public but undocumented. If another version of sled counts differently, the
+            // tests that count barriers and the bytes between them will fail.
             Self::Sled(db) => u64::try_from(db.context.pagecache.log.stable_offset()).unwrap_or(0),
             #[cfg(feature = "testing")]
             Self::Simulated(records) => records.end(),

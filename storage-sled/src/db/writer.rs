@@ -1,22 +1,21 @@
 //! The writer: the only thread that changes the database.
 //!
-//! It works in rounds (group commit). In each round, it takes the writes that wait, and passes them to sled in atomic
-//! batches. Then it calls sled's flush and one barrier (`fdatasync`), records the round in the `high_water_mark`,
-//! and completes the writes in order.
+//! It works in rounds (group commit). Each round takes the queued writes and passes them to sled in atomic
+//! batches. It then calls sled's flush and one barrier (`fdatasync`), raises the high-water mark, and completes
+//! the writes in order.
 //!
-//! **At most one segment is written between two barriers.** sled depends on this after a power failure, in
-//! two ways. First, it overwrites a freed segment as soon as the segment with the moved data was synced, but
-//! only with sled's own sync, which is weaker than the barrier. Second, when sled recovers, it looks for
-//! incomplete writes only in the last segments, which it finds with the header of the newest one. So the
-//! writer divides a round into batches of a 32nd of a segment. After each batch it reads how much sled's log
-//! has grown. If this is more than an eighth of a segment, a barrier comes before the next batch.
-//! [`SledMetrics::log_bytes_between_barriers_max`](crate::SledMetrics) shows the greatest growth so far.
+//! **At most one segment is written between two barriers.** sled relies on this to survive a power failure, in
+//! two ways. First, it overwrites a freed segment as soon as the segment with the moved data is synced, but it
+//! uses its own sync, which is weaker than the barrier. Second, its recovery looks for incomplete writes only in
+//! the last segments, which it finds through the header of the newest one. So the writer splits a round into
+//! batches of 1/32 of a segment, and checks after each batch how much sled's log has grown. If that is more than
+//! 1/8 of a segment, it issues a barrier before the next batch.
+//! [`SledMetrics::log_bytes_between_barriers_max`](crate::SledMetrics) shows the largest growth so far.
 //!
-//! **While the disk has little room, nothing is written.** sled never recovers from a write that finds none.
+//! **Nothing is written while the disk is nearly full.** sled never recovers from running out of space.
 //!
-//! **After a failure, nothing more is written,** because the system may treat a page that could not be
-//! written as clean, and then a second sync succeeds without writing it. All writes that wait, and all later
-//! ones, fail with the first cause.
+//! **Nothing is written after a failure.** The kernel may mark a page as clean although writing it failed, and
+//! a second sync then succeeds without writing it. All queued and later writes fail with the first cause.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -33,7 +32,7 @@ use super::tally::Tally;
 use super::{format, old_data};
 use crate::directory::{disk, names};
 
-/// The most bytes, and the most submissions, in one round. They limit how long the first submission waits for
+/// The maximum size of a round, in bytes and in submissions. This limits how long the first submission waits for
 /// the last.
 const ROUND_BYTES: u64 = 2 << 20;
 const ROUND_SUBMISSIONS: usize = 4096;
@@ -42,14 +41,14 @@ const ROUND_SUBMISSIONS: usize = 4096;
 #[derive(Default)]
 struct WriteSet {
     writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// The size of all keys and values that were put or removed, also of those that were replaced later.
-    /// Removed values count too: to remove a value, sled rewrites as much of its tree as to insert it.
+    /// The total size of all inserted and removed keys and values, including those that a later change replaced.
+    /// Removed values count too, because a removal rewrites as much of sled's tree as an insertion.
     bytes: usize,
 }
 
 impl WriteSet {
     fn add(&mut self, (key, value): Write, limits: &Limits) {
-        // What is removed is usually a record of a log or a chunk of a snapshot.
+        // A removed value is usually a log record or a snapshot chunk, so assume that size.
         self.bytes += key.len() + value.as_ref().map_or(limits.part_bytes, Vec::len);
         self.writes.insert(key, value);
     }
@@ -64,7 +63,7 @@ pub(crate) struct Writer {
     set: WriteSet,
     /// sled's count of log bytes at the last barrier.
     barrier_at: u64,
-    /// There may be logs and snapshots in sled that are not needed any more.
+    /// Whether sled may still contain logs and snapshots left over from an upgrade.
     old_data: bool,
     /// The tally of all batches that were passed to sled.
     tally: Tally,
@@ -73,12 +72,14 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Makes everything in the database durable. This is always necessary: if an earlier process was killed,
-    /// some of its data may be only in the page cache, and from now on this data counts as stored.
+    /// some of its data may exist only in the page cache, and the store is about to rely on that data.
     ///
-    /// `latest` is the evidence with which the database agrees. Without it, tally and evidence begin anew
-    /// with what the database holds.
+    /// `latest` is a high-water mark that the database agrees with. Without one, the tally and the mark are
+    /// rebuilt from the database's content.
     pub(crate) fn open(shared: Arc<SharedStore>, latest: Option<Latest>) -> Result<Self, StorageError> {
-        let (db, disk, dir) = (shared.db(), &*shared.disk, &shared.dir);
+        let db = shared.db();
+        let disk = &*shared.disk;
+        let dir = &shared.dir;
         let failed = |cause| StorageError::new(format!("writing to {}", shared.file()), &cause);
         let tally = if latest.is_some() { Tally::stored(&db) } else { Tally::recomputed(&db) };
         if latest.is_none() {
@@ -113,7 +114,7 @@ impl Writer {
         }
     }
 
-    /// Carries out one round. Every write is completed, with an error if the round fails or panics.
+    /// Executes one round and completes all its writes, with an error if the round fails or panics.
     fn run_round(&mut self, submissions: Vec<Submission>) {
         let count = submissions.len();
         let mut completions = Vec::with_capacity(count);
@@ -123,11 +124,12 @@ impl Writer {
             work.push(submission.work);
         }
         let result = self.unless_failed(|writer| writer.round(work));
-        completions.into_iter().for_each(|completion| complete(completion, result.clone()));
+        for completion in completions {
+            complete(completion, result.clone());
+        }
     }
 
-    /// Carries out `step`, unless the store has failed before. If `step` fails or panics, the store has
-    /// failed.
+    /// Runs `step`, unless the store has already failed. If `step` fails or panics, marks the store as failed.
     fn unless_failed<R>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<R, StorageError>,
@@ -135,7 +137,7 @@ impl Writer {
         if let Some(cause) = self.shared.queue.failure() {
             return Err(cause);
         }
-        // sled returns an error for most failures of the disk, but panics for some.
+        // sled returns an error for most disk failures, but panics for some.
         let result = catch_unwind(AssertUnwindSafe(|| step(self))).unwrap_or_else(|panic| {
             Err(StorageError::message(self.action(), format!("the writer panicked: {}", panic_text(&*panic))))
         });
@@ -145,7 +147,7 @@ impl Writer {
         result
     }
 
-    /// Carries out the writes of one round and makes them durable.
+    /// Applies the writes of one round and makes them durable.
     fn round(&mut self, work: Vec<Work>) -> Result<(), StorageError> {
         let count = work.len();
         for work in work {
@@ -155,7 +157,9 @@ impl Writer {
                     if self.set.bytes > self.shared.limits.batch_bytes / 2 {
                         self.finish_batch()?;
                     }
-                    writes.into_iter().for_each(|write| self.set.add(write, &self.shared.limits));
+                    for write in writes {
+                        self.set.add(write, &self.shared.limits);
+                    }
                     self.batch_if_full()?;
                 }
             }
@@ -169,13 +173,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes a part of the logs and snapshots that are still in sled. No caller waits for this, so it needs
+    /// Removes one batch of the logs and snapshots that are still in sled. No caller waits for this, so it needs
     /// no barrier. Returns whether there may be more.
     fn remove_old_data(&mut self) -> Result<bool, StorageError> {
         let removable = old_data::removable(&self.shared.db(), &self.shared.limits);
         let keys = removable.map_err(|e| self.failed(&e))?;
         let more = !keys.is_empty();
-        keys.into_iter().for_each(|write| self.set.add(write, &self.shared.limits));
+        for write in keys {
+            self.set.add(write, &self.shared.limits);
+        }
         self.finish_batch()?;
         Ok(more)
     }
@@ -261,22 +267,21 @@ fn complete(completion: IoFlushed, result: Result<(), StorageError>) {
     }
 }
 
-/// Takes the place of the writer in a frozen store, until it is closed.
+/// Runs instead of the writer in a frozen store, until the store is closed.
 pub(crate) fn refuse_frozen(shared: &SharedStore, frozen: Frozen) {
     let refusal = frozen.refusal(&shared.dir);
     match frozen {
-        // A failed write stops the node. Until another start can do better, it serves what it has.
+        // A failed write stops the node. So delay the failure until a restart could upgrade the store, and let
+        // the node serve what it has until then.
         Frozen::BeforeUpgrade { needed } => {
-            refuse_after(
-                shared,
-                &shared.wait_for_free_space(disk::free_space_for_files, needed).err().unwrap_or(refusal),
-            );
+            let waited = shared.wait_for_free_space(disk::free_space_for_files, needed);
+            refuse_after(shared, &waited.err().unwrap_or(refusal));
         }
         Frozen::ReadOnly => refuse(shared, &refusal),
     }
 }
 
-/// Takes the place of a writer that could not begin, until the store is closed.
+/// Runs instead of a writer that could not start, until the store is closed.
 pub(crate) fn refuse_after(shared: &SharedStore, cause: &StorageError) {
     fail(shared, cause);
     refuse(shared, cause);
@@ -286,7 +291,8 @@ fn refuse(shared: &SharedStore, cause: &StorageError) {
     while let Taken::Submissions(submissions) =
         shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, WhenEmpty::Block)
     {
-        let completions = submissions.into_iter().filter_map(|submission| submission.flushed);
-        completions.for_each(|completion| complete(completion, Err(cause.clone())));
+        for completion in submissions.into_iter().filter_map(|submission| submission.flushed) {
+            complete(completion, Err(cause.clone()));
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! Moves the files of a store into a subdirectory, so that its node can begin with a new store and nothing is
-//! deleted.
+//! Moves the files of a store into a subdirectory, so that its node can start with a new store without deleting
+//! anything.
 //!
-//! The subdirectory is `set-aside-N.part` until all files are in it. While it has this name, whoever locks
-//! the directory first moves the rest.
+//! The subdirectory is called `set-aside-N.part` until all files are in it. If it still has that name, the next
+//! process to lock the directory finishes the move first.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,9 +16,10 @@ use super::files;
 use super::lock::Lock;
 use super::names::{self, LOCK_FILE, UNFINISHED};
 
-/// Moves the files of the store in `dir` into a new subdirectory `set-aside-N`, and returns its path. This is
-/// durable when it returns. The store must be closed, and may be one that does not open any more. Other files
-/// in `dir` stay where they are, except for `fenced-states`, a node's notes on the states of this store.
+/// Moves the files of the store in `dir` into a new subdirectory `set-aside-N`, and returns its path. The
+/// move is durable when this returns. The store must be closed, and may be one that cannot be opened. Other
+/// files in `dir` stay where they are, except for `fenced-states`, in which a node lists this store's fenced
+/// states.
 ///
 /// Afterwards [`SledStore::open`](crate::SledStore::open) creates a new store in `dir`, and the subdirectory
 /// opens as the old one. If a crash interrupts this call, the next one finishes it, and so does `open`.
@@ -33,18 +34,17 @@ pub fn set_aside(dir: &Path) -> Result<PathBuf, OpenError> {
 }
 
 pub(crate) fn set_aside_on(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, OpenError> {
-    let missing = || OpenError::Missing { dir: dir.to_owned() };
-    // A store that has lost its marker still has its lock. Without both, a file named `db` or `log` is
-    // somebody else's.
+    // A store that has lost its marker still has its lock file. If both are missing, a file named `db` or `log`
+    // belongs to something else.
     if ![names::MARKER, LOCK_FILE].iter().any(|name| fs::exists(&dir.join(name))) {
-        return Err(missing());
+        return Err(OpenError::missing(dir));
     }
     let _lock = Lock::to_write(dir)?;
     if let Some(aside) = finish(disk, dir)? {
         return Ok(aside);
     }
     if files::list_store(dir).map_err(|e| failed(dir, e))?.is_empty() {
-        return Err(missing());
+        return Err(OpenError::missing(dir));
     }
     let earlier = files::list(dir, names::is_set_aside).map_err(|e| failed(dir, e))?;
     let last = earlier.iter().filter_map(|path| names::set_aside_number(path.file_name()?.to_str()?)).max();
@@ -60,7 +60,7 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, Ope
 }
 
 fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
-    // The marker goes first: without it, earlier releases refuse what is left.
+    // Move the marker first: without it, earlier releases refuse to open what is left.
     let moved = files::list(dir, |name| names::belongs_to_store(name) || name == names::FENCED_STATES)?;
     move_all(disk, dir, moved, names::MARKER, part)?;
     let aside = part.with_extension("");
@@ -73,14 +73,11 @@ fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
 /// Moves what is left of a lost database into a new subdirectory `set-aside-database-N`. `dir` must be
 /// locked.
 ///
-/// `db` goes first, so after a crash the database is still lost, and the next call moves the rest into a
-/// subdirectory of its own.
+/// `db` is moved first, so after a crash the database still counts as lost, and the next call moves the rest
+/// into another subdirectory.
 pub(crate) fn set_database_aside(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let aside = SetAside::new(dir, "database").free();
-    let of_database = |name: &str| {
-        names::belongs_to_sled(name) || [names::BLOBS, names::HIGH_WATER_MARK_FILE].contains(&name)
-    };
-    let moved = files::list(dir, of_database).and_then(|paths| {
+    let moved = files::list(dir, names::belongs_to_database).and_then(|paths| {
         disk.create_dir(&aside)?;
         move_all(disk, dir, paths, names::DB, &aside)
     });
@@ -88,7 +85,7 @@ pub(crate) fn set_database_aside(disk: &dyn Disk, dir: &Path) -> Result<(), Open
     moved.map_err(|e| failed(dir, e))
 }
 
-/// Moves `paths` from `dir` to `to`, durably. The one with the name `first` has left before any other.
+/// Moves `paths` from `dir` to `to`, durably. The file named `first` is durably moved before any other.
 fn move_all(disk: &dyn Disk, dir: &Path, paths: Vec<PathBuf>, first: &str, to: &Path) -> io::Result<()> {
     let (first, others): (Vec<_>, Vec<_>) = paths.into_iter().partition(|path| path.ends_with(first));
     for paths in [first, others] {

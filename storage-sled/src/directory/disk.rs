@@ -1,5 +1,5 @@
-//! The changes that this crate makes to files, as traits: tests put a disk below them that loses what was not
-//! synced, or fails. sled and the log store write their own files.
+//! The file operations of this crate, as traits, so that tests can substitute a disk that fails or loses
+//! unsynced data. sled and the log store write their own files.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -13,8 +13,8 @@ pub(crate) use openraft_log_store::system::{SHORTAGE_PAUSE, with_descriptor};
 /// A power failure may undo a change of a directory until [`sync_dir`](Self::sync_dir) has returned. All
 /// functions block.
 pub(crate) trait Disk: Send + Sync + 'static {
-    /// Creates an empty file, in the place of one that has this name. It gets mode and owner of the file
-    /// `like`, if there is one. Otherwise it is private, and belongs to the owner of its directory.
+    /// Creates an empty file, replacing any file of that name. It gets the mode and owner of the file `like`, if
+    /// that exists. Otherwise it is private, and belongs to the owner of its directory.
     fn create(&self, path: &Path, like: Option<&Path>) -> io::Result<Box<dyn DiskFile>>;
 
     /// Opens a file that exists.
@@ -32,7 +32,7 @@ pub(crate) trait Disk: Send + Sync + 'static {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// A power failure may take any part of a write until one of the syncs has returned.
+/// A power failure may lose any part of a write until one of the syncs has returned.
 pub(crate) trait DiskFile: Send + Sync + 'static {
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
@@ -48,7 +48,7 @@ pub(crate) struct System;
 
 impl Disk for System {
     fn create(&self, path: &Path, like: Option<&Path>) -> io::Result<Box<dyn DiskFile>> {
-        // What has this name may belong to another user, or be a link.
+        // An existing file of this name may belong to another user, or be a link.
         self.remove(path)?;
         let file = with_descriptor(|| File::private(path, Open::New))?;
         inherit_owner(path);
@@ -84,7 +84,7 @@ impl Disk for System {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        // Only the opening of the directory can lack a descriptor, so no failed sync is tried again.
+        // Only opening the directory can run out of descriptors, so this never retries a failed sync.
         with_descriptor(|| fs::sync_dir(dir))
     }
 }
@@ -103,7 +103,7 @@ impl DiskFile for File {
     }
 }
 
-/// The room that is left on the disk of `dir`, in bytes. Unlimited if the system does not say it.
+/// The free space on the disk of `dir` in bytes, or `u64::MAX` if the system does not report it.
 pub(crate) fn free_space(dir: &Path) -> u64 {
     if let Some(program) = simulated() {
         return program.room();
@@ -111,8 +111,8 @@ pub(crate) fn free_space(dir: &Path) -> u64 {
     rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Like [`free_space`], but 0 if the disk has no inodes for a few more files. A file system that does not count
-/// inodes says that it has none.
+/// Like [`free_space`], but 0 if the disk lacks the inodes for a few more files. A file system that does not
+/// count inodes reports a total of 0, and is exempt.
 pub(crate) fn free_space_for_files(dir: &Path) -> u64 {
     const FILES: u64 = 8;
     let lacks_inodes = simulated().is_none()

@@ -7,9 +7,8 @@ use openraft_log_store::OpenError as LogError;
 
 use super::names::{LOCK_FILE, RESTORE, belongs_to_store};
 
-/// Why a directory could not be opened as the store of this node. Nothing in it was changed, with one
-/// exception: if an earlier process was interrupted while it created the store, the incomplete store may have
-/// been removed.
+/// Why a directory could not be opened as this node's store. Nothing in it was changed, with one exception: if
+/// an earlier process was interrupted while creating the store, the incomplete store may have been removed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -19,13 +18,13 @@ pub enum OpenError {
         /// The option, and its allowed values.
         reason: String,
     },
-    /// There is no store, and the options do not allow to create one.
+    /// There is no store, and the options do not allow creating one.
     #[error("{} holds no store: use the directory that the node ran on before", dir.display())]
     Missing {
         /// The directory.
         dir: PathBuf,
     },
-    /// A call of the operating system failed.
+    /// A system call failed.
     #[error("{} cannot be used as a data directory ({action}: {source}): check that it is a directory that \
         this user can read and write, and that its disk has free space", dir.display())]
     Io {
@@ -44,10 +43,10 @@ pub enum OpenError {
         /// The directory.
         dir: PathBuf,
         /// The id of that process. 0 if it is unknown, or if the process runs on another host or in another
-        /// container, where ids count separately.
+        /// container, which has its own process ids.
         process: u32,
     },
-    /// The directory has files, but they are not those of a store.
+    /// The directory contains files that do not belong to a store.
     #[error("{} is not empty but holds no store (found {found:?}): {}", dir.display(), advice(found))]
     Foreign {
         /// The directory.
@@ -99,14 +98,14 @@ pub enum OpenError {
         /// The name that was given, quoted.
         wanted: String,
     },
-    /// A recovery was interrupted. It has made only some of the changes that turn the directory into a new
+    /// A recovery was interrupted after making only some of the changes that turn the directory into a new
     /// cluster.
     #[error("a recovery of {} was interrupted: run the same recovery command again", dir.display())]
     Recovering {
         /// The directory.
         dir: PathBuf,
     },
-    /// The store does not have what was written to it.
+    /// The store is corrupt: it does not contain what was written to it.
     #[error("{} is corrupt ({what}): keep the directory, because it may hold the last copy of some writes. \
         If the cluster is available without this node, move the directory aside, run `raftctl member replace \
         ID`, and start the node again", dir.display())]
@@ -124,14 +123,18 @@ impl OpenError {
         Self::Io { dir: dir.to_owned(), action: action.into(), source }
     }
 
-    /// Why the segments of the log could not be opened.
+    pub(crate) fn missing(dir: &Path) -> Self {
+        Self::Missing { dir: dir.to_owned() }
+    }
+
+    /// Converts an error from opening the log segments.
     pub(crate) fn from_log_error(dir: &Path, error: LogError) -> Self {
         match error {
             LogError::InUse { .. } => {
                 Self::InUse { dir: dir.to_owned(), process: openraft_adapters::system::process_id() }
             }
             LogError::Io { action, source } => Self::io(dir, action, source),
-            LogError::Damaged(damage) => Self::damaged(dir, damage),
+            LogError::Damaged(corruption) => Self::damaged(dir, corruption),
             error => Self::damaged(dir, error),
         }
     }
@@ -159,7 +162,7 @@ fn user(process: u32, dir: &Path) -> String {
         0 => {
             format!("another process, perhaps in another container (see {}),", dir.join(LOCK_FILE).display())
         }
-        own if own == openraft_adapters::system::process_id() => "another node in this process".to_owned(),
+        id if id == openraft_adapters::system::process_id() => "another node in this process".to_owned(),
         other => format!("another process ({other})"),
     }
 }

@@ -13,12 +13,12 @@ use super::error::OpenError;
 use super::id::generate_id;
 use super::names::{self, BLOBS, DB, LOCK_FILE};
 
-/// What `dir` holds of the store, in the order of the names.
+/// The files and subdirectories in `dir` that belong to the store, sorted by name.
 pub(crate) fn list_store(dir: &Path) -> io::Result<Vec<PathBuf>> {
     list(dir, names::belongs_to_store)
 }
 
-/// What `dir` holds under the names that `which` accepts, in their order.
+/// The entries of `dir` whose names `which` accepts, sorted by name.
 pub(crate) fn list(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
     let mut found = disk::with_descriptor(|| fs::list(dir))?;
     found.retain(|path| which(&path.file_name().unwrap_or_default().to_string_lossy()));
@@ -30,8 +30,8 @@ pub(crate) fn remove(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), Ope
     removed.map_err(|e| OpenError::io(dir, "removing leftover files", e))
 }
 
-/// Creates the places for data, because sled would create them with the usual mode. sled takes an empty file
-/// for a new database. Its other files hold no data, only its settings and positions in its log.
+/// Creates sled's data file and directory as private, because sled would use the default mode. sled treats an
+/// empty file as a new database. Its other files hold no data, only its settings and log positions.
 pub(crate) fn create_data_files(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let created = disk.create(&dir.join(DB), None).and_then(|_| disk.create_dir(&dir.join(BLOBS)));
     created.map_err(|e| OpenError::io(dir, "creating its files", e))
@@ -40,7 +40,7 @@ pub(crate) fn create_data_files(disk: &dyn Disk, dir: &Path) -> Result<(), OpenE
 /// A private directory that is removed when this value is dropped.
 pub(crate) enum Temporary {
     Real(TempDir),
-    /// It stays until its machine is thrown away.
+    /// This one is only removed when its simulated machine is discarded.
     Simulated(PathBuf),
 }
 
@@ -53,8 +53,8 @@ impl Temporary {
     }
 }
 
-/// A private directory with room for `bytes` of the store in `dir`.
-/// The system's temporary directory may be on the store's own disk, so the one in memory is tried too.
+/// Creates a private directory with at least `bytes` of free space, for data of the store in `dir`. The system's
+/// temporary directory may be on the store's own disk, so the in-memory `/dev/shm` is tried too.
 pub(crate) fn temporary(dir: &Path, bytes: u64) -> Result<Temporary, OpenError> {
     if is_simulated() {
         let path = PathBuf::from(format!("/tmp/{:032x}", generate_id(dir)?));
@@ -66,13 +66,17 @@ pub(crate) fn temporary(dir: &Path, bytes: u64) -> Result<Temporary, OpenError> 
     #[cfg(unix)]
     builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
     let places = [std::env::temp_dir(), PathBuf::from("/dev/shm")];
-    let mut large_enough = places.iter().filter(|place| disk::free_space_for_files(place) >= bytes);
-    large_enough.find_map(|place| builder.tempdir_in(place).ok().map(Temporary::Real)).ok_or_else(|| {
-        let needed = bytes.div_ceil(1 << 20);
-        let cause =
-            format!("cannot store {needed} MiB in {}; set TMPDIR to another directory", places[0].display());
-        OpenError::io(dir, "making a temporary copy", io::Error::other(cause))
-    })
+    for place in &places {
+        if disk::free_space_for_files(place) >= bytes
+            && let Ok(created) = builder.tempdir_in(place)
+        {
+            return Ok(Temporary::Real(created));
+        }
+    }
+    let needed = bytes.div_ceil(1 << 20);
+    let cause =
+        format!("cannot store {needed} MiB in {}; set TMPDIR to another directory", places[0].display());
+    Err(OpenError::io(dir, "making a temporary copy", io::Error::other(cause)))
 }
 
 pub(crate) fn files_len(dir: &Path) -> io::Result<u64> {
@@ -81,7 +85,7 @@ pub(crate) fn files_len(dir: &Path) -> io::Result<u64> {
         total += match fs::own_entry(&path) {
             Ok(Entry::File(len)) => len,
             Ok(Entry::Dir) => files_len(&path)?,
-            // sled removes files of its own at any time.
+            // sled may remove its own files at any time.
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             Ok(Entry::Other) | Err(_) => 0,
         };
@@ -89,8 +93,8 @@ pub(crate) fn files_len(dir: &Path) -> io::Result<u64> {
     Ok(total)
 }
 
-/// Gives the files of the store that belong to root to the owner of the marker, or else to that of the
-/// directory. This is for the files that sled creates, and for those that an interrupted command has left.
+/// Hands the store's root-owned files to the owner of the marker, or else to the owner of the directory. This
+/// covers files that sled creates, and files left by an interrupted command.
 pub(crate) fn restore_owner(dir: &Path) {
     if !rustix::process::geteuid().is_root() {
         return;

@@ -1,4 +1,4 @@
-//! Draws the ids of stores, clusters and processes.
+//! Generates the random ids of stores, clusters and processes.
 
 use std::path::Path;
 

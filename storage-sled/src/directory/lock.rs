@@ -1,9 +1,8 @@
-//! The lock on a directory, and the text in its file that says who holds it.
+//! The lock on a directory, and the text in the lock file that identifies its holder.
 //!
-//! The first line is the number of the process, as in release 0.1.0. The number alone does not say who it is:
-//! containers that share a volume may each count their processes from 1. So every process also draws a random
-//! name when it starts, and adds the name of its host for the operator. Only the lock itself counts; its text
-//! may be missing or damaged.
+//! The first line is the process id, as in release 0.1.0. That alone is ambiguous, because containers that share
+//! a volume may each number their processes from 1. So every process also generates a random name, and adds its
+//! host name for the operator. Only the lock itself is authoritative: the text may be missing or corrupt.
 
 use std::fs::TryLockError;
 use std::io::{ErrorKind, Write};
@@ -26,27 +25,28 @@ pub(crate) const REOPEN_PAUSE: Duration = Duration::from_millis(10);
 
 /// The lock on a directory. It is released when this value is dropped.
 pub(crate) struct Lock {
-    /// The directory, if it may be changed.
+    /// The directory, if it is locked for writing.
     changed: Option<PathBuf>,
     _file: Option<File>,
 }
 
 impl Lock {
-    /// Keeps everybody else away. Writes a description of this process into the lock file, for the error of
-    /// any other process.
+    /// Locks the directory exclusively. Writes a description of this process into the lock file, for the error
+    /// messages of other processes.
     pub(crate) fn to_write(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
         let opened = File::private(&path, Open::Any);
         let mut file = opened.map_err(|e| OpenError::io(dir, "opening its lock file", e))?;
         inherit_owner(&path);
         let text = acquire(dir, &file, LockKind::Exclusive)?.text();
-        // A full disk may not take the text. It is better to name nobody than the process before.
+        // On a full disk the write may fail. An empty file is then better than one that names the previous
+        // holder.
         let written = file.write_all(text.as_bytes()).map_or(0, |()| text.len() as u64);
         let _ = file.set_len(written);
         Ok(Self { changed: Some(dir.to_owned()), _file: Some(file) })
     }
 
-    /// Keeps away those who write, and changes nothing. A directory without a lock file is not in use.
+    /// Locks out writers, and changes nothing. A directory without a lock file is not in use.
     pub(crate) fn to_read(dir: &Path) -> Result<Self, OpenError> {
         let file = match File::open(dir.join(LOCK_FILE)) {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Self { changed: None, _file: None }),
@@ -75,7 +75,7 @@ fn acquire(dir: &Path, file: &File, kind: LockKind) -> Result<Holder, OpenError>
             Err(TryLockError::Error(e)) => return Err(OpenError::io(dir, "locking it", e)),
             Err(TryLockError::WouldBlock) => {}
         }
-        // Readers leave the text of the last process that wrote.
+        // Readers do not update the text, so if they hold the lock, it names an earlier writer.
         let is_read = file.try_lock(LockKind::Shared).is_ok() && file.unlock().is_ok();
         let text = if is_read { Vec::new() } else { fs::read(&dir.join(LOCK_FILE)).unwrap_or_default() };
         let holder = Holder::parse(&text);
@@ -88,7 +88,7 @@ fn acquire(dir: &Path, file: &File, kind: LockKind) -> Result<Holder, OpenError>
     }
 }
 
-/// A process, as the text of a lock describes it. What is unknown is 0 or empty.
+/// A process, as described in the lock file. Unknown values are 0 or empty.
 struct Holder {
     process: u32,
     name: String,
@@ -120,24 +120,28 @@ impl Holder {
 
     fn parse(text: &[u8]) -> Self {
         let text = String::from_utf8_lossy(text);
-        let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
         Self {
             process: text.lines().next().and_then(|line| line.trim().parse().ok()).unwrap_or_default(),
-            name: value(NAME).to_owned(),
-            host: value(HOST).to_owned(),
+            name: line_value(&text, NAME).to_owned(),
+            host: line_value(&text, HOST).to_owned(),
         }
     }
 
     /// The error for the process `current`, which finds the directory locked by `self`.
     fn in_use_error(&self, current: &Self, dir: &Path) -> OpenError {
-        let here = self.host.is_empty() || self.host == current.host;
-        // The number of a process elsewhere may be that of an innocent one here, or of this one.
-        let known = self.name == current.name || (here && self.process != current.process);
-        OpenError::InUse { dir: dir.to_owned(), process: if known { self.process } else { 0 } }
+        let is_same_host = self.host.is_empty() || self.host == current.host;
+        // A process id from another host or container may match an unrelated local process, or this one.
+        let is_known = self.name == current.name || (is_same_host && self.process != current.process);
+        OpenError::InUse { dir: dir.to_owned(), process: if is_known { self.process } else { 0 } }
     }
 }
 
-/// The name of this host or container; empty if the system does not tell.
+/// The rest of the first line that starts with `key`, or an empty string.
+fn line_value<'a>(text: &'a str, key: &str) -> &'a str {
+    text.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default()
+}
+
+/// The name of this host or container, or an empty string if it is unavailable.
 fn host() -> String {
     #[cfg(unix)]
     return rustix::system::uname().nodename().to_string_lossy().into_owned();

@@ -1,14 +1,14 @@
 //! The marker: a small text file that says which node and cluster the directory belongs to. This crate reads
 //! it before sled opens any file, and an operator can read it with `cat`.
 //!
-//! A new directory gets the marker twice. `state: creating` is written before any other file: if the creation
-//! is interrupted, the next start removes what is there and begins again. `state: complete` is written when
-//! the identity is durable in the database. From then on, a database without this identity is damaged (corrupt), and is
-//! not created again. The last line is a checksum, because a damaged marker that reads as `creating` would
-//! cost the data.
+//! The marker of a new directory is written twice. `state: creating` is written before any other file: if the
+//! creation is interrupted, the next start removes what is there and starts over. `state: complete` is written
+//! once the identity is durable in the database. From then on, a database without this identity is corrupt, and
+//! is not recreated. The last line is a checksum, because a corrupt marker that reads as `creating` would
+//! destroy the data.
 //!
-//! `state: recovering` means that the directory is being turned into a new cluster (`recovery`). No node
-//! starts on it then, neither of this release nor of an earlier one.
+//! `state: recovering` means that the directory is being turned into a new cluster (see `recovery`). No node
+//! starts on it in that state, whether of this release or an earlier one.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -24,18 +24,18 @@ use super::sharing::is_remnant_of_store;
 
 /// The format of a directory as release 0.1.0 writes it.
 pub(crate) const FIRST_FORMAT: u32 = 3;
-/// The format in which the logs are in segments. Format 4, between the two, had them in sled as format 3, and
-/// memberships could state the version of the cluster.
+/// The first format that keeps logs in segments. Format 4 keeps them in sled like format 3, but its memberships
+/// can state the cluster version.
 pub(crate) const SEGMENTS: u32 = 5;
 /// The format in which the snapshots are in files, too. Release 0.2.0 writes it.
 pub(crate) const SNAPSHOT_FILES: u32 = 6;
-/// The format in which sled and the log have evidence of how far they have come.
+/// The first format in which sled and the log have high-water marks.
 pub(crate) const HIGH_WATER_MARKS: u32 = 7;
-/// The format of the made-up release after this one.
+/// The format of the fictitious next release, for upgrade tests.
 #[cfg(feature = "next-release")]
 const MADE_UP: u32 = 1000;
 
-/// Whether this release opens a directory of this format, which is not older than the first one.
+/// Whether this release can open a directory of this format. The caller checks that it is not too old.
 fn is_known(format: u32) -> bool {
     format <= HIGH_WATER_MARKS || format == format_for(ClusterVersion::NEWEST)
 }
@@ -58,10 +58,10 @@ const fn format_for(version: ClusterVersion) -> u32 {
 const COMPLETE: &str = "complete";
 const CREATING: &str = "creating";
 const RECOVERING: &str = "recovering";
-/// The beginning of the last line, before the checksum.
+/// The prefix of the last line, before the checksum.
 const CHECKSUM: &str = "checksum: ";
 /// What a directory may hold and still count as empty. Some file systems have `lost+found` in the root of an
-/// empty disk. `rejoin` is the note of a node that is being replaced.
+/// empty disk. `rejoin` is the marker file of a node that is being replaced.
 pub(crate) const ALLOWED_WITHOUT_STORE: [&str; 5] =
     [LOCK_FILE, NEW_MARKER, "lost+found", "rejoin", "rejoin.new"];
 
@@ -79,7 +79,7 @@ fn matches_checksum(text: &str) -> bool {
     text.rsplit_once(CHECKSUM).is_some_and(|(content, stated)| stated == checksum(content))
 }
 
-/// Whether `text` matches its checksum with a known format in the place of the `stated` one.
+/// Whether the format line is corrupt: `text` would match its checksum with a known format instead of `stated`.
 fn has_changed_format(text: &str, stated: &str) -> bool {
     let stated = format!("format: {stated}\n");
     (FIRST_FORMAT..=HIGH_WATER_MARKS)
@@ -96,8 +96,8 @@ pub(crate) enum Stage {
     Recovering(NextIdentity),
 }
 
-/// The new identity that a recovery gives to a directory. The ids are random. The marker keeps them, so that
-/// a recovery that was interrupted continues with the same ones.
+/// The new identity that a recovery gives a directory. The ids are random. The marker stores them, so that an
+/// interrupted recovery resumes with the same ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NextIdentity {
     pub(crate) store_id: StoreId,
@@ -129,7 +129,7 @@ pub(crate) enum MarkerError {
 }
 
 impl MarkerError {
-    fn of(self, dir: &Path) -> OpenError {
+    fn into_open_error(self, dir: &Path) -> OpenError {
         let dir = dir.to_owned();
         match self {
             Self::Damaged(reason) => OpenError::damaged(&dir, reason),
@@ -139,37 +139,58 @@ impl MarkerError {
     }
 }
 
+fn corrupt_marker(problem: &str) -> MarkerError {
+    MarkerError::Damaged(format!("the file {MARKER} {problem}"))
+}
+
+/// The text of a marker file, read as `name: value` lines.
+struct Fields<'a>(&'a str);
+
+impl Fields<'_> {
+    fn value(&self, name: &str) -> Result<String, MarkerError> {
+        self.0
+            .split('\n')
+            .filter_map(|line| line.split_once(": "))
+            .find(|(key, _)| *key == name)
+            .map(|(_, value)| value.to_owned())
+            .ok_or_else(|| corrupt_marker(&format!("has no {name:?} line")))
+    }
+
+    fn number(&self, name: &str) -> Result<u32, MarkerError> {
+        let value = self.value(name)?;
+        value.parse().map_err(|_| corrupt_marker(&format!("has an invalid number in its {name:?} line")))
+    }
+
+    fn id(&self, name: &str) -> Result<u128, MarkerError> {
+        u128::from_str_radix(&self.value(name)?, 16)
+            .map_err(|_| corrupt_marker(&format!("has an invalid id in its {name:?} line")))
+    }
+}
+
 impl Marker {
-    /// The marker of `dir`; `None` if the directory holds no store, and one may be created in it.
+    /// Reads the marker of `dir`. Returns `None` if the directory holds no store and one may be created in it.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
         let bytes = match fs::read_uncached(&dir.join(MARKER)) {
             Ok(bytes) => bytes,
             Err(e) if e.kind() == ErrorKind::NotFound => return Self::check_empty(dir),
             Err(e) => return Err(OpenError::io(dir, format!("reading {MARKER}"), e)),
         };
-        // Bytes that are no text are damage, which the checksum shows.
-        Self::parse(&String::from_utf8_lossy(&bytes)).map(Some).map_err(|error| error.of(dir))
+        // Invalid UTF-8 is corruption, which the checksum detects.
+        Self::parse(&String::from_utf8_lossy(&bytes)).map(Some).map_err(|error| error.into_open_error(dir))
+    }
+
+    /// Like [`read`](Self::read), but also returns `None` if `dir` does not exist.
+    pub(crate) fn read_if_dir_exists(dir: &Path) -> Result<Option<Self>, OpenError> {
+        if fs::exists(dir) { Self::read(dir) } else { Ok(None) }
     }
 
     /// Reads the marker from the content of its file.
     pub(crate) fn parse(text: &str) -> Result<Self, MarkerError> {
-        let damaged = |what: String| MarkerError::Damaged(format!("the file {MARKER} {what}"));
-        let value = |name: &str| {
-            text.split('\n')
-                .filter_map(|line| line.split_once(": "))
-                .find(|(key, _)| *key == name)
-                .map(|(_, value)| value.to_owned())
-                .ok_or_else(|| damaged(format!("has no {name:?} line")))
-        };
-        let number = |name: &str| {
-            value(name)?
-                .parse::<u32>()
-                .map_err(|_| damaged(format!("has an invalid number in its {name:?} line")))
-        };
-        let format = number("format")?;
+        let fields = Fields(text);
+        let format = fields.number("format")?;
         let whole = matches_checksum(text);
-        // Another release may seal its marker in another way, so a wrong checksum alone shows no damage.
-        if whole || !has_changed_format(text, &value("format")?) {
+        // Another release may seal its marker differently, so a wrong checksum alone does not prove corruption.
+        if whole || !has_changed_format(text, &fields.value("format")?) {
             if !is_known(format) {
                 return Err(MarkerError::Newer(format));
             }
@@ -179,28 +200,24 @@ impl Marker {
         }
         // A wrong state or segment size could destroy the database, so check the checksum before using them.
         if !whole {
-            return Err(damaged("does not match its checksum".to_owned()));
+            return Err(corrupt_marker("does not match its checksum"));
         }
-        let id = |name: &str| {
-            u128::from_str_radix(&value(name)?, 16)
-                .map_err(|_| damaged(format!("has an invalid id in its {name:?} line")))
-        };
-        let stage = match value("state")?.as_str() {
+        let stage = match fields.value("state")?.as_str() {
             CREATING => Stage::Creating,
             COMPLETE => Stage::Complete,
             RECOVERING => Stage::Recovering(NextIdentity {
-                store_id: StoreId(id("next-store")?),
-                cluster_id: ClusterId(id("next-cluster")?),
+                store_id: StoreId(fields.id("next-store")?),
+                cluster_id: ClusterId(fields.id("next-cluster")?),
             }),
-            state => return Err(damaged(format!("has the unknown state {state:?}"))),
+            state => return Err(corrupt_marker(&format!("has the unknown state {state:?}"))),
         };
         Ok(Self {
             format,
             stage,
-            node: value("node")?,
-            cluster: value("cluster")?,
-            store: value("store")?,
-            segment_size: number("segment-size")? as usize,
+            node: fields.value("node")?,
+            cluster: fields.value("cluster")?,
+            store: fields.value("store")?,
+            segment_size: fields.number("segment-size")? as usize,
         })
     }
 
@@ -208,7 +225,7 @@ impl Marker {
         Self::check_empty_ignoring(dir, None)
     }
 
-    /// Fails unless a store may be created in `dir`, apart from the file `ignored`.
+    /// Returns `Ok(None)` if a store may be created in `dir`, disregarding the file `ignored`.
     pub(super) fn check_empty_ignoring(dir: &Path, ignored: Option<&str>) -> Result<Option<Self>, OpenError> {
         let listed = files::list(dir, |_| true).map_err(|e| OpenError::io(dir, "listing it", e))?;
         let names = listed.iter().filter_map(|path| Some(path.file_name()?.to_string_lossy()));
@@ -216,18 +233,17 @@ impl Marker {
         if names.iter().any(|name| names::is_being_set_aside(name)) {
             return Ok(None);
         }
-        // Where a store was set aside, the application may have left its own files.
+        // If a store was set aside here, the application may have left its own files.
         let had_store = names.iter().any(|name| names::is_set_aside(name));
         let is_shared = names.iter().any(|name| name == SHARED);
-        let is_foreign = |name: &str| match (had_store, is_shared) {
+        let foreign = names.iter().map(|name| name.as_ref()).filter(|&name| match (had_store, is_shared) {
             (true, _) => is_remnant_of_store(name) && name != names::FENCED_STATES,
             (false, true) => is_remnant_of_store(name),
             (false, false) => !ALLOWED_WITHOUT_STORE.contains(&name),
-        };
-        // The advice depends on the name. `false` comes before `true`.
-        let foreign = names.iter().filter(|name| is_foreign(name));
-        match foreign.min_by_key(|name| (**name != RESTORE, !names::belongs_to_store(name))) {
-            Some(name) => Err(OpenError::Foreign { dir: dir.to_owned(), found: name.to_string() }),
+        });
+        // The advice depends on the name, so prefer an unfinished restore, and then a file of a store.
+        match foreign.min_by_key(|&name| (name != RESTORE, !names::belongs_to_store(name))) {
+            Some(name) => Err(OpenError::Foreign { dir: dir.to_owned(), found: name.to_owned() }),
             None => Ok(None),
         }
     }
@@ -248,8 +264,8 @@ impl Marker {
         ))
     }
 
-    /// The marker that this directory needs before a node writes data of a cluster with this version; `None`
-    /// if the present marker is enough.
+    /// The marker that this directory needs before a node writes data of this cluster version, or `None` if the
+    /// current marker is sufficient.
     pub(crate) fn raised_for(&self, version: ClusterVersion) -> Option<Self> {
         let format = format_for(version);
         (format > self.format).then(|| Self { format, ..self.clone() })
@@ -257,7 +273,8 @@ impl Marker {
 
     /// Replaces the marker atomically. The new one is durable when this returns.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
-        let (old, new) = (dir.join(MARKER), dir.join(NEW_MARKER));
+        let old = dir.join(MARKER);
+        let new = dir.join(NEW_MARKER);
         let write = || {
             let mut file = disk.create(&new, Some(&old))?;
             file.write_at(self.text().as_bytes(), 0)?;
@@ -273,8 +290,14 @@ impl Marker {
 impl Marker {
     /// The marker of node 1 in the cluster "shop".
     pub(crate) fn sample(segment_size: usize) -> Self {
-        let (node, cluster, store) = ("1".to_owned(), "\"shop\"".to_owned(), "0".to_owned());
-        Self { format: FIRST_FORMAT, stage: Stage::Complete, node, cluster, store, segment_size }
+        Self {
+            format: FIRST_FORMAT,
+            stage: Stage::Complete,
+            node: "1".to_owned(),
+            cluster: "\"shop\"".to_owned(),
+            store: "0".to_owned(),
+            segment_size,
+        }
     }
 }
 

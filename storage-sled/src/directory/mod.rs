@@ -1,11 +1,11 @@
 //! The directory of a store, apart from what its files contain.
 //!
-//! - `names`: what its files are called. `files`: lists, creates and removes them.
-//! - `disk`: changes of files as a trait, and the real ones.
+//! - `names`: the names of its files. `files`: lists, creates and removes them.
+//! - `disk`: file operations as a trait, and their real implementation.
 //! - `marker`: a text file that describes the directory. It is read before sled opens any file.
-//! - `lock`: keeps other processes away, and says which one has the directory.
-//! - `aside`: moves the files into a subdirectory. `sharing`: lets files of others lie beside them.
-//! - `id`: draws random ids.
+//! - `lock`: locks out other processes, and records which one holds the directory.
+//! - `aside`: moves the files into a subdirectory. `sharing`: allows unrelated files next to them.
+//! - `id`: generates random ids.
 //! - `error`: why a directory cannot be opened.
 
 pub(crate) mod aside;

@@ -8,7 +8,7 @@ pub(crate) const MARKER: &str = "openraft-store";
 pub(crate) const NEW_MARKER: &str = "openraft-store.new";
 /// The file that is locked while a process has the directory open.
 pub(crate) const LOCK_FILE: &str = "lock";
-/// A restore builds its store in this subdirectory. Beside it, no empty store may be created.
+/// A restore builds its store in this subdirectory. While it exists, no empty store may be created.
 pub(crate) const RESTORE: &str = "unfinished-restore";
 /// The directory with the segments of the logs.
 pub(crate) const LOG: &str = "log";
@@ -16,13 +16,13 @@ pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 /// The directory with the states of applications that keep theirs on disk.
 pub(crate) const APP_STATES: &str = "app-states";
-/// A node's notes of the states that must not be used. The store only moves this file, when it is set aside.
+/// A node's list of states that must not be used. The store only touches this file to set it aside.
 pub(crate) const FENCED_STATES: &str = "fenced-states";
-/// With this file, a store may be created beside files of others.
+/// If this file exists, a store may be created next to unrelated files.
 pub(crate) const SHARED: &str = "shared-directory";
-/// The evidence of how far sled's log has come.
+/// The high-water mark of sled's log.
 pub(crate) const HIGH_WATER_MARK_FILE: &str = "db-evidence";
-/// The name of a subdirectory ends with this until all files are in it.
+/// The suffix of a subdirectory's name until all its files are in it.
 pub(crate) const UNFINISHED: &str = ".part";
 /// sled's log.
 pub(crate) const DB: &str = "db";
@@ -31,9 +31,14 @@ pub(crate) const CONF: &str = "conf";
 /// sled's directory for large pages, which stays empty.
 pub(crate) const BLOBS: &str = "blobs";
 
-/// Whether sled takes a file with this name for its own.
+/// Whether sled treats a file with this name as its own.
 pub(crate) fn belongs_to_sled(name: &str) -> bool {
     name == DB || name == CONF || name.starts_with("snap.")
+}
+
+/// Whether a file or directory with this name is part of the database, including its high-water mark.
+pub(crate) fn belongs_to_database(name: &str) -> bool {
+    belongs_to_sled(name) || [BLOBS, HIGH_WATER_MARK_FILE].contains(&name)
 }
 
 /// When sled opens, it writes its page table under this name and then renames it. After a crash, it would

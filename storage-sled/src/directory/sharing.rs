@@ -1,4 +1,4 @@
-//! A directory that a store shares with files of others.
+//! A directory that a store shares with unrelated files.
 
 use std::path::Path;
 
@@ -10,37 +10,38 @@ use super::marker::ALLOWED_WITHOUT_STORE;
 use super::marker::Marker;
 use super::names::{self, FENCED_STATES, RESTORE, SHARED};
 
-/// Lets a store be created or restored in `dir` although it has other files, such as those of an installer. These stay as they
-/// are. [Remains of a store](is_remnant_of_store) are still refused.
+/// Allows a store to be created or restored in `dir` although it contains other files, such as an installer's.
+/// Those are left untouched. [Remnants of a store](is_remnant_of_store) are still refused.
 ///
-/// This creates `dir` if it is missing, with the mode 0700, and the empty file `shared-directory` in it. Both are durable when it
-/// returns. It blocks on the disk.
+/// This creates `dir` with mode 0700 if it is missing, and the empty file `shared-directory` in it. Both are
+/// durable when it returns. It blocks on the disk.
 ///
 /// # Errors
 /// If `dir` cannot be written.
 pub fn share_directory(dir: &Path) -> Result<(), OpenError> {
-    let share = || {
-        System.create_dir(dir)?;
-        let marker = dir.join(SHARED);
-        if !fs::exists(&marker) {
-            System.create(&marker, None)?.sync_all()?;
-        }
-        System.sync_dir(dir)
-    };
-    share().map_err(|e| OpenError::io(dir, format!("writing {SHARED}"), e))
+    create_marker(dir).map_err(|e| OpenError::io(dir, format!("writing {SHARED}"), e))
 }
 
-/// Checks that only an unfinished restore keeps a store from being created in `dir`, which has none.
+fn create_marker(dir: &Path) -> std::io::Result<()> {
+    System.create_dir(dir)?;
+    let marker = dir.join(SHARED);
+    if !fs::exists(&marker) {
+        System.create(&marker, None)?.sync_all()?;
+    }
+    System.sync_dir(dir)
+}
+
+/// Checks that nothing but an unfinished restore prevents creating a store in `dir`, which has none.
 ///
 /// # Errors
-/// [`OpenError::Foreign`] names another file that does.
+/// [`OpenError::Foreign`] names another file that prevents it.
 #[doc(hidden)]
 pub fn check_beside_restore(dir: &Path) -> Result<(), OpenError> {
     Marker::check_empty_ignoring(dir, Some(RESTORE)).map(drop)
 }
 
-/// Whether a file with this name, in a directory without a store, is left of one or of an unfinished restore. No store is
-/// created beside it: the node may have voted, and these may be the last good data.
+/// Whether a file with this name, in a directory without a store, is left over from a store or an unfinished
+/// restore. No store is created next to it: the node may have voted, and this may be the last good data.
 pub fn is_remnant_of_store(name: &str) -> bool {
     !ALLOWED_WITHOUT_STORE.contains(&name)
         && (names::belongs_to_store(name) || [FENCED_STATES, RESTORE].contains(&name))

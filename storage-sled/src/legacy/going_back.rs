@@ -1,9 +1,9 @@
-//! The way back to the oldest release that the version of the cluster allows.
+//! Downgrades a directory to the oldest release that the cluster version allows.
 //!
-//! For release 0.2.0, the records of groups get its form, the marker is replaced, and then the evidence is
-//! removed. For release 0.1.0, logs and snapshots are first copied from their files into sled. Until the
-//! marker is replaced, the files count, and what is in sled is removed by the next start. Afterwards sled
-//! counts, and the files are removed.
+//! For release 0.2.0, the group records are rewritten in its format, the marker is replaced, and then the
+//! high-water marks are removed. For release 0.1.0, logs and snapshots are first copied from their files into
+//! sled. Until the marker is replaced, the files are authoritative, and the next start removes the copies in
+//! sled. Afterwards sled is authoritative, and the files are removed.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -30,7 +30,7 @@ use crate::segments;
 use crate::snapshot::dir as snapshot_dir;
 use crate::store::SledStore;
 
-/// How many bytes are read from the log at once.
+/// The maximum size of one read from the log.
 const READ_BYTES: u64 = 1 << 20;
 /// How many batches may wait for the disk.
 const IN_FLIGHT: usize = 16;
@@ -46,7 +46,7 @@ pub enum Release {
 }
 
 impl Release {
-    /// The oldest release that opens the store in `dir` as it is now; `None` if no earlier release does.
+    /// The oldest release that can open the store in `dir` in its current form, or `None` if no earlier one can.
     ///
     /// # Errors
     /// If there is no store, or its file `openraft-store` cannot be read.
@@ -68,7 +68,7 @@ impl fmt::Display for Release {
     }
 }
 
-/// Why a directory was not made ready for an earlier release. This release can still use it.
+/// Why a directory could not be prepared for an earlier release. This release can still use it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GoBackError {
@@ -85,10 +85,10 @@ pub enum GoBackError {
         /// The version.
         version: ClusterVersion,
     },
-    /// Something cannot be read or written. The same call begins again.
+    /// A read or write failed. Repeating the call starts over.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The store [is set back](SledStore::is_set_back), or has lost votes.
+    /// The store [is rolled back](SledStore::is_set_back), or has lost votes.
     #[error(
         "the store has lost acknowledged writes or votes, and an earlier release could vote as if it had \
          not: stay on this release until the node has been replaced, and keep the directory"
@@ -112,15 +112,13 @@ pub enum GoBackError {
 }
 
 fn marker_of(dir: &Path) -> Result<Marker, OpenError> {
-    let marker = if fs::exists(dir) { Marker::read(dir)? } else { None };
-    marker.ok_or_else(|| OpenError::Missing { dir: dir.to_owned() })
+    Marker::read_if_dir_exists(dir)?.ok_or_else(|| OpenError::missing(dir))
 }
 
 impl<C: RaftTypeConfig> SledStore<C> {
-    /// Makes the directory of a node that does not run ready for the oldest release that knows the version of
-    /// its cluster: 0.1.0 for version 4, and 0.2.0 for versions 5 and 6. [`Release::oldest_for`] then says
-    /// which it is. Nothing is lost. When a later release opens the directory, it brings it into its own
-    /// format again.
+    /// Prepares the directory of a stopped node for the oldest release that supports its cluster version: 0.1.0
+    /// for version 4, and 0.2.0 for versions 5 and 6. [`Release::oldest_for`] then reports which one that is. No
+    /// data is lost. When a later release opens the directory, it upgrades it to its own format again.
     ///
     /// # Errors
     /// See [`GoBackError`].
@@ -160,7 +158,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
             .map_err(|e| OpenError::io(dir, "removing its high-water mark", e))?)
     }
 
-    /// The oldest release that understands all that the store holds.
+    /// The oldest release that understands everything in the store.
     async fn release_allowed(&self) -> Result<Release, GoBackError> {
         if self.has_lost_votes() {
             return Err(GoBackError::SetBack);
@@ -179,8 +177,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
         }
     }
 
-    /// Takes out of the records which groups the replicas ask to admit them: no earlier release can decode
-    /// that.
+    /// Removes from each record the group that its replica is asking to join, because no earlier release can
+    /// decode that.
     async fn drop_asked_groups(&self) -> Result<(), StorageError> {
         for (group, record) in GroupStore::records(self)? {
             if matches!(record.stage, GroupStage::Asking { .. }) {
@@ -194,7 +192,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// Copies logs and snapshots into sled. They are durable when this returns.
     async fn copy_to_sled(&self) -> Result<(), StorageError> {
         let shared = &self.handle.shared;
-        // What an upgrade or an earlier attempt has left.
+        // First remove what an upgrade or an earlier attempt has left behind.
         loop {
             let removable = old_data::removable(&shared.db(), &shared.limits);
             match removable.map_err(|e| shared.read_failed("data left over from an upgrade", e))? {
@@ -214,13 +212,14 @@ impl<C: RaftTypeConfig> SledStore<C> {
     }
 
     async fn copy_log(&self, group: u64, output: &mut BatchWriter<'_>) -> Result<(), StorageError> {
-        let (log, limits) = (self.handle.logs.cast::<C>().log(group), &self.handle.shared.limits);
-        let log = openraft_adapters::RaftLogStorage::<C>::reader(&*log);
+        let log = self.handle.logs.cast::<C>().log(group);
+        let reader = openraft_adapters::RaftLogStorage::<C>::reader(&*log);
         let head = Head::<C>::of(&self.log(group).log_state().await?);
-        let (mut old, mut indexes) = (OldLog::new(group, limits), head.indexes());
+        let mut old = OldLog::new(group, &self.handle.shared.limits);
+        let mut indexes = head.indexes();
         while !indexes.is_empty() {
             let entries: EntryRange<C> =
-                log.read(indexes.clone(), READ_BYTES).await.map_err(|error| match error {
+                reader.read(indexes.clone(), READ_BYTES).await.map_err(|error| match error {
                     ReadError::Storage(error) => error,
                     error => StorageError::new(format!("reading the log of group {group}"), &error),
                 })?;
@@ -273,7 +272,7 @@ impl BatchWriter<'_> {
         self.pending.push_back(self.shared.queue.submit_keys(std::mem::take(&mut self.batch)));
     }
 
-    /// Waits until no more than `count` batches are under way.
+    /// Waits until at most `count` batches are in flight.
     async fn wait_until(&mut self, count: usize) -> Result<(), StorageError> {
         while self.pending.len() > count
             && let Some(first) = self.pending.pop_front()

@@ -1,9 +1,9 @@
 //! Logs in sled, where formats 3 and 4 of the directory keep them. This release reads them when it moves them
 //! into segments, and writes them only to go back to an earlier release.
 //!
-//! The entries of a group are in *records*. One small value for each group, the *head*, decides which of them
-//! are in the log: those after its purged entry, up to its last one. A crash may have left others, which do
-//! not count.
+//! A group's entries are stored in *records*. One small value per group, the *head*, determines which of them
+//! belong to the log: those after the purged entry, up to the last one. A crash may have left others, which are
+//! ignored.
 
 use std::ops::Range;
 
@@ -76,12 +76,12 @@ pub(crate) fn heads<C: RaftTypeConfig>(db: &Tree) -> Result<LiteMap<u64, Head<C>
     }
 }
 
-/// About how many bytes all logs have; 0 if they cannot be read.
+/// The approximate total size of all logs in bytes, or 0 if they cannot be read.
 pub(crate) fn bytes<C: RaftTypeConfig>(db: &Tree) -> u64 {
     heads::<C>(db).map_or(0, |heads| heads.values().map(|head| head.log_bytes).fold(0, u64::saturating_add))
 }
 
-/// The entry `indexes.start`, and those of `indexes` that are in the same record.
+/// Reads the entry `indexes.start`, and any further entries of `indexes` that are in the same record.
 pub(crate) fn read<C: RaftTypeConfig>(
     db: &Tree,
     group: u64,
@@ -101,9 +101,9 @@ pub(crate) fn read<C: RaftTypeConfig>(
 pub(crate) struct OldLog<C: RaftTypeConfig> {
     group: u64,
     part_bytes: usize,
-    /// The leader id of the entry before.
+    /// The first log id of the previous entry's leader.
     leader: Option<LogIdOf<C>>,
-    /// Entries that are in no record yet.
+    /// Entries that are not in a record yet.
     run: Run,
 }
 
@@ -119,7 +119,7 @@ impl<C: RaftTypeConfig> OldLog<C> {
         Self { group, part_bytes: limits.part_bytes, leader: None, run: Run::default() }
     }
 
-    /// Adds entries that follow those before, and gives what is to be written to `put`.
+    /// Adds the next consecutive entries, and passes the keys and values to write to `put`.
     pub(crate) fn add(&mut self, entries: &EntryRange<C>, put: &mut impl FnMut(Vec<u8>, Vec<u8>)) {
         let group = self.group;
         for entry in entries.iter() {
@@ -132,8 +132,12 @@ impl<C: RaftTypeConfig> OldLog<C> {
             }
             if let Some(membership) = entry.membership() {
                 let encoded = format::encode(&(log_id, membership));
-                let key = |part| format::membership(group, log_id.index, part);
-                format::seal_parts(&encoded, self.part_bytes, key).for_each(|(key, value)| put(key, value));
+                let parts = format::seal_parts(&encoded, self.part_bytes, |part| {
+                    format::membership(group, log_id.index, part)
+                });
+                for (key, value) in parts {
+                    put(key, value);
+                }
             }
         }
         let mut index = entries.first_index().unwrap_or(0);
@@ -149,15 +153,17 @@ impl<C: RaftTypeConfig> OldLog<C> {
                 }
                 self.run.bytes.extend_from_slice(entry);
                 self.run.count += 1;
-                (index, rest) = (index + 1, next);
+                index += 1;
+                rest = next;
             }
         }
     }
 
-    /// Gives the last record to `put`.
+    /// Passes the pending entries to `put`, as one record.
     pub(crate) fn finish(&mut self, put: &mut impl FnMut(Vec<u8>, Vec<u8>)) {
         let Run { first, count, bytes } = std::mem::take(&mut self.run);
-        record::encode(self.group, first, count, &bytes, self.part_bytes)
-            .for_each(|(key, value)| put(key, value));
+        for (key, value) in record::encode(self.group, first, count, &bytes, self.part_bytes) {
+            put(key, value);
+        }
     }
 }

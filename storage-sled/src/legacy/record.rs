@@ -1,9 +1,9 @@
 //! Records: the form in which sled stores entries.
 //!
-//! A record has consecutive entries. Its key is the group, the first index and the part 0. An entry that is
-//! too large for one value has a record of its own, which is divided into the parts 0, 1, 2 and so on. Each
-//! value begins with the number of entries, the number of parts and the number of this part, so that a
-//! missing part is detected.
+//! A record holds consecutive entries. Its key consists of the group, the first index and part number 0. An
+//! entry that is too large for one value gets its own record, split into parts 0, 1, 2 and so on. Each value
+//! starts with the number of entries, the number of parts and its own part number, so that a missing part is
+//! detected.
 
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -61,8 +61,7 @@ pub(crate) fn encode(
     })
 }
 
-/// The first index of the record that contains the entry at `index`. If there is no such record, that of the
-/// last one before it.
+/// The first index of the record that contains the entry at `index`, or else of the last record before it.
 pub(crate) fn locate(db: &Tree, group: u64, index: u64) -> Result<Option<u64>, sled::Error> {
     let keys = format::record_prefix(group)..=format::record(group, index, u64::MAX);
     match db.range(keys).next_back() {
@@ -76,7 +75,8 @@ pub(crate) fn find_unlisted_group<G>(
     db: &Tree,
     groups: &LiteMap<u64, G>,
 ) -> Result<Option<u64>, sled::Error> {
-    let (mut from, end) = (format::record_prefix(0), format::record(u64::MAX, u64::MAX, u64::MAX));
+    let mut from = format::record_prefix(0);
+    let end = format::record(u64::MAX, u64::MAX, u64::MAX);
     // Go directly from one group to the next, without reading their records.
     while let Some(found) = db.range(from..=end.clone()).next() {
         let group = format::number(&found?.0, 0).unwrap_or(u64::MAX);
@@ -94,29 +94,51 @@ pub(crate) fn load(db: &Tree, group: u64, first: u64) -> Result<Record, RecordEr
     assemble(group, first, |key| db.get(key))
 }
 
-/// Puts together the record that begins with `first`, from the values that `get` returns.
+/// Assembles the record that begins with `first` from the values that `get` returns.
 pub(crate) fn assemble<V: AsRef<[u8]>>(
     group: u64,
     first: u64,
     mut get: impl FnMut(&[u8]) -> Result<Option<V>, sled::Error>,
 ) -> Result<Record, RecordError> {
-    let damaged = |part, corruption| RecordError::Corrupt { first, part, corruption };
-    let (mut bytes, mut count, mut parts, mut part) = (Vec::new(), 0, 1, 0);
+    let mut bytes = Vec::new();
+    let mut count = 0;
+    let mut parts = 1;
+    let mut part = 0;
     while part < parts {
+        let corrupt = |corruption| RecordError::Corrupt { first, part, corruption };
         let key = format::record(group, first, part);
-        let value = get(&key)?.ok_or_else(|| damaged(part, Corruption::Missing))?;
-        let body = format::unseal(&key, value.as_ref()).map_err(|corruption| damaged(part, corruption))?;
-        let field = |at: usize| body.get(at..at + 4).map(|b| u32::from_le_bytes([b[0], b[1], b[2], b[3]]));
-        let (Some(n), Some(of), Some(number)) = (field(0), field(4), field(8)) else {
-            return Err(damaged(part, Corruption::Short));
-        };
-        if u64::from(number) != part || of == 0 || (part > 0 && u64::from(of) != parts) {
-            return Err(damaged(part, Corruption::Decode(format!("it is part {number} of {of}"))));
+        let value = get(&key)?.ok_or_else(|| corrupt(Corruption::Missing))?;
+        let body = format::unseal(&key, value.as_ref()).map_err(corrupt)?;
+        let head = PartHead::decode(body).ok_or_else(|| corrupt(Corruption::Short))?;
+        if head.part != part || head.parts == 0 || (part > 0 && head.parts != parts) {
+            return Err(corrupt(Corruption::Decode(format!("it is part {} of {}", head.part, head.parts))));
         }
-        (count, parts, part) = (u64::from(n), u64::from(of), part + 1);
+        count = head.entries;
+        parts = head.parts;
+        part += 1;
         bytes.extend_from_slice(&body[HEAD_BYTES..]);
     }
     Ok(Record { first, count, bytes })
+}
+
+/// The three numbers at the start of each part of a record.
+struct PartHead {
+    entries: u64,
+    parts: u64,
+    part: u64,
+}
+
+impl PartHead {
+    fn decode(body: &[u8]) -> Option<Self> {
+        let (entries, rest) = body.split_first_chunk()?;
+        let (parts, rest) = rest.split_first_chunk()?;
+        let part = rest.first_chunk()?;
+        Some(Self {
+            entries: u32::from_le_bytes(*entries).into(),
+            parts: u32::from_le_bytes(*parts).into(),
+            part: u32::from_le_bytes(*part).into(),
+        })
+    }
 }
 
 impl Record {
@@ -127,8 +149,8 @@ impl Record {
 
     /// Decodes the entries.
     pub(crate) fn decode<C: RaftTypeConfig>(self) -> Result<EntryRange<C>, RecordError> {
-        let (first, count) = (self.first, self.count);
-        let batch = EntryBatch::<C>::decode(Bytes::from(self.bytes))
+        let Self { first, count, bytes } = self;
+        let batch = EntryBatch::<C>::decode(Bytes::from(bytes))
             .map_err(|source| RecordError::Entries { first, source })?;
         let entries = batch.entries();
         if entries[0].log_id.index != first || entries.len() as u64 != count {

@@ -25,15 +25,15 @@ enum OldSnapshotError {
     Corrupt(#[from] Corruption),
 }
 
-/// How many bytes the current snapshots have, as far as this can be read.
+/// The total size of the current snapshots in bytes, counting only those whose manifest can be read.
 pub(crate) fn bytes<C: RaftTypeConfig>(db: &Tree) -> u64 {
     let current = db.scan_prefix(format::snapshot_current_prefix()).map_while(Result::ok);
     let found = current.filter_map(|(key, value)| find::<C>(db, format::number(&key, 0)?, &key, &value).ok());
     found.map(|(_, manifest)| manifest.len).fold(0, u64::saturating_add)
 }
 
-/// Copies the current snapshot of each group of the store in `dir` into a file below `place`. One with a
-/// damaged description is lost: its group needs that of another member. Damaged content stays damaged.
+/// Copies each group's current snapshot from the store in `dir` into a file under `place`. A snapshot with a
+/// corrupt manifest is lost, so its group needs one from another member. Corrupt content stays corrupt.
 pub(crate) fn upgrade<C: RaftTypeConfig>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -41,7 +41,7 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(
     db: &Tree,
 ) -> Result<(), OpenError> {
     let io = |error| move_failed(dir, error);
-    // They are left by an upgrade that was cut short. An earlier release may have written to sled since.
+    // Remove files left by an interrupted upgrade, because an earlier release may have written to sled since.
     snapshot_dir::remove(place).and_then(|()| disk.create_dir(&snapshot_dir::dir(place))).map_err(io)?;
     for item in db.scan_prefix(format::snapshot_current_prefix()) {
         let (key, value) = item.map_err(|error| OpenError::damaged(dir, error))?;
@@ -50,7 +50,7 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(
             Ok(found) => found,
             Err(OldSnapshotError::Corrupt(corruption)) => {
                 tracing::error!(dir = %dir.display(), group, damage = %corruption, "ignoring a corrupt snapshot");
-                // An empty file is a snapshot with a damaged description, too.
+                // An empty file also reads as a snapshot with a corrupt manifest.
                 disk.create(&snapshot_dir::path(place, group, 1), None).map_err(io)?;
                 continue;
             }
@@ -69,7 +69,7 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(
     Ok(())
 }
 
-/// Copies the `len` bytes of the snapshot `number` of `group` from their chunks into `file`.
+/// Copies the `len` bytes of snapshot `number` of `group` from its chunks into `file`.
 fn copy_content(
     db: &Tree,
     dir: &Path,
@@ -99,7 +99,7 @@ fn move_failed(dir: &Path, error: std::io::Error) -> OpenError {
     OpenError::io(dir, "moving a snapshot from sled into a file", error)
 }
 
-/// The number and the manifest of the current snapshot, as `key` and `value` name it.
+/// The number and the manifest of the current snapshot, which `key` and `value` point to.
 fn find<C: RaftTypeConfig>(
     db: &Tree,
     group: u64,
@@ -121,7 +121,7 @@ pub(crate) struct OldSnapshot {
     len: u64,
 }
 
-/// The number of each snapshot: sled has no other one when a directory goes back.
+/// The number that every snapshot gets. During a downgrade, sled contains no other snapshots.
 const NUMBER: u64 = 1;
 
 impl OldSnapshot {
@@ -129,7 +129,7 @@ impl OldSnapshot {
         Self { group, chunk_bytes, chunks: 0, len: 0 }
     }
 
-    /// How many bytes of content the next chunk has, if it is not the last one.
+    /// The content size of every chunk but the last.
     pub(crate) fn chunk_bytes(&self) -> usize {
         self.chunk_bytes
     }
@@ -148,9 +148,13 @@ impl OldSnapshot {
         put: &mut impl FnMut(Vec<u8>, Vec<u8>),
     ) {
         let manifest = Manifest::<C> { meta, len: self.len, chunk_bytes: self.chunk_bytes as u64 };
-        let key = |part| format::snapshot_manifest(self.group, NUMBER, part);
-        format::seal_parts(&format::encode(&manifest), self.chunk_bytes, key)
-            .for_each(|(key, value)| put(key, value));
+        let encoded = format::encode(&manifest);
+        let parts = format::seal_parts(&encoded, self.chunk_bytes, |part| {
+            format::snapshot_manifest(self.group, NUMBER, part)
+        });
+        for (key, value) in parts {
+            put(key, value);
+        }
         let key = format::snapshot_current(self.group);
         let value = format::seal_value(&key, &NUMBER);
         put(key, value);

@@ -1,9 +1,9 @@
 //! The upgrade of a directory whose logs are in sled.
 //!
-//! The upgrade copies the logs into segments and makes these durable. Then its caller replaces the marker,
-//! and from this moment the segments count. Only then are the logs in sled removed. If there is a crash
-//! before the renaming, the next start begins again: segments beside a marker of an earlier format are never
-//! continued, because an earlier release may have written to sled since.
+//! The upgrade copies the logs into segments and makes them durable. Its caller then replaces the marker,
+//! which makes the segments authoritative. Only then are the logs in sled removed. After a crash before the
+//! marker is replaced, the next start begins from scratch. Segments next to a marker of an earlier format are
+//! never reused, because an earlier release may have written to sled since.
 
 use std::ops::Range;
 use std::path::Path;
@@ -21,8 +21,8 @@ use crate::segments::{create, remove};
 /// How many bytes the upgrade submits before it waits for the disk.
 const IN_FLIGHT_BYTES: u64 = 4 << 20;
 
-/// Copies the logs of the store in `dir` from sled into new segments in `place`. They count when the marker
-/// is replaced.
+/// Copies the logs of the store in `dir` from sled into new segments in `place`. They take effect when the
+/// marker is replaced.
 pub(crate) fn move_logs<C: RaftTypeConfig>(
     dir: &Path,
     place: &Path,
@@ -78,7 +78,7 @@ fn copy<C: RaftTypeConfig>(
     if let Some(committed) = head.committed {
         log.save_committed(committed);
     }
-    // When this is durable, all before it is.
+    // Once this write is durable, so are all earlier ones.
     wait(|io| log.save_vote(head.vote, io)).map_err(CopyError::Write)
 }
 

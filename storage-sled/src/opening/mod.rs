@@ -1,10 +1,10 @@
 //! Opens a directory as a store.
 //!
-//! - this file: the options, whose directory it must be, and its lock.
-//! - `steps`: what follows, also on a full disk and for readers. `opener`: who opens. `writer_start`: the
-//!   last step.
-//! - `losses`: what is compared to find lost writes.
-//! - `salvage`: what takes the place of a lost database.
+//! - this file: checks the options and the directory's owner, and takes the lock.
+//! - `steps`: everything after that, including full disks and readers. `opener`: the kinds of caller.
+//!   `writer_start`: the last step.
+//! - `losses`: detects lost writes.
+//! - `salvage`: replaces a lost database.
 
 mod losses;
 mod opener;
@@ -40,12 +40,12 @@ const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
 /// How a directory is opened.
 #[derive(Clone, Debug)]
 pub struct SledOptions<NID> {
-    /// The node that runs on it; recorded at creation, and compared at every later opening.
+    /// The node that runs on the directory. It is recorded at creation, and checked whenever it is opened.
     pub node_id: NID,
-    /// The cluster's human name; recorded and compared in the same way. At most 1 KiB.
+    /// The cluster's human-readable name, recorded and checked in the same way. At most 1 KiB.
     pub cluster_name: String,
-    /// The target size of sled's page cache, in bytes. Default 64 MiB. It is no limit: with large entries,
-    /// the cache can take several times as much.
+    /// The target size of sled's page cache, in bytes. Default 64 MiB. This is not a hard limit: with large
+    /// entries, the cache can use several times as much.
     pub cache_capacity_bytes: u64,
     /// The size of sled's segments in bytes: a power of two from 1 MiB to 16 MiB. Default 8 MiB. A directory
     /// keeps the size that it was created with. No value in sled is larger than a 128th of it.
@@ -74,12 +74,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// This blocks on the disk. It also waits about a second if an earlier handle of this process is still
     /// closing.
     ///
-    /// A store on a full disk opens and can be read, and its writes wait for room. One that has lost writes
-    /// opens too, and [is set back](Self::is_set_back).
+    /// A store on a full disk can be opened and read, and its writes wait for free space. A store that has lost
+    /// writes also opens, and [is rolled back](Self::is_set_back).
     ///
     /// # Errors
-    /// An [`OpenError`] that names the directory, what was found and what to do. A directory of another node
-    /// or cluster, of a newer format, or that is no store at all is left as it is.
+    /// An [`OpenError`] that names the directory, what was found and what to do. A directory is left
+    /// untouched if it belongs to another node or cluster, has a newer format, or is not a store.
     pub fn open(dir: &Path, options: SledOptions<C::NodeId>) -> Result<Arc<Self>, OpenError> {
         Self::open_on(Arc::new(System), dir, options)
     }
@@ -114,13 +114,13 @@ impl<C: RaftTypeConfig> SledStore<C> {
         Ok(store)
     }
 
-    /// Opens the directory of any node, of any cluster, as a tool does: it never creates one. No node runs on
-    /// it meanwhile.
+    /// Opens the directory of any node of any cluster, for offline tools. It never creates one. No node can run
+    /// on the directory meanwhile.
     ///
-    /// Unlike a node, a tool opens a directory whose database is lost, if its logs and snapshots are in
-    /// files. The store is then [set back](Self::is_set_back), and has no cluster id and no notes. sled's
-    /// files are moved into a subdirectory `set-aside-database-N`. The new database counts only once
-    /// [`found_new_cluster`](Self::found_new_cluster) has finished.
+    /// Unlike a node, a tool can open a directory whose database is lost, if its logs and snapshots are in
+    /// files. The store is then [rolled back](Self::is_set_back), and has no cluster id and no application
+    /// records. sled's files are moved into a subdirectory `set-aside-database-N`. The new database only becomes
+    /// valid once [`found_new_cluster`](Self::found_new_cluster) has finished.
     ///
     /// Blocks as [`open`](Self::open) does.
     ///
@@ -151,17 +151,17 @@ impl<C: RaftTypeConfig> SledStore<C> {
     }
 }
 
-/// The node id, as it is displayed, and the cluster name with which `dir` was made. `None` if it has no store yet.
-/// This reads one small file, and takes no lock.
+/// The node id (as displayed) and the cluster name that `dir` was created with, or `None` if it has no store
+/// yet. This reads one small file, and takes no lock.
 ///
 /// # Errors
 /// If that file cannot be read, or the directory has other files and no store.
 pub fn owner_of(dir: &Path) -> Result<Option<(String, String)>, OpenError> {
-    let marker = if fs::exists(dir) { Marker::read(dir)? } else { None };
+    let marker = Marker::read_if_dir_exists(dir)?;
     Ok(marker.map(|marker| (marker.node, salvage::unquote(&marker.cluster).unwrap_or(marker.cluster))))
 }
 
-/// Locks the directory of a node. If it has no store yet, begins one and returns its id too.
+/// Locks the directory of a node. If it has no store yet, starts creating one and also returns its id.
 fn lock_for_node(
     disk: Arc<dyn Disk>,
     dir: &Path,
@@ -170,7 +170,7 @@ fn lock_for_node(
     check(&options)?;
     if !fs::exists(dir) {
         if !options.create_if_missing {
-            return Err(OpenError::Missing { dir: dir.to_owned() });
+            return Err(OpenError::missing(dir));
         }
         disk.create_dir(dir).map_err(|e| OpenError::io(dir, "creating it", e))?;
     }
@@ -191,12 +191,7 @@ fn lock_for_node(
 
 /// Locks the directory of any node, which must have a store.
 fn lock_existing(dir: &Path, opener: Opener) -> Result<Opening, OpenError> {
-    let exists = || -> Result<Option<Marker>, OpenError> {
-        let marker = if fs::exists(dir) { Marker::read(dir)? } else { None };
-        Ok(marker.filter(|marker| marker.stage != Stage::Creating))
-    };
-    let missing = || OpenError::Missing { dir: dir.to_owned() };
-    exists()?.ok_or_else(missing)?;
+    read_existing_marker(dir)?;
     let lock = if opener == Opener::Reader {
         Lock::to_read(dir)?
     } else {
@@ -204,9 +199,23 @@ fn lock_existing(dir: &Path, opener: Opener) -> Result<Opening, OpenError> {
         aside::finish(&System, dir)?;
         lock
     };
-    let marker = exists()?.ok_or_else(missing)?;
-    let (disk, cache_bytes) = (Arc::new(System), DEFAULT_CACHE_BYTES);
-    Ok(Opening { dir: dir.to_owned(), disk, lock, marker, opener, cache_bytes })
+    let marker = read_existing_marker(dir)?;
+    Ok(Opening {
+        dir: dir.to_owned(),
+        disk: Arc::new(System),
+        lock,
+        marker,
+        opener,
+        cache_bytes: DEFAULT_CACHE_BYTES,
+    })
+}
+
+/// Reads the marker of `dir`. A store whose creation has not finished counts as missing.
+fn read_existing_marker(dir: &Path) -> Result<Marker, OpenError> {
+    match Marker::read_if_dir_exists(dir)? {
+        Some(marker) if marker.stage != Stage::Creating => Ok(marker),
+        _ => Err(OpenError::missing(dir)),
+    }
 }
 
 /// Lets the writer remove what an upgrade has left in sled.
@@ -218,8 +227,8 @@ fn remove_old_data(shared: &SharedStore) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Writes the marker of a store that is being created, and removes what an interrupted creation has left.
-/// That holds no acknowledged data.
+/// Writes the marker of a new store, and removes whatever an interrupted creation has left behind, which cannot
+/// contain acknowledged data.
 fn begin_creation(
     disk: &dyn Disk,
     dir: &Path,
@@ -227,7 +236,8 @@ fn begin_creation(
 ) -> Result<(Marker, StoreId), OpenError> {
     let (node, cluster) = owner_as_text(&options);
     let store_id = StoreId::marked(generate_id(dir)?);
-    let (store, segment_size) = (store_id.to_string(), options.segment_size_bytes);
+    let store = store_id.to_string();
+    let segment_size = options.segment_size_bytes;
     let marker =
         Marker { format: SNAPSHOT_FILES, stage: Stage::Creating, node, cluster, store, segment_size };
     sync_path(dir).map_err(|e| OpenError::io(dir, "syncing it", e))?;

@@ -5,8 +5,8 @@
 pub(crate) enum Opener {
     Node,
     Tool,
-    /// A tool that makes the directory ready for an earlier release. If it refuses, that release must still
-    /// open a directory of its own, so format 6 stays.
+    /// A tool that prepares the directory for an earlier release. If it refuses, that release must still be able
+    /// to open a directory that it wrote, so format 6 is not upgraded.
     GoingBack,
     Reader,
 }

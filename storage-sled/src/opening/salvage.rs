@@ -1,9 +1,8 @@
-//! What a tool puts in the place of a database that is lost, from format 6 on: logs and snapshots do not need
-//! it.
+//! Replaces a lost database, for tools. From format 6 on, logs and snapshots do not depend on the database.
 //!
-//! The marker gives the identity, without the cluster id. The database in its place is an empty one, and
-//! holds no identity until a recovery has finished. So it never counts: until then no node starts on it, and
-//! each tool finds the database lost again.
+//! The marker provides the identity, except for the cluster id. The replacement database is empty, and holds no
+//! identity until a recovery has finished. Until then it is not valid: no node starts on it, and every tool
+//! finds the database lost again.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,15 +21,15 @@ use crate::directory::names;
 use crate::segments::{self, Access};
 use crate::snapshot::dir as snapshot_dir;
 
-/// What the rest of a directory says of the content of its lost database.
+/// What the rest of a directory reveals about the content of its lost database.
 pub(crate) struct Salvage<C: RaftTypeConfig> {
     pub(crate) identity: Identity<C::NodeId>,
-    /// The groups whose removal was cut short, after their log and before their snapshot.
+    /// The groups whose removal was interrupted after deleting the log and before deleting the snapshot.
     removed: Vec<u64>,
 }
 
 impl<C: RaftTypeConfig> Salvage<C> {
-    /// Reads `dir`, whose database is lost as `cause` says, and changes nothing.
+    /// Reads `dir` without changing it. `cause` says why its database is lost.
     pub(crate) fn read(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -47,8 +46,8 @@ impl<C: RaftTypeConfig> Salvage<C> {
         let logged = logs.as_ref().map(|logs| logs.groups()).unwrap_or_default();
         let membership = |group: u64| logs.as_ref()?.log(group).last_membership();
 
-        // An id cannot be parsed, only shown. So it is looked for among the members; a node that is none may
-        // still have a number.
+        // A node id can be displayed but not parsed, so search the memberships for it. If the node is not a
+        // member, its id may still be a plain number.
         let in_snapshots = snapshots.values().filter_map(|found| found.current.as_ref());
         let in_snapshots = in_snapshots.map(|file| file.manifest.meta.membership.clone());
         let stated = logged.iter().filter_map(|group| membership(*group)).chain(in_snapshots);
@@ -58,23 +57,23 @@ impl<C: RaftTypeConfig> Salvage<C> {
         let node_id = members.chain(number).find(|id| id.to_string() == marker.node);
         let node_id =
             node_id.ok_or_else(|| refused(format!("node {} is not a member of any group", marker.node)))?;
-        let (Ok(store_id), Some(cluster_name)) =
-            (u128::from_str_radix(&marker.store, 16), unquote(&marker.cluster))
-        else {
+        let store_id = u128::from_str_radix(&marker.store, 16).ok();
+        let Some((store_id, cluster_name)) = store_id.zip(unquote(&marker.cluster)) else {
             return Err(refused(format!("the file {} does not name its store and cluster", names::MARKER)));
         };
         let replica = Replica { node_id, store_id: StoreId(store_id) };
 
-        // If the log has losses too, a snapshot may be all that is left of a live group. A recovery makes new
-        // logs one by one.
+        // A snapshot without a log only indicates a removal if the logs are intact. If they have losses too, it
+        // may be all that is left of a live group. And an unfinished recovery creates the new logs one by one.
         let log_is_intact = marker.stage == Stage::Complete
             && membership(0).is_some()
             && logs.as_ref().is_some_and(|logs| logs.damage().is_empty());
-        let removed = snapshots.keys().copied().filter(|group| log_is_intact && !logged.contains(group));
-        Ok(Self {
-            identity: Identity { replica, cluster_name, cluster_id: None },
-            removed: removed.collect(),
-        })
+        let removed = if log_is_intact {
+            snapshots.keys().copied().filter(|group| !logged.contains(group)).collect()
+        } else {
+            Vec::new()
+        };
+        Ok(Self { identity: Identity { replica, cluster_name, cluster_id: None }, removed })
     }
 
     /// Records the groups that were being removed in the empty `db`, so that their old snapshots do not come
@@ -90,24 +89,25 @@ impl<C: RaftTypeConfig> Salvage<C> {
     }
 }
 
-/// The text that `{:?}` shows as `quoted`.
+/// The inverse of formatting a string with `{:?}`.
 pub(super) fn unquote(quoted: &str) -> Option<String> {
     let mut chars = quoted.strip_prefix('"')?.strip_suffix('"')?.chars();
     let mut text = String::new();
     while let Some(next) = chars.next() {
-        text.push(match (next, (next == '\\').then(|| chars.next())) {
-            (plain, None) => plain,
-            (_, Some(escaped)) => match escaped? {
-                '0' => '\0',
-                'n' => '\n',
-                'r' => '\r',
-                't' => '\t',
-                'u' => {
-                    let digits: String = chars.by_ref().skip(1).take_while(|digit| *digit != '}').collect();
-                    char::from_u32(u32::from_str_radix(&digits, 16).ok()?)?
-                }
-                itself => itself,
-            },
+        if next != '\\' {
+            text.push(next);
+            continue;
+        }
+        text.push(match chars.next()? {
+            '0' => '\0',
+            'n' => '\n',
+            'r' => '\r',
+            't' => '\t',
+            'u' => {
+                let digits: String = chars.by_ref().skip(1).take_while(|digit| *digit != '}').collect();
+                char::from_u32(u32::from_str_radix(&digits, 16).ok()?)?
+            }
+            literal => literal,
         });
     }
     (format!("{text:?}") == quoted).then_some(text)

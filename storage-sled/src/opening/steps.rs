@@ -1,10 +1,10 @@
-//! Opens a directory that is locked: reads its parts, compares them, brings them into the newest format, and
-//! starts the writer.
+//! Opens a locked directory: reads its parts, checks them against each other, upgrades them to the newest
+//! format, and starts the writer.
 //!
-//! | who opens | the disk has room | the disk is full |
+//! | who opens | the disk has free space | the disk is full |
 //! |---|---|---|
-//! | a node, format 6 or later | in place | sled from a copy; the writer opens it in place when there is room |
-//! | a node, an earlier format | in place, with the upgrade | frozen: upgraded into a temporary directory; writes wait for room, and then fail |
+//! | a node, format 6 or later | in place | sled from a copy; the writer opens it in place once space is free |
+//! | a node, an earlier format | in place, with the upgrade | frozen: upgraded into a temporary directory; writes wait for free space, and then fail |
 //! | a tool that writes | as for a node | in place, or refused |
 //! | a reader | frozen: sled from a copy; an earlier format is upgraded into a temporary directory | the same |
 
@@ -63,7 +63,7 @@ type MoveLogs<C> = fn(&Path, &Path, &Tree) -> Result<LogStore<C>, OpenError>;
 openraft_adapters::precompile!(Opening::open_or_catch::<DefaultIds>);
 
 impl Opening {
-    /// Opens the store. With `new` it is one that is being created, for this identity.
+    /// Opens the store. If the store is being created, `new` is its identity.
     pub(crate) fn run<C: RaftTypeConfig>(
         self,
         new: Option<Identity<C::NodeId>>,
@@ -81,7 +81,7 @@ impl Opening {
         move_logs: MoveLogs<C>,
     ) -> Result<Opened<C>, OpenError> {
         let dir = self.dir.clone();
-        // sled returns an error for most damage, but panics for some.
+        // sled returns an error for most corruption, but panics for some.
         catch_unwind(AssertUnwindSafe(|| self.open(new, move_logs)))
             .unwrap_or_else(|_| Err(OpenError::damaged(&dir, "sled panicked while reading the database")))
     }
@@ -91,13 +91,17 @@ impl Opening {
         new: Option<Identity<C::NodeId>>,
         move_logs: MoveLogs<C>,
     ) -> Result<Opened<C>, OpenError> {
-        let (dir, created) = (self.dir.as_path(), new.is_some());
+        let dir = self.dir.as_path();
+        let created = new.is_some();
         let mut problems = Vec::new();
         let (db, identity) = self.open_with_identity::<C>(new, &mut problems)?;
-        let has_high_water_mark = !created && problems.is_empty() && self.marker.format >= HIGH_WATER_MARKS;
-        let compared =
-            has_high_water_mark.then(|| losses::compare_with_high_water_mark(dir, &db)).transpose()?;
-        let high_water_mark = compared.and_then(|compared| compared.map_err(|loss| problems.push(loss)).ok());
+        let mut high_water_mark = None;
+        if !created && problems.is_empty() && self.marker.format >= HIGH_WATER_MARKS {
+            match losses::compare_with_high_water_mark(dir, &db)? {
+                Ok(latest) => high_water_mark = Some(latest),
+                Err(loss) => problems.push(loss),
+            }
+        }
 
         let frozen = self.frozen::<C>(&db)?;
         let mut temporary = None;
@@ -117,7 +121,8 @@ impl Opening {
         problems.append(&mut snapshots.corruption);
 
         let sizes = self.sizes();
-        let (id, store_id) = (&self.marker.node, &self.marker.store);
+        let id = &self.marker.node;
+        let store_id = &self.marker.store;
         tracing::info!(dir = %dir.display(), %id, %store_id, created, "store opened");
         let opener = self.opener;
         let shared = self.into_shared(db, frozen, temporary);
@@ -185,11 +190,11 @@ impl Opening {
         Ok((db, identity))
     }
 
-    /// Returns the database, or else why it is lost.
+    /// Returns the database, or the reason why it counts as lost.
     fn open_unless_lost(&self) -> Result<Result<Database, String>, OpenError> {
         if self.opener == Opener::Tool {
-            // sled overwrites what it cannot read. A copy is tried first, so that a lost database is set
-            // aside as it was found.
+            // sled overwrites what it cannot read. Try a copy first, so that a lost database is set aside
+            // unchanged.
             let copy = database::check_present(&self.dir)
                 .and_then(|()| Database::open_copy(&self.dir, self.sizes()));
             if let Ok(Err(cause)) = losses::usable_database(copy) {
@@ -199,7 +204,7 @@ impl Opening {
         losses::usable_database(self.open_database())
     }
 
-    /// Gives a tool an empty database in the place of a lost one.
+    /// Replaces a lost database with an empty one. Only tools and readers may do this.
     fn replace_database<C: RaftTypeConfig>(
         &self,
         cause: &str,
@@ -237,7 +242,7 @@ impl Opening {
             database::check_readable(dir)?;
             if self.opener == Opener::Node && disk::free_space_for_files(dir) < self.min_free_space() {
                 match Database::open_copy(dir, self.sizes()) {
-                    // The little room that the disk has may still be enough.
+                    // The little free space that is left may still be enough.
                     Err(error @ OpenError::Io { .. }) => {
                         tracing::warn!(%error, "opening sled on a full disk")
                     }
@@ -248,7 +253,7 @@ impl Opening {
         Database::open(&*self.disk, dir, self.sizes())
     }
 
-    /// Why the store will take no writes, if so.
+    /// Why the store will not accept writes, or `None` if it will.
     fn frozen<C: RaftTypeConfig>(&self, db: &Database) -> Result<Option<Frozen>, OpenError> {
         if self.opener == Opener::Reader {
             return Ok(Some(Frozen::ReadOnly));
@@ -267,7 +272,7 @@ impl Opening {
         }
     }
 
-    /// The room that is needed to move logs and snapshots out of sled, in bytes.
+    /// The free space needed to move logs and snapshots out of sled, in bytes.
     fn space_for_upgrade<C: RaftTypeConfig>(&self, db: &Database) -> u64 {
         let logs = if self.marker.format < SEGMENTS { legacy::logs::bytes::<C>(db) } else { 0 };
         let snapshots =
@@ -275,7 +280,7 @@ impl Opening {
         logs.saturating_add(snapshots).saturating_add(self.min_free_space())
     }
 
-    /// The directory that gets the logs and snapshots which this opening has to create.
+    /// Where to create new logs and snapshots: the store's directory, or a temporary one if the store is frozen.
     fn place<'a, C: RaftTypeConfig>(
         &'a self,
         db: &Database,
@@ -296,7 +301,8 @@ impl Opening {
         problems: &mut Vec<String>,
         move_logs: MoveLogs<C>,
     ) -> Result<LogStore<C>, OpenError> {
-        let (dir, format) = (self.dir.as_path(), self.marker.format);
+        let dir = self.dir.as_path();
+        let format = self.marker.format;
         if self.marker.stage == Stage::Creating {
             return segments::create(dir, dir);
         }
@@ -314,7 +320,8 @@ impl Opening {
         }
         problems.push(loss);
         if frozen.is_none() {
-            // If a crash comes before the new log is marked, the next start sees the loss by this.
+            // After a crash before the new log is marked as rolled back, the missing mark still reveals the
+            // loss.
             high_water_mark::remove(&*self.disk, dir)
                 .map_err(|e| OpenError::io(dir, "removing its high-water mark", e))?;
         }

@@ -1,4 +1,4 @@
-//! The last step of an opening: makes durable what it has found, and starts the writer.
+//! The last step of opening a store: makes what was found durable, and starts the writer.
 
 use std::io;
 use std::sync::Arc;
@@ -18,24 +18,25 @@ use crate::directory::marker::{HIGH_WATER_MARKS, SNAPSHOT_FILES, Stage};
 use crate::directory::{disk, files};
 use crate::segments::LogMarks;
 
-/// What has to be written before the writer takes its first round.
+/// What must be written before the writer's first round.
 pub(super) struct WriterStart {
     /// Closed before `shared`, which unlocks the directory.
     pub(super) logs: Arc<dyn LogMarks>,
     pub(super) shared: Arc<SharedStore>,
     pub(super) sizes: Sizes,
     pub(super) opener: Opener,
-    /// Whether this opening has found a loss.
+    /// Whether a loss was found while opening the store.
     pub(super) is_rolled_back: bool,
-    /// The evidence, if it exists and the database agrees with it.
+    /// The high-water mark, if it exists and the database agrees with it.
     pub(super) high_water_mark: Option<Latest>,
 }
 
 impl WriterStart {
-    /// Starts the writer's thread. Unless the store is frozen or waits for room, the opening is durable when
-    /// this returns.
+    /// Starts the writer's thread. Unless the store is frozen or waiting for free space, everything that was
+    /// found is durable when this returns.
     pub(super) fn spawn(self) -> Result<Thread, OpenError> {
-        let (shared, dir) = (self.shared.clone(), self.shared.dir.clone());
+        let shared = self.shared.clone();
+        let dir = self.shared.dir.clone();
         let is_copy = shared.db().is_copy();
         let run: Box<dyn FnOnce() + Send> = match shared.frozen {
             Some(frozen) => Box::new(move || writer::refuse_frozen(&shared, frozen)),
@@ -55,12 +56,8 @@ impl WriterStart {
         let shared = &self.shared;
         shared.wait_for_free_space(disk::free_space_for_files, shared.limits.min_free_space())?;
         let action = format!("opening {}", shared.file());
-        let open = || {
-            database::check_readable(&shared.dir)
-                .and_then(|()| Database::open(&*shared.disk, &shared.dir, self.sizes))
-        };
-        // The replicas are running by now, and may have taken the last descriptor.
-        let opened = disk::with_descriptor(|| match open() {
+        // The replicas are already running, and may have used up all file descriptors.
+        let opened = disk::with_descriptor(|| match self.open_in_place() {
             Err(OpenError::Io { source, .. }) if lacks_descriptor(&source) => Err(source),
             opened => Ok(opened),
         });
@@ -74,14 +71,19 @@ impl WriterStart {
         self.write()
     }
 
-    /// The order lets a crash come anywhere. The mark is durable before a new tally hides the loss. Logs,
-    /// snapshots and evidence are durable before the marker makes them count.
+    fn open_in_place(&self) -> Result<Database, OpenError> {
+        database::check_readable(&self.shared.dir)?;
+        Database::open(&*self.shared.disk, &self.shared.dir, self.sizes)
+    }
+
+    /// This order tolerates a crash at any point. The rollback is durably recorded before a new tally hides the
+    /// loss. Logs, snapshots and the high-water mark are durable before the marker makes them authoritative.
     fn write(self) -> Result<Writer, StorageError> {
         if self.is_rolled_back {
             self.logs.mark_set_back()?;
         }
-        let writer =
-            Writer::open(self.shared.clone(), self.high_water_mark.filter(|_| !self.is_rolled_back))?;
+        let latest = if self.is_rolled_back { None } else { self.high_water_mark };
+        let writer = Writer::open(self.shared.clone(), latest)?;
         let has_high_water_mark = self.logs.has_evidence() && self.opener != Opener::GoingBack;
         let format = if has_high_water_mark { HIGH_WATER_MARKS } else { SNAPSHOT_FILES };
         self.shared.change_marker(|marker| {

@@ -1,31 +1,31 @@
-//! The directory `snapshots/` of a store: each file is a snapshot, and its name says of which group.
-//! `GROUP-NUMBER` is complete, `GROUP-NUMBER.part` is being written, or waits to be installed.
+//! A store's `snapshots/` directory. Each file is a snapshot, named after its group. `GROUP-NUMBER` is complete.
+//! `GROUP-NUMBER.part` is being written, or is waiting to be installed.
 //!
-//! A group usually has one complete snapshot. After a crash there may be two, and the one that covers more
-//! counts.
+//! A group usually has one complete snapshot. After a crash there may be two, and the one that covers more of
+//! the log wins.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use litemap::LiteMap;
-use openraft_adapters::RaftTypeConfig;
 use openraft_adapters::system::fs::{self, File, sync_dir};
+use openraft_adapters::{LogIdOf, RaftTypeConfig};
 
 use super::file::SnapshotFile;
 use crate::directory::disk::Disk;
 use crate::directory::{files, names};
 
-/// What a start finds in the directory.
+/// The snapshots found when a store is opened.
 pub(crate) struct FoundSnapshots<C: RaftTypeConfig> {
     pub(crate) found: LiteMap<u64, FoundGroup<C>>,
-    /// The snapshots that are lost, in words.
+    /// A description of each lost snapshot.
     pub(crate) corruption: Vec<String>,
     /// The files that are not needed.
     obsolete: Vec<PathBuf>,
 }
 
-/// What a start finds of a group.
+/// What was found for one group.
 pub(crate) struct FoundGroup<C: RaftTypeConfig> {
     /// `None` if the snapshot is lost.
     pub(crate) current: Option<SnapshotFile<C>>,
@@ -55,7 +55,7 @@ pub(super) fn numbers(path: &Path) -> Option<(u64, u64)> {
     Some((group.parse().ok()?, number.parse().ok()?))
 }
 
-/// Removes the complete snapshots of `group`. It is durable when this returns.
+/// Removes the complete snapshots of `group`. The removal is durable when this returns.
 pub(crate) fn remove_group(disk: &dyn Disk, store: &Path, group: u64) -> io::Result<()> {
     let dir = dir(store);
     for path in files::list(&dir, |name| numbers(Path::new(name)).is_some_and(|(of, _)| of == group))? {
@@ -66,9 +66,9 @@ pub(crate) fn remove_group(disk: &dyn Disk, store: &Path, group: u64) -> io::Res
 
 /// Finds the current snapshot of each group, and removes all others.
 pub(crate) fn load<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<FoundSnapshots<C>> {
-    // This syncs `store` too, as nothing else does in a start on a full disk.
+    // This also syncs `store`, which nothing else does when starting on a full disk.
     disk.create_dir(&dir(store))?;
-    // An earlier process may have been killed after it had renamed a file, and before this.
+    // An earlier process may have been killed between renaming a file and syncing the directory.
     disk.sync_dir(&dir(store))?;
     let snapshots = survey(disk, store)?;
     snapshots.obsolete.iter().try_for_each(|path| disk.remove(path))?;
@@ -81,7 +81,9 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         paths => paths?,
     };
-    let (mut found, mut lost, mut obsolete) = (LiteMap::<u64, FoundGroup<C>>::new(), Vec::new(), Vec::new());
+    let mut found = LiteMap::<u64, FoundGroup<C>>::new();
+    let mut lost = Vec::new();
+    let mut obsolete = Vec::new();
     for path in paths {
         let Some((group, number)) = numbers(&path) else {
             if path.extension().is_some_and(|extension| extension == "part") {
@@ -99,16 +101,15 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
                 continue;
             }
         };
-        // Of two that cover the same, the later one counts: it may have replaced one that was damaged.
-        let rank =
-            |snapshot: &SnapshotFile<C>| (snapshot.manifest.meta.last_log_id, numbers(snapshot.path()));
         let other = match &found_group.current {
             Some(current) if rank(current) > rank(&snapshot) => Some(snapshot),
             _ => found_group.current.replace(snapshot),
         };
-        obsolete.extend(other.map(|other| other.path().to_owned()));
+        if let Some(other) = other {
+            obsolete.push(other.path().to_owned());
+        }
     }
-    // Keep a damaged snapshot until its group has a later one that is intact: the disk may read it again.
+    // Keep a corrupt snapshot until its group has a later, intact one: the disk may be able to read it again.
     let mut corruption = Vec::new();
     for (group, path, error) in lost {
         if found[&group].current.as_ref().is_some_and(|current| numbers(current.path()) > numbers(&path)) {
@@ -118,4 +119,10 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
         }
     }
     Ok(FoundSnapshots { found, corruption, obsolete })
+}
+
+/// The snapshot with the highest rank is a group's current one. If two cover the same entries, the later one
+/// wins, because it may have replaced a corrupt one.
+fn rank<C: RaftTypeConfig>(snapshot: &SnapshotFile<C>) -> (Option<LogIdOf<C>>, Option<(u64, u64)>) {
+    (snapshot.manifest.meta.last_log_id, numbers(snapshot.path()))
 }

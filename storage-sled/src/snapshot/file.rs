@@ -3,9 +3,9 @@
 //!
 //! | part of the file | content |
 //! |---|---|
-//! | chunks | 64 KiB of the snapshot each, the last one less, and after each a CRC-32 of its number and its bytes |
-//! | manifest | the description and the length of the snapshot, in postcard |
-//! | foot | 16 bytes: the length of the manifest, its CRC-32, and `raftsnap` |
+//! | chunks | 64 KiB of content each (the last may be shorter), followed by a CRC-32 of the chunk's number and bytes |
+//! | manifest | the snapshot's metadata and length, in postcard |
+//! | footer | 16 bytes: the length of the manifest, its CRC-32, and `raftsnap` |
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use crate::directory::disk::{Disk, DiskFile, with_descriptor};
 
 /// The content in a chunk, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
-/// The checksum after it.
+/// The size of the checksum after each chunk.
 const CHECKSUM_BYTES: usize = 4;
 const FOOTER_BYTES: usize = 16;
 const MAGIC: &[u8; 8] = b"raftsnap";
-/// How much content is written at once, in bytes.
+/// How much content one write contains, in bytes.
 pub(crate) const WRITE_BYTES: usize = 256 << 10;
-/// The file is synced after this many bytes. With more, a sync of the log would have to wait longer.
+/// The file is synced after this many bytes. A larger value would delay the log's syncs for longer.
 const SYNC_BYTES: usize = 512 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -62,10 +62,10 @@ pub(crate) struct Encoder {
     len: u64,
     /// The content that does not fill a chunk yet.
     rest: Vec<u8>,
-    /// Whether `rest` was damaged where it was read.
+    /// Whether `rest` was corrupt at its source.
     is_corrupt: bool,
     chunks: u64,
-    /// What is to be written to the file.
+    /// The bytes waiting to be written to the file.
     out: Vec<u8>,
 }
 
@@ -128,10 +128,8 @@ pub(crate) fn manifest<C: RaftTypeConfig>(len: u64, read: Read<'_>) -> Result<Ma
     let footer_offset = len.checked_sub(FOOTER_BYTES as u64).ok_or(Corruption::Short)?;
     let mut footer = [0; FOOTER_BYTES];
     read(&mut footer, footer_offset)?;
-    let number = |offset: usize| {
-        u32::from_le_bytes([footer[offset], footer[offset + 1], footer[offset + 2], footer[offset + 3]])
-    };
-    let (size, stored) = (u64::from(number(0)), number(4));
+    let size = u64::from(u32_at(&footer, 0));
+    let stored = u32_at(&footer, 4);
     if footer[8..] != *MAGIC || size > footer_offset {
         return Err(Corruption::Decode("its footer is invalid".to_owned()).into());
     }
@@ -151,8 +149,11 @@ pub(crate) fn manifest<C: RaftTypeConfig>(len: u64, read: Read<'_>) -> Result<Ma
     Ok(manifest)
 }
 
-/// Reads from a snapshot of `len` bytes what is between `from` and `end`. An error comes with the number of
-/// the chunk.
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes([bytes[offset], bytes[offset + 1], bytes[offset + 2], bytes[offset + 3]])
+}
+
+/// Reads the bytes `from..end` of a snapshot of `len` bytes. An error includes the number of the failed chunk.
 pub(crate) fn content(len: u64, from: u64, end: u64, read: Read<'_>) -> Result<Vec<u8>, (u64, FileError)> {
     let mut out = Vec::with_capacity(end.saturating_sub(from) as usize);
     let mut bytes = vec![0; CHUNK_BYTES + CHECKSUM_BYTES];
@@ -164,7 +165,7 @@ pub(crate) fn content(len: u64, from: u64, end: u64, read: Read<'_>) -> Result<V
         read(&mut bytes[..size + CHECKSUM_BYTES], chunk * (CHUNK_BYTES + CHECKSUM_BYTES) as u64)
             .map_err(|error| (chunk, error.into()))?;
         let (content, sum) = bytes[..size + CHECKSUM_BYTES].split_at(size);
-        let stored = u32::from_le_bytes([sum[0], sum[1], sum[2], sum[3]]);
+        let stored = u32_at(sum, 0);
         let computed = checksum(chunk, content);
         if stored != computed {
             return Err((chunk, Corruption::Checksum { stored, computed }.into()));
@@ -193,7 +194,7 @@ pub(crate) struct FileWriter {
 }
 
 impl FileWriter {
-    /// Begins a snapshot that will have the name `path`.
+    /// Starts a snapshot whose final name will be `path`.
     pub(crate) fn create(disk: Arc<dyn Disk>, path: PathBuf) -> io::Result<Self> {
         let file = disk.create(&part(&path), None)?;
         Ok(Self { encoder: Encoder::default(), disk, file, path, written: 0, unsynced: 0, finished: false })
@@ -207,7 +208,7 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Writes content that was damaged where it was read. Its chunks are damaged in this file, too.
+    /// Writes content that was corrupt at its source. Its chunks get wrong checksums, so they stay corrupt.
     pub(crate) fn write_corrupt(&mut self, content: &[u8]) -> io::Result<()> {
         let mut content = content;
         while !content.is_empty() {
@@ -228,7 +229,7 @@ impl FileWriter {
             self.unsynced = 0;
             let (synced, took) = timed(|| self.file.sync_data());
             synced?;
-            // The log gets the disk for as long as this had it.
+            // Leave the disk to the log for as long as this sync has occupied it.
             thread::sleep(took);
         }
         Ok(())
@@ -243,7 +244,8 @@ impl FileWriter {
         self.write_out()?;
         self.file.sync_all()?;
         self.finished = true;
-        let (disk, path) = (self.disk.clone(), mem::take(&mut self.path));
+        let disk = self.disk.clone();
+        let path = mem::take(&mut self.path);
         Ok(SnapshotFile { manifest, disk, path, installed: SlowMutex::new(false) })
     }
 }
@@ -293,7 +295,7 @@ impl<C: RaftTypeConfig> SnapshotFile<C> {
         self.path.parent().map_or(Ok(()), |dir| self.disk.sync_dir(dir))
     }
 
-    /// Removes the file. Whoever has it open can still read it.
+    /// Removes the file. Readers that have it open can still read it.
     pub(crate) fn remove(&self) {
         let installed = *self.installed.lock();
         remove(&*self.disk, &if installed { self.path.clone() } else { part(&self.path) });

@@ -21,7 +21,7 @@ use crate::directory::disk::SHORTAGE_PAUSE;
 use crate::handle::Handle;
 
 enum OutputFile {
-    /// It gets this name.
+    /// Not created yet. This will be its final name.
     Missing(PathBuf),
     Open(FileWriter),
     /// A write has failed, or the caller did not wait for it.
@@ -29,14 +29,17 @@ enum OutputFile {
 }
 
 impl OutputFile {
-    /// The file for the next write, if the disk has room for it.
+    /// Returns the file for the next write, if the disk has enough free space.
     fn open(self, shared: &SharedStore, caller: &Weak<()>, is_checkpoint: bool) -> io::Result<FileWriter> {
-        let (free_space, needed) = (shared.free_space(), shared.limits.min_free_space_for_snapshot());
-        // A checkpoint takes about one block, and is what lets a full node purge its log.
-        if free_space < if is_checkpoint { needed / 64 } else { needed } {
-            let (left, needed) = (free_space >> 20, needed >> 20);
+        let free_space = shared.free_space();
+        let needed = shared.limits.min_free_space_for_snapshot();
+        // A checkpoint takes about one block, and a node with a full disk needs it to purge its log.
+        let min_free_space = if is_checkpoint { needed / 64 } else { needed };
+        if free_space < min_free_space {
+            let free_mib = free_space >> 20;
+            let needed_mib = needed >> 20;
             return Err(io::Error::other(format!(
-                "the disk has {left} MiB free, but snapshots need at least {needed} MiB"
+                "the disk has {free_mib} MiB free, but snapshots need at least {needed_mib} MiB"
             )));
         }
         match self {
@@ -47,13 +50,14 @@ impl OutputFile {
     }
 }
 
-/// Creates the file. While the disk has no inode for it, this waits for as long as the `caller` does.
+/// Creates the file. If the disk has no space or inode for it, retries for as long as the `caller` is waiting.
 fn create(shared: &SharedStore, path: &Path, caller: &Weak<()>) -> io::Result<FileWriter> {
     let mut has_logged = false;
     loop {
         match FileWriter::create(shared.disk.clone(), path.to_owned()) {
             Err(error) if is_shortage(&error) && caller.strong_count() > 0 => {
-                if !mem::replace(&mut has_logged, true) {
+                if !has_logged {
+                    has_logged = true;
                     tracing::error!(
                         path = %path.display(),
                         %error,
@@ -76,7 +80,7 @@ pub(crate) struct SnapshotOutput<C: RaftTypeConfig> {
     handle: Arc<Handle<C>>,
     meta: SnapshotMetaOf<C>,
     len: u64,
-    /// Small pieces gather here.
+    /// Collects small writes.
     buffer: Vec<u8>,
     file: OutputFile,
 }
@@ -93,12 +97,14 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
             return Ok(());
         }
         let buffer = mem::take(&mut self.buffer);
-        let write = move |_: &SharedStore, mut file: FileWriter| {
-            file.write(&buffer)?;
-            file.write(&content)?;
-            Ok(file)
-        };
-        self.file = OutputFile::Open(self.with_file(false, write).await?);
+        let file = self
+            .with_file(false, move |_, mut file| {
+                file.write(&buffer)?;
+                file.write(&content)?;
+                Ok(file)
+            })
+            .await?;
+        self.file = OutputFile::Open(file);
         Ok(())
     }
 
@@ -120,15 +126,17 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
 
     /// Writes the rest. The snapshot is durable when this returns, but it is not the current one.
     pub(super) async fn finish(mut self) -> Result<Arc<StoredSnapshot<C>>, StorageError> {
-        let (buffer, meta, handle) = (mem::take(&mut self.buffer), self.meta.clone(), self.handle.clone());
+        let buffer = mem::take(&mut self.buffer);
+        let meta = self.meta.clone();
+        let handle = self.handle.clone();
         let is_checkpoint = self.len == CHECKPOINT.len() as u64 && buffer == CHECKPOINT;
-        let finish = move |shared: &SharedStore, mut file: FileWriter| {
+        self.with_file(is_checkpoint, move |shared, mut file| {
             file.write(&buffer)?;
             // This must come before the manifest, which contains the version.
             shared.prepare_for(meta.members().version()).map_err(io::Error::other)?;
             Ok(StoredSnapshot::new(handle, file.finish(meta)?))
-        };
-        self.with_file(is_checkpoint, finish).await
+        })
+        .await
     }
 
     /// Passes the file to `step`, on a blocking thread.
@@ -138,24 +146,25 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
         step: impl FnOnce(&SharedStore, FileWriter) -> io::Result<R> + Send + 'static,
     ) -> Result<R, StorageError> {
         let file = mem::replace(&mut self.file, OutputFile::Lost);
-        // It is dropped with this future.
+        // `waiting` is dropped with this future, which lets the blocking thread see that the caller is gone.
         let waiting = Arc::new(());
         let caller = Arc::downgrade(&waiting);
-        let work = move |shared: &SharedStore| {
-            shared.check_writable()?;
-            file.open(shared, &caller, is_checkpoint)
-                .and_then(|file| step(shared, file))
-                .map_err(|error| write_failed(shared, &error))
-        };
-        self.handle.blocking(work).await
+        self.handle
+            .blocking(move |shared| {
+                shared.check_writable()?;
+                file.open(shared, &caller, is_checkpoint)
+                    .and_then(|file| step(shared, file))
+                    .map_err(|error| write_failed(shared, &error))
+            })
+            .await
     }
 }
 
 impl<C: RaftTypeConfig> Drop for SnapshotOutput<C> {
     fn drop(&mut self) {
         if let OutputFile::Open(file) = mem::replace(&mut self.file, OutputFile::Lost) {
-            // This removes the file. The directory stays locked until then: the next process could use its
-            // name again.
+            // Dropping the writer removes the file. Keep the directory locked until then, because the next
+            // process could reuse the file's name.
             let shared = self.handle.shared.clone();
             in_background(move || {
                 drop(file);
@@ -188,11 +197,16 @@ impl<C: RaftTypeConfig> SnapshotSource for Source<C> {
     async fn read_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
         let len = self.len();
         let end = len.min(offset.saturating_add(max_bytes as u64));
-        let (group, snapshot, opened) = (self.group, self.stored.file.clone(), self.file.clone());
-        let read = move |_: &SharedStore| {
-            read_content(group, snapshot.path(), len, offset..end, &opened, &|| snapshot.open())
-        };
-        let read = self.stored.handle.blocking(read).await;
+        let group = self.group;
+        let snapshot = self.stored.file.clone();
+        let opened = self.file.clone();
+        let read = self
+            .stored
+            .handle
+            .blocking(move |_| {
+                read_content(group, snapshot.path(), len, offset..end, &opened, &|| snapshot.open())
+            })
+            .await;
         if read.is_err() {
             self.stored.mark_unreadable();
         }

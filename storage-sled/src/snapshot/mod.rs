@@ -1,7 +1,7 @@
 //! The snapshots of a group: the current one, and one that was received.
 //!
-//! A snapshot is removed when it is neither the current one nor waits to be installed, and no source reads it
-//! any more. What remains after a crash is removed when the store is opened.
+//! A snapshot is removed once it is neither current nor waiting to be installed, and no source is reading it.
+//! Files left by a crash are removed when the store is opened.
 //!
 //! - `stored`: one complete snapshot.
 //! - `dir`, `file`: the names of the files, and their format.
@@ -49,10 +49,10 @@ struct SnapshotsState<C: RaftTypeConfig> {
     /// A snapshot that was received completely, but is not installed yet.
     received: Option<Arc<StoredSnapshot<C>>>,
     next_number: u64,
-    /// The snapshots with lower numbers were begun before all were removed. None of them may be kept: the
-    /// thread of a writer may still finish after its state machine has ended.
+    /// Snapshots with lower numbers were started before the last `remove_all`, and must not be kept. A writer's
+    /// thread may still finish after its state machine has stopped.
     removed_below: u64,
-    /// Whether the opening has found only snapshots with a damaged description.
+    /// Whether the group had only snapshots with a corrupt manifest when the store was opened.
     found_lost: bool,
 }
 
@@ -68,7 +68,7 @@ impl<C: RaftTypeConfig> SnapshotsState<C> {
 
 struct Group<C: RaftTypeConfig> {
     state: Mutex<SnapshotsState<C>>,
-    /// Locked while the current snapshot is replaced, which takes as long as the disk needs.
+    /// Held while the current snapshot is replaced, which includes disk I/O.
     replacing: SlowMutex<()>,
 }
 
@@ -84,8 +84,8 @@ pub(crate) struct SnapshotRegistry<C: RaftTypeConfig>(Mutex<Groups<C>>);
 
 struct Groups<C: RaftTypeConfig> {
     known: LiteMap<u64, Arc<Group<C>>>,
-    /// The number of the first snapshot of any other group. No forgotten group has used it: a snapshot of one
-    /// may still be read, and then removes the file with its number.
+    /// The first snapshot number for a group that is not in `known`. It is above every number that a forgotten
+    /// group has used, because such a snapshot may still have a reader, and removes its file when that finishes.
     first_number: u64,
 }
 
@@ -107,7 +107,7 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
         GroupSnapshots { handle: handle.clone(), group, inner }
     }
 
-    /// Forgets the groups that have no snapshot, have lost none, and of which nobody has a [`GroupSnapshots`].
+    /// Forgets the groups that have no snapshot, have not lost one, and have no live [`GroupSnapshots`].
     pub(crate) fn forget_unused(&self) {
         let Groups { known, first_number } = &mut *self.0.lock();
         known.retain(|_, group| {
@@ -127,7 +127,7 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
     }
 }
 
-/// What is behind a [`SledSnapshots`], which documents the methods.
+/// The implementation of [`SledSnapshots`], which documents the methods.
 pub(crate) struct GroupSnapshots<C: RaftTypeConfig> {
     handle: Arc<Handle<C>>,
     group: u64,
@@ -190,27 +190,28 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
     }
 
     async fn install(&self, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
-        let (this, meta) = (self.clone(), meta.clone());
-        self.replace(move |shared| {
-            let refused = |reason: &str| {
-                let action = format!("installing snapshot {:?} of group {}", meta.name(), this.group);
-                Err(StorageError::message(action, reason))
-            };
-            let (received, current) = {
-                let mut state = this.inner.state.lock();
-                let current = state.current.as_ref().is_some_and(|current| *current.meta() == meta);
-                (state.received.take_if(|stored| *stored.meta() == meta), current)
-            };
-            match received {
-                None if current => Ok(()),
-                None => refused("it has not been received since the store was opened"),
-                Some(received) => match this.make_current(shared, received, Origin::Received)? {
-                    true => Ok(()),
-                    false => refused("the current snapshot is newer"),
-                },
+        let this = self.clone();
+        let meta = meta.clone();
+        self.replace(move |shared| this.install_blocking(shared, &meta)).await
+    }
+
+    fn install_blocking(&self, shared: &SharedStore, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
+        let mut state = self.inner.state.lock();
+        let is_current = state.current.as_ref().is_some_and(|current| current.meta() == meta);
+        let received = state.received.take_if(|stored| stored.meta() == meta);
+        drop(state);
+        let reason = match received {
+            None if is_current => return Ok(()),
+            None => "it has not been received since the store was opened",
+            Some(received) => {
+                if self.make_current(shared, received, Origin::Received)? {
+                    return Ok(());
+                }
+                "the current snapshot is newer"
             }
-        })
-        .await
+        };
+        let action = format!("installing snapshot {:?} of group {}", meta.name(), self.group);
+        Err(StorageError::message(action, reason))
     }
 
     /// Makes a snapshot of this node's own state the current one, unless the current one covers more.
@@ -235,7 +236,8 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
         Box::pin(self.replace(move |shared| {
             let old = {
                 let mut state = this.inner.state.lock();
-                (state.found_lost, state.removed_below) = (false, state.next_number);
+                state.found_lost = false;
+                state.removed_below = state.next_number;
                 (state.current.take(), state.received.take())
             };
             snapshot_dir::remove_group(&*shared.disk, &shared.dir, this.group)
@@ -245,18 +247,19 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
         }))
     }
 
-    /// Runs `step` on a blocking thread, and no other one for this group meanwhile.
+    /// Runs `step` on a blocking thread. Only one such step runs at a time for each group.
     async fn replace(
         &self,
         step: impl FnOnce(&SharedStore) -> Result<(), StorageError> + Send + 'static,
     ) -> Result<(), StorageError> {
         let inner = self.inner.clone();
-        let step = move |shared: &SharedStore| {
-            shared.check_writable()?;
-            let _replacing = inner.replacing.lock();
-            step(shared)
-        };
-        self.handle.blocking(step).await
+        self.handle
+            .blocking(move |shared| {
+                shared.check_writable()?;
+                let _replacing = inner.replacing.lock();
+                step(shared)
+            })
+            .await
     }
 
     /// Makes a complete snapshot the current one. If the current one covers more, changes nothing and returns
@@ -269,11 +272,11 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
     ) -> Result<bool, StorageError> {
         let state = &self.inner.state;
         state.lock().check_not_removed(&stored)?;
-        let stays = |current: &Arc<StoredSnapshot<C>>| {
+        let stays = state.lock().current.as_ref().is_some_and(|current| {
             let is_useless = origin == Origin::Received && current.unreadable.load(Ordering::Acquire);
             current.meta().last_log_id > stored.meta().last_log_id && !is_useless
-        };
-        if state.lock().current.as_ref().is_some_and(stays) {
+        });
+        if stays {
             return Ok(false);
         }
         stored.file.install().map_err(|error| failed(shared, "installing", &error))?;

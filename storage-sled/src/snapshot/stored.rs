@@ -25,7 +25,7 @@ impl<C: RaftTypeConfig> StoredSnapshot<C> {
         Arc::new(Self { handle, file: Arc::new(file), current: false.into(), unreadable: false.into() })
     }
 
-    /// The snapshot that an opening has found to be the current one.
+    /// A snapshot that was found to be the current one when the store was opened.
     pub(crate) fn new_current(handle: Arc<Handle<C>>, file: SnapshotFile<C>) -> Arc<Self> {
         let stored = Self::new(handle, file);
         stored.current.store(true, Ordering::Release);
@@ -36,12 +36,12 @@ impl<C: RaftTypeConfig> StoredSnapshot<C> {
         &self.file.manifest.meta
     }
 
-    /// Snapshots of a group are numbered in the order in which they were begun.
+    /// A group's snapshots are numbered in the order in which they were started.
     pub(super) fn number(&self) -> u64 {
         super::dir::numbers(self.file.path()).expect("the store has named the file").1
     }
 
-    /// Notes that a read of its content has failed.
+    /// Records that a read of its content has failed.
     pub(crate) fn mark_unreadable(&self) {
         self.unreadable.store(true, Ordering::Release);
     }
@@ -50,9 +50,10 @@ impl<C: RaftTypeConfig> StoredSnapshot<C> {
 impl<C: RaftTypeConfig> Drop for StoredSnapshot<C> {
     fn drop(&mut self) {
         if !self.current.load(Ordering::Acquire) {
-            // The directory stays locked until the file is removed: the next process could use its name
-            // again.
-            let (file, shared) = (self.file.clone(), self.handle.shared.clone());
+            // Keep the directory locked until the file is removed, because the next process could reuse its
+            // name.
+            let file = self.file.clone();
+            let shared = self.handle.shared.clone();
             in_background(move || {
                 file.remove();
                 drop(shared);

@@ -1,4 +1,4 @@
-//! `SledSnapshots` and `SnapshotWriter`: the public shells around types that know only the ids of `C`.
+//! `SledSnapshots` and `SnapshotWriter`: public wrappers around types that depend only on the ids of `C`.
 
 use std::fmt;
 
@@ -32,7 +32,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         self.0.as_store().current().map(Snapshot::cast)
     }
 
-    /// Whether the group has had a snapshot whose description cannot be read any more, and has no other.
+    /// Whether the group had a snapshot whose metadata has become unreadable, and has no other.
     pub fn is_lost(&self) -> bool {
         self.0.is_lost()
     }
@@ -65,15 +65,15 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         self.0.as_store().sink(meta)
     }
 
-    /// Makes the received snapshot `meta` the current one. This is atomic: after a crash, either this
-    /// snapshot is the current one, or the one before it. The change is durable when this returns. It also
-    /// replaces a current one with the same description, which may be damaged. If none was received since
-    /// `meta` became the current one, nothing changes.
+    /// Makes the received snapshot `meta` the current one. This is atomic: after a crash, the current
+    /// snapshot is either this one or the previous one. The change is durable when this returns. It also
+    /// replaces a current snapshot with the same metadata, which may be corrupt. If `meta` is already current
+    /// and has not been received again since, nothing changes.
     ///
     /// # Errors
-    /// If this snapshot was not received completely since the store was opened, if the write fails, or if the
-    /// current one covers more and can be read. If a read of the current one has failed, an older snapshot
-    /// replaces it: with the log behind that one, the node has its whole state again.
+    /// If this snapshot was not completely received since the store was opened, if the write fails, or if the
+    /// current one covers more and is readable. If a read of the current one has failed, even an older snapshot
+    /// replaces it: together with the log entries after it, that gives the node its whole state back.
     ///
     /// # Cancellation
     /// If the future is dropped after it was polled, the snapshot still becomes the current one.
@@ -81,9 +81,9 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         self.0.as_store().install(meta).await
     }
 
-    /// Removes all snapshots of the group, also damaged ones. Completes when it is durable that there is no
-    /// current one. No state machine may use them any more. A snapshot that was begun earlier and is finished
-    /// later fails.
+    /// Removes all snapshots of the group, including corrupt ones. Completes when the removal is durable. No
+    /// state machine may use them afterwards. A snapshot that was started before this call fails when it is
+    /// finished.
     ///
     /// # Errors
     /// If they cannot be removed.

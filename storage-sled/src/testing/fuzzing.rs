@@ -88,7 +88,8 @@ fn value(input: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 fn value_seeds() -> Vec<Vec<u8>> {
-    let (id, replica) = (LogId::new(9, 2, 1 << 40), Replica { node_id: 2u64, store_id: StoreId(u128::MAX) });
+    let id = LogId::new(9, 2, 1 << 40);
+    let replica = Replica { node_id: 2u64, store_id: StoreId(u128::MAX) };
     let head = Head::<Types> {
         vote: Vote::new(9, 2).into(),
         purged: Some(LogId::new(1, 1, 5)),
@@ -152,7 +153,9 @@ const RECORDS: Decoder = Decoder {
 /// Encodes a record again, after decoding its entries.
 fn again(record: record::Record) -> Result<Vec<Vec<u8>>, RecordError> {
     let bytes = record.bytes.clone();
-    let (first, end, count) = (record.first, record.end(), record.count);
+    let first = record.first;
+    let end = record.end();
+    let count = record.count;
     let entries = record.decode::<Types>()?;
     assert_eq!((entries.first_index(), entries.end_index()), (Some(first), Some(end)));
     Ok(bodies(u32::try_from(count).expect("it was read as one"), &bytes))
