@@ -1,31 +1,32 @@
-//! `HistoryCut`: the place where a restore or a recovery has cut the history of a group, and the numbers with which
-//! the group goes on.
+//! `HistoryCut`: the point where a restore or recovery has cut a group's history, and the term and index at
+//! which the group continues.
 //!
-//! Applications give terms and log indexes to other systems as fencing tokens. Nobody knows how far the lost part of
-//! a history had counted, so both go on from the wall clock, in microseconds. The command writes the term. The first
-//! start lets the index follow, because only the application can apply the entries before the cut.
+//! Applications hand terms and log indexes to other systems as fencing tokens. Nobody knows how far the lost
+//! part of a history had counted, so both continue from the wall clock, in microseconds. The restore or
+//! recovery command writes the term. The index only jumps at the first start, because only the application
+//! can apply the entries before the cut.
 
 use std::fmt;
 
-/// The terms after a cut are at least this, the first moment of 2025, also if the clock was never set. Elections alone
-/// never get so far.
+/// The minimum term after a cut, even if the clock was never set: the start of 2025, in microseconds.
+/// Elections alone never reach it.
 pub const LEAST_TERM_AFTER_CUT: u64 = 1_735_689_600_000_000;
-/// A clock counts up to here, the year 2184. That leaves 2^51 numbers below 2^53, up to which JSON's numbers and
-/// Prometheus are exact.
+/// Clock readings are capped at this value, in the year 2184. That leaves 2^51 numbers below 2^53, the limit
+/// up to which JSON numbers and Prometheus are exact.
 const MAX_CLOCK_MICROS: u64 = 3 << 51;
 
-/// A gap in the log indexes of a group, where a restore or a recovery has begun a new history. Whatever the old history had
-/// after [`last_kept`](Self::last_kept) may be lost.
+/// A gap in a group's log indexes, where a restore or recovery has started a new history. Whatever the old
+/// history had after [`last_kept`](Self::last_kept) may be lost.
 ///
-/// A recovery also keeps the survivor's later entries. They were not known to be committed, so the old cluster may have
-/// committed other entries at their indexes. They therefore count as part of the gap.
+/// A recovery also keeps the survivor's later entries. They were not known to be committed, so the old
+/// cluster may have committed other entries at their indexes. They therefore count as part of the gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryCut {
-    /// The index of the last entry that is certainly the same in both histories. 0 if the group has begun empty.
+    /// The index of the last entry that is certainly the same in both histories. 0 if the group started empty.
     pub last_kept: u64,
-    /// The index at which the new history begins. It is greater than all earlier ones, lost or kept, unless the clock
-    /// of the machine that has made the cut was behind.
+    /// The index at which the new history begins. It is greater than all earlier ones, lost or kept, unless
+    /// the clock was behind on the machine that made the cut.
     pub resumed_at: u64,
 }
 
@@ -41,8 +42,8 @@ impl HistoryCut {
     }
 
     /// The number that the new history reserves for the survivor's entry at `index`, which must not be before
-    /// [`last_kept`](Self::last_kept). Unlike the index, it cannot be mistaken for a position in the old history. New entries
-    /// follow the highest of these numbers.
+    /// [`last_kept`](Self::last_kept). Unlike the index, it cannot be mistaken for a position in the old
+    /// history. New entries follow the highest of these numbers.
     pub fn renumber(&self, index: u64) -> u64 {
         debug_assert!(index >= self.last_kept, "entry {index} is before the gap: {self}");
         self.resumed_at + index.saturating_sub(self.last_kept)

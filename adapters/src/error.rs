@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyerror::AnyError;
 use openraft_engine::HumanTime;
 
-/// A store or a state machine failed. The core that uses it then stops, because only a new start can find out
-/// what the store contains.
+/// A store or a state machine failed. The core that uses it then stops, because only a restart can find out what
+/// the store contains.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{action} failed: {source}")]
 pub struct StorageError {
@@ -22,13 +22,13 @@ impl StorageError {
         Self { action: action.into(), source: Box::new(cause(source)) }
     }
 
-    /// `action` failed for the reason in this text.
+    /// `action` failed, and `reason` describes why.
     pub fn message(action: impl Into<String>, reason: impl ToString) -> Self {
         Self { action: action.into(), source: Box::new(AnyError::error(reason)) }
     }
 }
 
-/// Why the node has stopped. It does nothing any more.
+/// Why the node has stopped for good.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fatal {
@@ -36,13 +36,13 @@ pub enum Fatal {
     /// directory.
     #[error("the node stopped because its storage failed: {0}")]
     Storage(#[from] StorageError),
-    /// There is a defect: an invariant was broken, or the state machine panicked.
+    /// A bug: an invariant was broken, or the state machine panicked.
     #[error("the node stopped because of a panic: {0}")]
     Panicked(String),
     /// It was shut down, or its last handle was dropped.
     #[error("the node was shut down")]
     Stopped,
-    /// The cluster has removed this node so that it joins with a new store. The next start moves the old
+    /// The cluster has removed this node so that it can rejoin with a new store. The next start moves the old
     /// files aside.
     #[error(
         "the node stopped because it is being replaced: restart it, and it will move its files aside and \
@@ -55,7 +55,7 @@ pub enum Fatal {
          it with the cluster's token (--token-file)"
     )]
     NoToken,
-    /// The cluster may have commands that this program does not know.
+    /// The cluster may contain commands that this binary does not know.
     #[error(
         "the cluster is at application version {cluster}, but this binary only supports versions up to \
          {known}: run the newer binary"
@@ -63,18 +63,19 @@ pub enum Fatal {
     NewerApp {
         /// The version of the application in the cluster.
         cluster: u16,
-        /// The newest one that this program knows.
+        /// The newest version that this binary supports.
         known: u16,
     },
-    /// The node had lost its stores, and has formed a second cluster on new ones. A node that can note this
-    /// in a directory of its own ends with [`Replaced`](Self::Replaced) instead.
+    /// The node lost its stores, and bootstrapped a second cluster on new ones. A node that can record this
+    /// in its own directory stops with [`Replaced`](Self::Replaced) instead.
     #[error(
         "the node stopped because it bootstrapped a second cluster while it is still a member of the first \
          with a different store: keep its stores, run `raftctl member replace` in the first cluster, and \
          rejoin with new stores"
     )]
     SecondCluster,
-    /// A restore or a recovery has replaced the node's cluster. Its files are kept, and it does not start on them.
+    /// A restore or a recovery has replaced the node's cluster. Its files are kept, and it does not start on
+    /// them.
     #[error(
         "the node stopped because a restore or recovery has replaced its cluster with {by}: move its \
          directory aside and join that cluster. To continue with the old cluster instead, run \
@@ -86,7 +87,7 @@ pub enum Fatal {
     },
 }
 
-/// Without the name of its Rust type, which says nothing to an operator.
+/// Converts `error` without the name of its Rust type, which means nothing to an operator.
 fn cause<E: std::error::Error + 'static>(error: &E) -> AnyError {
     AnyError::from_dyn(error, None)
 }
@@ -95,7 +96,7 @@ fn cause<E: std::error::Error + 'static>(error: &E) -> AnyError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The entries were purged, because a snapshot covers them. This is a normal case.
+    /// The entries were purged, because a snapshot covers them. This is part of normal operation.
     #[error("entry {wanted} has been compacted: the log starts at {first}")]
     Compacted {
         /// The first index that was asked for.
@@ -144,7 +145,7 @@ impl NetworkError {
         Self::Unreachable { target: target.to_string(), source: Box::new(cause(source)) }
     }
 
-    /// There is no connection to `target` for the reason in this text.
+    /// There is no connection to `target`, and `reason` describes why.
     pub fn unreachable_because(target: impl ToString, reason: impl ToString) -> Self {
         Self::Unreachable { target: target.to_string(), source: Box::new(AnyError::error(reason)) }
     }
@@ -154,7 +155,7 @@ impl NetworkError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// Too many messages wait already. This one was not handled.
+    /// Too many messages are queued. This one was not handled.
     #[error("the node is overloaded: its message queue is full")]
     Overloaded,
     /// The node has stopped or is about to stop.

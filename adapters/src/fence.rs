@@ -1,4 +1,4 @@
-//! `StateFence`: keeps a state out of use that differs from that of the majority.
+//! `StateFence`: takes a state out of service when it has diverged from the majority's.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -14,30 +14,30 @@ use crate::StorageError;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Fenced<NID: NodeId> {
-    /// What callers are told.
+    /// The error that callers get.
     pub cause: StorageError,
-    /// The members whose state is known to be right. No other member's snapshot is taken.
+    /// The members whose state is known to be correct. Snapshots from other members are not accepted.
     pub donors: Vec<Replica<NID>>,
-    /// Whether the core asks them for a snapshot. If not, it takes one only in the place of entries that the leader has
-    /// purged.
+    /// Whether the core asks the donors for a snapshot. If not, it only accepts one as a substitute for
+    /// entries that the leader has purged.
     pub fetches: bool,
 }
 
 impl<NID: NodeId> Fenced<NID> {
-    /// A state that is replaced by that of one of the `donors`.
+    /// A state that is to be replaced with that of one of the `donors`.
     pub fn new(cause: StorageError, donors: Vec<Replica<NID>>) -> Self {
         Self { cause, donors, fetches: true }
     }
 }
 
-/// The switch that a [state machine](crate::RaftStateMachine::fence) shares with the core, and with whoever compares
-/// the states.
+/// The switch that a [state machine](crate::RaftStateMachine::fence) shares with the core, and with whoever
+/// compares the states.
 ///
-/// While it is raised, the core treats the state as [lost](crate::StateFault::Lost), whether it is in memory or on
-/// disk: the node votes and stores entries, but applies none, does not lead, and builds and sends no snapshot. The
-/// readers of the state must look at it themselves.
+/// While it is raised, the core treats the state as [lost](crate::StateFault::Lost), whether it is in memory
+/// or on disk: the node votes and stores entries, but applies none, does not lead, and builds and sends no
+/// snapshot. The readers of the state must check the fence themselves.
 pub struct StateFence<NID: NodeId> {
-    /// Every read looks at this.
+    /// Every read checks this.
     is_raised: AtomicBool,
     fenced: Mutex<Option<Box<Fenced<NID>>>>,
     raised: Notify,
@@ -62,11 +62,13 @@ impl<NID: NodeId> fmt::Debug for StateFence<NID> {
 }
 
 impl<NID: NodeId> StateFence<NID> {
-    /// Fences the state. This does not last over a restart: raise the next fence before the core gets it.
+    /// Fences the state. This does not survive a restart: raise the new fence before handing it to the core.
     pub fn raise(&self, fenced: Fenced<NID>) {
         self.set(Some(fenced));
         self.raised.notify_waiters();
-        self.notify.get().inspect(|notify| notify());
+        if let Some(notify) = self.notify.get() {
+            notify();
+        }
     }
 
     /// Replaces the donors, unless the fence was lifted meanwhile.
@@ -94,7 +96,7 @@ impl<NID: NodeId> StateFence<NID> {
 
     /// `None` unless the state is fenced.
     pub fn fenced(&self) -> Option<Fenced<NID>> {
-        self.is_raised().then(|| self.fenced.lock().as_deref().cloned())?
+        if self.is_raised() { self.fenced.lock().as_deref().cloned() } else { None }
     }
 
     /// Waits until the state is fenced.

@@ -3,32 +3,32 @@
 //!
 //! # Layout
 //!
-//! - `traits/`: what a part must implement.
+//! - `traits/`: what an adapter must implement.
 //!   - [`RaftLogStorage`], [`RaftLogReader`], [`IoFlushed`]: the log store. [`SimpleLogStore`] is an easier
 //!     trait for a log store; [`Durable`] turns it into a `RaftLogStorage`.
 //!   - [`RaftStateMachine`], [`SnapshotSource`], [`SnapshotSink`], [`SnapshotBuilder`]: the state machine and
 //!     its snapshots. [`SnapshotStore`]: where a state machine in memory keeps its snapshots.
 //!   - [`RaftNetworkFactory`], [`RaftNetwork`], [`AppendStream`], [`RaftServer`]: the network, and the server
 //!     that answers it.
-//!   - [`IdentityStore`], [`FormationNetwork`], [`FormationServer`]: the identity of a directory, and forming
-//!     a cluster. [`JoinNetwork`], [`JoinServer`]: joining a cluster that already runs.
+//!   - [`IdentityStore`], [`FormationNetwork`], [`FormationServer`]: the identity of a directory, and cluster
+//!     bootstrap. [`JoinNetwork`], [`JoinServer`]: joining a running cluster.
 //!   - [`GroupStore`], [`MailboxMap`], [`GroupNetwork`], [`GroupServer`]: several groups on one node.
 //! - `entries/`: [`Entry`], [`EntryBatch`] and [`EntryRange`], which are shared and encoded at most once.
 //!   [`codec`]: their stored form.
 //! - `type_config`: [`RaftTypeConfig`] and [`declare_raft_types!`], the types of an application. `ids`: the same
 //!   without commands and replies, so that private code is compiled only once.
 //! - `error`: [`StorageError`], [`NetworkError`], [`Fatal`] and the other errors of the traits.
-//! - `recovery`: ends the log of a replica with a membership of itself alone. `cut`: [`HistoryCut`], the gap in
-//!   terms and indexes that follows.
-//! - `fence`: [`StateFence`], for a state that differs from that of the majority.
+//! - `recovery`: ends a replica's log with a membership that contains only that replica. `cut`: [`HistoryCut`],
+//!   the resulting gap in terms and indexes.
+//! - `fence`: [`StateFence`], for a state that has diverged from the majority's.
 //! - `slots`: the slot of a key, and sets of slots.
 //! - `runtime`: [`Env`], [`Clock`] and [`Spawn`], for time and tasks.
-//! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
-//! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.
-//!   `plan`: [`PlanTable`], which travels with them.
+//! - `system`: the files, threads and sockets of the built-in adapters, which a simulation can replace.
+//! - `sessions`: [`ClientSessions`], with which a state machine executes a retried write only once.
+//!   `plan`: [`PlanTable`], which is stored with them.
 //! - `durations`: [`Durations`], a histogram for metrics.
 //! - [`memory`]: all adapters in memory, with faults that a test controls.
-//! - `simulation`: with the feature `testing`, machines with disks and lines on virtual time.
+//! - `simulation`: with the feature `testing`, machines with disks and network links on virtual time.
 //! - [`suite`]: the conformance suites that test a log store, an identity store and a transport.
 //! - `tuning`, `testing/`: hooks for the measurements and tests of this repository.
 
@@ -95,8 +95,8 @@ pub use type_config::{
     SnapshotMetaOf, SnapshotReplyOf, StoredMembershipOf, VoteOf,
 };
 
-// The unit tests share their types, because generic code is compiled again for each. `Bytes` are copied at
-// once, while a `Vec<u8>` is encoded byte by byte, which is slow without optimization.
+// The unit tests share their types, because generic code is compiled again for each. `Bytes` are copied in one
+// piece, while a `Vec<u8>` is encoded byte by byte, which is slow without optimization.
 #[cfg(test)]
 crate::declare_raft_types!(T: D = bytes::Bytes);
 

@@ -1,7 +1,7 @@
-//! `PlanTable`: the rows in which a cluster keeps its plan of groups, beside the application's state.
+//! `PlanTable`: the rows in which a cluster stores its plan of groups, next to the application's state.
 //!
-//! The table gives the rows no meaning. Applying an entry only compares generations and replaces rows, and all
-//! decisions are made before an entry is proposed. So nodes of different releases never come to different tables.
+//! The table does not interpret the rows. Applying an entry only compares generations and replaces rows, and all
+//! decisions are made before an entry is proposed. So the tables of nodes on different releases never diverge.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 
-/// How many bytes all rows may weigh together. An edit that would exceed this has no effect.
+/// The maximum total weight of all rows, in bytes. An edit that would exceed it has no effect.
 pub const MAX_PLAN_BYTES: usize = 16 << 20;
 /// The weight of a row in addition to its value. It is more than its key and its generation take when encoded.
 const ROW_OVERHEAD_BYTES: usize = 32;
 
-/// An edit of this row is an [attachment](PlanEdit::attachment). No table has the row.
+/// An edit with this key is an [attachment](PlanEdit::attachment). No table contains such a row.
 const ATTACHMENT: PlanKey = (u8::MAX, u64::MAX);
 
 /// The kind of a row, and its number.
@@ -24,9 +24,9 @@ pub type PlanKey = (u8, u64);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PlanRow {
-    /// What it is about.
+    /// What the row describes.
     pub key: PlanKey,
-    /// The index of the entry that has written it.
+    /// The index of the entry that wrote it.
     pub generation: u64,
     /// Its content.
     pub value: Arc<[u8]>,
@@ -38,38 +38,39 @@ impl PlanRow {
     }
 }
 
-/// Writes or deletes one row, if all rows that its author has relied on are unchanged.
+/// Writes or deletes one row, provided that all rows on which the edit relies are unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanEdit {
-    /// Rows, each with its generation, or `None` if it must not exist.
+    /// The preconditions: each row's expected generation, or `None` if the row must not exist.
     seen: Vec<(PlanKey, Option<u64>)>,
     key: PlanKey,
     value: Option<Arc<[u8]>>,
 }
 
 impl PlanEdit {
-    /// The same edit, which also needs the row `key` to be as it is in `table`.
+    /// Adds the precondition that the row `key` is still as it is in `table`.
     #[must_use]
     pub fn relying_on(mut self, table: &PlanTable, key: PlanKey) -> Self {
         self.seen.push((key, table.generation(key)));
         self
     }
 
-    /// Bytes for the state machine, which [gets them](PlanTable::attachment) if the conditions of this edit hold. Put the
-    /// result first in its entry. Only in clusters of [`ClusterVersion::SLOTS`](openraft_engine::ClusterVersion::SLOTS).
+    /// Bytes for the state machine, which [gets them](PlanTable::attachment) if the conditions of this edit
+    /// hold. Put the result first in its entry. Only in clusters of
+    /// [`ClusterVersion::SLOTS`](openraft_engine::ClusterVersion::SLOTS).
     #[doc(hidden)]
     #[must_use]
     pub fn attachment(&self, bytes: Vec<u8>) -> Self {
         Self { seen: self.seen.clone(), key: ATTACHMENT, value: Some(bytes.into()) }
     }
 
-    /// The content of an [entry](crate::Entry::changing_plan) with these edits. Each takes effect or fails by
-    /// itself.
+    /// The content of an [entry](crate::Entry::changing_plan) with these edits. Each succeeds or fails
+    /// independently.
     pub fn encode(edits: &[Self]) -> Vec<u8> {
         codec::encode_value(&edits)
     }
 
-    /// How many bytes it takes there.
+    /// The size of this edit in such an entry, in bytes.
     pub fn encoded_size(&self) -> u64 {
         codec::encoded_size(self)
     }
@@ -81,7 +82,7 @@ pub struct PlanTable(Option<Arc<Rows>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Rows {
-    /// In the order of their keys.
+    /// Sorted by key.
     rows: Vec<PlanRow>,
     weight: usize,
 }
@@ -100,7 +101,7 @@ impl PlanTable {
         Ok(Self((!rows.is_empty()).then(|| Arc::new(Rows { rows, weight }))))
     }
 
-    /// All rows, in the order of their keys.
+    /// All rows, sorted by key.
     pub fn rows(&self) -> &[PlanRow] {
         self.0.as_ref().map_or(&[], |rows| &rows.rows)
     }
@@ -110,7 +111,7 @@ impl PlanTable {
         self.find(key).ok().map(|index| &self.rows()[index])
     }
 
-    /// The generation of that row.
+    /// The generation of the row with this key.
     pub fn generation(&self, key: PlanKey) -> Option<u64> {
         self.get(key).map(|row| row.generation)
     }
@@ -125,8 +126,8 @@ impl PlanTable {
         PlanEdit { seen: Vec::new(), key, value: value.map(Arc::from) }.relying_on(self, key)
     }
 
-    /// Applies the content of the entry at `index`, and returns the keys of the rows that it has changed. Bytes
-    /// that are no edits change nothing.
+    /// Applies the content of the entry at `index`, and returns the keys of the rows that it has changed.
+    /// Content that cannot be decoded changes nothing.
     pub fn apply(&mut self, index: u64, change: &[u8]) -> Vec<PlanKey> {
         let edits: Vec<PlanEdit> = codec::decode_value(change).unwrap_or_default();
         edits.into_iter().filter_map(|edit| self.apply_edit(index, edit)).collect()
@@ -136,7 +137,7 @@ impl PlanTable {
     #[doc(hidden)]
     pub fn attachment(&self, change: &[u8]) -> Option<Arc<[u8]>> {
         let ((_count, first), _) = postcard::take_from_bytes::<(usize, PlanEdit)>(change).ok()?;
-        first.value.filter(|_| first.key == ATTACHMENT && !self.has_changed(&first.seen))
+        if first.key == ATTACHMENT && !self.has_changed(&first.seen) { first.value } else { None }
     }
 
     fn has_changed(&self, seen: &[(PlanKey, Option<u64>)]) -> bool {
@@ -153,8 +154,10 @@ impl PlanTable {
         }
         let place = self.find(key).map_or_else(|index| index..index, |index| index..index + 1);
         let rows = Arc::make_mut(self.0.get_or_insert_default());
-        // Most groups have one row for ever.
-        rows.rows.reserve_exact(usize::from(rows.rows.is_empty()));
+        if rows.rows.is_empty() {
+            // Most groups never have more than one row.
+            rows.rows.reserve_exact(1);
+        }
         rows.rows.splice(place, new);
         rows.weight = weight;
         self.0.take_if(|rows| rows.rows.is_empty());

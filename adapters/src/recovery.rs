@@ -1,4 +1,5 @@
-//! What a recovery does with the log of a replica that does not run. Stores and groups of this library share it.
+//! The changes that a recovery makes to the log of a stopped replica. This library's stores and groups share
+//! them.
 
 use openraft_engine::{
     ClusterVersion, LeaderId, LogId, LogIdOptionExt, LogIds, Member, Membership, NodeId, Replica, Vote,
@@ -10,9 +11,9 @@ use crate::{
     ReplicaOf, SnapshotMetaOf, StorageError, StoredMembershipOf, cut, flushed,
 };
 
-/// `covered`, the last entry of the snapshot, if the log does not lead to it. Then a crash came between the
-/// installation of the snapshot and the purge that follows it. The terms do not show this: the log may end
-/// with entries of a later leader (paper, figure 8).
+/// Returns `covered`, the last entry of the snapshot, if the log does not lead up to it. That happens after a
+/// crash between installing a snapshot and the purge that follows. The terms do not reveal it: the log may
+/// end with entries of a later leader (paper, figure 8).
 fn replacing<C: RaftTypeConfig>(
     state: &LogState<C>,
     covered: Option<LogId<C::NodeId>>,
@@ -33,9 +34,12 @@ pub fn last_membership<C: RaftTypeConfig>(
     snapshot: Option<SnapshotMetaOf<C>>,
 ) -> StoredMembershipOf<C> {
     let is_replaced = snapshot.as_ref().and_then(|meta| replacing(state, meta.last_log_id)).is_some();
-    // A program that keeps its own snapshots has none here, and the log remembers the last membership that it has
-    // purged.
-    let logged = state.memberships.last().cloned().or_else(|| log.last_membership()).filter(|_| !is_replaced);
+    // An application that keeps its own snapshots has none here, but the log remembers the last membership
+    // that it has purged.
+    let mut logged = state.memberships.last().cloned().or_else(|| log.last_membership());
+    if is_replaced {
+        logged = None;
+    }
     logged
         .into_iter()
         .chain(snapshot.map(|meta| meta.membership))
@@ -43,9 +47,10 @@ pub fn last_membership<C: RaftTypeConfig>(
         .unwrap_or_default()
 }
 
-/// Ends `log` with a membership of `me` alone, which has a new store id. The next start commits all entries
-/// before it. Its term comes from the wall clock, see [`HistoryCut`](crate::HistoryCut). This may be repeated.
-/// With `requires_token`, the membership requires the token even if the last one in `log` does not.
+/// Ends `log` with a membership that contains only `me`, which has a new store id. The next start commits all
+/// entries before it. Its term comes from the wall clock, see [`HistoryCut`](crate::HistoryCut). The call is
+/// idempotent. With `requires_token`, the membership requires the token even if the last one in `log` does
+/// not.
 ///
 /// # Errors
 /// If the log cannot be read or written.
@@ -56,7 +61,8 @@ pub async fn leave_others<C: RaftTypeConfig>(
     node: C::Node,
     requires_token: bool,
 ) -> Result<(), StorageError> {
-    let (state, covered) = (log.log_state().await?, snapshot.as_ref().and_then(|meta| meta.last_log_id));
+    let state = log.log_state().await?;
+    let covered = snapshot.as_ref().and_then(|meta| meta.last_log_id);
     let mut old = last_membership(log, &state, snapshot).membership;
     if old.knows(&me) {
         return Ok(());
@@ -65,9 +71,10 @@ pub async fn leave_others<C: RaftTypeConfig>(
         let version = old.version().max(ClusterVersion::TOKEN);
         old = old.with_version(version).with_token_required(true);
     }
-    let (replaced, last) = (replacing(&state, covered), last_entry(&state, covered));
+    let replaced = replacing(&state, covered);
+    let last = last_entry(&state, covered);
     if let Some(covered) = replaced {
-        // What the snapshot does not cover of this log was never committed.
+        // The entries of this log that the snapshot does not cover were never committed.
         if state.purged.next_index() < state.last_log_id.next_index() {
             flushed(|io| log.truncate(state.purged.next_index(), io)).await?;
         }
@@ -75,7 +82,8 @@ pub async fn leave_others<C: RaftTypeConfig>(
     }
     let known = state.vote.vote.term.max(last.map_or(0, |last| last.leader_id.term));
     let log_id = next_term_at(last.next_index(), known, me);
-    // Otherwise the old hint stays, and tells the first start which entries the old cluster may not have committed.
+    // Otherwise the old hint stays, and tells the first start which entries the old cluster may not have
+    // committed.
     if replaced.is_some() || is_all_committed(&state) {
         log.save_committed(log_id);
     }
@@ -91,8 +99,8 @@ fn is_all_committed<C: RaftTypeConfig>(state: &LogState<C>) -> bool {
     is_covered_by_hint || state.purged == Some(last)
 }
 
-/// Begins the empty `log` of a group that may have had an earlier history, with a membership of `me` alone. Its term
-/// comes from the wall clock too.
+/// Starts the empty `log` of a group that may have had an earlier history, with a membership that contains
+/// only `me`. Its term also comes from the wall clock.
 ///
 /// # Errors
 /// If the log cannot be written.
@@ -104,7 +112,7 @@ pub async fn begin_after_cut<C: RaftTypeConfig>(
 ) -> Result<(), StorageError> {
     let settings = Membership::new_initial([(me.node_id, me.store_id, node.clone())]).with_version(version);
     let log_id = next_term_at(0, 0, me);
-    // The hint counts only once the log holds its entry, and is durable with it.
+    // The hint only takes effect once the log holds its entry, and becomes durable together with it.
     log.save_committed(log_id);
     append_alone(log, log_id, me, node, &settings).await
 }
@@ -124,7 +132,7 @@ fn next_term_at<NID: NodeId>(index: u64, known: u64, me: Replica<NID>) -> LogId<
     LogId { leader_id: LeaderId { term, node_id: me.node_id }, index }
 }
 
-/// Appends a membership of `me` alone.
+/// Appends a membership that contains only `me`.
 async fn append_alone<C: RaftTypeConfig>(
     log: &dyn RaftLogStorage<C>,
     log_id: LogIdOf<C>,

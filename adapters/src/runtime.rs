@@ -1,4 +1,4 @@
-//! The clock of a node, and the way in which it starts tasks. A simulation can replace both.
+//! A node's clock and task spawner. A simulation can replace both.
 
 use std::any::Any;
 use std::future::{Future, poll_fn};
@@ -13,10 +13,10 @@ use tokio::task::coop;
 
 /// A node's clock.
 pub trait Clock: Send + Sync + 'static {
-    /// The present time. It never goes back.
+    /// The current time. It never goes backwards.
     fn now(&self) -> Timestamp;
 
-    /// Completes at `deadline` or soon afterwards. If the deadline has passed, it completes at once.
+    /// Completes at `deadline` or soon afterwards. If the deadline has passed, it completes immediately.
     fn sleep_until(&self, deadline: Timestamp) -> BoxFuture<'static, ()>;
 }
 
@@ -26,7 +26,7 @@ pub trait Spawn: Send + Sync + 'static {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) -> TaskHandle;
 }
 
-/// The message of a panic, if it is a text.
+/// The message of a panic, if its payload is a string.
 pub fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
@@ -56,7 +56,7 @@ impl TaskHandle {
     }
 }
 
-/// The clock of a node, and the way in which it starts tasks.
+/// A node's clock and task spawner.
 #[derive(Clone)]
 pub struct Env {
     /// The clock.
@@ -84,7 +84,7 @@ impl Env {
         Self { clock: tokio.clone(), spawner: tokio }
     }
 
-    /// The present time on the node's clock.
+    /// The current time on the node's clock.
     pub fn now(&self) -> Timestamp {
         self.clock.now()
     }
@@ -135,9 +135,9 @@ fn poll_budget(context: &mut Context<'_>) -> Poll<()> {
 
 /// One timer for a task that has many deadlines and also waits for other events.
 ///
-/// It is set to the earliest deadline, and rings at that time or earlier. With nearly every message,
-/// deadlines move to a later time. The timer is then not set again: it rings too early, and the task finds
-/// that no deadline has passed. While the task knows the time anyway, the timer is not polled.
+/// It is set to the earliest deadline, and fires at that time or earlier. Nearly every message pushes deadlines
+/// back. The timer is not reset for that: it fires too early, and the task finds that no deadline has passed.
+/// While the task knows the time anyway, the timer is not polled.
 #[derive(Default)]
 pub struct Alarm {
     armed: Option<(Timestamp, BoxFuture<'static, ()>)>,
@@ -152,7 +152,7 @@ impl std::fmt::Debug for Alarm {
 }
 
 impl Alarm {
-    /// Sets the timer, unless it rings at `deadline` or earlier already.
+    /// Sets the timer, unless it is already set to `deadline` or earlier.
     pub fn arm(&mut self, env: &Env, deadline: Timestamp) {
         if self.armed.as_ref().is_none_or(|(at, _)| *at > deadline) {
             // Without `unconstrained`, a task that has used up its tokio budget could not set the timer.
@@ -161,14 +161,14 @@ impl Alarm {
         }
     }
 
-    /// The task has checked its deadlines at `now`. So a timer that is set to this time or earlier need not
-    /// ring any more.
+    /// Reports that the task has checked its deadlines at `now`, which cancels a timer set to that time or
+    /// earlier.
     pub fn checked(&mut self, now: Timestamp) {
         self.armed.take_if(|(at, _)| *at <= now);
     }
 
-    /// Ready once, when the timer rings. Until then, it wakes the task of `context`. `now` is the time at
-    /// which the task last checked its deadlines, if nothing has woken it since.
+    /// Ready once, when the timer fires. Until then, it arranges to wake the task of `context`. `now` is the
+    /// time at which the task last checked its deadlines, if nothing has woken it since.
     pub fn poll(&mut self, context: &mut Context<'_>, now: Option<Timestamp>) -> Poll<()> {
         let Some((at, sleep)) = &mut self.armed else { return Poll::Pending };
         if self.awaited && now.is_some_and(|now| now < *at) {

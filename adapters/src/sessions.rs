@@ -1,9 +1,9 @@
-//! `ClientSessions`: how a state machine recognises a write that a client sends again, and does not execute
-//! it twice (thesis 6.3).
+//! `ClientSessions`: how a state machine recognizes a retried write, so that it does not execute it twice
+//! (thesis 6.3).
 //!
-//! A client opens a session and numbers its writes in it. It sends the next write only when it no longer
-//! waits for the last one. So a state machine needs to keep only the last number and the last reply of each
-//! session.
+//! A client opens a session and numbers its writes in it. It only sends the next write once it has stopped
+//! waiting for the previous one. So a state machine only needs to keep the last number and the last reply of
+//! each session.
 
 mod cuts;
 mod rows;
@@ -27,24 +27,23 @@ use crate::{ClientSession, Entry, EntryPayload, LogIdOf, PlanKey, PlanTable, Raf
 /// A session expires after this time without a write.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(3_600);
 
-/// How many sessions there may be. If there are more, those expire that were used least recently.
+/// The maximum number of sessions. Beyond it, the least recently used ones expire.
 pub const MAX_SESSIONS: usize = 65_536;
 
-/// How many bytes all kept replies may have together. If they have more, the oldest replies are dropped.
+/// The maximum total size of all kept replies, in bytes. Beyond it, the oldest replies are dropped.
 pub const MAX_KEPT_REPLY_BYTES: usize = 16 << 20;
 
-/// The largest encoded table that is read. It has room for all sessions and replies that there may be, and the plan.
+/// The largest encoded table that is accepted. It is enough for the maximum of sessions, replies and plan rows.
 const MAX_TABLE_BYTES: u64 = 64 << 20;
 
-/// No entry has this term. A session has it in the place of the true one if its last write was refused.
+/// No entry has this term. A session stores it instead of the real term if its last write was refused.
 const REFUSED: u64 = u64::MAX;
 
-/// Why a write in a session was not executed, or why a group that checks keys has refused any write.
+/// Why a write in a session was not executed, or why a group that checks keys refused a write of any kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
-    /// The session does not exist, or no longer. If the write was sent before, it may have been executed
-    /// then.
+    /// The session has expired or never existed. If the write was sent before, it may have been executed then.
     #[error(
         "unknown session: sessions expire an hour after their last write, or sooner if there are too many"
     )]
@@ -58,16 +57,17 @@ pub enum SessionError {
     /// The write was executed before, and its reply is no longer kept.
     #[error("the write has already been executed, and its reply is no longer available")]
     ReplyDropped,
-    /// The group does not serve the slot of its key now. No repetition in its session is executed either.
+    /// The group does not currently serve the key's slot. Retries in the same session are not executed either.
     #[error("the group does not serve the key's slot: the slot is moving or belongs to another group")]
     Moved,
-    /// The command has used rows of a slot that it may not use, and has no effect. The same holds for its repetitions.
+    /// The command accessed rows of a slot that it may not use, and has no effect. The same holds for its
+    /// retries.
     #[error("the command accessed rows outside its key's slot, or in a slot that its group does not serve")]
     OtherSlot,
 }
 
-/// What became of a proposal: the log id of the entry with which it was executed, and the reply. If the
-/// proposal was repeated, this is the log id of an earlier entry.
+/// The outcome of a proposal: the log id of the entry that executed it, and the reply. For a retry, this is
+/// the log id of an earlier entry.
 pub type SessionResult<C> = Result<(LogIdOf<C>, <C as RaftTypeConfig>::R), SessionError>;
 
 /// The client sessions of a state machine: for each, its last write and the reply to it.
@@ -75,8 +75,7 @@ pub type SessionResult<C> = Result<(LogIdOf<C>, <C as RaftTypeConfig>::R), Sessi
 /// A state machine that [keeps sessions](crate::RaftStateMachine::keeps_sessions) passes each entry to
 /// [`apply`](Self::apply), and stores the sessions in its snapshots. They carry the [plan](Self::plan) along.
 pub struct ClientSessions<C: RaftTypeConfig> {
-    /// The sessions, by the index of the entry that last used them. The one that was used least recently
-    /// comes first.
+    /// The sessions, by the index of the entry that last used them. The least recently used one comes first.
     by_use: BTreeMap<u64, Session<C>>,
     /// The key of each session in `by_use`.
     by_client: BTreeMap<u128, u64>,
@@ -127,7 +126,7 @@ struct Session<C: RaftTypeConfig> {
     reply: Option<Bytes>,
 }
 
-/// The form in snapshots.
+/// The form in which snapshots store the sessions.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 struct Stored<C: RaftTypeConfig> {
@@ -164,7 +163,7 @@ impl<C: RaftTypeConfig<R: Serialize + DeserializeOwned>> Default for ClientSessi
 }
 
 impl<C: RaftTypeConfig> ClientSessions<C> {
-    /// Without any session.
+    /// An empty table of sessions.
     pub fn new() -> Self
     where
         C::R: Serialize + DeserializeOwned,
@@ -175,7 +174,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         })
     }
 
-    /// For a type of replies that serde cannot encode: no reply is kept.
+    /// For a reply type that serde cannot encode: no reply is kept.
     pub(crate) fn without_replies() -> Self {
         Self::with(ReplyCodec { encode: |_| None, decode: |_| None })
     }
@@ -222,10 +221,10 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         result
     }
 
-    /// Like [`apply`](Self::apply), if `execute` can fail.
+    /// Like [`apply`](Self::apply), for an `execute` that can fail.
     ///
     /// # Errors
-    /// That of `execute`. The sessions are unchanged then.
+    /// The error of `execute`. The sessions are then unchanged.
     pub fn try_apply<E>(
         &mut self,
         entry: &Entry<C>,
@@ -234,12 +233,12 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         self.apply_or_refuse(entry, |proposal| execute(proposal).map(Ok))
     }
 
-    /// Like [`try_apply`](Self::try_apply), if `execute` may refuse a proposal with [`SessionError::Moved`] or
-    /// [`SessionError::OtherSlot`]. The session answers first, and keeps a refusal like a reply: the slot may come back
-    /// before a late copy of the write arrives.
+    /// Like [`try_apply`](Self::try_apply), for an `execute` that may refuse a proposal with
+    /// [`SessionError::Moved`] or [`SessionError::OtherSlot`]. The session is consulted first, and stores a
+    /// refusal like a reply, because the slot may move back before a late duplicate of the write arrives.
     ///
     /// # Errors
-    /// That of `execute`. The sessions are unchanged then.
+    /// The error of `execute`. The sessions are then unchanged.
     #[doc(hidden)]
     pub fn apply_or_refuse<E>(
         &mut self,
@@ -259,9 +258,8 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             }),
             (EntryPayload::Blank, Some(&ClientSession { client_id: ClientSession::TIME, sequence })) => {
                 self.advance_time(sequence);
-                let changed = entry.plan_change().map(|change| self.plan.apply(entry.log_id.index, change));
-                if let (Some(pending), Some(changed)) = (&mut self.changed_in_plan, changed) {
-                    pending.extend(changed);
+                if let Some(change) = entry.plan_change() {
+                    self.apply_plan_change(entry.log_id.index, change);
                 }
                 None
             }
@@ -273,7 +271,15 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         })
     }
 
-    /// Whether `write` would be executed if it came next. A repetition is not, nor a write whose session is over.
+    fn apply_plan_change(&mut self, index: u64, change: &[u8]) {
+        let keys = self.plan.apply(index, change);
+        if let Some(changed) = &mut self.changed_in_plan {
+            changed.extend(keys);
+        }
+    }
+
+    /// Whether `write` would be executed if it came next. A duplicate would not, nor would a write whose
+    /// session has expired.
     pub fn would_execute(&self, write: &ClientSession) -> bool {
         self.earlier_result(write).is_none()
     }
@@ -343,7 +349,8 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         self.insert(Session { client_id, used_ms: self.time_ms, sequence: 0, log_id, reply: None });
     }
 
-    /// Leaders have counted `ms` more milliseconds.
+    /// Advances the time that leaders have counted by `ms`, and expires the sessions that have been idle too
+    /// long.
     fn advance_time(&mut self, ms: u64) {
         self.time_ms = self.time_ms.saturating_add(ms);
         let lifetime = SESSION_LIFETIME.as_millis() as u64;
@@ -379,7 +386,9 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             if dropped >= excess {
                 break;
             }
-            if let (Some(changed), Some(_)) = (&mut self.changed, &session.reply) {
+            if let Some(changed) = &mut self.changed
+                && session.reply.is_some()
+            {
                 changed.insert(session.client_id);
             }
             dropped += session.reply.take().map_or(0, |reply| reply.len());
@@ -388,8 +397,8 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         self.reply_bytes -= dropped;
     }
 
-    /// The sessions as the first part of a snapshot, in front of the state; nothing if the cluster has a
-    /// `version` that knows no sessions. [`read`](Self::read) reads this part.
+    /// Encodes the sessions as the first part of a snapshot, before the state. The result is empty if the
+    /// cluster `version` predates sessions. [`read`](Self::read) reads this part.
     pub fn encode(&self, version: ClusterVersion) -> Vec<u8> {
         if version < ClusterVersion::SESSIONS {
             return Vec::new();
@@ -405,31 +414,22 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         encoded
     }
 
-    /// Replaces the sessions by those at the beginning of a snapshot, which was written under the membership
-    /// of this `version`.
+    /// Replaces the sessions with those at the start of a snapshot. `version` is the cluster version in the
+    /// snapshot's membership.
     ///
     /// # Errors
-    /// If the bytes are no sessions. Then the present ones stay.
+    /// If the bytes are not valid sessions. The current ones are then kept.
     pub fn read(&mut self, version: ClusterVersion, input: &mut dyn Read) -> io::Result<()> {
-        let (mut stored, mut plan) = (Stored::<C> { time_ms: 0, sessions: Vec::new() }, PlanTable::default());
-        if version >= ClusterVersion::SESSIONS {
-            let mut length = [0; 8];
-            input.read_exact(&mut length)?;
-            let length = u64::from_le_bytes(length);
-            if length > MAX_TABLE_BYTES {
-                return Err(io::Error::other(format!(
-                    "the client session table has an invalid length of {length} bytes"
-                )));
-            }
-            let mut table = Vec::new();
-            if input.take(length).read_to_end(&mut table)? as u64 != length {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            (stored, plan) = Self::decode(version, &table).map_err(|cause| {
+        let (stored, plan) = if version >= ClusterVersion::SESSIONS {
+            Self::decode(version, &read_table(input)?).map_err(|cause| {
                 io::Error::other(format!("the client sessions cannot be decoded: {cause}"))
-            })?;
-        }
-        self.replace(stored).map(|()| self.plan = plan)
+            })?
+        } else {
+            (Stored { time_ms: 0, sessions: Vec::new() }, PlanTable::default())
+        };
+        self.replace(stored)?;
+        self.plan = plan;
+        Ok(())
     }
 
     fn decode(version: ClusterVersion, table: &[u8]) -> Result<(Stored<C>, PlanTable), String> {
@@ -449,10 +449,27 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             read.reply_bytes += session.reply.as_ref().map_or(0, Bytes::len);
             read.insert(session);
         }
-        if (read.by_use.len(), read.by_client.len()) != (count, count) {
+        if read.by_use.len() != count || read.by_client.len() != count {
             return Err(io::Error::other("the client session table contains a duplicate session"));
         }
         *self = read;
         Ok(())
     }
+}
+
+/// Reads an encoded table, which is prefixed with its length.
+fn read_table(input: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let mut length = [0; 8];
+    input.read_exact(&mut length)?;
+    let length = u64::from_le_bytes(length);
+    if length > MAX_TABLE_BYTES {
+        return Err(io::Error::other(format!(
+            "the client session table has an invalid length of {length} bytes"
+        )));
+    }
+    let mut table = Vec::new();
+    if input.take(length).read_to_end(&mut table)? as u64 != length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(table)
 }

@@ -1,4 +1,5 @@
-//! The slot of a key, and sets of slots. Clients find a key's group by its slot, and tables keep their rows by it.
+//! The slot of a key, and sets of slots. Clients find a key's group by its slot, and tables keep their rows
+//! by it.
 
 use std::fmt;
 use std::ops::{BitAnd, BitOr, RangeInclusive, Sub};
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// How many slots there are. This never changes.
 pub const SLOTS: u16 = 16_384;
-/// How many ranges the text of a set names.
+/// How many ranges `Display` lists.
 const MAX_DISPLAYED_RANGES: usize = 20;
 
 /// The slot of a key: its CRC-32, as in zlib and gzip, modulo [`SLOTS`]. This never changes.
@@ -20,7 +21,7 @@ pub fn slot_of(key: &[u8]) -> u16 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(u16, u16)>")]
 pub struct SlotSet(
-    /// In order. No two of them overlap or touch.
+    /// Sorted. No two ranges overlap or touch.
     Arc<[(u16, u16)]>,
 );
 
@@ -30,28 +31,28 @@ impl SlotSet {
         Self::from(0..=SLOTS - 1)
     }
 
-    /// Its longest ranges, in order.
+    /// Its maximal ranges, in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u16>> {
         self.0.iter().map(|(first, last)| *first..=*last)
     }
 
-    /// The one of them that has `slot`.
+    /// The maximal range that contains `slot`.
     pub fn range_of(&self, slot: u16) -> Option<RangeInclusive<u16>> {
         let (first, last) = *self.0.get(self.0.partition_point(|(_, last)| *last < slot))?;
         (first <= slot).then_some(first..=last)
     }
 
-    /// Whether it has `slot`.
+    /// Whether it contains `slot`.
     pub fn contains(&self, slot: u16) -> bool {
         self.range_of(slot).is_some()
     }
 
-    /// How many slots it has.
+    /// How many slots it contains.
     pub fn len(&self) -> u16 {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// Whether it has none.
+    /// Whether it contains no slot.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -63,7 +64,7 @@ impl SlotSet {
     }
 }
 
-/// Numbers that are no slots are left out.
+/// Numbers that are not valid slots are ignored.
 impl FromIterator<RangeInclusive<u16>> for SlotSet {
     fn from_iter<I: IntoIterator<Item = RangeInclusive<u16>>>(ranges: I) -> Self {
         let ends = ranges.into_iter().map(|range| (*range.start(), (SLOTS - 1).min(*range.end())));
@@ -116,19 +117,20 @@ impl BitAnd for &SlotSet {
     }
 }
 
-/// Like `0-99, 512`. Of many ranges, it names only the first.
+/// Formats as `0-99, 512`. If there are many ranges, only the first ones are listed.
 impl fmt::Display for SlotSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = |(first, last): &(u16, u16)| {
-            if first == last { first.to_string() } else { format!("{first}-{last}") }
-        };
-        let named = self.0.iter().take(MAX_DISPLAYED_RANGES).map(text).collect::<Vec<_>>().join(", ");
+        let named = self.0.iter().take(MAX_DISPLAYED_RANGES).map(format_range).collect::<Vec<_>>().join(", ");
         match self.0.len() {
             0 => f.write_str("none"),
             1..=MAX_DISPLAYED_RANGES => f.write_str(&named),
             all => write!(f, "{named} and {} more ranges", all - MAX_DISPLAYED_RANGES),
         }
     }
+}
+
+fn format_range((first, last): &(u16, u16)) -> String {
+    if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
 #[cfg(test)]

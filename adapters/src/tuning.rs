@@ -1,11 +1,10 @@
 //! `Tuning`: the mechanisms that serve only speed, and a switch for each, so that its gain can be measured.
 //!
 //! In a user's build all are on, and the switches compile to nothing. With the feature `tuning-switches`, the
-//! variable `OPENRAFT_WITHOUT` names a file, which lists those that are off. A process follows changes of
-//! that file, so `benches/tunings.sh` can switch a tuning in a cluster that runs.
+//! variable `OPENRAFT_WITHOUT` names a file that lists those that are off. A process picks up changes to that
+//! file, so `benches/tunings.sh` can switch a tuning in a running cluster.
 
-/// A mechanism without which the library is as correct, and slower. `docs/internals/tuning.md` describes
-/// each.
+/// A mechanism that only affects speed, not correctness. `docs/internals/tuning.md` describes each.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -90,9 +89,12 @@ mod switches {
 
     /// The bits of the tunings in `names`, separated by commas, or the first name that is unknown.
     fn bits(names: &str) -> Result<u32, &str> {
-        let named = |name| ALL.iter().find(|tuning| format!("{tuning:?}") == name).ok_or(name);
-        let mut names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
-        names.try_fold(0, |bits, name| Ok(bits | 1 << *named(name)? as u32))
+        let mut bits = 0;
+        for name in names.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+            let tuning = ALL.iter().find(|tuning| format!("{tuning:?}") == name).ok_or(name)?;
+            bits |= 1 << *tuning as u32;
+        }
+        Ok(bits)
     }
 
     #[test]

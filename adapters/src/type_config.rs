@@ -42,7 +42,7 @@ pub type ReplicaOf<C> = Replica<<C as RaftTypeConfig>::NodeId>;
 pub type MembershipOf<C> = Membership<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
 /// The stored membership type of `C`.
 pub type StoredMembershipOf<C> = StoredMembership<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
-/// The snapshot description type of `C`.
+/// The snapshot metadata type of `C`.
 pub type SnapshotMetaOf<C> = SnapshotMeta<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
 /// The snapshot header type of `C`.
 pub type SnapshotHeaderOf<C> = SnapshotHeader<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;

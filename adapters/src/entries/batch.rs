@@ -11,12 +11,12 @@ use super::codec::{self, CodecError};
 use super::few::Few;
 use crate::{Entry, EntryPayload, LogIdOf, MembershipOf, RaftTypeConfig};
 
-/// Consecutive entries with their weight and, after it was first needed, their encoded form. Everything that
-/// uses a batch shares it in an `Arc`. It never changes.
+/// Consecutive entries with their weight and, once it has been needed, their encoded form. A batch is
+/// immutable, and all its users share it in an `Arc`.
 pub struct EntryBatch<C: RaftTypeConfig> {
     first_index: u64,
     entries: Vec<Entry<C>>,
-    /// The runs that the engine reads at once. Usually there is only one.
+    /// The runs, each of which the engine handles as a unit. Usually there is only one.
     runs: Few<Run>,
     /// The weight of all entries.
     weight: u64,
@@ -34,7 +34,7 @@ struct Run {
     is_membership: bool,
 }
 
-/// The encoded entries, one after the other, and the place where each begins.
+/// The concatenated encoded entries, and the offset of each.
 struct EncodedBatch {
     bytes: Bytes,
     /// Entry `i` is `bytes[offsets[i]..offsets[i + 1]]`. So there is one more offset than there are entries.
@@ -92,14 +92,17 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
         assert!(!entries.is_empty(), "a batch must contain at least one entry");
         let mut runs = Few::NONE;
         let first_index = entries[0].log_id.index;
-        let (mut next, mut leader, mut was_membership) = (first_index, None, false);
+        let mut next = first_index;
+        let mut leader = None;
+        let mut was_membership = false;
         for (start, entry) in entries.iter().enumerate() {
             assert_eq!(entry.log_id.index, next, "the indexes of a batch must have no gap");
             next = next.wrapping_add(1);
             let is_membership = matches!(entry.payload, EntryPayload::Membership(_));
             if is_membership || was_membership || leader != Some(entry.log_id.leader_id) {
                 runs.push(Run { start, is_membership });
-                (leader, was_membership) = (Some(entry.log_id.leader_id), is_membership);
+                leader = Some(entry.log_id.leader_id);
+                was_membership = is_membership;
             }
         }
         Arc::new(Self { first_index, entries, runs, weight, weights: OnceLock::new(), encoded })
@@ -155,7 +158,7 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
         })
     }
 
-    /// The first run of the entries at these positions, which the engine reads at once.
+    /// The first run among the entries at these positions.
     pub(crate) fn run(&self, positions: Range<usize>) -> EntryRun<'_, C> {
         let next = match &self.runs[..] {
             [_] => 1,
@@ -167,7 +170,8 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
     }
 }
 
-/// Entries that the engine reads at once: several of one leader, or one with a membership. See [`RaftEntry`].
+/// Entries that the engine handles as a unit: several from one leader, or one with a membership. See
+/// [`RaftEntry`].
 pub struct EntryRun<'a, C: RaftTypeConfig> {
     batch: &'a EntryBatch<C>,
     /// The positions in the batch. Never empty.
@@ -196,6 +200,6 @@ impl<C: RaftTypeConfig> RaftEntry<C::NodeId, C::Node> for EntryRun<'_, C> {
     }
 
     fn membership(&self) -> Option<&MembershipOf<C>> {
-        self.is_membership.then(|| self.batch.entries[self.positions.start].membership()).flatten()
+        if self.is_membership { self.batch.entries[self.positions.start].membership() } else { None }
     }
 }

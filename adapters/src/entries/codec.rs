@@ -80,7 +80,7 @@ pub const NOT_SELF_DESCRIBING: &str = "the format is not self-describing, so a t
 /// Decodes the value in `bytes`, which must contain nothing else.
 ///
 /// # Errors
-/// The error of the decoder, as a text.
+/// The decoder's error message.
 pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
@@ -106,14 +106,15 @@ pub(crate) fn encode_entries<C: RaftTypeConfig>(
     expected: usize,
 ) -> (Vec<u8>, Vec<usize>) {
     // postcard writes a `Vec<u8>` byte by byte. That is faster into a slice than into a buffer that may grow.
-    let (mut out, mut end) = (vec![0; expected], 0);
+    let mut out = vec![0; expected];
+    let mut end = 0;
     let mut offsets = Vec::with_capacity(entries.len() + 1);
     offsets.push(0);
     for entry in entries {
         let body = end + 4;
         let length = match postcard::to_slice(entry, out.get_mut(body..).unwrap_or_default()) {
             Ok(written) => written.len(),
-            // There is no room left. Any other error comes again.
+            // The buffer is full. If the error was a different one, `encode_value` hits it too, and panics.
             Err(_) => {
                 out.resize(body, 0);
                 out.append(&mut encode_value(entry));
@@ -156,12 +157,15 @@ fn split_entry(bytes: &[u8]) -> Result<(&[u8], &[u8]), CodecError> {
     }
     let (body, next) = tail.split_at(length);
     // The flags come first. They alone decide whether this release can read the rest.
-    let (flags, _) =
-        postcard::take_from_bytes::<u32>(body).map_err(|e| CodecError::Malformed(e.to_string()))?;
+    let (flags, _) = postcard::take_from_bytes::<u32>(body).map_err(malformed)?;
     if flags & !KNOWN_FLAGS != 0 {
         return Err(CodecError::UnknownFlags(flags));
     }
     Ok((body, next))
+}
+
+fn malformed(error: postcard::Error) -> CodecError {
+    CodecError::Malformed(error.to_string())
 }
 
 /// An encoded entry without its proposal: what a log store must know of it.
@@ -186,8 +190,8 @@ impl<C: RaftTypeConfig> RaftEntry<C::NodeId, C::Node> for EntryHead<C> {
     }
 }
 
-/// The heads of the entries in `bytes`. Proposals are not decoded, so they may be of any type. Ends after an
-/// error.
+/// The heads of the entries in `bytes`. Proposals are not decoded, so they may be of any type. The iterator ends
+/// after the first error.
 pub fn entry_heads<C: RaftTypeConfig>(
     bytes: &[u8],
 ) -> impl Iterator<Item = Result<EntryHead<C>, CodecError>> {
@@ -212,7 +216,6 @@ pub fn entry_heads<C: RaftTypeConfig>(
 type Head<C> = (u32, LogIdOf<C>, Option<ClientSession>, u32);
 
 fn entry_head<C: RaftTypeConfig>(body: &[u8]) -> Result<EntryHead<C>, CodecError> {
-    let malformed = |error: postcard::Error| CodecError::Malformed(error.to_string());
     let ((_, log_id, _, variant), content) = postcard::take_from_bytes::<Head<C>>(body).map_err(malformed)?;
     let membership = match variant {
         MEMBERSHIP_VARIANT => Some(postcard::from_bytes(content).map_err(malformed)?),

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::codec;
 use crate::{LogIdOf, MembershipOf, RaftTypeConfig};
 
-/// The weight of an entry in addition to its payload, in bytes. It stands for the entry itself, its place in
-/// a batch and its encoded header.
+/// The weight of an entry in addition to its payload, in bytes. It accounts for the entry itself, its slot in a
+/// batch and its encoded header.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
 /// The weight that the entry of this proposal will have, in bytes. The same as [`RaftEntry::size`] of that
@@ -35,30 +35,29 @@ pub(crate) const KNOWN_FLAGS: u32 = STATES_VERSION | CHANGES_PLAN;
 #[cfg(feature = "next-release")]
 pub(crate) const KNOWN_FLAGS: u32 = STATES_VERSION | CHANGES_PLAN | MADE_UP;
 
-/// Identifies one write of a client, so that a repeated write can be recognised.
-/// [`ClientSessions`](crate::ClientSessions) does this.
+/// Identifies one write of a client, so that [`ClientSessions`](crate::ClientSessions) can recognize a retry.
 ///
-/// In a blank entry it has another meaning: it opens the session `client_id`, or, with the id
+/// In a blank entry it has a different meaning: it opens the session `client_id`, or, with the id
 /// [`TIME`](Self::TIME), it tells the state machines how many milliseconds have passed.
 ///
-/// The stored form has had a field for it from the first release on, but release 0.1.0 ignores it. So it is
-/// used only in clusters of [`ClusterVersion::SESSIONS`].
+/// The stored form has had a field for it since the first release, but release 0.1.0 ignores it. So it is only
+/// used from [`ClusterVersion::SESSIONS`] on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClientSession {
-    /// The id of the session. No other session ever has the same.
+    /// The id of the session. It is never reused.
     pub client_id: u128,
-    /// The number of this write in the session, from 1 on.
+    /// The number of this write in the session, starting at 1.
     pub sequence: u64,
 }
 
 impl ClientSession {
-    /// No session has this id. A blank entry with it says in `sequence` how many milliseconds have passed
-    /// since the last such entry, at least. From this, all state machines know alike which sessions have
+    /// No session has this id. In a blank entry with this id, `sequence` is a lower bound on the milliseconds
+    /// that have passed since the last such entry. That lets all state machines agree on which sessions have
     /// expired.
     pub const TIME: u128 = 0;
 
-    /// An entry that [changes the plan](Entry::changing_plan) has this in place of a session. It says that no time
-    /// has passed, and so changes no session.
+    /// An entry that [changes the plan](Entry::changing_plan) has this in place of a session. It says that no
+    /// time has passed, and so changes no session.
     pub const OF_PLAN: Self = Self { client_id: Self::TIME, sequence: 0 };
 }
 
@@ -71,7 +70,7 @@ pub struct Entry<C: RaftTypeConfig> {
     pub session: Option<Box<ClientSession>>,
     /// The content.
     pub payload: EntryPayload<C>,
-    /// Set exactly if the flags say so. In a box, because nearly all entries have none.
+    /// Set if and only if the flags contain `CHANGES_PLAN`. Boxed, because nearly all entries have none.
     pub(super) plan_change: Option<Box<Bytes>>,
 }
 
@@ -79,7 +78,7 @@ pub struct Entry<C: RaftTypeConfig> {
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub enum EntryPayload<C: RaftTypeConfig> {
-    /// Nothing. The first entry of a new leader, with which it finds out what is committed (paper, 8).
+    /// No payload. A new leader appends such an entry first, to find out what is committed (paper, section 8).
     Blank,
     /// A proposal of the application.
     Normal(C::D),
@@ -96,9 +95,9 @@ impl<C: RaftTypeConfig> Entry<C> {
         Self { flags, log_id, session: None, payload, plan_change: None }
     }
 
-    /// A blank entry with [edits](crate::PlanEdit::encode) of the plan. Only a cluster of the version
-    /// [`ClusterVersion::PLAN`] may contain it. A log store that does not keep entries in their serialised form
-    /// must keep the [`plan_change`](Self::plan_change) too.
+    /// A blank entry with [edits](crate::PlanEdit::encode) of the plan. It is only allowed from
+    /// [`ClusterVersion::PLAN`] on. A log store that does not keep entries in their serialized form must keep
+    /// the [`plan_change`](Self::plan_change) too.
     pub fn changing_plan(log_id: LogIdOf<C>, change: Bytes) -> Self {
         let blank = Self::new(log_id, EntryPayload::Blank).in_session(ClientSession::OF_PLAN);
         Self { flags: CHANGES_PLAN, plan_change: Some(Box::new(change)), ..blank }

@@ -30,7 +30,11 @@ impl<T> Few<T> {
     pub(crate) fn append(&mut self, more: Self) {
         match more {
             Few::One(next) => self.push(next),
-            Few::Many(all) => all.into_iter().for_each(|next| self.push(next)),
+            Few::Many(all) => {
+                for next in all {
+                    self.push(next);
+                }
+            }
         }
     }
 }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::few::Few;
 use crate::{Entry, EntryBatch, EntryRun, LogIdOf, RaftTypeConfig};
 
-/// A part of a batch, never empty. Its indexes and its weight are stored here, because the batch may no
-/// longer be in the processor's caches.
+/// A non-empty part of a batch. Its indexes and its weight are stored here, because the batch may have left the
+/// CPU's caches.
 struct BatchSlice<C: RaftTypeConfig> {
     batch: Arc<EntryBatch<C>>,
     /// The log index of its first entry.
@@ -30,9 +30,10 @@ impl<C: RaftTypeConfig> Clone for BatchSlice<C> {
 
 impl<C: RaftTypeConfig> BatchSlice<C> {
     fn new(batch: Arc<EntryBatch<C>>, range: Range<usize>) -> Self {
-        let small = |number| u32::try_from(number).expect("a batch must have fewer than 2^32 entries");
         let first = batch.first_index() + range.start as u64;
-        let (start, count, weight) = (small(range.start), small(range.len()), batch.weight_of(range));
+        let start = to_u32(range.start);
+        let count = to_u32(range.len());
+        let weight = batch.weight_of(range);
         Self { batch, first, start, count, weight }
     }
 
@@ -56,6 +57,11 @@ impl<C: RaftTypeConfig> BatchSlice<C> {
     fn weight(&self) -> u64 {
         self.weight
     }
+}
+
+#[inline]
+fn to_u32(number: usize) -> u32 {
+    u32::try_from(number).expect("a batch must have fewer than 2^32 entries")
 }
 
 /// Consecutive entries, made of parts of shared batches. Cloning or slicing it copies no entry.
@@ -161,12 +167,13 @@ impl<C: RaftTypeConfig> EntryRange<C> {
         Some(part.entries()[(index - part.first) as usize].log_id)
     }
 
-    /// The entries in order. `for_each` is faster than a `for` loop, because it handles each part at once.
+    /// The entries in order. `for_each` is faster than a `for` loop, because it runs a tight loop over each
+    /// part.
     pub fn iter(&self) -> impl Iterator<Item = &Entry<C>> + Clone {
         self.parts.iter().flat_map(|part| part.entries())
     }
 
-    /// The entries in order, as runs that the engine reads at once.
+    /// The entries in order, grouped into runs that the engine handles as a unit.
     pub fn runs(&self) -> impl Iterator<Item = EntryRun<'_, C>> + Clone {
         Runs { parts: self.parts.iter(), current: None }
     }
@@ -220,7 +227,7 @@ impl<C: RaftTypeConfig> EntryRange<C> {
     }
 
     /// The same bytes as [`encoded`](Self::encoded), borrowed. This is cheaper for a store that copies them
-    /// at once.
+    /// immediately.
     pub fn encoded_slices(&self) -> impl Iterator<Item = &[u8]> {
         self.parts.iter().map(|part| part.batch.encoded_slice(part.range()))
     }
@@ -229,7 +236,7 @@ impl<C: RaftTypeConfig> EntryRange<C> {
 /// The runs of all parts.
 struct Runs<'a, C: RaftTypeConfig> {
     parts: std::slice::Iter<'a, BatchSlice<C>>,
-    /// The present batch, and the positions that are still to be read.
+    /// The current batch, and its positions that have not been read yet.
     current: Option<(&'a EntryBatch<C>, Range<usize>)>,
 }
 

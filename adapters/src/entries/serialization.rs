@@ -1,5 +1,5 @@
-//! An [`Entry`] in serde. It has a fifth field only if its flags say that it changes the plan, so all other
-//! entries keep the form that earlier releases read.
+//! The serde form of an [`Entry`]. It has a fifth field only if its flags say that it changes the plan, so all
+//! other entries keep the form that earlier releases can read.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -17,7 +17,8 @@ const FIELDS: &[&str] = &["flags", "log_id", "session", "payload", "plan_change"
 
 impl<C: RaftTypeConfig> Serialize for Entry<C> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut fields = serializer.serialize_struct("Entry", 4 + usize::from(self.plan_change.is_some()))?;
+        let field_count = if self.plan_change.is_some() { 5 } else { 4 };
+        let mut fields = serializer.serialize_struct("Entry", field_count)?;
         fields.serialize_field(FIELDS[0], &self.flags)?;
         fields.serialize_field(FIELDS[1], &self.log_id)?;
         fields.serialize_field(FIELDS[2], &self.session)?;
@@ -66,16 +67,18 @@ impl<'de, C: RaftTypeConfig> Visitor<'de> for EntryVisitor<C> {
             log_id: next(&mut fields, 1)?,
             session: next(&mut fields, 2)?,
             payload: next(&mut fields, 3)?,
-            plan_change: (flags & CHANGES_PLAN != 0).then(|| next(&mut fields, 4)).transpose()?,
+            plan_change: if flags & CHANGES_PLAN != 0 { Some(next(&mut fields, 4)?) } else { None },
         })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Entry<C>, A::Error> {
         let Named { flags, log_id, session, payload, plan_change } =
             Named::deserialize(MapAccessDeserializer::new(fields))?;
-        let plan_change =
-            (flags & CHANGES_PLAN != 0).then(|| plan_change.ok_or(Error::missing_field(FIELDS[4])));
-        let plan_change = plan_change.transpose()?;
+        let plan_change = if flags & CHANGES_PLAN != 0 {
+            Some(plan_change.ok_or_else(|| A::Error::missing_field(FIELDS[4]))?)
+        } else {
+            None
+        };
         Ok(Entry { flags, log_id, session, payload, plan_change })
     }
 }

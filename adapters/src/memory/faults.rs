@@ -1,4 +1,4 @@
-//! `Faults`: with this trait, a test loses and delays messages.
+//! `Faults`: lets a test drop and delay messages.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,7 +13,7 @@ pub enum MessageKind {
     Vote,
     /// A heartbeat.
     Heartbeat,
-    /// The leader tells a node to campaign at once.
+    /// The leader tells a node to campaign immediately.
     TimeoutNow,
     /// A follower asks for the read index, or a node asks another one about a group.
     ReadIndex,
@@ -39,13 +39,12 @@ pub struct Transit<NID> {
 /// What happens to a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It arrives at once.
+    /// It arrives immediately.
     Deliver,
     /// It arrives after this time, on the sender's clock. On a stream, it does not overtake the messages
     /// before it.
     Delay(Duration),
-    /// It is lost, and so are the later messages of the same stream. The sender notices it only when its time
-    /// limit is over.
+    /// It is lost, and so are all later messages on the same stream. The sender only notices when it times out.
     Drop,
 }
 
@@ -62,8 +61,7 @@ impl<NID, F: FnMut(&Transit<NID>) -> Fate + Send + 'static> Faults<NID> for F {
     }
 }
 
-/// Loses and delays messages at random. With the same seed and the same order of messages, the result is the
-/// same.
+/// Drops and delays messages at random. The same seed and the same order of messages give the same result.
 #[derive(Debug)]
 pub struct RandomFaults {
     rng: SmallRng,
@@ -72,8 +70,8 @@ pub struct RandomFaults {
 }
 
 impl RandomFaults {
-    /// Loses the share `loss` of the messages (0 to 1), and delays the others by a random time from `delay`.
-    /// If `delay` is empty, they are not delayed.
+    /// Drops the fraction `loss` of the messages (0 to 1), and delays the others by a random time in `delay`. If
+    /// `delay` is empty, they are not delayed.
     ///
     /// # Panics
     /// If `loss` is not between 0 and 1.

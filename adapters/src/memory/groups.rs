@@ -9,14 +9,15 @@ use async_trait::async_trait;
 use super::{MemDisk, MemSnapshots};
 use crate::{GroupRecord, GroupStore, RaftLogStorage, RaftTypeConfig, SnapshotStore, StorageError};
 
-/// The stores of all groups of one node. It is cheap to clone, and all clones are the same stores. They
-/// survive when the node ends.
+/// The stores of all groups of one node. It is cheap to clone, and all clones share the same stores. They
+/// outlive the node.
 pub struct MemGroups<C: RaftTypeConfig>(Arc<Mutex<GroupStores<C>>>);
 
 struct GroupStores<C: RaftTypeConfig> {
-    /// The last number that was drawn.
+    /// The last id that was handed out.
     last_id: u128,
-    /// It stays empty. The disks of all groups share its mark that the node was rolled back.
+    /// A disk that stays empty. The disks of all groups share its flag that says whether the node was rolled
+    /// back.
     rollback_flag: MemDisk<C>,
     records: BTreeMap<u64, GroupRecord<C::Node>>,
     stores: BTreeMap<u64, (MemDisk<C>, MemSnapshots<C>)>,
@@ -42,15 +43,15 @@ impl<C: RaftTypeConfig> fmt::Debug for MemGroups<C> {
 }
 
 impl<C: RaftTypeConfig> MemGroups<C> {
-    /// Stores without a group. Give each node another `seed`: the ids of its replicas begin with it.
+    /// Stores without any group. Give each node a different `seed`, which becomes the prefix of its replicas'
+    /// ids.
     pub fn new(seed: u64) -> Self {
-        let (records, stores, old_logs) = Default::default();
         let groups = GroupStores {
             last_id: u128::from(seed) << 64,
             rollback_flag: MemDisk::new(),
-            records,
-            stores,
-            old_logs,
+            records: BTreeMap::new(),
+            stores: BTreeMap::new(),
+            old_logs: BTreeMap::new(),
         };
         Self(Arc::new(Mutex::new(groups)))
     }
@@ -61,8 +62,7 @@ impl<C: RaftTypeConfig> MemGroups<C> {
         self.stores_of(group).1
     }
 
-    /// For tests: from now on, the log of `group` counts as [old](GroupStore::old_logs), and as so many bytes
-    /// long.
+    /// For tests: from now on, the log of `group` counts as [old](GroupStore::old_logs), with a size of `bytes`.
     pub fn mark_old(&self, group: u64, bytes: u64) {
         self.lock().old_logs.insert(group, bytes);
     }

@@ -33,10 +33,10 @@ struct Records<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> MemIdentity<C> {
-    /// A store with this identity, which has recorded no other node. A node that is to form or join a cluster
-    /// has no `cluster_id` yet. A node that has lost its log must get a new store id.
+    /// A store with this identity and no recorded peers. A node that has yet to bootstrap or join a cluster
+    /// has no `cluster_id`. A node that has lost its log must get a new store id.
     pub fn new(identity: Identity<C::NodeId>) -> Self {
-        Self(Mutex::new(Records { identity: identity, peers: BTreeMap::new() }))
+        Self(Mutex::new(Records { identity, peers: BTreeMap::new() }))
     }
 
     fn lock(&self) -> MutexGuard<'_, Records<C>> {

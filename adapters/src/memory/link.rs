@@ -22,8 +22,8 @@ use crate::{
     SnapshotSink, SnapshotSource,
 };
 
-/// The size of the chunks in which a snapshot is sent. There are several, so that faults can also happen in
-/// the middle.
+/// The size of the chunks in which a snapshot is sent. Chunks allow faults to strike in the middle of a
+/// transfer.
 const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
 
 /// The connection from one node to another.
@@ -47,9 +47,8 @@ impl<C: RaftTypeConfig> Clone for MemNetwork<C> {
     }
 }
 
-/// Delivers a message after `delay`, in a task of its own, so that it arrives even if the sender no longer
-/// waits for it. `delivery` returns `None` if the message is lost. Then the sender waits until its time limit
-/// is over.
+/// Delivers a message after `delay`, in a separate task, so that it arrives even if the sender has stopped
+/// waiting. `delivery` returns `None` if the message is lost. The sender then waits until it times out.
 pub(super) async fn deliver_late<T: Send + 'static>(
     env: &Env,
     delay: Duration,
@@ -60,7 +59,7 @@ pub(super) async fn deliver_late<T: Send + 'static>(
     env.spawn("mem-message", async move {
         arrival.await;
         match delivery.await {
-            // The sender may no longer wait.
+            // The sender may have stopped waiting.
             Some(answer) => drop(answer_tx.send(answer)),
             None => answer_tx.closed().await,
         }
@@ -137,7 +136,8 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
             let server = self.shared.server(self.to, self.group).ok_or_else(|| gone(self.to))?;
             return Ok(deliver(&*server).await);
         }
-        let (shared, from, to, group) = (self.shared.clone(), self.from, self.to, self.group);
+        let shared = self.shared.clone();
+        let Self { from, to, group, .. } = *self;
         let delivery = async move {
             match shared.server(to, group) {
                 Some(_) if shared.is_cut(from, to) => None,
@@ -209,7 +209,7 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
 
 #[async_trait]
 impl<C: RaftTypeConfig> RaftNetwork<C> for MemNetwork<C> {
-    /// All nodes run the same program.
+    /// All nodes run the same binary.
     fn known_version(&self) -> Option<ClusterVersion> {
         Some(ClusterVersion::NEWEST)
     }
@@ -246,7 +246,7 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for MemNetwork<C> {
         self.call(MessageKind::ReadIndex, within, move |server| server.read_index(request)).await
     }
 
-    /// For faults, the request is of the kind [`MessageKind::ReadIndex`].
+    /// [`Faults`](super::Faults) sees this request as a [`MessageKind::ReadIndex`].
     async fn read_log(
         &self,
         request: ReadLogRequest<C::NodeId>,

@@ -15,7 +15,7 @@ pub(super) enum Submission<C: RaftTypeConfig> {
     Append(EntryRange<C>),
     Truncate(u64),
     Purge(LogIdOf<C>),
-    /// Entries that the log has already.
+    /// Intact copies of entries that are already in the log.
     Repair(EntryRange<C>),
 }
 
@@ -77,8 +77,8 @@ impl<C: RaftTypeConfig> Log<C> {
         self.committed = Some(committed);
     }
 
-    /// Carries out one write. If [`RaftLogStorage`](crate::RaftLogStorage) does not allow this write, it is
-    /// refused and changes nothing.
+    /// Applies one write. A write that [`RaftLogStorage`](crate::RaftLogStorage) does not allow is refused, and
+    /// changes nothing.
     pub(super) fn apply(&mut self, submission: Submission<C>) -> Result<(), StorageError> {
         match submission {
             Submission::SaveVote(vote) => self.vote = vote,
@@ -94,7 +94,8 @@ impl<C: RaftTypeConfig> Log<C> {
         if indexes.is_empty() {
             return Ok(EntryRange::empty());
         }
-        let (first, end) = (self.purged.next_index(), self.last_log_id().next_index());
+        let first = self.purged.next_index();
+        let end = self.last_log_id().next_index();
         if indexes.start < first {
             return Err(ReadError::Compacted { wanted: indexes.start, first });
         }
@@ -151,17 +152,18 @@ impl<C: RaftTypeConfig> Log<C> {
         Ok(())
     }
 
-    /// Fails if the log has other entries.
+    fn log_id_at(&self, index: u64) -> Option<LogIdOf<C>> {
+        let position = self.parts.partition_point(|part| part.end_index() <= Some(index));
+        self.parts.get(position)?.log_id_at(index)
+    }
+
+    /// Fails unless the log has the same log ids as `entries` at their indexes.
     fn check_repair(&self, entries: &EntryRange<C>) -> Result<(), StorageError> {
-        let log_id_at = |index: u64| {
-            let part = self.parts.partition_point(|part| part.end_index() <= Some(index));
-            self.parts.get(part).and_then(|part| part.log_id_at(index))
-        };
-        match entries.iter().find(|entry| log_id_at(entry.log_id.index) != Some(entry.log_id)) {
+        match entries.iter().find(|entry| self.log_id_at(entry.log_id.index) != Some(entry.log_id)) {
             None => Ok(()),
             Some(other) => Err(StorageError::message(
                 format!("repairing {entries:?}"),
-                format!("the log has {:?} instead of {}", log_id_at(other.log_id.index), other.log_id),
+                format!("the log has {:?} instead of {}", self.log_id_at(other.log_id.index), other.log_id),
             )),
         }
     }

@@ -77,8 +77,7 @@ impl<C: RaftTypeConfig> SharedDisk<C> {
 }
 
 struct Disk<C: RaftTypeConfig> {
-    /// Counts how often the disk was opened or crashed. A store that was opened earlier has a smaller number,
-    /// and its calls fail.
+    /// Counts how often the disk was opened or crashed. A store from an earlier epoch fails all calls.
     epoch: u64,
     /// The state after all writes, durable or not. Reads use it.
     log: Log<C>,
@@ -92,17 +91,17 @@ struct Disk<C: RaftTypeConfig> {
     corruption: Corruption,
 }
 
-/// Damaged records, as checksums would detect them. They stay damaged after a crash.
+/// Corrupt records, as checksums would detect them. They stay corrupt after a crash.
 #[derive(Default)]
 struct Corruption {
     vote: bool,
-    /// The indexes of the damaged entries, and whether a read has found the damage.
+    /// The indexes of the corrupt entries, and whether a read has detected each.
     entries: BTreeMap<u64, bool>,
 }
 
 impl Corruption {
-    /// A record that is overwritten or removed is no longer damaged.
-    fn overwritten<C: RaftTypeConfig>(&mut self, submission: &Submission<C>) {
+    /// Forgets the corruption of the records that `submission` overwrites or removes.
+    fn clear_overwritten<C: RaftTypeConfig>(&mut self, submission: &Submission<C>) {
         match submission {
             Submission::SaveVote(_) => self.vote = false,
             Submission::Append(_) => {}
@@ -114,7 +113,7 @@ impl Corruption {
         }
     }
 
-    fn of(place: impl fmt::Display) -> StorageError {
+    fn error(place: impl fmt::Display) -> StorageError {
         StorageError::message(
             format!("reading {place} from the in-memory disk"),
             "the record does not match its checksum",
@@ -122,8 +121,8 @@ impl Corruption {
     }
 }
 
-/// What a held disk also needs: the durable state, and the writes that are not durable yet. Together they
-/// result in `Disk::log`.
+/// The extra state of a held disk: the durable log, and the writes that are not durable yet. Applying the latter
+/// to the former gives `Disk::log`.
 struct HeldWrites<C: RaftTypeConfig> {
     durable: Log<C>,
     unflushed: VecDeque<Unflushed<C>>,
@@ -144,7 +143,7 @@ impl<C: RaftTypeConfig> HeldWrites<C> {
             if let Some(hint) = hint {
                 self.durable.save_committed(hint);
             }
-            corruption.overwritten(&submission);
+            corruption.clear_overwritten(&submission);
             self.durable.apply(submission).expect("this log accepted the same write before");
             completions.push(flushed);
         }
@@ -164,7 +163,7 @@ impl<C: RaftTypeConfig> HeldWrites<C> {
 }
 
 impl<C: RaftTypeConfig> MemDisk<C> {
-    /// An empty disk on which every write is durable at once.
+    /// An empty disk on which every write is durable immediately.
     pub fn new() -> Self {
         Self::with(None, Arc::default())
     }
@@ -181,8 +180,15 @@ impl<C: RaftTypeConfig> MemDisk<C> {
     }
 
     fn with(held: Option<HeldWrites<C>>, rolled_back: Arc<AtomicBool>) -> Self {
-        let (log, corruption) = (Log::default(), Corruption::default());
-        let disk = Disk { epoch: 0, log, hint: None, held, failed: None, unreadable: None, corruption };
+        let disk = Disk {
+            epoch: 0,
+            log: Log::default(),
+            hint: None,
+            held,
+            failed: None,
+            unreadable: None,
+            corruption: Corruption::default(),
+        };
         Self {
             shared: Arc::new(SharedDisk { disk: Mutex::new(disk), submitted: Notify::new(), rolled_back }),
         }
@@ -286,9 +292,9 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         self.shared.lock().unreadable = None;
     }
 
-    /// Damages the stored entry at `index`. From now on, every read that includes it fails with an error that
-    /// names it, also after a crash, until the entry is truncated, purged or repaired. Nothing else reports
-    /// the damage. Only a durable entry can be damaged: returns whether there was one.
+    /// Corrupts the stored entry at `index`. From now on, every read that includes it fails with an error that
+    /// names it, even after a crash, until the entry is truncated, purged or repaired. Nothing else reports the
+    /// corruption. Only a durable entry can be corrupted: returns whether there was one.
     pub fn rot(&self, index: u64) -> bool {
         let mut disk = self.shared.lock();
         let durable = disk.held.as_ref().map_or(&disk.log, |held| &held.durable);
@@ -299,24 +305,24 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         exists
     }
 
-    /// Damages the stored vote. The store then returns it as [lost](openraft_engine::SavedVote::lost), unless
-    /// another vote is saved before.
+    /// Corrupts the stored vote. The store then returns it as [lost](openraft_engine::SavedVote::lost), unless
+    /// another vote is saved first.
     pub fn rot_vote(&self) {
         self.shared.lock().corruption.vote = true;
     }
 
-    /// Marks the disk as rolled back, so that it has lost acknowledged writes: see
+    /// Marks the disk as rolled back, meaning that it has lost acknowledged writes. See
     /// [`RaftLogStorage::is_set_back`].
     pub fn set_back(&self) {
         self.shared.rolled_back.store(true, Ordering::Relaxed);
     }
 
-    /// The indexes of the damaged entries.
+    /// The indexes of the corrupt entries.
     pub fn rotten(&self) -> Vec<u64> {
         self.shared.lock().corruption.entries.keys().copied().collect()
     }
 
-    /// Waits until a held disk has a write that is not durable. For one task that simulates the disk:
+    /// Waits until a held disk has a write that is not durable. Meant for a single task that simulates the disk:
     ///
     /// ```no_run
     /// # openraft_adapters::declare_raft_types!(T: D = String);
@@ -365,8 +371,7 @@ impl<C: RaftTypeConfig> MemLogStore<C> {
         }
     }
 
-    /// Takes one write. Returns the completion if the caller must call it now, when the disk is no longer
-    /// locked.
+    /// Accepts one write. Returns its completion if the caller must call that now, after the disk is unlocked.
     fn take(
         &self,
         submission: Submission<C>,
@@ -381,7 +386,7 @@ impl<C: RaftTypeConfig> MemLogStore<C> {
         }
         let held_copy = disk.held.is_some().then(|| submission.clone());
         if held_copy.is_none() {
-            disk.corruption.overwritten(&submission);
+            disk.corruption.clear_overwritten(&submission);
         }
         if let Err(error) = disk.log.apply(submission) {
             disk.failed = Some(error.clone());
@@ -405,14 +410,14 @@ impl<C: RaftTypeConfig> MemLogStore<C> {
 impl<C: RaftTypeConfig> RaftLogStorage<C> for MemLogStore<C> {
     async fn log_state(&self) -> Result<LogState<C>, StorageError> {
         let disk = self.shared.lock();
-        match (disk.epoch == self.epoch, disk.corruption.vote) {
-            (true, false) => Ok(disk.log.state()),
-            (true, true) => {
-                let state = disk.log.state();
-                Ok(LogState { vote: SavedVote::lost(Vote::default()), ..state })
-            }
-            (false, _) => Err(closed()),
+        if disk.epoch != self.epoch {
+            return Err(closed());
         }
+        let mut state = disk.log.state();
+        if disk.corruption.vote {
+            state.vote = SavedVote::lost(Vote::default());
+        }
+        Ok(state)
     }
 
     fn reader(&self) -> Arc<dyn RaftLogReader<C>> {
@@ -476,12 +481,12 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for MemLogReader<C> {
             return Err(error.clone().into());
         }
         let entries = disk.log.read(indexes, max_bytes)?;
-        // Check only the entries that were read: real stores do not notice damage behind them.
+        // Check only the entries that were read: a real store does not notice corruption beyond them.
         let read = entries.first_index().unwrap_or(0)..entries.end_index().unwrap_or(0);
         match disk.corruption.entries.range_mut(read).next() {
             Some((index, found)) => {
                 *found = true;
-                Err(Corruption::of(format_args!("the entry at index {index}")).into())
+                Err(Corruption::error(format_args!("the entry at index {index}")).into())
             }
             None => Ok(entries),
         }

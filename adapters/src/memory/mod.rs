@@ -24,10 +24,12 @@
 //! }
 //!
 //! # #[tokio::main(flavor = "current_thread")] async fn main() {
-//! let (router, disk) = (MemRouter::<Types>::new(), MemDisk::<Types>::held());
+//! let router = MemRouter::<Types>::new();
+//! let disk = MemDisk::<Types>::held();
 //! let log = disk.open();
 //! let machine = MemStateMachine::<Types, Sum>::new();
-//! let (snapshots, reader) = (machine.snapshots(), machine.reader());
+//! let snapshots = machine.snapshots();
+//! let reader = machine.reader();
 //! let network = router.factory(1, Env::tokio());
 //! // Give `log`, `machine` and `network` to the core, and `router.register(1, ..)` its server.
 //!
@@ -51,7 +53,7 @@
 //! - [`MemIdentity`]: which node and cluster these stores belong to.
 //! - [`MemGroups`]: the stores of all groups of a node.
 //! - [`MemRouter`], [`MemNetworkFactory`]: a network inside the process, which a test can cut.
-//! - [`Faults`], [`RandomFaults`], [`Fate`], [`Transit`], [`MessageKind`]: lose and delay messages.
+//! - [`Faults`], [`RandomFaults`], [`Fate`], [`Transit`], [`MessageKind`]: drop and delay messages.
 
 mod faults;
 mod groups;

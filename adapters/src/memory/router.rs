@@ -21,10 +21,10 @@ use crate::{
 /// Carries messages between the nodes of one process. It is cheap to clone, and all clones are the same
 /// network.
 ///
-/// Nodes are found by their ids; addresses are ignored. A call to a node that is not registered fails at
-/// once. If the connection is [cut](MemRouter::cut), messages are lost, and the sender waits until its time
-/// limit is over, as on a real network. The receiver shares the entries with the sender; they are neither
-/// copied nor encoded.
+/// Nodes are found by their ids; addresses are ignored. A call to a node that is not registered fails
+/// immediately. If the connection is [cut](MemRouter::cut), messages are lost, and the sender waits until it
+/// times out, as on a real network. The receiver shares the entries with the sender; they are neither copied
+/// nor encoded.
 ///
 /// ```no_run
 /// # openraft_adapters::declare_raft_types!(T: D = String);
@@ -48,13 +48,13 @@ pub(super) struct RouterState<C: RaftTypeConfig> {
     version: AtomicU64,
 }
 
-/// A node, and who answers requests about its groups.
+/// A node's id, and its server for requests about groups.
 type NodeAndGroupServer<C> = (<C as RaftTypeConfig>::NodeId, Arc<dyn GroupServer<C>>);
 
 struct Topology<C: RaftTypeConfig> {
     /// The replicas, by node and group.
     servers: BTreeMap<(C::NodeId, u64), Arc<dyn RaftServer<C>>>,
-    /// Who answers requests about groups, by address.
+    /// The servers for requests about groups, by address.
     group_servers: BTreeMap<C::Node, NodeAndGroupServer<C>>,
     /// Pairs of sender and receiver between which all messages are lost.
     cuts: BTreeSet<(C::NodeId, C::NodeId)>,
@@ -96,13 +96,12 @@ impl<C: RaftTypeConfig> MemRouter<C> {
         Self { shared: Arc::new(RouterState { topology: Mutex::new(topology), version: AtomicU64::new(0) }) }
     }
 
-    /// The network for the node `node`, at first for its group 0. Its time limits and delays use the clock of
-    /// `env`.
+    /// The network for `node`, initially for group 0. Its timeouts and delays use the clock of `env`.
     pub fn factory(&self, node: C::NodeId, env: Env) -> MemNetworkFactory<C> {
         MemNetworkFactory { shared: self.shared.clone(), node, group: 0, env }
     }
 
-    /// Sends messages for the group 0 on `node` to `server` from now on. Streams to an earlier server break.
+    /// Sends messages for group 0 on `node` to `server` from now on. Streams to an earlier server break.
     pub fn register(&self, node: C::NodeId, server: Arc<dyn RaftServer<C>>) {
         self.register_group(node, 0, server);
     }
@@ -135,7 +134,7 @@ impl<C: RaftTypeConfig> MemRouter<C> {
         Arc::new(MemMailboxes { router: self.clone(), node, address })
     }
 
-    /// Loses all messages from `from` to `to`; the other direction still works. This includes answers: `from`
+    /// Drops all messages from `from` to `to`; the other direction still works. This includes answers: `from`
     /// receives requests from `to`, but its answers are lost.
     pub fn cut(&self, from: C::NodeId, to: C::NodeId) {
         self.change(|topology| {
@@ -143,7 +142,7 @@ impl<C: RaftTypeConfig> MemRouter<C> {
         });
     }
 
-    /// Loses all messages between the two groups. Nodes in neither group keep all their connections.
+    /// Drops all messages between the two sets of nodes. Nodes in neither set keep all their connections.
     pub fn partition(&self, one: &[C::NodeId], other: &[C::NodeId]) {
         self.change(|topology| {
             for a in one {
@@ -154,7 +153,7 @@ impl<C: RaftTypeConfig> MemRouter<C> {
         });
     }
 
-    /// Loses all messages between `node` and every node that is registered now.
+    /// Drops all messages between `node` and every node that is currently registered.
     pub fn isolate(&self, node: C::NodeId) {
         self.change(|topology| {
             let others = topology.servers.keys().map(|(other, _)| *other).filter(|other| *other != node);
@@ -180,7 +179,7 @@ impl<C: RaftTypeConfig> MemRouter<C> {
         self.change(|topology| topology.faults = Some(Box::new(faults)));
     }
 
-    /// From now on, all messages arrive at once, unless their connection is cut. Open streams break.
+    /// From now on, all messages arrive immediately, unless their connection is cut. Open streams break.
     pub fn clear_faults(&self) {
         self.change(|topology| topology.faults = None);
     }
@@ -197,7 +196,7 @@ pub(super) enum Route<C: RaftTypeConfig> {
     Gone,
     /// It is lost.
     Cut,
-    /// It arrives at once.
+    /// It arrives immediately.
     Open(Arc<dyn RaftServer<C>>),
     /// `Faults` decides for each message.
     Faulty,
@@ -230,7 +229,7 @@ impl<C: RaftTypeConfig> RouterState<C> {
         self.lock().servers.get(&(node, group)).cloned()
     }
 
-    /// What happens to this message. Faults are not asked if the connection is cut.
+    /// Decides what happens to this message. `Faults` is not consulted if the connection is cut.
     pub(super) fn fate(&self, message: &Transit<C::NodeId>) -> Fate {
         let mut topology = self.lock();
         if topology.cuts.contains(&(message.from, message.to)) {
@@ -244,7 +243,7 @@ pub(super) fn gone(target: impl fmt::Display) -> NetworkError {
     NetworkError::unreachable_because(target, "no such node is registered")
 }
 
-/// Makes the connections of one node. See [`MemRouter::factory`].
+/// Creates the connections of one node. See [`MemRouter::factory`].
 pub struct MemNetworkFactory<C: RaftTypeConfig> {
     shared: Arc<RouterState<C>>,
     node: C::NodeId,
@@ -266,8 +265,13 @@ impl<C: RaftTypeConfig> fmt::Debug for MemNetworkFactory<C> {
 
 impl<C: RaftTypeConfig> RaftNetworkFactory<C> for MemNetworkFactory<C> {
     fn network(&self, target: C::NodeId, _node: &C::Node) -> Arc<dyn RaftNetwork<C>> {
-        let (shared, env) = (self.shared.clone(), self.env.clone());
-        Arc::new(MemNetwork { shared, from: self.node, to: target, group: self.group, env })
+        Arc::new(MemNetwork {
+            shared: self.shared.clone(),
+            from: self.node,
+            to: target,
+            group: self.group,
+            env: self.env.clone(),
+        })
     }
 
     fn for_group(&self, group: u64) -> Option<Arc<dyn RaftNetworkFactory<C>>> {
@@ -277,36 +281,29 @@ impl<C: RaftTypeConfig> RaftNetworkFactory<C> for MemNetworkFactory<C> {
 
 #[async_trait]
 impl<C: RaftTypeConfig> GroupNetwork<C> for MemNetworkFactory<C> {
-    /// Fails at once if the connection is cut. For faults, the request is of the kind
-    /// [`MessageKind::ReadIndex`].
+    /// Fails immediately if the connection is cut. [`Faults`] sees this request as a [`MessageKind::ReadIndex`].
     async fn ask_about_group(
         &self,
         node: &C::Node,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Result<GroupReply<C::Node>, NetworkError> {
         let found = self.shared.lock().group_servers.get(node).cloned();
-        match found {
-            Some((id, server))
-                if !self.shared.is_cut(self.node, id) && !self.shared.is_cut(id, self.node) =>
-            {
-                let fate = |from, to, reply| {
-                    self.shared.fate(&Transit { from, to, kind: MessageKind::ReadIndex, reply })
-                };
-                let delivery = async move { Some(server.answer(request).await) };
-                let answer = match fate(self.node, id, false) {
-                    Fate::Deliver => delivery.await,
-                    Fate::Delay(delay) => deliver_late(&self.env, delay, delivery).await,
-                    Fate::Drop => pending().await,
-                };
-                match fate(id, self.node, true) {
-                    Fate::Deliver => {}
-                    Fate::Delay(delay) => self.env.sleep(delay).await,
-                    Fate::Drop => pending().await,
-                }
-                answer.ok_or_else(|| gone(id))
-            }
-            _ => Err(gone(format!("{node:?}"))),
+        let reachable = found
+            .filter(|(id, _)| !self.shared.is_cut(self.node, *id) && !self.shared.is_cut(*id, self.node));
+        let Some((id, server)) = reachable else { return Err(gone(format!("{node:?}"))) };
+        let kind = MessageKind::ReadIndex;
+        let delivery = async move { Some(server.answer(request).await) };
+        let answer = match self.shared.fate(&Transit { from: self.node, to: id, kind, reply: false }) {
+            Fate::Deliver => delivery.await,
+            Fate::Delay(delay) => deliver_late(&self.env, delay, delivery).await,
+            Fate::Drop => pending().await,
+        };
+        match self.shared.fate(&Transit { from: id, to: self.node, kind, reply: true }) {
+            Fate::Deliver => {}
+            Fate::Delay(delay) => self.env.sleep(delay).await,
+            Fate::Drop => pending().await,
         }
+        answer.ok_or_else(|| gone(id))
     }
 
     async fn ask_node_about_group(

@@ -38,13 +38,13 @@ impl<C: RaftTypeConfig> MemSnapshot<C> {
     }
 
     pub(super) fn to_snapshot(&self) -> Snapshot<C> {
-        let (content, id) = (self.content.clone(), self.meta.snapshot_id.clone());
-        let damaged = self.is_corrupt.then_some(id);
-        Snapshot { meta: self.meta.clone(), source: Box::new(MemSource { content, damaged }) }
+        let corrupt_id = if self.is_corrupt { Some(self.meta.snapshot_id.clone()) } else { None };
+        let source = MemSource { content: self.content.clone(), corrupt_id };
+        Snapshot { meta: self.meta.clone(), source: Box::new(source) }
     }
 
     pub(super) fn content(&self) -> Result<&Bytes, StorageError> {
-        if self.is_corrupt { Err(damaged(self.meta.name())) } else { Ok(&self.content) }
+        if self.is_corrupt { Err(corruption_error(self.meta.name())) } else { Ok(&self.content) }
     }
 }
 
@@ -67,22 +67,22 @@ impl<C: RaftTypeConfig> fmt::Debug for MemSnapshots<C> {
 }
 
 impl<C: RaftTypeConfig> MemSnapshots<C> {
-    /// Without any snapshot.
+    /// An empty set of snapshots.
     pub fn new() -> Self {
         Self { stored: Arc::new(Mutex::new(StoredSnapshots { current: None, received: None, built: 0 })) }
     }
 
-    /// Damages the content of the current snapshot: it cannot be read any more. Returns whether there was
-    /// one.
+    /// Corrupts the content of the current snapshot, so that reading it fails. Returns whether there was one.
     pub fn rot(&self) -> bool {
         let mut stored = self.lock();
         let Some(current) = &stored.current else { return false };
-        let (meta, content) = (current.meta.clone(), current.content.clone());
-        stored.current = Some(Arc::new(MemSnapshot { is_corrupt: true, ..MemSnapshot::new(meta, content) }));
+        let corrupt =
+            MemSnapshot { meta: current.meta.clone(), content: current.content.clone(), is_corrupt: true };
+        stored.current = Some(Arc::new(corrupt));
         true
     }
 
-    /// The description of the current snapshot, if there is one.
+    /// The metadata of the current snapshot, if there is one.
     pub fn current_meta(&self) -> Option<SnapshotMetaOf<C>> {
         self.lock().current.as_ref().map(|current| current.meta.clone())
     }
@@ -133,8 +133,7 @@ impl<C: RaftTypeConfig> MemSnapshots<C> {
 
 impl<C: RaftTypeConfig> StoredSnapshots<C> {
     fn keep_built(&mut self, built: MemSnapshot<C>) {
-        let further = |current: &Arc<MemSnapshot<C>>| current.meta.last_log_id <= built.meta.last_log_id;
-        if self.current.as_ref().is_none_or(further) {
+        if self.current.as_ref().is_none_or(|current| current.meta.last_log_id <= built.meta.last_log_id) {
             self.current = Some(Arc::new(built));
         }
     }
@@ -168,7 +167,7 @@ impl<C: RaftTypeConfig> SnapshotStore<C> for MemSnapshots<C> {
     }
 }
 
-fn damaged(id: &str) -> StorageError {
+fn corruption_error(id: &str) -> StorageError {
     StorageError::message(
         format!("reading in-memory snapshot {id}"),
         "the content does not match its checksum",
@@ -177,8 +176,8 @@ fn damaged(id: &str) -> StorageError {
 
 struct MemSource {
     content: Bytes,
-    /// The id of the snapshot, if it is damaged.
-    damaged: Option<String>,
+    /// The id of the snapshot, if it is corrupt.
+    corrupt_id: Option<String>,
 }
 
 #[async_trait]
@@ -188,8 +187,8 @@ impl SnapshotSource for MemSource {
     }
 
     async fn read_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
-        if let Some(id) = &self.damaged {
-            return Err(damaged(id));
+        if let Some(id) = &self.corrupt_id {
+            return Err(corruption_error(id));
         }
         let end = self.content.len();
         let from = usize::try_from(offset).map_or(end, |offset| offset.min(end));
@@ -229,9 +228,10 @@ impl<C: RaftTypeConfig> SnapshotSink for MemSink<C> {
     async fn finish(self: Box<Self>) -> Result<(), StorageError> {
         let snapshot = MemSnapshot::new(self.meta, self.content);
         let mut stored = self.snapshots.lock();
-        match self.built_here {
-            true => stored.keep_built(snapshot),
-            false => stored.received = Some(snapshot),
+        if self.built_here {
+            stored.keep_built(snapshot);
+        } else {
+            stored.received = Some(snapshot);
         }
         Ok(())
     }

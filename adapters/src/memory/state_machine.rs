@@ -97,7 +97,7 @@ impl<C: RaftTypeConfig, A: MemApp<C>> MemStateMachine<C, A> {
         Self { state: Arc::new(Mutex::new(state)), snapshots, keeps_sessions: false }
     }
 
-    /// Keeps [client sessions](ClientSessions), so that a write takes effect once if its client repeats it.
+    /// Keeps [client sessions](ClientSessions), so that a write takes effect only once if its client retries it.
     #[must_use]
     pub fn keeping_sessions(self) -> Self
     where

@@ -23,8 +23,8 @@ use crate::{
 
 type ReplyOf<C> = AppendReply<<C as RaftTypeConfig>::NodeId>;
 
-/// The time limit of the oldest message without a reply. All messages of a stream have the same time limit,
-/// so one timer is enough. It is set again only when it has rung for a message that was already answered.
+/// The timeout of the oldest unanswered message. All messages of a stream have the same timeout, so one timer is
+/// enough. It is only set again after it has fired for a message that was already answered.
 #[derive(Default)]
 struct OldestDeadline(Alarm);
 
@@ -53,9 +53,9 @@ pub(super) struct OpenStream<C: RaftTypeConfig> {
     link: MemNetwork<C>,
     within: Duration,
     version: u64,
-    /// The receiver. `None` when the connection was cut: then all later messages are lost.
+    /// The receiver. `None` once the connection has been cut, which loses all later messages.
     server: Option<Arc<dyn RaftServer<C>>>,
-    /// Whether the connection back to the sender was cut: then no reply arrives any more.
+    /// Whether the connection back to the sender has been cut, which loses all replies.
     replies_lost: bool,
     in_flight: VecDeque<InFlight<C>>,
     oldest: OldestDeadline,
@@ -81,7 +81,7 @@ impl<C: RaftTypeConfig> OpenStream<C> {
     }
 
     fn follow_topology(&mut self) {
-        let (from, to) = (self.link.from, self.link.to);
+        let MemNetwork { from, to, .. } = self.link;
         self.version = self.link.shared.version();
         match (self.link.shared.route(from, to, self.link.group), &self.server) {
             (Route::Gone, _) => self.broken = Some(gone(to)),
@@ -97,7 +97,9 @@ impl<C: RaftTypeConfig> OpenStream<C> {
         if self.link.shared.is_cut(to, from) {
             // Replies that have not arrived yet are lost, and so are all later ones.
             self.replies_lost = true;
-            self.in_flight.iter_mut().for_each(|message| message.reply = None);
+            for message in &mut self.in_flight {
+                message.reply = None;
+            }
         }
     }
 
@@ -127,8 +129,11 @@ impl<C: RaftTypeConfig> OpenStream<C> {
 impl<C: RaftTypeConfig> AppendStream<C> for OpenStream<C> {
     fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), NetworkError> {
         self.check()?;
-        let reply =
-            self.server.as_ref().map(|server| server.append_entries(request)).filter(|_| !self.replies_lost);
+        let mut reply = self.server.as_ref().map(|server| server.append_entries(request));
+        if self.replies_lost {
+            // The server has received the request, but its reply never arrives.
+            reply = None;
+        }
         self.in_flight.push_back(InFlight { deadline: self.link.env.now() + self.within, reply });
         Ok(())
     }
@@ -223,8 +228,7 @@ async fn deliver_in_order<C: RaftTypeConfig>(
             link.env.sleep_until(due).await;
         }
         if link.shared.is_cut(link.from, link.to) {
-            // This message and all later ones are lost. The sender notices it only when its time limit is
-            // over.
+            // This message and all later ones are lost. The sender only notices when it times out.
             while queue.recv().await.is_some() {}
             return;
         }

@@ -1,30 +1,32 @@
-//! The cuts in the history of a state, which are kept among its sessions.
+//! The cuts in a state's history, which are stored among its sessions.
 //!
-//! Replicas of earlier releases must pass them on in snapshots and backups, and know no place for them. So each cut is
-//! a session that no release ends or changes: it counts as used after all others and at the end of time, and no write
-//! has a greater number than its last one.
+//! Replicas of earlier releases must pass them on in snapshots and backups, but have no field for them. So
+//! each cut is stored as a session that no release expires or changes: it sorts after all others, was last
+//! used at the end of time, and has the highest possible sequence number.
 
 use openraft_engine::{LeaderId, LogId};
 
 use super::{ClientSessions, Session};
 use crate::{HistoryCut, RaftTypeConfig};
 
-/// How many cuts are kept. The two oldest become one when there are more.
+/// How many cuts are kept. Beyond that, the two oldest are merged.
 const MAX_CUTS: usize = 64;
-/// The key of a cut is its `resumed_at` with this bit, which no log index has. The term beside it is its `last_kept`.
+/// A cut's key is its `resumed_at` plus this bit, which no log index has. The session's term holds its
+/// `last_kept`.
 const CUT: u64 = 1 << 63;
 /// The upper half of the id of such a session. The lower half is its key.
 const CLIENT: u128 = (u64::from_be_bytes(*b"hist-cut") as u128) << 64;
 
 impl<C: RaftTypeConfig> ClientSessions<C> {
-    /// The cuts that were [noted](Self::note_cut), the oldest first.
+    /// The cuts that were [recorded](Self::note_cut), oldest first.
     pub fn cuts(&self) -> Vec<HistoryCut> {
-        let cut =
-            |(key, session): (&u64, &Session<C>)| HistoryCut::new(session.log_id.leader_id.term, key ^ CUT);
-        self.by_use.range(CUT..).map(cut).collect()
+        self.by_use
+            .range(CUT..)
+            .map(|(key, session)| HistoryCut::new(session.log_id.leader_id.term, key ^ CUT))
+            .collect()
     }
 
-    /// Keeps `cut`, which the node `by` has made, wherever the sessions are stored.
+    /// Records `cut`, made by the node `by`, so that it is stored wherever the sessions are.
     pub fn note_cut(&mut self, cut: HistoryCut, by: C::NodeId) {
         self.keep_cut(cut, by);
         if let all @ [first, second, ..] = &self.cuts()[..]

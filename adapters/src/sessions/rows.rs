@@ -11,20 +11,24 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         self.time_ms
     }
 
-    /// The rows that have changed since the last call or [`read_rows`](Self::read_rows), or else all of them.
-    /// Each has the id of its session, and its bytes, or `None` if it must be deleted. Store them in the
-    /// transaction that has the effects of the entries.
+    /// The rows that have changed since the last call or [`read_rows`](Self::read_rows), or all rows if there
+    /// was neither. Each has its session's id, and its bytes or `None` if it must be deleted. Store them in
+    /// the same transaction as the effects of the entries.
     pub fn take_rows(&mut self) -> Vec<(u128, Option<Vec<u8>>)> {
         let changed = self.changed.replace(Default::default());
         let changed = changed.unwrap_or_else(|| self.by_client.keys().copied().collect());
-        let row = |id: &u128| Some(codec::encode_value(&self.by_use[self.by_client.get(id)?]));
-        changed.iter().map(|id| (*id, row(id))).collect()
+        changed.into_iter().map(|id| (id, self.encode_row(id))).collect()
+    }
+
+    fn encode_row(&self, client_id: u128) -> Option<Vec<u8>> {
+        let key = self.by_client.get(&client_id)?;
+        Some(codec::encode_value(&self.by_use[key]))
     }
 
     /// Replaces the sessions by those in `rows`, which may come in any order.
     ///
     /// # Errors
-    /// If a row is no session. Then the present ones stay.
+    /// If a row is not a valid session. The current sessions are then kept.
     pub fn read_rows<'a>(
         &mut self,
         time_ms: u64,
@@ -45,10 +49,10 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         changed.into_iter().map(|key| (key, self.plan.get(key).map(codec::encode_value))).collect()
     }
 
-    /// Like [`read_rows`](Self::read_rows), for the rows of the plan. Call it after that.
+    /// Like [`read_rows`](Self::read_rows), for the rows of the plan. Call it after `read_rows`.
     ///
     /// # Errors
-    /// If a row is none of the plan. Then the present plan stays.
+    /// If a row is not a valid plan row. The current plan is then kept.
     pub fn read_plan_rows<'a>(&mut self, rows: impl IntoIterator<Item = &'a [u8]>) -> io::Result<()> {
         let plan =
             rows.into_iter().map(codec::decode_value).collect::<Result<_, _>>().and_then(PlanTable::of);

@@ -52,7 +52,7 @@ impl NodeClock {
         }
     }
 
-    /// Notes that the clock was stopped for `duration`, because its machine was suspended.
+    /// Records that the clock was stopped for `duration`, because its machine was suspended.
     pub fn stand_still(&self, duration: Duration) {
         self.suspended_nanos.fetch_add(duration.as_nanos() as u64, Ordering::Relaxed);
     }

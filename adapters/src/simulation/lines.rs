@@ -1,4 +1,4 @@
-//! `Lines`: which machines reach each other, and how they connect.
+//! `Lines`: the network links between machines, and how connections are made over them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -17,14 +17,14 @@ use super::socket::Socket;
 use super::world::{Conditions, Record};
 use crate::system::net::{SimulatedListener, SimulatedSocket};
 
-/// When TCP sends a lost packet again.
+/// How long TCP waits before it retransmits a lost packet.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
-/// When it repeats the first packet of a connection.
+/// How long it waits before it retransmits the first packet of a connection.
 const SYN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The lines between the machines of a [`World`](super::World). It is cheap to clone.
+/// The network links between the machines of a [`World`](super::World). It is cheap to clone.
 ///
-/// They behave like TCP: what a cut holds up arrives when the cut ends, unless the connection has broken
+/// They behave like TCP: data that a cut has blocked arrives when the cut ends, unless the connection has broken
 /// meanwhile. A connection needs both directions.
 #[derive(Clone)]
 pub struct Lines(Arc<Shared>);
@@ -34,7 +34,7 @@ struct Shared {
     conditions: Arc<Conditions>,
     record: Record,
     state: Mutex<State>,
-    /// Notified when a cut, the power of a machine or the order to reset has changed.
+    /// Notified whenever a fault or the power of a machine changes.
     changed: Notify,
 }
 
@@ -42,11 +42,11 @@ struct Shared {
 struct State {
     /// The lower address comes first.
     cut: BTreeSet<(IpAddr, IpAddr)>,
-    /// Who cannot dial whom.
+    /// Pairs in which the first machine cannot connect to the second.
     firewalls: BTreeSet<(IpAddr, IpAddr)>,
     /// By sender and receiver.
     slow: BTreeMap<(IpAddr, IpAddr), Duration>,
-    /// Where connections of a machine to an address lead instead.
+    /// Where a machine's connections to an address are redirected.
     redirected: BTreeMap<(IpAddr, SocketAddr), SocketAddr>,
     /// How often the connections of two machines were reset.
     resets: BTreeMap<(IpAddr, IpAddr), u64>,
@@ -60,7 +60,7 @@ fn pair(one: IpAddr, other: IpAddr) -> (IpAddr, IpAddr) {
     (one.min(other), one.max(other))
 }
 
-/// The way of one connection, as it was when that was made.
+/// One direction of a connection. It holds the counts of power toggles and resets from when it was established.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Route {
     from: (IpAddr, u64),
@@ -68,11 +68,11 @@ pub(super) struct Route {
     resets: u64,
 }
 
-/// What becomes of a packet on a [`Route`].
+/// What happens to a packet on a [`Route`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RouteState {
     Open,
-    /// It is sent again and again, and is not acknowledged.
+    /// It is retransmitted again and again, and never acknowledged.
     Silent,
     /// The receiver knows no such connection.
     Reset,
@@ -107,7 +107,7 @@ impl Lines {
         self.change(|state| state.cut.extend([pair(one, other)]));
     }
 
-    /// Drops the attempts of `from` to connect to `to`, like a firewall. Open connections go on.
+    /// Drops the attempts of `from` to connect to `to`, like a firewall. Open connections keep working.
     pub fn block_dials(&self, from: IpAddr, to: IpAddr) {
         self.change(|state| state.firewalls.extend([(from, to)]));
     }
@@ -117,18 +117,18 @@ impl Lines {
         self.change(|state| state.slow.extend([((one, other), more), ((other, one), more)]));
     }
 
-    /// The same, but only for the packets that `from` sends.
+    /// Like [`slow_down`](Self::slow_down), but only for the packets that `from` sends.
     pub fn slow_down_one_way(&self, from: IpAddr, to: IpAddr, more: Duration) {
         self.change(|state| state.slow.extend([((from, to), more)]));
     }
 
-    /// Breaks the open connections between two machines, with what is on its way.
+    /// Breaks the open connections between two machines, and drops their data in flight.
     pub fn reset(&self, one: IpAddr, other: IpAddr) {
         self.change(|state| *state.resets.entry(pair(one, other)).or_default() += 1);
     }
 
-    /// Leads new connections of `from` to `address` to `instead`: a proxy, or a machine that has got this
-    /// address.
+    /// Redirects new connections from `from` to `address`, so that they reach `instead`. This simulates a
+    /// proxy, or a machine that has taken over the address.
     pub fn redirect(&self, from: IpAddr, address: SocketAddr, instead: SocketAddr) {
         self.change(|state| state.redirected.extend([((from, address), instead)]));
     }
@@ -154,7 +154,10 @@ impl Lines {
     pub(super) fn set_power(&self, machine: IpAddr, is_on: bool) {
         self.change(|state| {
             let power_toggles = state.power_toggles.entry(machine).or_default();
-            *power_toggles += u64::from((*power_toggles % 2 == 1) != is_on);
+            let was_on = *power_toggles % 2 == 1;
+            if was_on != is_on {
+                *power_toggles += 1;
+            }
         });
     }
 
@@ -176,34 +179,34 @@ impl Lines {
         let more = state.lock().slow.get(&(route.from.0, route.to.0)).copied().unwrap_or_default();
         // Timers count in milliseconds, so only a packet without any delay arrives in the same one.
         let usual = chance.micros(0, conditions.latency.as_micros() as u64 + 1_000).as_millis() as u64;
-        Duration::from_millis(usual)
-            + more
-            + RETRANSMIT_DELAY * u32::from(chance.one_in(conditions.lose_one_in))
+        let retransmit =
+            if chance.one_in(conditions.lose_one_in) { RETRANSMIT_DELAY } else { Duration::ZERO };
+        Duration::from_millis(usual) + more + retransmit
     }
 
     pub(super) fn route_state(&self, route: Route) -> RouteState {
         let state = self.0.state.lock();
-        let (ends, power_toggles) =
-            (pair(route.from.0, route.to.0), |machine| state.power_toggles.get(&machine).copied());
-        if power_toggles(route.from.0) != Some(route.from.1) {
+        let ends = pair(route.from.0, route.to.0);
+        let sender_toggles = state.power_toggles.get(&route.from.0).copied();
+        let receiver_toggles = state.power_toggles.get(&route.to.0).copied();
+        if sender_toggles != Some(route.from.1) {
             RouteState::Unsent
         } else if state.resets.get(&ends).copied().unwrap_or(0) != route.resets {
             RouteState::Reset
-        } else if state.cut.contains(&ends)
-            || power_toggles(route.to.0).is_none_or(|power_toggles| power_toggles % 2 == 0)
-        {
+        } else if state.cut.contains(&ends) || receiver_toggles.is_none_or(|toggles| toggles % 2 == 0) {
             RouteState::Silent
-        } else if power_toggles(route.to.0) != Some(route.to.1) {
+        } else if receiver_toggles != Some(route.to.1) {
             RouteState::Reset
         } else {
             RouteState::Open
         }
     }
 
-    /// Waits until the passage on `route` is not `unwanted`, and returns it.
+    /// Waits until the state of `route` is not `unwanted`, and returns it.
     pub(super) async fn wait_while(&self, unwanted: RouteState, route: Route) -> RouteState {
         loop {
-            let (changed, route_state) = (self.0.changed.notified(), self.route_state(route));
+            let changed = self.0.changed.notified();
+            let route_state = self.route_state(route);
             if route_state != unwanted {
                 return route_state;
             }
@@ -213,10 +216,9 @@ impl Lines {
 
     fn route(&self, from: IpAddr, to: IpAddr) -> Route {
         let state = self.0.state.lock();
-        let end = |machine| (machine, state.power_toggles.get(&machine).copied().unwrap_or(0));
         Route {
-            from: end(from),
-            to: end(to),
+            from: state.route_end(from),
+            to: state.route_end(to),
             resets: state.resets.get(&pair(from, to)).copied().unwrap_or(0),
         }
     }
@@ -239,7 +241,8 @@ impl Lines {
         };
         let (listener, local_address) = {
             let mut state = self.0.state.lock();
-            (state.listeners.get(&to).and_then(Weak::upgrade), SocketAddr::new(from, state.next_port()))
+            let listener = state.listeners.get(&to).and_then(Weak::upgrade);
+            (listener, SocketAddr::new(from, state.next_port()))
         };
         let dialler = listener.map(|listener| {
             let (dialler, accepted) = Socket::pair(&self, route, local_address, dialled);
@@ -273,6 +276,10 @@ impl Lines {
 }
 
 impl State {
+    fn route_end(&self, machine: IpAddr) -> (IpAddr, u64) {
+        (machine, self.power_toggles.get(&machine).copied().unwrap_or(0))
+    }
+
     fn next_port(&mut self) -> u16 {
         self.last_port = (self.last_port + 1) % 20_000;
         40_000 + self.last_port

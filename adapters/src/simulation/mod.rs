@@ -1,12 +1,12 @@
-//! Machines with disks and lines, on virtual time. One seed decides everything that is random.
+//! Machines with disks and network links, on virtual time. One seed decides everything that is random.
 //!
-//! Most tests need only `TestCluster` of `openraft-node`, which is built on this. It must run on a tokio
-//! runtime of one thread whose clock is paused.
+//! Most tests only need `TestCluster` from `openraft-node`, which is built on this. It must run on a
+//! single-threaded tokio runtime whose clock is paused.
 //!
 //! - [`World`]: all machines, and the [`Lines`] between them.
 //! - [`Machine`]: an address and a [`Disk`]. It runs one [`Program`] at a time.
-//! - [`Program`]: tasks, threads and a clock. What they do with files and sockets through this library
-//!   reaches the machine's disk and lines.
+//! - [`Program`]: tasks, threads and a clock. Their file and socket calls through this library go to the
+//!   machine's disk and network links.
 //! - [`Process`], [`NodeClock`], [`Chance`]: the order of tasks, a clock that drifts, and random numbers.
 //!   Simulations of cores alone use these directly.
 

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use super::chance::Chance;
 use crate::runtime::{Spawn, TaskHandle, panic_text};
 
-/// Is told what tasks do.
+/// Observes what tasks do.
 pub trait Witness: Clone + Send + Sync + 'static {
     /// A process has started a task with this name.
     fn started(&self, _name: &'static str) {}
@@ -30,7 +30,7 @@ pub struct Process<W> {
     witness: W,
     /// One time in this many, a task that could run lets other tasks run first.
     yield_one_in: u32,
-    /// Notified when the process dies by itself.
+    /// Notified when the process dies because its fuse has run out.
     died: Arc<Notify>,
     state: Arc<Mutex<TasksState>>,
 }
@@ -56,7 +56,7 @@ impl<W> Process<W> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends all tasks at once.
+    /// Ends all tasks immediately.
     pub fn kill(&self) {
         let mut state = self.lock();
         state.dead = true;
@@ -153,8 +153,8 @@ impl<W: Witness> Spawn for Process<W> {
     }
 }
 
-/// Lets other tasks run first now and then. Without this, tokio's runtime of one thread polls tasks in the
-/// order in which they were woken, and would never show a race between them.
+/// Occasionally lets other tasks run first. Without this, tokio's single-threaded runtime polls tasks in the
+/// order in which they were woken, and would never expose a race between them.
 struct Step<W> {
     task: BoxFuture<'static, ()>,
     process: Process<W>,

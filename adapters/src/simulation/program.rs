@@ -33,7 +33,7 @@ use crate::system::net::{SimulatedListener, SimulatedNetwork, SimulatedSocket};
 use crate::system::thread::{SimulatedThreads, Work};
 use crate::system::{self, Simulated};
 
-/// If the runtime's thread blocks, all threads of its program get this many turns at most.
+/// While the runtime's thread is blocked, the program's threads get at most this many turns each.
 const TURNS_UNTIL_DEADLOCK: u32 = 20_000;
 
 /// A program on a [`Machine`](super::Machine). It is cheap to clone.
@@ -63,9 +63,8 @@ impl fmt::Debug for Program {
 impl Program {
     pub(super) fn new(world: World, address: IpAddr, disk: Disk) -> Self {
         let half = u64::from(world.conditions.drift_ppm) / 2;
-        let (offset, rate) = world.chance.draw(|rng| {
-            (rng.random_range(0..1_000_000_000_000), rng.random_range(1_000_000 - half..=1_000_000 + half))
-        });
+        let offset = world.chance.draw(|rng| rng.random_range(0..1_000_000_000_000));
+        let rate = world.chance.draw(|rng| rng.random_range(1_000_000 - half..=1_000_000 + half));
         let yields = world.conditions.yield_one_in;
         let process = Process::new(world.chance.clone(), world.record.clone(), yields, Arc::default());
         Self(Arc::new_cyclic(|me| Running {
@@ -82,7 +81,7 @@ impl Program {
         }))
     }
 
-    /// Its clock, and the way to start its tasks.
+    /// Its clock and task spawner.
     pub fn env(&self) -> Env {
         self.0.env()
     }
@@ -92,8 +91,8 @@ impl Program {
         self.0.step(work)
     }
 
-    /// Starts `task` in this program. The result is `None` if the program ends first. The task goes on if
-    /// the returned future is dropped.
+    /// Starts `task` in this program. The result is `None` if the program ends first. The task keeps running
+    /// if the returned future is dropped.
     pub fn run<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
@@ -103,7 +102,8 @@ impl Program {
         result_rx.map(Result::ok)
     }
 
-    /// Stops its tasks and threads like SIGSTOP. Its clock goes on, and its machine still takes connections.
+    /// Stops its tasks and threads like SIGSTOP. Its clock keeps running, and its machine still accepts
+    /// connections.
     pub fn pause(&self) {
         if !self.has_ended() {
             self.0.process.pause();
@@ -125,13 +125,13 @@ impl Program {
         self.0.process.is_dead()
     }
 
-    /// Ends all tasks where they are. From now on, nothing that its threads do reaches disk or lines.
+    /// Ends all tasks where they are. From now on, nothing that its threads do reaches the disk or the network.
     pub fn kill(&self) {
         if self.has_ended() {
             return;
         }
         self.0.process.kill();
-        // The threads must come to their end.
+        // Threads cannot be aborted, so they must be able to run to their end.
         self.0.process.resume();
         self.0.world.lines().stop_listening(self.0.address);
     }
@@ -149,7 +149,7 @@ impl Program {
         }
     }
 
-    /// Now and then, other threads and tasks run before the caller uses the result of a call to the disk.
+    /// Occasionally lets other threads and tasks run before the caller uses the result of a disk call.
     pub(super) fn delay_result(&self) {
         let World { chance, conditions, .. } = &self.0.world;
         if !conditions.thread_end.is_zero() && !self.has_ended() && chance.one_in(16) {
@@ -171,7 +171,8 @@ impl Running {
         Access::new(self.disk.clone(), Program(self.shared()))
     }
 
-    /// Blocks the runtime's thread. No task can run then, and no time passes. So it gives the turns itself.
+    /// Blocks the runtime's thread. No task can run then, and no time passes, so this hands out the turns
+    /// itself.
     fn block_runtime(&self, future: Pin<&mut dyn Future<Output = ()>>) {
         let mut future = pin!(coop::unconstrained(future));
         for _ in 0..TURNS_UNTIL_DEADLOCK {
@@ -179,13 +180,27 @@ impl Running {
                 return;
             }
             let threads = self.threads.lock().clone();
-            // One that is locked has its turn: this call comes from there.
-            threads.iter().filter_map(|thread| thread.try_lock()).for_each(|mut thread| thread.turn(true));
+            for thread in &threads {
+                // A locked thread is in its turn, and is where this call comes from.
+                if let Some(mut thread) = thread.try_lock() {
+                    thread.turn(true);
+                }
+            }
             if self.is_released.load(Relaxed) {
                 std::thread::sleep(Duration::from_micros(200));
             }
         }
         assert!(std::thread::panicking(), "a task on {} blocks for ever", self.address);
+    }
+
+    /// One time in four, draws a delay of up to `usual`. Rarely, the limit is 100 ms longer.
+    fn draw_scheduling_delay(&self, usual: Duration) -> Option<Duration> {
+        let chance = &self.world.chance;
+        if !chance.one_in(4) {
+            return None;
+        }
+        let extra_micros = if chance.one_in(16) { 100_000 } else { 0 };
+        Some(chance.micros(0, 1 + usual.as_micros() as u64 + extra_micros))
     }
 }
 
@@ -212,7 +227,9 @@ impl Simulated for Running {
 
     fn show(&self, group: u64, replica: &dyn Any, what: &dyn Any) {
         // Nothing that a program does after its end has an effect.
-        if let Some(observer) = self.world.observer.get().filter(|_| !self.process.is_dead()) {
+        if let Some(observer) = self.world.observer.get()
+            && !self.process.is_dead()
+        {
             observer(Shown { machine: self.address, disk: &self.disk, group, replica, what });
         }
     }
@@ -305,20 +322,19 @@ impl SimulatedThreads for Running {
     fn start_thread(&self, work: Work) -> JoinHandle<()> {
         let program = Program(self.shared());
         // A busy machine may take long to start a thread, and to run the task that waits for it.
-        let delay = |usual: Duration| {
-            let (chance, usual) = (&self.world.chance, usual.as_micros() as u64);
-            chance
-                .one_in(4)
-                .then(|| chance.micros(0, 1 + usual + if chance.one_in(16) { 100_000 } else { 0 }))
-        };
-        let before = delay(self.world.conditions.thread_start);
-        let after = Some(self.world.conditions.thread_end).filter(|usual| !usual.is_zero()).and_then(delay);
+        let before = self.draw_scheduling_delay(self.world.conditions.thread_start);
+        let thread_end = self.world.conditions.thread_end;
+        let after = if thread_end.is_zero() { None } else { self.draw_scheduling_delay(thread_end) };
         let work = Box::new(move || {
             let _entered = program.0.runtime.enter();
             system::within(program.0.clone(), || {
-                before.into_iter().for_each(|delay| program.delay_thread(delay));
+                if let Some(delay) = before {
+                    program.delay_thread(delay);
+                }
                 work();
-                after.into_iter().for_each(|delay| program.delay_thread(delay));
+                if let Some(delay) = after {
+                    program.delay_thread(delay);
+                }
             });
         });
         let thread = Arc::new(Mutex::new(SimulatedThread::new(self.world.idle.clone(), work)));
@@ -331,13 +347,15 @@ impl SimulatedThreads for Running {
     }
 
     fn pause(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        let (program, mut timer, mut is_first) = (self.shared(), sleep(duration).boxed(), true);
+        let program = self.shared();
+        let mut timer = sleep(duration).boxed();
+        let mut is_first = true;
         Box::pin(poll_fn(move |context| {
             if program.is_released.load(Relaxed) && threads::is_released() {
                 std::thread::sleep(Duration::from_micros(200));
                 return Poll::Ready(());
             }
-            // Also a pause that is cut short ends the turn, so that a thread which polls lets others run.
+            // Even a pause that is cut short ends the turn, so that a polling thread lets others run.
             if std::mem::take(&mut is_first) && (threads::is_hurried() || duration.is_zero()) {
                 context.waker().wake_by_ref();
                 return Poll::Pending;

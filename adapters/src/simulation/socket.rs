@@ -1,4 +1,4 @@
-//! `Socket`: one end of a connection on the simulated lines.
+//! `Socket`: one end of a connection on the simulated network.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -32,7 +32,7 @@ enum Packet {
     Reset,
 }
 
-/// What the kernel of one machine knows of a connection.
+/// What one machine's kernel knows about a connection.
 #[derive(Default)]
 struct End {
     arrived: VecDeque<Bytes>,
@@ -74,30 +74,33 @@ impl fmt::Debug for Socket {
 }
 
 impl Socket {
-    /// The end that has dialled from `from`, and the one that accepts at `to`.
+    /// The two ends of a new connection: the one that has dialled from `from`, and the one that accepts at `to`.
     pub(super) fn pair(lines: &Lines, route: Route, from: SocketAddr, to: SocketAddr) -> (Self, Self) {
-        let (dialler, accepter) = (SharedEnd::default(), SharedEnd::default());
-        let socket = |route, peer, local: &SharedEnd, remote: &SharedEnd| {
-            let (sent, packets) = mpsc::unbounded_channel();
-            start(
-                lines.record(),
-                deliver_packets(lines.clone(), route, packets, local.clone(), remote.clone()),
-            );
-            Self {
-                lines: lines.clone(),
-                route,
-                peer,
-                local: local.clone(),
-                remote: remote.clone(),
-                sent: Some(sent),
-            }
-        };
-        (socket(route, to, &dialler, &accepter), socket(route.back(), from, &accepter, &dialler))
+        let dialler = SharedEnd::default();
+        let accepter = SharedEnd::default();
+        (
+            Self::new(lines, route, to, &dialler, &accepter),
+            Self::new(lines, route.back(), from, &accepter, &dialler),
+        )
+    }
+
+    /// Creates one end, and starts the task that delivers what it sends.
+    fn new(lines: &Lines, route: Route, peer: SocketAddr, local: &SharedEnd, remote: &SharedEnd) -> Self {
+        let (sent, packets) = mpsc::unbounded_channel();
+        start(lines.record(), deliver_packets(lines.clone(), route, packets, local.clone(), remote.clone()));
+        Self {
+            lines: lines.clone(),
+            route,
+            peer,
+            local: local.clone(),
+            remote: remote.clone(),
+            sent: Some(sent),
+        }
     }
 
     fn send(&self, packet: Packet) {
         if let Some(sent) = &self.sent {
-            // If nothing is carried any more, the connection has broken.
+            // Sending only fails if the delivery task has ended, which means that the connection is broken.
             let _ = sent.send((virtual_now() + self.lines.delay(self.route), packet));
         }
     }
@@ -116,7 +119,7 @@ impl Socket {
     }
 }
 
-/// Carries the packets of one direction, in their order.
+/// Delivers the packets of one direction, in order.
 async fn deliver_packets(
     lines: Lines,
     route: Route,
@@ -134,7 +137,7 @@ async fn deliver_packets(
             RouteState::Reset => return break_connection(&from, ErrorKind::ConnectionReset),
             RouteState::Unsent | RouteState::Silent => return,
         }
-        // A kernel that has given the connection up does not send this again.
+        // A kernel that has abandoned the connection does not retransmit this packet.
         let sender = from.lock();
         if sender.broken.is_some() || (was_delayed && sender.is_closed && sender.resets_on_close) {
             packet = Packet::Reset;
@@ -156,7 +159,9 @@ async fn deliver_packets(
                 return break_connection(&to, ErrorKind::ConnectionReset);
             }
         }
-        end.reader.take().into_iter().for_each(Waker::wake);
+        if let Some(reader) = end.reader.take() {
+            reader.wake();
+        }
     }
 }
 
@@ -190,7 +195,9 @@ impl SimulatedSocket for Socket {
     fn break_after(&self, silence: Duration) {
         let watchdog =
             start(self.lines.record(), watch(self.lines.clone(), self.route, self.local.clone(), silence));
-        self.local.lock().watchdog.replace(watchdog).inspect(|earlier| earlier.abort());
+        if let Some(earlier) = self.local.lock().watchdog.replace(watchdog) {
+            earlier.abort();
+        }
     }
 
     fn reset_on_close(&self) {
@@ -204,9 +211,12 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (mut end, mut read) = (self.local.lock(), 0);
+        let mut end = self.local.lock();
+        let mut read = 0;
         ready!(Self::poll_arrived(&mut end, context))?;
-        while let Some(bytes) = end.arrived.front_mut().filter(|_| buffer.remaining() > 0) {
+        while buffer.remaining() > 0
+            && let Some(bytes) = end.arrived.front_mut()
+        {
             let count = bytes.len().min(buffer.remaining());
             buffer.put_slice(&bytes[..count]);
             bytes.advance(count);
@@ -218,7 +228,9 @@ impl AsyncRead for Socket {
         drop(end);
         let mut sender = self.remote.lock();
         sender.unread_bytes -= read;
-        sender.writer.take().into_iter().for_each(Waker::wake);
+        if let Some(writer) = sender.writer.take() {
+            writer.wake();
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -234,25 +246,29 @@ impl AsyncWrite for Socket {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut end = self.local.lock();
-        if let Some(cause) = end.broken.or(self.sent.is_none().then_some(ErrorKind::BrokenPipe)) {
+        if let Some(cause) = end.broken {
             return Poll::Ready(Err(cause.into()));
         }
-        let (capacity, mut bytes) = (WINDOW_BYTES - end.unread_bytes, Vec::new());
+        if self.sent.is_none() {
+            return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
+        }
+        let capacity = WINDOW_BYTES - end.unread_bytes;
         if capacity == 0 {
             end.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
+        let mut bytes = Vec::new();
         for slice in slices {
             bytes.extend_from_slice(&slice[..slice.len().min(capacity - bytes.len())]);
         }
-        let (written, mut bytes) = (bytes.len(), Bytes::from(bytes));
+        let written = bytes.len();
+        let mut bytes = Bytes::from(bytes);
         end.unread_bytes += written;
         drop(end);
-        // Packets do not end where messages do.
+        // Packet boundaries need not match message boundaries.
         if written > 1 && self.lines.chance().one_in(8) {
-            self.send(Packet::Data(
-                bytes.split_to(self.lines.chance().draw(|rng| rng.random_range(1..written))),
-            ));
+            let split = self.lines.chance().draw(|rng| rng.random_range(1..written));
+            self.send(Packet::Data(bytes.split_to(split)));
         }
         if written > 0 {
             self.send(Packet::Data(bytes));
@@ -279,7 +295,9 @@ impl Drop for Socket {
     fn drop(&mut self) {
         let mut end = self.local.lock();
         end.is_closed = true;
-        end.watchdog.take().inspect(|watchdog| watchdog.abort());
+        if let Some(watchdog) = end.watchdog.take() {
+            watchdog.abort();
+        }
         // Like Linux, this resets a connection that is closed with unread bytes.
         let resets = end.resets_on_close || !end.arrived.is_empty();
         drop(end);

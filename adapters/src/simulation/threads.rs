@@ -1,8 +1,8 @@
 //! The threads of a simulated program.
 //!
-//! Each is a thread of the system, but runs only while the runtime's thread waits for it: a task gives it a
-//! turn, which lasts until the thread has to wait. So a thread is scheduled, delayed and paused like a task,
-//! and the same seed gives the same order.
+//! Each is an OS thread, but only runs while the runtime's thread waits for it: a task gives it a turn, which
+//! lasts until the thread has to wait. So a thread is scheduled, delayed and paused like a task, and the same
+//! seed gives the same order.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -16,29 +16,29 @@ use parking_lot::Mutex;
 
 use crate::system::thread::{Work, park_until};
 
-/// As much as `App::apply` has on a real node. Only what is used takes memory.
+/// The same as `App::apply` has on a real node. Only the part that is used takes memory.
 const STACK_BYTES: usize = 8 << 20;
 
-/// How some work has ended.
+/// Whether a piece of work returned or panicked.
 pub(super) type Ended = Result<(), Box<dyn Any + Send>>;
 
 /// The permission to run until the next wait.
 struct Turn {
-    /// The work, with its first turn.
+    /// The work to run. Only set in its first turn.
     work: Option<Work>,
     /// Wakes the task that gives the turns.
     waker: Waker,
     is_hurried: bool,
 }
 
-/// What a thread of the system knows of its turns.
+/// An OS thread's side of its turns.
 struct Turns {
     given: Receiver<Turn>,
     /// `None` ends a turn, and `Some` the work.
     back: Sender<Option<Ended>>,
     waker: Waker,
     is_hurried: bool,
-    /// Nobody gives turns any more, because the runtime has ended. The thread runs to its end by itself.
+    /// The runtime has ended, so there are no more turns. The thread runs freely to its end.
     is_released: bool,
 }
 
@@ -51,7 +51,7 @@ pub(super) fn is_thread() -> bool {
     TURNS.with_borrow(Option::is_some)
 }
 
-/// Whether the runtime's thread is blocked until this one has got on. No time passes then.
+/// Whether the runtime's thread is blocked until this one makes progress. No time passes then.
 pub(super) fn is_hurried() -> bool {
     TURNS.with_borrow(|turns| turns.as_ref().is_none_or(|turns| turns.is_hurried))
 }
@@ -68,7 +68,7 @@ fn with_turns<T>(work: impl FnOnce(&mut Turns) -> T) -> T {
 impl Turns {
     /// Ends this turn, and waits for the next one.
     fn next(&mut self, ended: Option<Ended>) -> Option<Work> {
-        // If nobody listens, no turn comes either.
+        // If the receiver is gone, no further turn arrives either, which `wait` handles.
         let _ = self.back.send(ended);
         self.wait()
     }
@@ -78,7 +78,8 @@ impl Turns {
             self.is_released = true;
             return None;
         };
-        (self.waker, self.is_hurried) = (waker, is_hurried);
+        self.waker = waker;
+        self.is_hurried = is_hurried;
         work
     }
 }
@@ -95,13 +96,13 @@ pub(super) fn block_on(mut future: Pin<&mut dyn Future<Output = ()>>) {
     park_until(future);
 }
 
-/// The runtime's side of a thread of the system. If it is dropped, the thread is released.
+/// The runtime's side of an OS thread. Dropping it releases the thread.
 struct Worker {
     turns: Sender<Turn>,
     back: Receiver<Option<Ended>>,
 }
 
-/// Threads of the system that have no work.
+/// OS threads that have no work.
 #[derive(Clone, Default)]
 pub(super) struct IdleThreads(Arc<Mutex<Vec<Worker>>>);
 
@@ -110,22 +111,25 @@ impl IdleThreads {
         if let Some(worker) = self.0.lock().pop() {
             return worker;
         }
-        let ((turns, given), (back, returned)) = (channel(), channel());
-        let run = move || {
-            let waker = Waker::noop().clone();
-            TURNS.set(Some(Turns { given, back, waker, is_hurried: false, is_released: false }));
-            let mut next = with_turns(Turns::wait);
-            while let Some(work) = next {
-                let ended = catch_unwind(AssertUnwindSafe(work));
-                next = with_turns(|turns| {
-                    turns.waker = Waker::noop().clone();
-                    turns.next(Some(ended))
-                });
-            }
-        };
+        let (turns_tx, turns_rx) = channel();
+        let (back_tx, back_rx) = channel();
         let thread = std::thread::Builder::new().name("simulated".to_owned()).stack_size(STACK_BYTES);
-        thread.spawn(run).expect("the system starts a thread");
-        Worker { turns, back: returned }
+        thread.spawn(move || run_worker(turns_rx, back_tx)).expect("the system starts a thread");
+        Worker { turns: turns_tx, back: back_rx }
+    }
+}
+
+/// The body of an OS thread: runs one piece of work after another, until it is released.
+fn run_worker(given: Receiver<Turn>, back: Sender<Option<Ended>>) {
+    let waker = Waker::noop().clone();
+    TURNS.set(Some(Turns { given, back, waker, is_hurried: false, is_released: false }));
+    let mut next = with_turns(Turns::wait);
+    while let Some(work) = next {
+        let ended = catch_unwind(AssertUnwindSafe(work));
+        next = with_turns(|turns| {
+            turns.waker = Waker::noop().clone();
+            turns.next(Some(ended))
+        });
     }
 }
 
@@ -134,7 +138,8 @@ pub(super) struct SimulatedThread {
     idle: IdleThreads,
     work: Option<Work>,
     worker: Option<Worker>,
-    /// Wakes its task. Until that was polled, it needs no wake.
+    /// Wakes the task that gives the turns. A no-op until that task is first polled, because it needs no wake
+    /// yet.
     pub(super) waker: Waker,
     pub(super) ended: Option<Ended>,
 }
@@ -147,8 +152,10 @@ impl SimulatedThread {
     /// Lets the thread run until it has to wait, or has ended.
     pub(super) fn turn(&mut self, is_hurried: bool) {
         let work = self.work.take();
-        let Some(worker) = self.worker.take().or_else(|| work.is_some().then(|| self.idle.take())) else {
-            return;
+        let worker = match self.worker.take() {
+            Some(worker) => worker,
+            None if work.is_some() => self.idle.take(),
+            None => return,
         };
         let turn = Turn { work, waker: self.waker.clone(), is_hurried };
         worker.turns.send(turn).expect("the thread waits for its turn");

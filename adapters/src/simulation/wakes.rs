@@ -1,8 +1,8 @@
 //! Wakes tasks in an order that the seed alone decides.
 //!
-//! tokio's `watch` wakes its receivers in a random order of its own, and hash maps drop their values in one.
-//! So the tasks that one step of a program wakes are gathered, and are woken afterwards in the order in which
-//! they were started.
+//! tokio's `watch` wakes its receivers in a random order, and hash maps drop their values in one. So the
+//! tasks that one step of a program wakes are collected, and woken afterwards in the order in which they were
+//! started.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(super) struct Wakes(Arc<Mutex<Gathered>>);
 #[derive(Default)]
 struct Gathered {
     tasks: u64,
-    /// How many steps are under way, one inside the other.
+    /// How many nested steps are in progress.
     depth: u32,
     woken: BTreeMap<u64, Waker>,
 }
@@ -29,7 +29,7 @@ struct Ordered {
 }
 
 impl Wakes {
-    /// A waker for the task that tokio wakes by `task`.
+    /// Wraps `task`, which is tokio's waker for a task.
     pub(super) fn waker(&self, task: &Waker) -> Waker {
         let mut gathered = self.0.lock();
         gathered.tasks += 1;

@@ -1,4 +1,4 @@
-//! `World` and `Machine`: what stays when programs end.
+//! `World` and `Machine`: the parts of a simulation that outlive programs.
 
 use std::any::Any;
 use std::fmt;
@@ -19,11 +19,11 @@ use super::process::Witness;
 use super::program::Program;
 use super::threads::IdleThreads;
 
-/// How machines and lines behave while nothing is wrong with them.
+/// How machines and network links behave while no fault is injected.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Conditions {
-    /// The longest usual time that bytes take on a line. Default 2 ms.
+    /// The longest usual latency of a link. Default 2 ms.
     pub latency: Duration,
     /// One packet in this many is lost, and arrives 200 ms later. It holds up those behind it. Default 0:
     /// none.
@@ -41,19 +41,18 @@ pub struct Conditions {
     pub drift_ppm: u32,
     /// Segments of the log are this many times smaller than on a real disk, from 1 to 32. Default 16.
     pub scale: u64,
-    /// How many client sessions a state keeps. With a few, they end while their writes are in doubt. Default:
-    /// as many as on a real node.
+    /// How many client sessions a state keeps. With a low limit, sessions expire while their writes are in
+    /// doubt. Default: as many as on a real node.
     pub client_sessions: Option<usize>,
 }
 
 impl Default for Conditions {
     fn default() -> Self {
-        let [latency, sync, thread_start] = [2, 4, 3].map(Duration::from_millis);
         Self {
-            latency,
+            latency: Duration::from_millis(2),
             lose_one_in: 0,
-            sync,
-            thread_start,
+            sync: Duration::from_millis(4),
+            thread_start: Duration::from_millis(3),
             thread_end: Duration::ZERO,
             yield_one_in: 4,
             drift_ppm: 10_000,
@@ -70,7 +69,7 @@ impl Default for Conditions {
 pub struct Shown<'a> {
     /// The address of its machine.
     pub machine: IpAddr,
-    /// The disk of that.
+    /// The disk of that machine.
     pub disk: &'a Disk,
     /// The number of its group.
     pub group: u64,
@@ -104,7 +103,7 @@ impl World {
     /// A world without machines.
     ///
     /// # Panics
-    /// Unless it is called on a tokio runtime of one thread whose clock is paused.
+    /// Unless it is called on a single-threaded tokio runtime whose clock is paused.
     pub fn new(seed: u64, conditions: Conditions) -> Self {
         let before = virtual_now();
         std::thread::sleep(Duration::from_micros(1));
@@ -112,14 +111,23 @@ impl World {
             virtual_now() == before,
             "a simulation needs virtual time: use #[tokio::test(start_paused = true)]"
         );
-        let (chance, conditions) = (Chance::new(seed), Arc::new(conditions));
+        let chance = Chance::new(seed);
+        let conditions = Arc::new(conditions);
         let record = Record { begin: virtual_now(), events: Arc::default() };
         let lines = Lines::new(chance.clone(), conditions.clone(), record.clone());
-        let (idle, observer, machines) = Default::default();
-        Self { chance, conditions, record, idle, observer, lines, machines }
+        Self {
+            chance,
+            conditions,
+            record,
+            idle: IdleThreads::default(),
+            observer: Arc::default(),
+            lines,
+            machines: Arc::default(),
+        }
     }
 
-    /// Shows `observer` the starts and commands of all replicas, before they are carried out. Not a public interface.
+    /// Shows `observer` the start of every replica, and each command before it is executed. Not a public
+    /// interface.
     ///
     /// # Panics
     /// If this world has an observer already.
@@ -137,7 +145,7 @@ impl World {
         Machine { world: self.clone(), address, disk, program: Arc::default() }
     }
 
-    /// The lines between the machines.
+    /// The network links between the machines.
     pub fn lines(&self) -> &Lines {
         &self.lines
     }
@@ -173,14 +181,15 @@ pub(super) struct Record {
 #[derive(Default)]
 struct Events {
     steps: u64,
-    /// It has fixed keys.
+    /// Its keys are fixed, so the digest is the same in every process.
     hasher: DefaultHasher,
     panics: Vec<String>,
 }
 
 impl Record {
     pub(super) fn step(&self, what: impl Hash) {
-        let (mut events, time) = (self.events.lock(), virtual_now() - self.begin);
+        let mut events = self.events.lock();
+        let time = virtual_now() - self.begin;
         events.steps += 1;
         (time, what).hash(&mut events.hasher);
     }
@@ -219,8 +228,8 @@ impl Machine {
         &self.disk
     }
 
-    /// Switches the machine on if it is off, and starts a program without tasks. A program that runs is
-    /// killed first.
+    /// Switches the machine on if it is off, and starts a program without tasks. A running program is killed
+    /// first.
     pub fn start(&self) -> Program {
         self.kill();
         self.world.lines.set_power(self.address, true);
@@ -229,20 +238,20 @@ impl Machine {
         program
     }
 
-    /// The program that runs.
+    /// The running program, if there is one.
     pub fn program(&self) -> Option<Program> {
         self.program.lock().clone().filter(|program| !program.has_ended())
     }
 
-    /// Ends its program like SIGKILL. The disk keeps what was written, and the other side of each connection
-    /// is told.
+    /// Ends its program like SIGKILL. The disk keeps what was written, and the other end of each connection is
+    /// notified.
     pub fn kill(&self) {
         if let Some(program) = self.program() {
             program.kill();
         }
     }
 
-    /// Cuts the power. The disk keeps any part of what was not synced, and the machine falls silent.
+    /// Cuts the power. The disk keeps a random subset of the unsynced data, and the machine stops responding.
     pub fn cut_power(&self) {
         // A program that has ended may have left writes in the page cache.
         if let Some(program) = self.program.lock().clone() {

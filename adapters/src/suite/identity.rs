@@ -1,6 +1,8 @@
-//! The conformance suite for identity stores. It checks everything that [`IdentityStore`] requires, except what needs a power failure.
+//! The conformance suite for identity stores. It checks everything that [`IdentityStore`] requires, except
+//! what needs a power failure.
 //!
-//! Write an [`IdentityHarness`] for your store and call [`test_all`] in a test. If the store breaks a rule, it panics and names the rule.
+//! Write an [`IdentityHarness`] for your store and call [`test_all`] in a test. If the store breaks a rule,
+//! it panics and names the rule.
 
 use std::sync::Arc;
 
@@ -13,7 +15,8 @@ use crate::{IdentityStore, RaftTypeConfig, StorageError};
 /// Gives the suite access to a store.
 #[async_trait]
 pub trait IdentityHarness<C: RaftTypeConfig>: Send {
-    /// Opens the store with its present content, and creates it if it is empty. The suite has dropped the previous handle.
+    /// Opens the store with its current content, and creates it if it is empty. The suite has dropped the
+    /// previous handle.
     ///
     /// # Errors
     /// If the store cannot be opened.
@@ -65,15 +68,18 @@ async fn each_new_store_has_its_own_id<C: RaftTypeConfig>(harness: &mut impl Ide
     );
 }
 
+/// Records store `number` for `node_id`, and returns the number of the store that ends up recorded.
+async fn record<C: RaftTypeConfig>(store: &dyn IdentityStore<C>, node_id: C::NodeId, number: u128) -> u128 {
+    let peer = Replica { node_id, store_id: StoreId(u128::MAX - number) };
+    let recorded = store.record_peer(peer).await.expect("`record_peer` must succeed");
+    require(recorded.node_id == node_id, "`record_peer` must return a store of the same node");
+    u128::MAX - recorded.store_id.0
+}
+
 async fn the_first_record_of_a_peer_stays<C: RaftTypeConfig>(harness: &mut impl IdentityHarness<C>) {
     let store = create(harness).await;
-    let [one, other] = [100, 101].map(|n| harness.node_id(n));
-    let record = async |store: &dyn IdentityStore<C>, node_id, number| {
-        let peer = Replica { node_id, store_id: StoreId(u128::MAX - number) };
-        let recorded = store.record_peer(peer).await.expect("`record_peer` must succeed");
-        require(recorded.node_id == node_id, "`record_peer` must return a store of the same node");
-        u128::MAX - recorded.store_id.0
-    };
+    let one = harness.node_id(100);
+    let other = harness.node_id(101);
     require(record(&*store, one, 1).await == 1, "the first store of a node must be recorded");
     require(record(&*store, one, 2).await == 1, "the record of a node must never change");
     let raced = join_all((10..20).map(|number| record(&*store, other, number))).await;
@@ -88,7 +94,8 @@ async fn the_first_record_of_a_peer_stays<C: RaftTypeConfig>(harness: &mut impl 
 }
 
 async fn the_first_cluster_stays<C: RaftTypeConfig>(harness: &mut impl IdentityHarness<C>) {
-    let (mut store, cluster) = (create(harness).await, ClusterId(u128::MAX - 7));
+    let mut store = create(harness).await;
+    let cluster = ClusterId(u128::MAX - 7);
     let mut expected = store.identity();
     expected.cluster_id = Some(cluster);
     require(store.record_cluster(cluster).await.is_ok(), "the first cluster must be recorded");
@@ -105,7 +112,8 @@ async fn the_first_cluster_stays<C: RaftTypeConfig>(harness: &mut impl IdentityH
 async fn replaced_clusters_are_kept_whole_or_not_at_all<C: RaftTypeConfig>(
     harness: &mut impl IdentityHarness<C>,
 ) {
-    let (store, ids) = (create(harness).await, vec![ClusterId(5), ClusterId(3)]);
+    let store = create(harness).await;
+    let ids = vec![ClusterId(5), ClusterId(3)];
     require(store.replaced_clusters().is_empty(), "a new store must have replaced no cluster");
     for ids in [vec![ClusterId(9)], ids.clone()] {
         store.record_replaced_clusters(ids).await.expect("`record_replaced_clusters` must succeed");

@@ -5,7 +5,7 @@
 //! - [`log_store`]: for [`RaftLogStorage`](crate::RaftLogStorage).
 //! - [`identity`]: for [`IdentityStore`](crate::IdentityStore).
 //! - [`transport`]: for [`RaftNetwork`](crate::RaftNetwork) and the traits that go with it.
-//! - [`flushed`] is also exported here, for programs that use this path.
+//! - [`flushed`] is re-exported here, for applications that import it from this path.
 
 pub mod identity;
 pub mod log_store;

@@ -1,4 +1,4 @@
-//! What the stores and the offline tools do alike in a node's data directory. All calls block.
+//! Operations on a node's data directory that the stores and the offline tools share. All calls block.
 
 use std::fs::Metadata;
 use std::io;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::fs::{self, Entry, File, Open};
 use super::is_simulated;
 
-/// The name of a subdirectory with data that was set aside begins with this. The store leaves these alone.
+/// The name prefix of subdirectories with data that was set aside. The store leaves these alone.
 pub const SET_ASIDE: &str = "set-aside-";
 /// The whole content of a snapshot that only marks how far an on-disk state is durable.
 pub const CHECKPOINT: &[u8] = b"openraft checkpoint 1: the state is in app-states\n";
@@ -21,12 +21,12 @@ pub struct SetAside {
 }
 
 impl SetAside {
-    /// Those of this kind in `dir`.
+    /// The subdirectories of this kind in `dir`.
     pub fn new(dir: &Path, kind: impl Into<String>) -> Self {
         Self { dir: dir.to_owned(), kind: kind.into() }
     }
 
-    /// Those for the states of `group`, on disk or from memory.
+    /// The subdirectories for the states of `group`, whether on disk or from memory.
     pub fn states(dir: &Path, group: u64) -> Self {
         Self::new(dir, format!("state-{group}"))
     }
@@ -36,7 +36,7 @@ impl SetAside {
         self.places().find(|place| !fs::exists(place)).expect("no directory has so many entries")
     }
 
-    /// Those before the first free name, the oldest first.
+    /// The existing subdirectories before the first free name, oldest first.
     pub fn taken(&self) -> Vec<PathBuf> {
         self.places().take_while(|place| fs::exists(place)).collect()
     }
@@ -51,8 +51,8 @@ impl SetAside {
     }
 }
 
-/// The user and the group to which root gives the files that it creates in a node's directory. Otherwise the node could
-/// not start after an operator has run a tool as root.
+/// The user and the group to which root gives the files that it creates in a node's directory. Otherwise the
+/// node could not start after an operator has run a tool as root.
 #[derive(Clone, Copy, Debug)]
 pub struct Owner {
     user: u32,
@@ -71,14 +71,12 @@ impl Owner {
             .map(|metadata| Self { user: metadata.uid(), group: metadata.gid() })
     }
 
-    /// Takes a file or a directory, if it is root's. A symbolic link is not followed.
+    /// Takes ownership of a file or directory if it belongs to root. Symbolic links are not followed.
     ///
-    /// A failure is only a warning. The data is sound, `chown` mends it, and the caller may be past a step that cannot be
-    /// undone: stopping there would leave half a recovery.
+    /// A failure only logs a warning. The data is intact, `chown` fixes the problem, and the caller may be
+    /// past a step that cannot be undone: stopping there would leave a recovery half done.
     pub fn take(self, path: &Path) {
-        // A file with a second hard link may be any file of root.
-        let is_ours = |found: Metadata| found.uid() == 0 && (found.is_dir() || found.nlink() == 1);
-        if path.symlink_metadata().is_ok_and(is_ours)
+        if path.symlink_metadata().is_ok_and(|metadata| may_change_owner(&metadata))
             && let Err(error) = lchown(path, Some(self.user), Some(self.group))
         {
             tracing::warn!(
@@ -89,7 +87,12 @@ impl Owner {
     }
 }
 
-/// Gives what root has just created to the [owner](Owner::take) of the directory in which it is.
+/// A file with a second hard link could be any of root's files, so it is left alone.
+fn may_change_owner(metadata: &Metadata) -> bool {
+    metadata.uid() == 0 && (metadata.is_dir() || metadata.nlink() == 1)
+}
+
+/// Hands a file or directory that root has just created to the [owner](Owner::take) of its parent directory.
 pub fn inherit_owner(path: &Path) {
     if let Some(owner) = Owner::of_first([path.with_file_name(".")]) {
         owner.take(path);
@@ -104,25 +107,26 @@ pub fn inherit_owner(path: &Path) {
 pub struct DirCopy {
     /// Whether each file and directory is synced when it has been written.
     pub durable: bool,
-    /// The files and directories that the copy does not have.
+    /// Selects the files and directories that are not copied.
     pub left_out: fn(&Path) -> bool,
-    /// The files of which it has only the name.
+    /// Selects the files that are copied as empty files.
     pub emptied: fn(&Path) -> bool,
 }
 
 impl DirCopy {
-    /// Copies what is in `from` into the empty directory `to`. Blocks that cannot be read become zeros. Returns their
-    /// number.
+    /// Copies the contents of `from` into the empty directory `to`. Unreadable blocks become zeros. Returns
+    /// their number.
     ///
     /// # Errors
-    /// If anything else cannot be read or written. The original may be changed next, so no file may be missing unnoticed.
+    /// If anything else cannot be read or written. The original may be modified next, so no file may be
+    /// skipped silently.
     pub fn copy(&self, from: &Path, to: &Path) -> io::Result<u64> {
         let mut unreadable = 0;
         for source in fs::list(from)?.into_iter().filter(|source| !(self.left_out)(source)) {
             let copy = to.join(source.file_name().unwrap_or_default());
-            let named =
-                |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", source.display()));
-            unreadable += match fs::entry(&source).map_err(named)? {
+            let entry = fs::entry(&source)
+                .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", source.display())))?;
+            unreadable += match entry {
                 Entry::Dir => {
                     fs::create_dir(&copy, 0o700)?;
                     inherit_owner(&copy);
@@ -136,15 +140,20 @@ impl DirCopy {
         self.sync_dir(to).map(|()| unreadable)
     }
 
+    /// Opens `path` for reading. Returns `None` if its content is not to be copied.
+    fn open_input(&self, path: &Path) -> io::Result<Option<File>> {
+        if (self.emptied)(path) { Ok(None) } else { File::open_uncached(path).map(Some) }
+    }
+
     fn copy_file(&self, from: &Path, to: &Path) -> io::Result<u64> {
-        let open = || (!(self.emptied)(from)).then(|| File::open_uncached(from)).transpose();
-        let create = || File::private(to, Open::New);
-        // Either order would do. But a simulated disk draws from its seed at each call, and recorded seeds must repeat.
+        // Either order would do. But a simulated disk draws from its seed at each call, and recorded seeds
+        // must repeat.
         let (input, mut output) = if self.durable {
-            let output = create()?;
-            (open()?, output)
+            let output = File::private(to, Open::New)?;
+            (self.open_input(from)?, output)
         } else {
-            (open()?, create()?)
+            let input = self.open_input(from)?;
+            (input, File::private(to, Open::New)?)
         };
         let blocks = match input {
             Some(input) => {

@@ -21,7 +21,7 @@ pub trait SimulatedFiles: Send + Sync + 'static {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file, or an empty directory.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// How many more bytes the disk takes.
+    /// The free space on the disk, in bytes.
     fn room(&self) -> u64;
 }
 
@@ -48,7 +48,7 @@ pub trait SimulatedFile: Debug + Send + Sync {
 pub enum LockKind {
     /// Nobody.
     Exclusive,
-    /// Others who share it.
+    /// Others that also take a shared lock.
     Shared,
 }
 
@@ -63,7 +63,7 @@ pub enum Open {
     New,
     /// It is created if it is missing.
     Any,
-    /// It is created if it is missing, and emptied if not.
+    /// It is created if it is missing, and truncated otherwise.
     Emptied,
 }
 
@@ -108,13 +108,13 @@ impl File {
         Self::open(path).inspect(|file| _ = file.drop_cached())
     }
 
-    /// Creates an empty file with the usual mode, or empties the one that is there.
+    /// Creates an empty file with the default mode, or truncates the existing one.
     pub fn create(path: impl AsRef<Path>) -> io::Result<Self> {
         Self::with_mode(path.as_ref(), Open::Emptied, 0o666)
     }
 
-    /// Opens a file that holds the data of every client. If it is created, only its owner may open it from
-    /// the first moment on. On systems other than Unix, the rules of the directory apply.
+    /// Opens a file that may hold any client's data. A new file is accessible only to its owner from the
+    /// moment it is created. On systems other than Unix, the directory's rules apply.
     pub fn private(path: &Path, how: Open) -> io::Result<Self> {
         Self::with_mode(path, how, 0o600)
     }
@@ -132,7 +132,7 @@ impl File {
         options.open(path).map(Self::from)
     }
 
-    /// The file of the system, for calls that a simulated disk does not have.
+    /// The underlying OS file, for calls that a simulated disk does not support.
     pub fn real(&self) -> Option<&std::fs::File> {
         match &self.0 {
             Opened::Real(file) => Some(file),
@@ -164,7 +164,7 @@ impl File {
         }
     }
 
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     pub fn set_len(&self, len: u64) -> io::Result<()> {
         match &self.0 {
             Opened::Real(file) => file.set_len(len),
@@ -172,7 +172,7 @@ impl File {
         }
     }
 
-    /// Fills `bytes` with what the file holds from position `offset` on. It fails if the file ends before.
+    /// Fills `bytes` from the file, starting at `offset`. Fails if the file ends too early.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         match &self.0 {
             Opened::Real(file) => read_exact_at(file, bytes, offset),
@@ -181,7 +181,7 @@ impl File {
         }
     }
 
-    /// Writes all `bytes` at position `offset`.
+    /// Writes all `bytes` at `offset`.
     pub fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         match &self.0 {
             Opened::Real(file) => write_all_at(file, bytes, offset),
@@ -205,11 +205,11 @@ impl File {
         }
     }
 
-    /// Drops the file's unchanged pages from the page cache, on systems that can do this. Linux also begins to write
-    /// the changed ones. Fails only for a pipe or the like.
+    /// Drops the file's unchanged pages from the page cache, on systems that can do this. Linux also begins
+    /// to write the changed ones. Fails only for a pipe or the like.
     ///
-    /// There is no variant for a range: Linux caches many pages as one folio, and keeps a folio that the range covers
-    /// only in part.
+    /// There is no variant for a range: Linux caches many pages as one folio, and keeps a folio that the
+    /// range covers only in part.
     pub fn drop_cached(&self) -> io::Result<()> {
         match &self.0 {
             #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
@@ -221,13 +221,17 @@ impl File {
         Ok(())
     }
 
-    /// Locks the file until it is closed, and does not wait.
+    /// Locks the file until it is closed. Fails instead of waiting.
     pub fn try_lock(&self, kind: LockKind) -> Result<(), TryLockError> {
         match (&self.0, kind) {
             (Opened::Real(file), LockKind::Exclusive) => file.try_lock(),
             (Opened::Real(file), LockKind::Shared) => file.try_lock_shared(),
             (Opened::Simulated(file, _), _) => {
-                file.lock(Some(kind)).then_some(()).ok_or(TryLockError::WouldBlock)
+                if file.lock(Some(kind)) {
+                    Ok(())
+                } else {
+                    Err(TryLockError::WouldBlock)
+                }
             }
         }
     }
@@ -287,7 +291,10 @@ fn read_exact_at(file: &std::fs::File, mut bytes: &mut [u8], mut offset: u64) ->
     while !bytes.is_empty() {
         match std::os::windows::fs::FileExt::seek_read(file, bytes, offset)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            read => (bytes, offset) = (&mut bytes[read..], offset + read as u64),
+            read => {
+                bytes = &mut bytes[read..];
+                offset += read as u64;
+            }
         }
     }
     Ok(())
@@ -297,16 +304,19 @@ fn read_exact_at(file: &std::fs::File, mut bytes: &mut [u8], mut offset: u64) ->
 fn write_all_at(file: &std::fs::File, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
     while !bytes.is_empty() {
         let written = std::os::windows::fs::FileExt::seek_write(file, bytes, offset)?;
-        (bytes, offset) = (&bytes[written..], offset + written as u64);
+        bytes = &bytes[written..];
+        offset += written as u64;
     }
     Ok(())
 }
 
 fn entry_of(found: &std::fs::Metadata) -> Entry {
-    match (found.is_file(), found.is_dir()) {
-        (true, _) => Entry::File(found.len()),
-        (_, true) => Entry::Dir,
-        _ => Entry::Other,
+    if found.is_file() {
+        Entry::File(found.len())
+    } else if found.is_dir() {
+        Entry::Dir
+    } else {
+        Entry::Other
     }
 }
 
@@ -326,12 +336,12 @@ pub fn own_entry(path: &Path) -> io::Result<Entry> {
     }
 }
 
-/// Whether `path` names anything that can be seen.
+/// Whether `path` exists and is accessible.
 pub fn exists(path: &Path) -> bool {
     entry(path).is_ok()
 }
 
-/// The paths of what is in `dir`, in the order of their names.
+/// The paths of the entries of `dir`, sorted by name.
 pub fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     if let Some(program) = simulated() {
         return program.list(dir);
@@ -356,22 +366,22 @@ pub fn read_uncached(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The whole content of a file of text.
+/// The whole content of a text file.
 pub fn read_to_string(path: &Path) -> io::Result<String> {
     io::read_to_string(File::open(path)?)
 }
 
-/// Copies the bytes that the device holds of a file into a new one with the usual mode.
+/// Copies a file, as it is on the device, into a new file with the default mode.
 pub fn copy_content(from: &Path, to: &Path) -> io::Result<()> {
     match (File::open_uncached(from)?, File::create(to)?) {
-        // The kernel does this one.
+        // With two OS files, the kernel can do the copy.
         (File(Opened::Real(mut from)), File(Opened::Real(mut to))) => io::copy(&mut from, &mut to),
         (mut from, mut to) => io::copy(&mut from, &mut to),
     }
     .map(drop)
 }
 
-/// The path without links, from the root.
+/// The absolute path, with links resolved.
 pub fn canonicalize(path: &Path) -> io::Result<PathBuf> {
     if super::is_simulated() { Ok(Path::new("/").join(path)) } else { path.canonicalize() }
 }
@@ -384,11 +394,11 @@ pub fn create_dir(dir: &Path, mode: u32) -> io::Result<()> {
     }
 }
 
-/// Creates a directory and its parents with this mode, as far as they are missing.
+/// Creates a directory and any missing parents with this mode.
 pub fn create_dir_all(dir: &Path, mode: u32) -> io::Result<()> {
     let Some(program) = simulated() else { return dir_builder(mode).recursive(true).create(dir) };
-    let is_missing = |path: &&Path| program.entry(path).ok() != Some(Entry::Dir);
-    let missing: Vec<_> = dir.ancestors().take_while(is_missing).collect();
+    let missing: Vec<_> =
+        dir.ancestors().take_while(|path| program.entry(path).ok() != Some(Entry::Dir)).collect();
     missing.into_iter().rev().try_for_each(|path| program.create_dir(path))
 }
 
@@ -424,7 +434,7 @@ pub fn remove_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes a directory with all that is in it.
+/// Removes a directory with all its contents.
 pub fn remove_dir_all(dir: &Path) -> io::Result<()> {
     let Some(program) = simulated() else { return std::fs::remove_dir_all(dir) };
     for path in program.list(dir)? {
@@ -463,18 +473,19 @@ pub fn is_shortage(error: &io::Error) -> bool {
     is_full(error) || lacks_descriptor(error)
 }
 
-/// The least that a disk fails to read.
+/// The smallest unit that can become unreadable.
 const BLOCK_BYTES: usize = 4096;
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Copies `len` bytes. A block that cannot be read becomes zeros, so that it costs only itself.
-/// Returns the number of such blocks.
+/// Copies `len` bytes. An unreadable block is replaced with zeros, so that nothing else is lost. Returns the
+/// number of such blocks.
 pub fn copy_readable(
     read: impl Fn(&mut [u8], u64) -> io::Result<()>,
     len: u64,
     output: &mut impl Write,
 ) -> io::Result<u64> {
-    let (mut buffer, mut unreadable) = (vec![0; CHUNK_BYTES], 0);
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut unreadable = 0;
     for offset in (0..len).step_by(CHUNK_BYTES) {
         let piece = &mut buffer[..(len - offset).min(CHUNK_BYTES as u64) as usize];
         if read(piece, offset).is_err() {

@@ -12,10 +12,10 @@ const UNLIMITED_FROM: u64 = 1 << 62;
 
 /// The soft limit on open files.
 pub fn open_file_limit() -> Option<u64> {
-    getrlimit(Resource::Nofile).current.filter(|_| !is_simulated())
+    if is_simulated() { None } else { getrlimit(Resource::Nofile).current }
 }
 
-/// How many files and sockets are open. `None` if the system does not say.
+/// How many files and sockets are open, or `None` if the system does not report it.
 #[allow(clippy::disallowed_methods)] // These are not files of a node.
 pub fn open_files() -> Option<u64> {
     const DIR: &str = "/proc/self/fd";
@@ -28,34 +28,41 @@ pub fn open_files() -> Option<u64> {
     }
     match std::fs::read_dir(DIR) {
         Ok(entries) => Some(entries.count() as u64),
-        Err(error) => open_file_limit().filter(|_| Errno::from_io_error(&error) == Some(Errno::MFILE)),
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::MFILE) => open_file_limit(),
+        Err(_) => None,
     }
 }
 
 /// The lowest memory limit of this process's cgroup and its ancestors, in bytes. Both v1 and v2 are read.
 #[allow(clippy::disallowed_methods)] // These are not files of a node.
 pub fn memory_limit() -> Option<u64> {
-    let read = |path: &Path| std::fs::read_to_string(path).ok().filter(|_| !is_simulated());
-    lowest_limit(&read(Path::new("/proc/self/cgroup"))?, read)
+    if is_simulated() {
+        return None;
+    }
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+    lowest_limit(&cgroups, |path| std::fs::read_to_string(path).ok())
 }
 
-/// Each line of `cgroups` is `ID:CONTROLLERS:PATH`. In a container the path may not exist, and the limit is at the root.
+/// Each line of `cgroups` is `ID:CONTROLLERS:PATH`. In a container the path may not exist, and the limit is
+/// at the root.
 fn lowest_limit(cgroups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let of_line = |line: &str| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let (root, files): (_, &[&str]) = match controllers {
-            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
-            _ if controllers.split(',').any(|it| it == "memory") => {
-                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
-            }
-            _ => return None,
-        };
-        let dirs = Path::new(path.trim_start_matches('/')).ancestors().map(|dir| Path::new(root).join(dir));
-        let texts =
-            dirs.flat_map(|dir| files.iter().map(move |file| dir.join(file))).filter_map(|it| read(&it));
-        texts.filter_map(|text| text.trim().parse().ok()).filter(|bytes| *bytes < UNLIMITED_FROM).min()
+    cgroups.lines().filter_map(|line| lowest_limit_in_hierarchy(line, &read)).min()
+}
+
+/// The lowest limit of the cgroup in this line and its ancestors.
+fn lowest_limit_in_hierarchy(line: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+    let (root, files): (_, &[&str]) = match controllers {
+        "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
+        _ if controllers.split(',').any(|controller| controller == "memory") => {
+            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+        }
+        _ => return None,
     };
-    cgroups.lines().filter_map(of_line).min()
+    let dirs = Path::new(path.trim_start_matches('/')).ancestors().map(|dir| Path::new(root).join(dir));
+    let texts =
+        dirs.flat_map(|dir| files.iter().map(move |file| dir.join(file))).filter_map(|file| read(&file));
+    texts.filter_map(|text| text.trim().parse().ok()).filter(|bytes| *bytes < UNLIMITED_FROM).min()
 }
 
 #[cfg(test)]

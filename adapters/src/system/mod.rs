@@ -1,10 +1,11 @@
-//! What the shipped parts need of the operating system: files, threads, sockets and random numbers. Not a
+//! What the built-in adapters need from the operating system: files, threads, sockets and random numbers. Not a
 //! public interface.
 //!
 //! Each call goes to the real system, unless its caller belongs to a [`Simulated`] program. So the simulator
-//! runs the same code as a server, down to the bytes of a file. The program is that of the calling task or
-//! thread, like tokio's runtime: functions such as `Examination::read(dir)` have no argument that could carry
-//! it. Without the feature `testing` there is none, and the compiler removes every test for it.
+//! runs the same code as a server, down to the bytes of a file. The program is an implicit context of the
+//! calling task or thread, like tokio's runtime, because functions such as `Examination::read(dir)` have no
+//! argument that could carry it. Without the feature `testing` there is never one, and the compiler removes
+//! every check for it.
 
 #[cfg(not(unix))]
 compile_error!(
@@ -41,7 +42,7 @@ pub trait Simulated: fs::SimulatedFiles + net::SimulatedNetwork + thread::Simula
     /// Draws bytes from the seed.
     fn fill_random(&self, bytes: &mut [u8]);
 
-    /// By how much it divides sizes, see [`scaled`].
+    /// The divisor for sizes, see [`scaled`].
     fn scale(&self) -> u64;
 
     /// The true time since its simulation began, see [`unix_micros`].
@@ -65,7 +66,7 @@ thread_local! {
 /// The simulated program to which the caller belongs.
 #[inline]
 pub fn simulated() -> Option<Arc<dyn Simulated>> {
-    // A thread that ends may drop a file after its thread-local values.
+    // An exiting thread may drop a file after its thread-local values are gone.
     if MAY_BE_SIMULATED { PROGRAM.try_with(|program| program.borrow().clone()).ok()? } else { None }
 }
 
@@ -121,7 +122,7 @@ pub fn adopt(task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
 /// Random bytes, good enough for ids.
 ///
 /// # Errors
-/// If the system has none.
+/// If the system cannot provide randomness.
 pub fn random<const BYTES: usize>() -> io::Result<[u8; BYTES]> {
     let mut bytes = [0; BYTES];
     match simulated() {
@@ -131,19 +132,19 @@ pub fn random<const BYTES: usize>() -> io::Result<[u8; BYTES]> {
     Ok(bytes)
 }
 
-/// The number of this process. Every simulated program has the number 1.
+/// The id of this process. Every simulated program has id 1.
 pub fn process_id() -> u32 {
     if is_simulated() { 1 } else { std::process::id() }
 }
 
-/// The seconds since 1970, by the machine's own clock. It may jump, so it is only shown to people. A simulated program has
-/// one fixed time.
+/// The seconds since 1970, by the machine's own clock. It may jump, so it is only shown to people. A
+/// simulated program has one fixed time.
 pub fn unix_seconds() -> u64 {
     if is_simulated() { SIMULATED_DATE } else { since_1970() }.as_secs()
 }
 
-/// The microseconds since 1970, by the machine's own clock. In a simulation they pass with the virtual time, and all
-/// machines agree on them.
+/// The microseconds since 1970, by the machine's own clock. In a simulation they pass with the virtual time,
+/// and all machines agree on them.
 pub fn unix_micros() -> u64 {
     let now = simulated().map_or_else(since_1970, |program| SIMULATED_DATE + program.age_of_world());
     now.as_micros().try_into().unwrap_or(u64::MAX)
@@ -154,7 +155,7 @@ fn since_1970() -> Duration {
     std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// `bytes`, or a part of them in a simulation, so that a short run reaches a limit of this size.
+/// Returns `bytes`, or a fraction of it in a simulation, so that a short run can reach a limit of this size.
 pub fn scaled(bytes: u64) -> u64 {
     simulated().map_or(bytes, |program| bytes / program.scale())
 }
@@ -181,7 +182,7 @@ enum Begun {
 }
 
 impl Stopwatch {
-    /// Begins now.
+    /// Starts measuring.
     #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
     pub fn start() -> Self {
         Self(match simulated().map(|program| program.env()) {

@@ -1,4 +1,4 @@
-//! What a simulation puts in the place of TCP. `openraft-network-http` has the real sockets.
+//! A simulation's replacement for TCP. The real sockets are in `openraft-network-http`.
 
 use std::fmt::Debug;
 use std::io;

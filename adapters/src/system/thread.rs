@@ -1,8 +1,8 @@
 //! Threads, and the ways in which they wait.
 //!
-//! A simulation runs one thread at a time, and changes to another only where one waits: in the calls of this
-//! module, and in those for files. So a thread must not wait in any other way, and a lock that it holds while
-//! it waits must be a [`SlowMutex`].
+//! A simulation runs one thread at a time, and only switches where a thread waits: in the calls of this
+//! module, and in file calls. So a thread must not wait in any other way, and any lock that it holds while
+//! waiting must be a [`SlowMutex`].
 #![allow(clippy::disallowed_methods)] // These are the calls that others go through.
 
 use std::any::Any;
@@ -22,7 +22,7 @@ use tokio::task::{JoinError, JoinHandle};
 
 use super::{MAY_BE_SIMULATED, Simulated, simulated};
 
-/// What a thread does. It is in a box, because tokio's code would otherwise be compiled again for each kind.
+/// What a thread runs. It is boxed, because tokio's code would otherwise be compiled again for each closure.
 pub type Work = Box<dyn FnOnce() + Send>;
 
 /// The threads of a simulated program.
@@ -57,15 +57,16 @@ impl Thread {
         let Some(program) = simulated() else {
             return Ok(Self(Running::Real(thread::Builder::new().name(name.to_owned()).spawn(work)?)));
         };
-        let (id, (done_tx, done_rx)) = (Arc::new(OnceLock::new()), tokio::sync::oneshot::channel());
+        let id = Arc::new(OnceLock::new());
+        let (done_tx, done_rx) = tokio::sync::oneshot::channel();
         let id_slot = id.clone();
         program.start_thread(Box::new(move || {
             id_slot.get_or_init(|| thread::current().id());
             work();
-            // Nobody may wait for it.
+            // The `Thread` may have been dropped without a join.
             let _ = done_tx.send(());
         }));
-        let returned = Mutex::new(done_rx.map(|done_rx| done_rx.is_ok()).boxed());
+        let returned = Mutex::new(done_rx.map(|result| result.is_ok()).boxed());
         Ok(Self(Running::Simulated { program, id, returned }))
     }
 
@@ -117,8 +118,8 @@ fn start_blocking(work: Work) -> JoinHandle<()> {
     }
 }
 
-/// Does `work`, which may block, without waiting for it: on a thread for such work, or on this one if there
-/// is no tokio runtime. When the runtime is shut down, `work` may be dropped.
+/// Runs `work`, which may block, without waiting for it: on a blocking thread, or on this one if there is no
+/// tokio runtime. If the runtime is shutting down, `work` may be dropped.
 pub fn in_background(work: impl FnOnce() + Send + 'static) {
     if Handle::try_current().is_ok() { drop(start_blocking(Box::new(work))) } else { work() }
 }
@@ -187,7 +188,7 @@ impl Condvar {
         MutexGuard::unlocked(guard, || program.block_on(pin!(notified)));
     }
 
-    /// Waits while `condition` holds, for `timeout` at most.
+    /// Waits while `condition` holds, but at most for `timeout`.
     pub fn wait_while_for<T>(
         &self,
         guard: &mut MutexGuard<'_, T>,
@@ -198,7 +199,8 @@ impl Condvar {
             self.real.wait_while_for(guard, condition, timeout);
             return;
         };
-        let (mut pause, mut is_over) = (program.pause(timeout), false);
+        let mut pause = program.pause(timeout);
+        let mut is_over = false;
         while !is_over && condition(guard) {
             let either = select(&mut pause, Box::pin(self.simulated.notified()));
             is_over = matches!(MutexGuard::unlocked(guard, || block_in(&*program, either)), Either::Left(_));

@@ -24,7 +24,7 @@ pub struct Decoder {
     pub seeds: fn() -> Vec<Vec<u8>>,
     /// Whether a checksum detects every changed bit.
     pub guarded: bool,
-    /// What the decoder must do with an input that was cut off.
+    /// What the decoder must do with a truncated input.
     pub cut: Cut,
     /// How much memory the decoder may use for any input, even a short one, in bytes.
     pub memory_base: u64,
@@ -32,7 +32,7 @@ pub struct Decoder {
     pub memory_per_byte: u64,
 }
 
-/// How a decoder may treat the beginning of a valid input.
+/// How a decoder may treat a prefix of a valid input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
     /// It is always refused.
@@ -108,21 +108,24 @@ fn client_sessions(mut input: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 fn client_sessions_seeds() -> Vec<Vec<u8>> {
-    let of = |clients: u64| {
-        let mut sessions = ClientSessions::<Types>::new();
-        for (client, index) in (1..=clients).zip((0..).step_by(2)) {
-            let session =
-                |sequence| ClientSession { client_id: u128::from(client) << (client % 90), sequence };
-            let opened = Entry::new(LogId::new(1, 1, index), EntryPayload::Blank).in_session(session(0));
-            let write = EntryPayload::Normal((String::new(), Vec::new(), None));
-            let written = Entry::new(LogId::new(1, 1, index + 1), write).in_session(session(client));
-            for entry in [opened, written] {
-                let _ = sessions.apply(&entry, |_| ());
-            }
+    [0, 1, 130].map(encoded_sessions).to_vec()
+}
+
+/// The encoded sessions of `clients` clients, each of which has written once.
+fn encoded_sessions(clients: u64) -> Vec<u8> {
+    let mut sessions = ClientSessions::<Types>::new();
+    for (client, index) in (1..=clients).zip((0..).step_by(2)) {
+        let client_id = u128::from(client) << (client % 90);
+        let opened = Entry::new(LogId::new(1, 1, index), EntryPayload::Blank)
+            .in_session(ClientSession { client_id, sequence: 0 });
+        let write = EntryPayload::Normal((String::new(), Vec::new(), None));
+        let written = Entry::new(LogId::new(1, 1, index + 1), write)
+            .in_session(ClientSession { client_id, sequence: client });
+        for entry in [opened, written] {
+            let _ = sessions.apply(&entry, |_| ());
         }
-        sessions.encode(ClusterVersion::SESSIONS)
-    };
-    vec![of(0), of(1), of(130)]
+    }
+    sessions.encode(ClusterVersion::SESSIONS)
 }
 
 /// Consecutive entries, as they are stored and sent.
@@ -132,7 +135,7 @@ fn entries(input: &[u8]) -> Result<Vec<u8>, String> {
         EntryBatch::<Types>::decode(Bytes::copy_from_slice(input)).map_err(|error| error.to_string())?;
     let run = EntryRange::from_batch(batch.clone());
     // Every receiver calls these functions first.
-    let (Some(first), Some(end)) = (run.first_index(), run.end_index()) else {
+    let Some((first, end)) = run.first_index().zip(run.end_index()) else {
         return Err("no entry".to_owned());
     };
     assert_eq!(end - first, run.len() as u64, "indexes without a gap");
@@ -149,23 +152,27 @@ fn entries(input: &[u8]) -> Result<Vec<u8>, String> {
     Ok(again)
 }
 
+fn encoded_run(first: u64, payloads: Vec<EntryPayload<Types>>) -> Vec<u8> {
+    let entries =
+        (first..).zip(payloads).map(|(index, payload)| Entry::new(LogId::new(3, 2, index), payload));
+    EntryRange::from_entries(entries.collect()).encoded().concat()
+}
+
+fn proposal(text: &str, bytes: usize, number: Option<u64>) -> EntryPayload<Types> {
+    EntryPayload::Normal((text.to_owned(), vec![7; bytes], number))
+}
+
 fn entries_seeds() -> Vec<Vec<u8>> {
-    let of = |first: u64, payloads: Vec<EntryPayload<Types>>| {
-        let entries =
-            (first..).zip(payloads).map(|(index, payload)| Entry::new(LogId::new(3, 2, index), payload));
-        EntryRange::from_entries(entries.collect()).encoded().concat()
-    };
-    let proposal =
-        |text: &str, bytes: usize, number| EntryPayload::Normal((text.to_owned(), vec![7; bytes], number));
-    let node = |id: u64| (id, StoreId(u128::from(id) << 100), BasicNode::new(format!("node-{id}:7000")));
-    let membership = EntryPayload::Membership(Box::new(Membership::new_initial((1..=3).map(node))));
+    let nodes =
+        (1..=3u64).map(|id| (id, StoreId(u128::from(id) << 100), BasicNode::new(format!("node-{id}:7000"))));
+    let membership = EntryPayload::Membership(Box::new(Membership::new_initial(nodes)));
     let mut session = Entry::<Types>::new(LogId::new(1, 1, 9), proposal("in a session", 3, None));
     session.session = Some(Box::new(ClientSession { client_id: u128::MAX, sequence: 300 }));
     vec![
-        of(0, vec![EntryPayload::Blank]),
-        of(0, vec![membership]),
-        of(17, vec![proposal("a", 0, None), EntryPayload::Blank, proposal("", 300, Some(u64::MAX))]),
-        of(u64::MAX - 2, vec![EntryPayload::Blank, proposal("near the last index", 2, Some(0))]),
+        encoded_run(0, vec![EntryPayload::Blank]),
+        encoded_run(0, vec![membership]),
+        encoded_run(17, vec![proposal("a", 0, None), EntryPayload::Blank, proposal("", 300, Some(u64::MAX))]),
+        encoded_run(u64::MAX - 2, vec![EntryPayload::Blank, proposal("near the last index", 2, Some(0))]),
         codec::encode_entries(&[session], 0).0,
     ]
 }

@@ -19,8 +19,8 @@ use crate::{
     SavedVoteOf, StorageError,
 };
 
-/// The most bytes of appends that are merged into one call. This limits how long the first append waits for
-/// the last.
+/// The maximum size of the appends that are merged into one call. This limits how long the first append waits
+/// for the last.
 const MERGED_APPENDS_MAX_BYTES: u64 = 8 << 20;
 
 /// A log store that is easy to write: there is one call at a time, and when a call returns, its write is
@@ -78,7 +78,7 @@ pub trait SimpleLogStore<C: RaftTypeConfig>: Send + 'static {
     async fn save_committed(&mut self, committed: LogIdOf<C>) -> Result<(), StorageError>;
 }
 
-/// Runs a [`SimpleLogStore`] on a task of its own, and merges appends that wait into one call.
+/// Runs a [`SimpleLogStore`] on a separate task, and merges queued appends into one call.
 ///
 /// A read waits for the writes that were submitted before it. The task ends, and drops the store, when the
 /// `Durable` and all its readers were dropped and all writes are done; see [`closed`](Durable::closed).
@@ -199,7 +199,7 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
 struct Task<C: RaftTypeConfig, S> {
     store: S,
     queue: mpsc::UnboundedReceiver<Request<C>>,
-    /// A request that was taken from the queue while appends were merged, but was no append.
+    /// A request that was taken from the queue while merging appends, but could not be merged.
     put_back: Option<Request<C>>,
     /// The latest committed log id that was not written yet.
     hint: Option<LogIdOf<C>>,
@@ -256,7 +256,7 @@ impl<C: RaftTypeConfig, S: SimpleLogStore<C>> Task<C, S> {
                     completions.push(flushed);
                 }
                 // This may write the committed log id before the entries that were submitted ahead of it.
-                // After a restart it counts only if the log contains its entry.
+                // That is safe: after a restart, it is only used if the log contains its entry.
                 Ok(Request::Hint(committed)) => self.hint = Some(committed),
                 Ok(other) => self.put_back = Some(other),
                 Err(_) => break,

@@ -1,5 +1,5 @@
-//! Several groups on one node: what the node stores of each, how their replicas come and go, and how messages
-//! find them.
+//! Several groups on one node: what the node stores for each, how their replicas are created and removed, and
+//! how messages reach them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NetworkError, RaftLogStorage, RaftServer, RaftTypeConfig, SnapshotStore, StorageError};
 
-/// What a node stores of its replica of a group, besides log and snapshots.
+/// What a node stores about its replica of a group, besides the log and snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct GroupRecord<N: Node> {
-    /// The id of the replica's store. It is drawn when the replica is created, so a replica that was removed
-    /// and created again is never taken for the earlier one.
+    /// The id of the replica's store. It is generated when the replica is created, so a replica that was
+    /// removed and recreated is never mistaken for the earlier one.
     pub store_id: StoreId,
     /// The random id of the group. `None` until the group has admitted the replica.
     pub group_id: Option<ClusterId>,
-    /// What becomes of the replica.
+    /// Where the replica is in its life cycle.
     pub stage: GroupStage<N>,
 }
 
 impl<N: Node> GroupRecord<N> {
-    /// The id of the group that has admitted the replica, or that it asks to.
+    /// The id of the group that has admitted the replica, or that it is asking to join.
     pub fn named_group(&self) -> Option<ClusterId> {
         match self.stage {
             GroupStage::Asking { group_id, .. } => Some(group_id),
@@ -33,32 +33,32 @@ impl<N: Node> GroupRecord<N> {
     }
 }
 
-/// What becomes of a replica when its node starts.
+/// Where a replica is in its life cycle. This decides what its node does with it at startup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 #[non_exhaustive]
 pub enum GroupStage<N: Node> {
-    /// It is the first member of the group. If its log is empty, the node ended before the group was created,
-    /// and the record counts for nothing.
+    /// It is the first member of the group. If its log is empty, the node stopped before the group was
+    /// created, and the record is ignored.
     Led,
     /// It is a member. If its log is empty, it asks these members to admit it.
     Joined {
-        /// The addresses of members. There are none if this replica has created the group: then an empty log
-        /// is a loss.
+        /// The addresses of members. Empty if this replica created the group, in which case an empty log
+        /// means that data was lost.
         members: Vec<N>,
         /// Whether it becomes a voter as soon as it has caught up.
         promote: bool,
     },
-    /// It is no member any more. What is left of its log and its snapshots must be removed. If the record has
-    /// the id of the group, it stays: so the node knows that the group exists on other nodes.
+    /// It is no longer a member. What is left of its log and snapshots must be removed. If the record has the
+    /// group's id, the record is kept, so that the node knows that the group exists on other nodes.
     Removed,
-    /// The group has ended, and its number is not used again.
+    /// The group was destroyed, and its number is not reused.
     Destroyed {
-        /// Other nodes which may still have a replica and do not know this yet.
+        /// Other nodes that may still have a replica, and have not been notified yet.
         untold: Vec<N>,
     },
-    /// It has asked one group with this number to admit it, and has no answer yet. That group may count on it
-    /// already, so it asks no other. Release 0.2.0 cannot decode this stage.
+    /// It has asked one group with this number to admit it, and has no answer yet. That group may already be
+    /// counting on it, so it asks no other. Release 0.2.0 cannot decode this stage.
     Asking {
         /// The addresses of members.
         members: Vec<N>,
@@ -67,13 +67,13 @@ pub enum GroupStage<N: Node> {
         /// The id of the group that it asks.
         group_id: ClusterId,
     },
-    /// It was stopped for the recovery of its group. It keeps its data, and never runs under this store id again.
-    /// Only clusters with a plan have this stage.
+    /// It was stopped for the recovery of its group. It keeps its data, and never runs under this store id
+    /// again. Only clusters with a plan have this stage.
     Halted,
 }
 
 impl<N: Node> GroupStage<N> {
-    /// Whether a start runs the replica.
+    /// Whether the node runs the replica when it starts.
     pub fn has_replica(&self) -> bool {
         matches!(self, Self::Led | Self::Joined { .. } | Self::Asking { .. })
     }
@@ -103,10 +103,10 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// If it could not be made durable.
     async fn record(&self, group: u64, record: Option<GroupRecord<C::Node>>) -> Result<(), StorageError>;
 
-    /// Draws a random number for an id.
+    /// Generates a random number for an id.
     ///
     /// # Errors
-    /// If the system has no random numbers.
+    /// If the system cannot provide randomness.
     fn draw(&self) -> Result<u128, StorageError>;
 
     /// The log of a group.
@@ -115,15 +115,16 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// The snapshots of a group.
     fn snapshots(&self, group: u64) -> Arc<dyn SnapshotStore<C>>;
 
-    /// Removes the log, the vote and the snapshots of a group that does not run. This is durable when it
+    /// Removes the log, the vote and the snapshots of a group that is not running. This is durable when it
     /// returns.
     ///
     /// # Errors
     /// If it could not be made durable.
     async fn clear(&self, group: u64) -> Result<(), StorageError>;
 
-    /// Removes the snapshots of a group that does not run, and moves its state on disk aside. The log stays. The caller has
-    /// read all of that from the first entry on, so the replica makes its state again. This is durable when it returns.
+    /// Removes the snapshots of a group that is not running, and moves its on-disk state aside. The log
+    /// stays. The caller has read the whole log from the first entry on, so the replica can rebuild its
+    /// state. This is durable when it returns.
     ///
     /// # Errors
     /// If it could not be made durable. The default always fails: a recovery then cannot use such a replica.
@@ -134,41 +135,42 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
         ))
     }
 
-    /// The groups whose entries keep old parts of the store from being used again, each with about how many
-    /// bytes its log has. If such a group is idle, the node lets it take a snapshot and purge its log. This
-    /// must not block. Default: none.
+    /// The groups whose entries prevent old parts of the store from being reused, each with the approximate
+    /// size of its log in bytes. If such a group is idle, the node makes it take a snapshot and purge its
+    /// log. This must not block. Default: none.
     fn old_logs(&self) -> BTreeMap<u64, u64> {
         BTreeMap::new()
     }
 
-    /// A number for the write that the logs of all groups wait for now, if there is one. Each write has
-    /// another number. If it stays the same for longer than the stall timeout, the node hands over the groups
-    /// that it leads. This must not block. Default `None`: each leader notices a stuck disk only at its own
-    /// next write.
+    /// A number that identifies the write that the logs of all groups are currently waiting for, if there is
+    /// one. If it stays the same for longer than the stall timeout, the node hands over the groups that it
+    /// leads. This must not block. Default `None`: each leader only notices a stuck disk at its own next
+    /// write.
     fn unfinished_write(&self) -> Option<u64> {
         None
     }
 
-    /// The groups of which the store has a log, with or without a record. A start reports those without one.
+    /// The groups for which the store has a log, with or without a record. At startup, the node reports those
+    /// that have no record.
     ///
-    /// Default: none. Such a log is then noticed only when a call would create a replica in its place.
+    /// Default: none. Such a log is then only noticed when a call would create a replica in its place.
     ///
     /// # Errors
-    /// If the store cannot say.
+    /// If the store cannot list them.
     fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {
         Ok(Vec::new())
     }
 
-    /// Whether this store was rolled back, as [`RaftLogStorage::is_set_back`] says for its logs. The records
-    /// may then be old too, so the node creates and removes no replica, and answers no question about groups.
-    /// This must be cheap. Default `false`.
+    /// Whether this store was rolled back, as [`RaftLogStorage::is_set_back`] reports for its logs. The
+    /// records may then be stale too, so the node neither creates nor removes replicas, and answers no
+    /// questions about groups. This must be cheap. Default `false`.
     #[doc(alias = "rolled back")]
     fn is_set_back(&self) -> bool {
         false
     }
 }
 
-/// Where the server of a node's network finds the node's replicas.
+/// The registry in which a node's network server looks up the node's replicas.
 pub trait MailboxMap<C: RaftTypeConfig>: Send + Sync + 'static {
     /// From now on, passes the messages for `group` to `replica`.
     fn open(&self, group: u64, replica: Arc<dyn RaftServer<C>>);
@@ -208,24 +210,24 @@ pub enum GroupQuestion<N: Node> {
         /// Whether it becomes a voter as soon as it has caught up.
         promote: bool,
     },
-    /// To be a member no longer.
+    /// To stop being a member.
     Leave,
-    /// To end the whole group.
+    /// To destroy the whole group.
     Destroy,
-    /// To note that the group has ended.
+    /// To record that the group was destroyed.
     Destroyed,
     /// Whether the process runs, and which of these groups it does not lead. This question is not about one
     /// group.
     Alive {
-        /// Groups of which the asking node believes that the asked one leads them.
+        /// The groups that the asking node believes the asked node leads.
         led: Vec<u64>,
     },
-    /// Whether the replica that asks is still a member. With the store id 0 and no id of a group: whether the
-    /// asked node has a group with this number. If it has, it answers [`GroupReply::Done`],
+    /// Whether the asking replica is still a member. With store id 0 and no group id, it instead asks whether
+    /// the receiver has a group with this number. If so, that answers [`GroupReply::Done`],
     /// [`GroupReply::Failed`] or [`GroupReply::NoMember`].
     StillMember,
-    /// Like [`StillMember`](Self::StillMember), but the answer may also be [`GroupReply::OtherHistory`]. Sent from
-    /// cluster version 11 on.
+    /// Like [`StillMember`](Self::StillMember), but the answer may also be [`GroupReply::OtherHistory`]. Sent
+    /// from cluster version 11 on.
     StillMemberAfter {
         /// The last entry that the replica knows to be committed.
         committed: EncodedLogId,
@@ -263,36 +265,36 @@ pub enum GroupReply<N: Node> {
         /// The address of the leader.
         node: N,
     },
-    /// This is not possible now. The node may ask again.
+    /// This is not possible at the moment. The node may retry.
     NotNow {
-        /// The reason, as a text for an operator.
+        /// The reason, worded for an operator.
         reason: String,
     },
-    /// This is not possible before somebody changes something.
+    /// This is not possible without somebody's intervention.
     Refused {
-        /// The reason and what to do, as a text for an operator.
+        /// The reason and what to do, worded for an operator.
         reason: String,
     },
-    /// A group with this number has ended, but perhaps not the one that was asked about. Release 0.2.0
-    /// answers this in place of [`Ended`](Self::Ended). No data is removed because of it.
+    /// A group with this number was destroyed, but perhaps not the one that was asked about. Release 0.2.0 sends
+    /// this instead of [`Ended`](Self::Ended). No data is removed because of it.
     Destroyed,
     /// The answer to [`GroupQuestion::Alive`].
     Alive {
-        /// A random number that the process has drawn when it started.
+        /// A random number that the process generated when it started.
         process: u128,
-        /// Those of the groups that this node does not lead.
+        /// Those of the listed groups that this node does not lead.
         not_led: Vec<u64>,
     },
     /// This node has no replica of the group. The node may ask again.
     NoReplica {
-        /// The same, as a text for an operator.
+        /// The same, worded for an operator.
         reason: String,
     },
     /// This node does not know yet whether the group has admitted it. The node may ask again.
     Joining,
     /// The replica that asks was removed from the group.
     NoMember,
-    /// The group with this id has ended.
+    /// The group with this id was destroyed.
     Ended {
         /// The id of the group.
         group_id: ClusterId,
@@ -301,8 +303,8 @@ pub enum GroupReply<N: Node> {
     Creating,
     /// This node has a replica of a group with this number, which could not be started.
     Failed,
-    /// The replica that asks is not a member, and the group lacks an entry that the replica knows to be committed. So a
-    /// voter was rolled back, and the replica must keep its data.
+    /// The replica that asks is not a member, and the group lacks an entry that the replica knows to be
+    /// committed. So a voter was rolled back, and the replica must keep its data.
     OtherHistory,
 }
 
@@ -320,22 +322,22 @@ impl<N: Node> GroupReply<N> {
     }
 }
 
-/// Sends [`GroupRequest`]s. A request names its cluster only by name, so the network must see to it that no
-/// node of another cluster carries it out or answers it.
+/// Sends [`GroupRequest`]s. A request identifies its cluster only by name, so the network must ensure that no
+/// node of another cluster executes or answers it.
 #[async_trait]
 pub trait GroupNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Asks the node at the address `node`.
     ///
     /// # Errors
-    /// If there was no answer. The request may have been carried out. It is safe to ask again.
+    /// If there was no answer. The request may have been executed. It is safe to retry.
     async fn ask_about_group(
         &self,
         node: &C::Node,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Result<GroupReply<C::Node>, NetworkError>;
 
-    /// Like [`ask_about_group`](Self::ask_about_group), if the id of the node is known. No other node that
-    /// has got this address may answer. The default does not check this.
+    /// Like [`ask_about_group`](Self::ask_about_group), for a node whose id is known. Another node that has
+    /// taken over this address must not answer. The default does not check this.
     ///
     /// # Errors
     /// If there was no answer from the node `target`. It is safe to ask again.

@@ -1,4 +1,4 @@
-//! The identity of a directory, and the messages with which empty directories form one cluster.
+//! The identity of a directory, and the messages with which empty nodes bootstrap a cluster.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +13,21 @@ use crate::{NetworkError, RaftTypeConfig, ReplicaOf, StorageError};
 pub struct Identity<NID> {
     /// The id of the node, and the id of the store in this directory.
     pub replica: Replica<NID>,
-    /// The name of the cluster, as people call it.
+    /// The human-readable name of the cluster.
     pub cluster_name: String,
-    /// The id of the cluster, after the node has formed or joined it.
+    /// The id of the cluster, once the node has bootstrapped or joined it.
     pub cluster_id: Option<ClusterId>,
 }
 
-/// Stores the identity of a directory, and which stores it has recorded for other nodes while the cluster
-/// forms.
+/// Stores the identity of a directory, and the stores that it has recorded for other nodes during bootstrap.
 #[async_trait]
 pub trait IdentityStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Returns the identity.
     fn identity(&self) -> Identity<C::NodeId>;
 
-    /// Records that the node `peer.node_id` runs on the store `peer.store_id`. If a store was recorded for
-    /// this node before, that record stays for ever. Returns the recorded store. The record is durable when
-    /// this returns.
+    /// Records that the node `peer.node_id` runs on the store `peer.store_id`. If a store was already
+    /// recorded for this node, that record never changes. Returns the recorded store. The record is durable
+    /// when this returns.
     ///
     /// # Errors
     /// If the record could not be made durable.
@@ -40,14 +39,13 @@ pub trait IdentityStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// If the id could not be made durable, or if another cluster is recorded.
     async fn record_cluster(&self, cluster_id: ClusterId) -> Result<(), StorageError>;
 
-    /// The ids of the clusters from which this one was restored or recovered, the oldest first. A client of one
-    /// of them follows to this cluster. The default knows none.
+    /// The ids of the clusters from which this one was restored or recovered, oldest first. Their clients switch
+    /// over to this cluster. Default: none.
     fn replaced_clusters(&self) -> Vec<ClusterId> {
         Vec::new()
     }
 
-    /// Records these ids in place of the earlier ones. They are durable when this returns. The default forgets
-    /// them.
+    /// Replaces the recorded ids with these. They are durable when this returns. The default discards them.
     ///
     /// # Errors
     /// If they could not be made durable.
@@ -81,9 +79,9 @@ pub enum FormReply<NID: Ord> {
         /// All stores that the answering node has durably recorded, including its own.
         known: BTreeMap<NID, StoreId>,
     },
-    /// The node that asked may not take part in forming the cluster.
+    /// The node that asked may not take part in the bootstrap.
     Refused {
-        /// The reason, as a text for an operator.
+        /// The reason, worded for an operator.
         reason: String,
     },
 }

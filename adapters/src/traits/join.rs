@@ -1,4 +1,4 @@
-//! Joining a cluster that already runs: the request of an empty node, and the answer of a member.
+//! Joining a running cluster: an empty node's request, and a member's answer.
 
 use async_trait::async_trait;
 use openraft_engine::{ClusterId, Node, NodeId, Replica};
@@ -40,12 +40,12 @@ pub enum JoinReply<N: Node> {
     },
     /// The node cannot join now. It may ask again.
     NotNow {
-        /// The reason, as a text for an operator.
+        /// The reason, worded for an operator.
         reason: String,
     },
-    /// The node cannot join before an operator changes something.
+    /// The node cannot join until an operator changes something.
     Refused {
-        /// The reason and what to do, as a text for an operator.
+        /// The reason and what to do, worded for an operator.
         reason: String,
     },
 }

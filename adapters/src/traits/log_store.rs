@@ -1,4 +1,4 @@
-//! The traits of a log store. Submissions return at once, and completions report that they are durable.
+//! The traits of a log store. Submissions return immediately, and completions report when they are durable.
 
 use std::fmt;
 use std::ops::Range;
@@ -11,8 +11,8 @@ use crate::{EntryRange, LogIdOf, RaftTypeConfig, ReadError, SavedVoteOf, Storage
 
 /// The completion of one submission. Call [`done`](IoFlushed::done) when the write is durable, or has failed.
 ///
-/// If it is dropped without a call of [`done`](Self::done), it reports an error, so that the core does not
-/// wait for ever.
+/// If it is dropped without a call to [`done`](Self::done), it reports an error, so that the core does not wait
+/// forever.
 pub struct IoFlushed {
     callback: Option<Callback>,
 }
@@ -69,7 +69,7 @@ impl fmt::Debug for IoFlushed {
 pub async fn flushed(submit: impl FnOnce(IoFlushed)) -> Result<(), StorageError> {
     let (result_tx, result_rx) = oneshot::channel();
     submit(IoFlushed::new(move |result| {
-        // The caller may no longer wait.
+        // The caller may have stopped waiting.
         let _ = result_tx.send(result);
     }));
     result_rx.await.unwrap_or_else(|_| {
@@ -83,7 +83,7 @@ pub async fn flushed(submit: impl FnOnce(IoFlushed)) -> Result<(), StorageError>
 /// What a log store holds when it is opened, readable without a scan of the log.
 #[derive(Clone, Debug)]
 pub struct LogState<C: RaftTypeConfig> {
-    /// The last saved vote with its longest promise, or the default. A store whose vote is damaged returns
+    /// The last saved vote with its longest promise, or the default. A store whose vote is corrupt returns
     /// [`SavedVote::lost`](crate::engine::SavedVote::lost).
     pub vote: SavedVoteOf<C>,
     /// The last entry that was purged; the log begins after it.
@@ -126,7 +126,7 @@ impl<C: RaftTypeConfig> Default for LogState<C> {
     }
 }
 
-/// Reads entries of the log, from any task, also while writes are under way.
+/// Reads entries of the log, from any task, even while writes are in progress.
 #[async_trait]
 pub trait RaftLogReader<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Reads the first entries of `indexes`, up to a total [weight](EntryRange::weight) of `max_bytes`, but
@@ -134,7 +134,7 @@ pub trait RaftLogReader<C: RaftTypeConfig>: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`ReadError::Compacted`] if the first index was purged. [`ReadError::Storage`] if an entry within
-    /// `indexes` is missing or fails its checksum; a damaged entry is never returned and never skipped.
+    /// `indexes` is missing or fails its checksum; a corrupt entry is never returned and never skipped.
     ///
     /// # Cancellation
     /// Dropping the future only stops the read.
@@ -143,7 +143,7 @@ pub trait RaftLogReader<C: RaftTypeConfig>: Send + Sync + 'static {
 
 /// The write-ahead log (WAL) of one group: entries, vote and hints, written by one [`RaftCore`] only.
 ///
-/// Writes are *submissions*: they return at once, and the store carries them out in order. A completion
+/// Writes are *submissions*: they return immediately, and the store executes them in order. A completion
 /// reports that its submission and all earlier ones are durable. After a crash, the store has a prefix of its
 /// submissions, which includes all completed ones. After a submission has failed, all later ones fail until
 /// the store is opened again.
@@ -158,7 +158,7 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
     /// What the store holds. Called once, before any submission.
     ///
     /// # Errors
-    /// If the store cannot be read, or is damaged.
+    /// If the store cannot be read, or is corrupt.
     async fn log_state(&self) -> Result<LogState<C>, StorageError>;
 
     /// A reader of this log.
@@ -178,13 +178,14 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
     fn purge(&self, upto: LogIdOf<C>, flushed: IoFlushed);
 
     /// Saves the committed log id. This is only a hint: the store writes it with a later submission, and
-    /// reports no completion. A store should write it soon even if nothing follows, because the hint is what lets a
-    /// replica [detect](openraft_engine::Misfit::Contradicted) that a rolled-back majority has lost its entries.
+    /// reports no completion. A store should write it soon even if nothing follows, because the hint is what
+    /// lets a replica [detect](openraft_engine::Misfit::Contradicted) that a rolled-back majority has lost
+    /// its entries.
     fn save_committed(&self, committed: LogIdOf<C>);
 
-    /// The last membership that the log has stated, also if its entry was purged. A node whose snapshot is
-    /// lost asks these nodes for theirs. With the default, it can ask only the members that are named in the
-    /// log or in the snapshot's description.
+    /// The last membership that was in the log, even if its entry has been purged. A node that has lost its
+    /// snapshot asks these members for theirs. With the default, it can only ask the members named in the log
+    /// or in the snapshot's metadata.
     fn last_membership(&self) -> Option<StoredMembershipOf<C>> {
         None
     }
@@ -201,32 +202,32 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
         false
     }
 
-    /// Whether appends are synced to a disk. A leader then sends every batch to all followers at once, unless
-    /// its start says otherwise: beside the syncs, it gains little by leaving out those that its quorum does
-    /// not need. Default `false`.
+    /// Whether appends are synced to a disk. If so, a leader sends every batch to all followers immediately,
+    /// unless it was started with other settings: compared with the syncs, it gains little by delaying the
+    /// followers that its quorum does not need. Default `false`.
     fn is_on_disk(&self) -> bool {
         false
     }
 
     /// A random number that differs at each start, even from a copy of the same files. The core uses it to
-    /// [avoid terms](crate::engine::Engine::avoid_forgotten_terms) that a rolled-back volume may have forgotten. With
-    /// the default, `None`, terms stay consecutive across restarts.
+    /// [avoid terms](crate::engine::Engine::avoid_forgotten_terms) that a rolled-back volume may have
+    /// forgotten. With the default, `None`, terms stay consecutive across restarts.
     fn start_nonce(&self) -> Option<u64> {
         None
     }
 
-    /// The entries of the log that are known to be damaged: a read failed because what is stored is not what
-    /// was written. In ascending order, without overlaps. The core gets them from other nodes, and passes
-    /// them to [`repair`](Self::repair).
+    /// The entries that are known to be corrupt: a read failed because the stored bytes differ from what was
+    /// written. The ranges are ascending and do not overlap. The core fetches these entries from other nodes,
+    /// and passes them to [`repair`](Self::repair).
     ///
-    /// With the default, no entry is ever known to be damaged, and a node stops if it cannot read an entry
+    /// With the default, no entry is ever known to be corrupt, and a node stops if it cannot read an entry
     /// that it must apply.
     fn damaged(&self) -> Vec<Range<u64>> {
         Vec::new()
     }
 
-    /// Replaces damaged copies of entries by intact ones. The log itself does not change. This is called only
-    /// if [`damaged`](Self::damaged) has returned something.
+    /// Replaces corrupt copies of entries with intact ones. The log itself does not change. This is only
+    /// called if [`damaged`](Self::damaged) has returned something.
     fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
         let reason = "this store cannot replace corrupt entries";
         flushed.done(Err(StorageError::message(format!("repairing {entries:?}"), reason)));

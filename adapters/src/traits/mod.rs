@@ -1,4 +1,4 @@
-//! What a part must implement: a log store, a state machine, a network, and the stores of identity and
+//! What adapters must implement: a log store, a state machine, a network, and the stores for identity and
 //! groups.
 
 mod durable;

@@ -46,28 +46,28 @@ impl<C: RaftTypeConfig> fmt::Debug for AppendEntriesRequest<C> {
     }
 }
 
-/// A node asks another one for entries, because its own copies of them are damaged.
+/// A node asks another one for entries, because its own copies of them are corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadLogRequest<NID> {
     /// The node that asks.
     pub from: Replica<NID>,
     /// The indexes of the entries.
     pub indexes: Range<u64>,
-    /// How much the returned entries may weigh together, in bytes, unless it is a single one.
+    /// The maximum total weight of the returned entries, in bytes. A single entry may exceed it.
     pub max_bytes: u64,
-    /// Whether the node cannot apply the entries before it has them. If they are purged on the leader, it
+    /// Whether the node needs the entries in order to apply them. If the leader has purged them, it then
     /// sends its snapshot.
     pub must_apply: bool,
 }
 
 /// The answer to a [`ReadLogRequest`].
 pub enum LogPart<C: RaftTypeConfig> {
-    /// Entries from the first index on. There is at least one. The log of the node that asks may have others
-    /// at these indexes, so it compares the log ids.
+    /// Entries from the first index on. There is at least one. The asking node's log may have different
+    /// entries at these indexes, so it compares the log ids.
     Entries(EntryRange<C>),
     /// The first entry was purged, because a snapshot covers it.
     Purged,
-    /// The log ends before the first entry, or this copy is damaged too.
+    /// The log ends before the first entry, or this copy is corrupt too.
     Missing,
 }
 
@@ -101,13 +101,13 @@ pub struct ReadSnapshotRequest<NID> {
     pub covers: u64,
     /// The first byte of the part.
     pub offset: u64,
-    /// The most bytes of the part.
+    /// The maximum size of the part, in bytes.
     pub max_bytes: u64,
 }
 
 /// The answer to a [`ReadSnapshotRequest`].
 pub struct SnapshotPart<C: RaftTypeConfig> {
-    /// Describes the snapshot. If it is another one than for the part before, the transfer begins again.
+    /// Describes the snapshot. If it differs from that of the previous part, the transfer starts over.
     pub meta: SnapshotMetaOf<C>,
     /// The length of the whole content, in bytes, or [`UNKNOWN_LENGTH`](crate::UNKNOWN_LENGTH).
     pub length: u64,
@@ -127,19 +127,19 @@ impl<C: RaftTypeConfig> fmt::Debug for SnapshotPart<C> {
     }
 }
 
-/// The slowest line on which a cluster must work, in bytes per second. A message that makes less progress
-/// than this counts as lost.
+/// The slowest link on which a cluster must work, in bytes per second. A message that makes less progress than
+/// this counts as lost.
 pub const LOWEST_RATE: u64 = 64 * 1024;
 
-/// How long `bytes` take on the slowest line.
+/// How long `bytes` take on the slowest link.
 pub fn transfer_time(bytes: u64) -> Duration {
     Duration::from_millis(bytes.saturating_mul(1000) / LOWEST_RATE)
 }
 
-/// Makes the connections to the peers of a node. The core keeps it until it ends.
+/// Creates the connections to a node's peers. The core keeps it until it stops.
 pub trait RaftNetworkFactory<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// Returns the network to the peer `target`; `node` has its address. This must return at once: the
-    /// connection is made when it is first needed, and made again when it breaks.
+    /// Returns the network to the peer `target`; `node` has its address. This must return immediately: the
+    /// connection is established when it is first needed, and re-established when it breaks.
     fn network(&self, target: C::NodeId, node: &C::Node) -> Arc<dyn RaftNetwork<C>>;
 
     /// The same network for another group. A node can have replicas of several groups; each message says to
@@ -148,28 +148,27 @@ pub trait RaftNetworkFactory<C: RaftTypeConfig>: Send + Sync + 'static {
         None
     }
 
-    /// Tells the network the version of the cluster: at the start and after each change, before any message
-    /// that uses the new version. An adapter that knows the versions of its peers should not send to one that
-    /// does not know this version. The default does nothing.
+    /// Notifies the network of the cluster version: at startup and after each change, before any message that
+    /// uses the new version. An adapter that knows its peers' versions should not send to a peer that does
+    /// not support this one. The default does nothing.
     fn use_version(&self, _version: ClusterVersion) {}
 }
 
-/// The network to one peer. Calls may run at the same time, and small ones must not wait until a large
-/// message was sent.
+/// The network to one peer. Calls may run concurrently, and small ones must not wait behind a large message.
 ///
-/// `within` is the time limit for a call. When it is over, the adapter returns [`NetworkError::Timeout`]. If
-/// a future is dropped, its message may still arrive.
+/// `within` is the timeout for a call. When it expires, the adapter returns [`NetworkError::Timeout`]. If a
+/// future is dropped, its message may still arrive.
 #[async_trait]
 pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// The newest version of the cluster that the peer is known to support, or `None` if it has not answered
-    /// yet. The cluster is never raised to a newer version. So with the default, `None`, it is never raised.
+    /// The newest cluster version that the peer is known to support, or `None` if it has not answered yet. The
+    /// cluster version is never raised beyond this. So with the default, `None`, it is never raised.
     fn known_version(&self) -> Option<ClusterVersion> {
         None
     }
 
-    /// A caller waits for the peer, which has not answered lately. A network that pauses after a failure to
-    /// connect may end that pause early. It should keep its shortest pause, because this may be called often.
-    /// Must not block. The default does nothing.
+    /// A hint that a caller is waiting for the peer, which has not answered recently. A network that backs
+    /// off after a failed connection attempt may retry early. It should keep its minimum backoff, because
+    /// this may be called often. Must not block. The default does nothing.
     fn retry_soon(&self) {}
 
     /// Asks the peer for its vote.
@@ -192,7 +191,7 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         within: Duration,
     ) -> Result<HeartbeatReply<C::NodeId>, NetworkError>;
 
-    /// Tells the peer to campaign at once, because the sender hands its leadership to it.
+    /// Tells the peer to campaign immediately, because the sender is transferring its leadership to it.
     ///
     /// # Errors
     /// If there was no answer. The peer may still campaign.
@@ -223,7 +222,7 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         within: Duration,
     ) -> Result<AppendReply<C::NodeId>, NetworkError>;
 
-    /// Reads entries from the peer's log. A node calls this if its own copies of them are damaged.
+    /// Reads entries from the peer's log. A node calls this if its own copies of them are corrupt.
     ///
     /// With the default, no peer is asked, and the node stops if it cannot read an entry that it must apply.
     ///
@@ -259,7 +258,7 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Opens an ordered stream of appends, on which many messages may wait for their replies. The default
     /// implementation sends one message at a time with [`append`](RaftNetwork::append). `within` is the time
     /// limit for each message. It begins when the message is sent, or with the last reply if that is later. A
-    /// network that knows the speed of its lines adds the [time](transfer_time) that the data may take.
+    /// network that knows the speed of its links adds the [time](transfer_time) that the data may take.
     fn append_stream(self: Arc<Self>, within: Duration) -> Box<dyn AppendStream<C>> {
         Box::new(OneByOne {
             network: Arc::new(move |request| {
@@ -271,10 +270,11 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         })
     }
 
-    /// Asks the peer to take a snapshot, and waits until it has a place for one. A leader calls this before
-    /// it opens the snapshot, and then sends it with the returned function. The place is free again when that
-    /// function is dropped or has ended. `within` is the same as for [`snapshot`](RaftNetwork::snapshot); the
-    /// wait for a place may take longer. The default does not ask the peer.
+    /// Asks the peer to accept a snapshot, and waits until it has capacity for one. A leader calls this
+    /// before it opens the snapshot, and then sends it with the returned function. The peer's capacity is
+    /// released when that function is dropped or has finished. `within` is the same as for
+    /// [`snapshot`](RaftNetwork::snapshot), but waiting for capacity may take longer. The default does not
+    /// ask the peer.
     ///
     /// # Errors
     /// If the peer cannot be reached, or refuses every snapshot.
@@ -286,7 +286,7 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
 
     /// Sends a snapshot on a stream of its own, in chunks with checksums. Waits until the peer has installed
     /// or refused it. `within` is the time limit for each chunk, and for the answer after the last one. A
-    /// network that knows the speed of its lines adds the [time](transfer_time) that the data may take.
+    /// network that knows the speed of its links adds the [time](transfer_time) that the data may take.
     ///
     /// # Errors
     /// If the stream breaks, `source` fails, or there is no answer.
@@ -298,7 +298,7 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
     ) -> Result<SnapshotReplyOf<C>, NetworkError>;
 }
 
-/// Sends a snapshot to a peer that has a place for it: see [`RaftNetwork::offer_snapshot`] and
+/// Sends a snapshot to a peer that has reserved capacity for it: see [`RaftNetwork::offer_snapshot`] and
 /// [`RaftNetwork::snapshot`].
 pub type SendSnapshot<C> = Box<
     dyn FnOnce(
@@ -311,7 +311,7 @@ pub type SendSnapshot<C> = Box<
 /// An ordered stream of appends to one peer, and of its replies.
 #[async_trait]
 pub trait AppendStream<C: RaftTypeConfig>: Send + 'static {
-    /// Puts a message into the queue. Never waits: the sender limits how much it has under way.
+    /// Queues a message. Never waits: the sender limits how much it has in flight.
     ///
     /// # Errors
     /// If the stream is broken. It cannot be repaired: open another one.
@@ -374,11 +374,11 @@ impl<C: RaftTypeConfig> AppendStream<C> for OneByOne<C> {
 /// Answers the messages of other nodes. The server side of a network adapter calls it. The `Raft` handle
 /// implements it.
 ///
-/// An implementation takes the message during the call, before the future is polled. So the messages of a
-/// stream are handled in the order in which they came, while earlier ones still wait for their answers.
+/// An implementation accepts the message during the call, before the future is polled. So the messages of a
+/// stream are handled in order of arrival, while earlier ones are still waiting for their answers.
 pub trait RaftServer<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// The version of the cluster, according to this node's log. An adapter should refuse a peer that does
-    /// not know this version.
+    /// The cluster version, according to this node's log. An adapter should refuse a peer that does not
+    /// support this version.
     fn cluster_version(&self) -> ClusterVersion {
         ClusterVersion::FIRST
     }
@@ -401,20 +401,19 @@ pub trait RaftServer<C: RaftTypeConfig>: Send + Sync + 'static {
         request: VoteRequest<C::NodeId>,
     ) -> BoxFuture<'static, Result<VoteReply<C::NodeId>, ServerError>>;
 
-    /// Handles a leader's request to campaign at once.
+    /// Handles a leader's request to campaign immediately.
     fn timeout_now(
         &self,
         request: TimeoutNowRequest<C::NodeId>,
     ) -> BoxFuture<'static, Result<TimeoutNowReply<C::NodeId>, ServerError>>;
 
-    /// Handles a follower's question for the read index.
+    /// Handles a follower's request for the read index.
     fn read_index(
         &self,
         request: ReadIndexRequest<C::NodeId>,
     ) -> BoxFuture<'static, Result<ReadIndexReply<C::NodeId>, ServerError>>;
 
-    /// Returns entries of this node's log, for a node whose own copies of them are damaged. The default
-    /// refuses.
+    /// Returns entries of this node's log, for a node whose own copies of them are corrupt. The default refuses.
     fn read_log(
         &self,
         request: ReadLogRequest<C::NodeId>,
@@ -440,8 +439,8 @@ pub trait RaftServer<C: RaftTypeConfig>: Send + Sync + 'static {
         header: SnapshotHeaderOf<C>,
     ) -> BoxFuture<'static, Result<Box<dyn SnapshotSink>, ServerError>>;
 
-    /// Completes when this node no longer takes a snapshot that is sent under `vote`: it has a later vote, or
-    /// its core has ended. The server then ends the transfer. The default never completes.
+    /// Completes when this node stops accepting a snapshot that is sent under `vote`: it has a later vote, or
+    /// its core has stopped. The server then ends the transfer. The default never completes.
     fn outvoted(&self, vote: VoteOf<C>) -> BoxFuture<'static, ()> {
         let _ = vote;
         pending().boxed()

@@ -27,10 +27,10 @@ pub trait SnapshotStore<C: RaftTypeConfig>: Send + Sync + 'static {
     fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>>;
 
     /// Makes the received snapshot `meta` the current one. This is atomic, and durable when it returns. It
-    /// also replaces a current one with the same description, which may be damaged. If none was received
-    /// since `meta` became the current one, nothing changes. It also replaces a current one that covers more,
-    /// if a read of that one has failed: a node that cannot restore its own snapshot takes over that of
-    /// another node, which may be older.
+    /// also replaces a current snapshot with the same metadata, which may be corrupt. If `meta` is already
+    /// current and has not been received again since, nothing changes. It even replaces a current snapshot
+    /// that covers more, if a read of that one has failed: a node that cannot restore its own snapshot adopts
+    /// another node's, which may be older.
     ///
     /// # Errors
     /// If this snapshot was not received, or cannot be made the current one.

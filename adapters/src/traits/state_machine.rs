@@ -12,7 +12,7 @@ use crate::{
     SnapshotStore, StateFence, StorageError,
 };
 
-/// A snapshot and its description.
+/// A snapshot and its metadata.
 pub struct Snapshot<C: RaftTypeConfig> {
     /// The snapshot's id, and the log id and the membership that it covers.
     pub meta: SnapshotMetaOf<C>,
@@ -28,9 +28,9 @@ impl<C: RaftTypeConfig> Snapshot<C> {
     }
 }
 
-/// The [length](SnapshotSource::len) of a content that is made while it is read. It ends with the first read
-/// that returns no bytes. Only a cluster with the version
-/// [`STREAMS`](openraft_engine::ClusterVersion::STREAMS) has such snapshots.
+/// The [length](SnapshotSource::len) of content that is generated while it is read. It ends at the first read
+/// that returns no bytes. Such snapshots only exist from cluster version
+/// [`STREAMS`](openraft_engine::ClusterVersion::STREAMS) on.
 pub const UNKNOWN_LENGTH: u64 = u64::MAX;
 
 /// The content of a durable snapshot, which is read in chunks. It must stay readable as long as this value
@@ -51,8 +51,8 @@ pub trait SnapshotSource: Send + Sync + 'static {
     /// If the content cannot be read, or is not what was written.
     async fn read_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError>;
 
-    /// The network calls this when the receiver reports that it has written or synced more of the content. Each read
-    /// counts as progress too. The default does nothing.
+    /// The network calls this when the receiver reports that it has written or synced more of the content.
+    /// Each read counts as progress too. The default does nothing.
     fn note_progress(&self) {}
 }
 
@@ -78,9 +78,9 @@ pub trait SnapshotSink: Send + 'static {
     /// Deletes what was written. If the sink is dropped instead, the content is deleted later.
     async fn abort(self: Box<Self>);
 
-    /// A counter that grows while the content is being written or synced, also during `finish` and the installation.
-    /// The network reports that to the leader, which then waits instead of stepping down or sending the snapshot again.
-    /// With the default, `None`, only chunks that are written count as progress.
+    /// A counter that grows while the content is being written or synced, also during `finish` and the
+    /// installation. The network reports that to the leader, which then waits instead of stepping down or
+    /// sending the snapshot again. With the default, `None`, only chunks that are written count as progress.
     fn activity(&self) -> Option<Arc<AtomicU64>> {
         None
     }
@@ -114,9 +114,9 @@ pub trait SnapshotAccess<C: RaftTypeConfig>: Send + Sync + 'static {
     /// If no sink can be opened.
     async fn snapshot_sink(&self, meta: &SnapshotMetaOf<C>) -> Result<Box<dyn SnapshotSink>, StorageError>;
 
-    /// Applies `entries` to the snapshot `meta`, which was received and is not installed yet, and returns its new
-    /// description. They directly follow it. The core calls this only for a state that is lost or fenced, if
-    /// the member that sent the snapshot is behind this node.
+    /// Applies `entries` to the snapshot `meta`, which was received and is not installed yet, and returns its
+    /// new metadata. The entries directly follow the snapshot. The core only calls this for a lost or fenced
+    /// state, if the member that sent the snapshot is behind this node.
     ///
     /// # Errors
     /// If that fails, and by default. The core then asks for another snapshot.
@@ -145,23 +145,24 @@ impl<C: RaftTypeConfig> SnapshotAccess<C> for Arc<dyn SnapshotStore<C>> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StateFault {
-    /// The state is gone or damaged. The core fetches the snapshot of another member and installs it.
+    /// The state is missing or corrupt. The core fetches the snapshot of another member and installs it.
     /// Meanwhile the node votes and stores entries, but applies none and does not campaign.
     Lost(StorageError),
     /// The node must stop.
     Failed(StorageError),
 }
 
-/// A state that lives in files of its own, as the core sees it. It is used at any time.
+/// The core's view of a state that lives in its own files. Its methods may be called at any time.
 ///
 /// For such a state, [`snapshot_builder`](RaftStateMachine::snapshot_builder) makes a *checkpoint*: it syncs
-/// the state and stores only the description. [`SnapshotAccess::current_snapshot`] makes a snapshot of the
-/// present state, whenever a peer or a backup asks.
+/// the state and stores only the metadata. [`SnapshotAccess::current_snapshot`] makes a snapshot of the
+/// current state, whenever a peer or a backup asks.
 #[async_trait]
 pub trait DurableState: Send + Sync + 'static {
-    /// What is wrong now. A loss lasts until a snapshot is installed. An error of
-    /// [`apply`](RaftStateMachine::apply) does not stop the node if the state is lost, and one of
-    /// [`last_applied`](RaftStateMachine::last_applied) makes it fetch a snapshot only then.
+    /// The current fault, if any. A loss lasts until a snapshot is installed. If the state is lost, an error
+    /// from [`apply`](RaftStateMachine::apply) does not stop the node. An error from
+    /// [`last_applied`](RaftStateMachine::last_applied) only makes the node fetch a snapshot if the state is
+    /// lost.
     fn fault(&self) -> Option<StateFault>;
 
     /// Why the state is lost, if that is its fault.
@@ -175,31 +176,34 @@ pub trait DurableState: Send + Sync + 'static {
     /// From now on, calls `notify` after each new fault. It does not block.
     fn on_fault(&self, notify: Box<dyn Fn() + Send + Sync>);
 
-    /// Whether the disk has room for `bytes` of entries, besides its reserve. While it has, a leader keeps all
-    /// that a follower needs after a snapshot. This must not block.
+    /// Whether the disk has space for `bytes` of entries, in addition to its reserve. While it does, a leader
+    /// keeps all entries that a follower needs after a snapshot. This must not block.
     fn has_room(&self, bytes: u64) -> bool;
 
-    /// How many bytes of unapplied entries a follower may have before it stops accepting more. On a nearly full disk, the
-    /// log would otherwise take the space that is needed to apply it. This must not block. Default: no limit.
+    /// How many bytes of unapplied entries a follower may have before it stops accepting more. On a nearly
+    /// full disk, the log would otherwise take the space that is needed to apply it. This must not block.
+    /// Default: no limit.
     fn backlog_limit(&self) -> u64 {
         u64::MAX
     }
 
-    /// Whether a call has failed for lack of room on the disk, since the last call of
-    /// [`last_applied`](RaftStateMachine::last_applied) began. The core then tries its start again, from that call
-    /// on. Default: `false`.
+    /// Whether a call has failed for lack of disk space since the last call to
+    /// [`last_applied`](RaftStateMachine::last_applied) began. The core then retries its startup, from that
+    /// call on. Default: `false`.
     fn has_lacked_room(&self) -> bool {
         false
     }
 
-    /// Whether the state needs a call of [`snapshot_builder`](RaftStateMachine::snapshot_builder) in order to serve again,
-    /// although no entry may come. It says so through [`on_fault`](Self::on_fault). Default: `false`.
+    /// Whether the state needs a call of [`snapshot_builder`](RaftStateMachine::snapshot_builder) in order to
+    /// serve again, although no entry may come. It says so through [`on_fault`](Self::on_fault). Default:
+    /// `false`.
     fn needs_checkpoint(&self) -> bool {
         false
     }
 
-    /// Whether calls of the state machine may wait for room on the disk. They may while the node runs. During its
-    /// start and its end they must fail instead, also those that wait already. Default: does nothing.
+    /// Sets whether calls to the state machine may wait for disk space. They may while the node is running.
+    /// During startup and shutdown they must fail instead, including those that are already waiting. Default:
+    /// does nothing.
     fn allow_waiting(&self, may_wait: bool) {
         let _ = may_wait;
     }
@@ -248,14 +252,15 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         None
     }
 
-    /// The newest version of the application that the state machine knows. The node stops before it applies or
-    /// installs a membership with a greater one. Default: all. The core calls this once, when the node starts.
+    /// The newest application version that the state machine supports. The node stops rather than apply or
+    /// install a membership with a higher one. Default: all. The core calls this once, when the node starts.
     fn known_app_version(&self) -> u16 {
         u16::MAX
     }
 
-    /// Whether the state machine executes a write once if a client repeats it in its session. `false`, the
-    /// default: then the node accepts no writes in sessions. The core calls this once, when the node starts.
+    /// Whether the state machine executes a write only once if a client retries it in its session. With
+    /// `false`, the default, the node accepts no writes in sessions. The core calls this once, when the node
+    /// starts.
     ///
     /// To keep sessions, pass each entry to [`ClientSessions::apply`](crate::ClientSessions::apply), and
     /// store the [`ClientSessions`](crate::ClientSessions) in the snapshots. Do so on all nodes before the
@@ -264,56 +269,61 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         false
     }
 
-    /// What [`ClientSessions::would_execute`](crate::ClientSessions::would_execute) says of `write` now. `None`, the
-    /// default: that is not known.
+    /// The current result of [`ClientSessions::would_execute`](crate::ClientSessions::would_execute) for
+    /// `write`. `None`, the default, means unknown.
     fn would_execute(&self, write: ClientSession) -> Option<bool> {
         let _ = write;
         None
     }
 
-    /// How many of the first `entries` the next call of [`apply`](Self::apply) should get, because the disk has room for no more.
-    /// It gets at least one, after [`wait_for_room`](Self::wait_for_room) if this returns 0. This must not block. Default: all.
+    /// How many of the first `entries` the disk has space for. The next call to [`apply`](Self::apply) gets
+    /// that many, but at least one: if this returns 0, [`wait_for_room`](Self::wait_for_room) comes first.
+    /// This must not block. Default: all.
     fn entries_with_room(&self, entries: &EntryRange<C>) -> usize {
         entries.len()
     }
 
-    /// Waits until the disk has space for `entries`, or `is_interrupted` returns `true`. Unlike a wait inside `apply`, this one
-    /// lets the core build a snapshot meanwhile, and free space by purging the log. Default: returns at once.
+    /// Waits until the disk has space for `entries`, or `is_interrupted` returns `true`. Unlike a wait inside
+    /// `apply`, this one lets the core build a snapshot meanwhile, and free space by purging the log.
+    /// Default: returns immediately.
     async fn wait_for_room(&mut self, entries: &EntryRange<C>, is_interrupted: &(dyn Fn() -> bool + Sync)) {
         let _ = (entries, is_interrupted);
     }
 
-    /// Whether the state machine keeps the [plan](crate::ClientSessions::plan) with its sessions. `false`, the
-    /// default: then the node proposes no change of it. The core calls this once, when the node starts.
+    /// Whether the state machine keeps the [plan](crate::ClientSessions::plan) with its sessions. With
+    /// `false`, the default, the node proposes no changes to it. The core calls this once, when the node
+    /// starts.
     fn keeps_plan(&self) -> bool {
         false
     }
 
-    /// Whether the next batch may have a proposal that it refuses. Then [`apply_in_sessions`](Self::apply_in_sessions) gets
-    /// the batch, even if no session concerns it.
+    /// Whether the state machine may refuse a proposal in the next batch. If so, the batch goes to
+    /// [`apply_in_sessions`](Self::apply_in_sessions), even if none of its entries has a session.
     #[doc(hidden)]
     fn may_refuse(&self) -> bool {
         false
     }
 
-    /// Whether the state machine implements [`pass_cut`](Self::pass_cut). `false`, the default: then a restore or a
-    /// recovery raises only the term, and the log indexes go on from those of the data.
+    /// Whether the state machine implements [`pass_cut`](Self::pass_cut). With `false`, the default, a
+    /// restore or recovery only raises the term, and the log indexes continue from those in the data.
     fn passes_cuts(&self) -> bool {
         false
     }
 
-    /// Announces the cut that [`pass_cut`](Self::pass_cut) will pass, before the rest of the log is applied. The entries in
-    /// its gap must have their usual results, because they may have been acknowledged. But a state machine that hands log
-    /// indexes to watchers can note their events, and [renumber](HistoryCut::renumber) them in `pass_cut`. A start that is
-    /// repeated announces the same cut. The default does nothing.
+    /// Announces the cut that [`pass_cut`](Self::pass_cut) will pass, before the rest of the log is applied.
+    /// The entries in its gap must have their usual results, because they may have been acknowledged. But a
+    /// state machine that hands log indexes to watchers can record their events, and
+    /// [renumber](HistoryCut::renumber) them in `pass_cut`. A repeated start announces the same cut. The
+    /// default does nothing.
     fn expect_cut(&mut self, cut: HistoryCut) {
         let _ = cut;
     }
 
-    /// Moves the state over a gap in the log indexes. The core calls this in the first start after a restore or a
-    /// recovery, on the only member, when the whole log is applied. When this returns, the state is durable as the
-    /// current snapshot, with the description `meta`, and its last applied entry is that of `meta`. After a crash
-    /// during this call, the state machine must restore either that or an earlier state.
+    /// Moves the state over a gap in the log indexes. The core calls this in the first start after a restore
+    /// or a recovery, on the only member, when the whole log is applied. When this returns, the state is
+    /// durable as the current snapshot, with the metadata `meta`, and its last applied entry is that of
+    /// `meta`. After a crash during this call, the state machine must restore either that or an earlier
+    /// state.
     ///
     /// # Errors
     /// Any error ends the start, and the next one tries again. The default always returns an error.
@@ -343,38 +353,39 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         ))
     }
 
-    /// Returns a hash of the present state. The same state must give the same hash on every node, also after
+    /// Returns a hash of the current state. The same state must give the same hash on every node, even after
     /// it was restored from a snapshot. `None`, the default: there is no hash.
     ///
-    /// The core asks for it at the indexes that the setting `state_hash_every` selects, and for `Raft::hash_state`.
-    /// Hashes that differ show a damaged state, or an `apply` that is not deterministic. No entries are applied
-    /// during this call. So update the hash with every change, or implement
+    /// The core asks for it at the indexes that the setting `state_hash_every` selects, and for
+    /// `Raft::hash_state`. Differing hashes reveal a corrupt state, or an `apply` that is not deterministic.
+    /// No entries are applied during this call. So update the hash with every change, or implement
     /// [`begin_state_hash`](Self::begin_state_hash) instead.
     fn state_hash(&self) -> Option<u64> {
         None
     }
 
-    /// Takes a view of the present state, and returns the future of its [hash](Self::state_hash). Entries may be
-    /// applied before that is ready. It is polled once at first and then perhaps much later, so compute the hash on
-    /// a thread. The default calls `state_hash`. With [`apply_now`](Self::apply_now), implement that too.
+    /// Takes a view of the current state, and returns a future of its [hash](Self::state_hash). Entries may
+    /// be applied before that is ready. It is polled once initially and then perhaps much later, so compute
+    /// the hash on a thread. The default calls `state_hash`. If you implement [`apply_now`](Self::apply_now),
+    /// implement `state_hash` too.
     async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
         Box::pin(std::future::ready(self.state_hash()))
     }
 
-    /// The fence of this state, whose replica is `replica`. Default: none, so the state cannot be fenced. The core
-    /// calls this once, before [`last_applied`](Self::last_applied).
+    /// The fence of this state, whose replica is `replica`. Default: none, so the state cannot be fenced. The
+    /// core calls this once, before [`last_applied`](Self::last_applied).
     ///
-    /// While it is raised, [`install_snapshot`](Self::install_snapshot) must keep a copy of the old state, and then
-    /// [lift](StateFence::lift) it.
+    /// While it is raised, [`install_snapshot`](Self::install_snapshot) must keep a copy of the old state,
+    /// and then [lift](StateFence::lift) it.
     fn fence(&mut self, replica: ReplicaOf<C>) -> Option<Arc<StateFence<C::NodeId>>> {
         let _ = replica;
         None
     }
 
-    /// Takes a consistent view of the present state, and returns a builder that writes it. This must be
+    /// Takes a consistent view of the current state, and returns a builder that writes it. This must be
     /// quick, because no entries are applied during this call. They are applied while the builder works.
     ///
-    /// `membership` is the membership in force at the last applied entry. The description of the snapshot
+    /// `membership` is the membership in force at the last applied entry. The snapshot's metadata
     /// must contain it, and the log id of that entry.
     ///
     /// # Errors
@@ -384,10 +395,10 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         membership: crate::StoredMembershipOf<C>,
     ) -> Result<Box<dyn SnapshotBuilder<C>>, StorageError>;
 
-    /// Returns the way to the snapshots that is open at any time. Without it, the default, the network uses
-    /// [`current_snapshot`](Self::current_snapshot) and [`snapshot_sink`](Self::snapshot_sink), which must
-    /// wait until a slow `apply` has returned. The core calls this once, when the node starts, and drops the
-    /// value when it ends.
+    /// Returns a handle to the snapshots that can be used at any time. Without it, which is the default, the
+    /// network uses [`current_snapshot`](Self::current_snapshot) and [`snapshot_sink`](Self::snapshot_sink),
+    /// which must wait until a slow `apply` has returned. The core calls this once, when the node starts, and
+    /// drops the value when it stops.
     fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<C>>> {
         None
     }
@@ -405,7 +416,7 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     async fn current_snapshot(&mut self) -> Result<Option<Snapshot<C>>, StorageError>;
 
     /// Opens a sink for the snapshot `meta`, which another node is about to send. If it is called again with
-    /// the same description, the transfer starts from the beginning.
+    /// the same metadata, the transfer starts from the beginning.
     ///
     /// # Errors
     /// If no sink can be opened.

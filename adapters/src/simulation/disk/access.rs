@@ -1,5 +1,5 @@
-//! `Access`: the calls that a program makes to its disk. Each may take time, fail, or be the last before the
-//! power goes.
+//! `Access`: the calls that a program makes to its disk. Each may take time, fail, or be the last before a power
+//! failure.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -34,7 +34,7 @@ pub(in crate::simulation) struct Access {
     program: Program,
 }
 
-/// Counts a call, and says whether the fault is due.
+/// Counts a call, and returns whether the fault is due.
 fn is_due(after: &mut Option<u32>) -> bool {
     let due = *after == Some(0);
     *after = after.and_then(|calls| calls.checked_sub(1));
@@ -46,7 +46,7 @@ impl Access {
         Self { disk, program }
     }
 
-    /// Begins a call. Now and then, other threads and tasks run first.
+    /// Begins a call. Occasionally, other threads and tasks run first.
     fn begin(&self) -> io::Result<MutexGuard<'_, State>> {
         let chance = &self.disk.0.chance;
         if !self.program.has_ended() && chance.one_in(16) {
@@ -76,7 +76,7 @@ impl Access {
         result
     }
 
-    /// Counts a change or a sync, and says whether the device fails it.
+    /// Injects the faults that are due at this change or sync. Returns whether the device fails the call.
     fn inject_faults<'a>(
         &'a self,
         mut state: MutexGuard<'a, State>,
@@ -99,7 +99,9 @@ impl Access {
             return Err(io::Error::other("the program has ended"));
         }
         let fails = is_due(&mut state.failure_after) || strike == Some(Strike::Failure);
-        state.counts.failures += u64::from(fails);
+        if fails {
+            state.counts.failures += 1;
+        }
         Ok((state, fails))
     }
 
@@ -171,7 +173,8 @@ impl Access {
         self.change((DiskCallKind::Rename, to, None), |state| {
             state.check_empty(to)?;
             let names = &mut state.names;
-            let (removed, added) = (names.name(from)?, (names.name(to)?, names.find(from)?));
+            let removed = names.name(from)?;
+            let added = (names.name(to)?, names.find(from)?);
             names.change(Change { removed: Some(removed), added: Some(added) });
             Ok(())
         })
@@ -200,7 +203,7 @@ impl State {
         Ok(())
     }
 
-    /// Fails if `path` is a directory with something in it.
+    /// Fails if `path` is a directory that is not empty.
     fn check_empty(&self, path: &Path) -> io::Result<()> {
         match self.names.find(path) {
             Ok(node) if self.names.children(node.number).next().is_some() => {
@@ -225,15 +228,15 @@ impl OpenFile {
         self.node.file.as_ref().ok_or(ErrorKind::IsADirectory.into())
     }
 
-    /// Makes a change that writes `len` bytes at `at`. The file then reaches at least to their end.
-    fn change(&self, at: u64, len: usize, change: impl FnOnce(&mut Content)) -> io::Result<()> {
+    /// Makes a change that writes `len` bytes at `offset`. Afterwards, the file extends at least to their end.
+    fn change(&self, offset: u64, len: usize, change: impl FnOnce(&mut Content)) -> io::Result<()> {
         if !self.may_write {
             return Err(ErrorKind::PermissionDenied.into());
         }
-        self.access.change((DiskCallKind::Write, &self.path, Some(at)), |state| {
+        self.access.change((DiskCallKind::Write, &self.path, Some(offset)), |state| {
             let content = self.content()?;
-            let grows = at + len as u64 > content.lock().cached.len;
-            let new_bytes = content.lock().bytes_to_allocate(at, len);
+            let grows = offset + len as u64 > content.lock().cached.len;
+            let new_bytes = content.lock().bytes_to_allocate(offset, len);
             state.check_space(&self.path, grows, new_bytes)?;
             change(&mut content.lock());
             Ok(())
@@ -250,21 +253,23 @@ impl SimulatedFile for OpenFile {
         Ok(self.content()?.lock().allocated_bytes())
     }
 
-    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let read_time = self.access.state()?.read_time;
         if !read_time.is_zero() {
             self.access.program.delay_thread(read_time);
         }
         let mut state = self.access.begin()?;
-        let read = self.content()?.lock().read(bytes, at);
-        state.counts.failed_reads += u64::from(read.is_none());
+        let read = self.content()?.lock().read(bytes, offset);
+        if read.is_none() {
+            state.counts.failed_reads += 1;
+        }
         drop(state);
         self.access.program.delay_result();
         read.ok_or_else(device_error)
     }
 
-    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        self.change(at, bytes.len(), |content| content.write(bytes, at))
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.change(offset, bytes.len(), |content| content.write(bytes, offset))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -272,7 +277,8 @@ impl SimulatedFile for OpenFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let (access, disk) = (&self.access, &self.access.disk.0);
+        let access = &self.access;
+        let disk = &access.disk.0;
         let stalled_until = access.state()?.stalled_until;
         let stall =
             stalled_until.map(|until| until.saturating_duration_since(virtual_now())).unwrap_or_default();
@@ -294,7 +300,9 @@ impl SimulatedFile for OpenFile {
     }
 
     fn drop_cached(&self) {
-        if let (Ok(content), false) = (self.content(), self.access.program.has_ended()) {
+        if let Ok(content) = self.content()
+            && !self.access.program.has_ended()
+        {
             content.lock().drop_cached();
         }
     }
@@ -303,10 +311,9 @@ impl SimulatedFile for OpenFile {
         let held = &mut self.access.disk.0.state.lock().locks.held;
         held.retain(|number, (.., program)| *number != self.number && !program.has_ended());
         let Some(kind) = lock else { return true };
-        let prevents = |(node, other, _): &(u64, LockKind, Program)| {
+        let is_free = !held.values().any(|(node, other, _)| {
             *node == self.node.number && [kind, *other].contains(&LockKind::Exclusive)
-        };
-        let is_free = !held.values().any(prevents);
+        });
         if is_free {
             held.insert(self.number, (self.node.number, kind, self.access.program.clone()));
         }

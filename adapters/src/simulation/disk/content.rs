@@ -9,18 +9,18 @@ use tokio::time::Instant;
 
 use crate::simulation::clock::virtual_now;
 
-/// The unit of the page cache, and the least that a disk fails to read.
+/// The unit of the page cache, and the smallest unit that can become unreadable.
 pub const BLOCK_BYTES: u64 = 4096;
 const BLOCK: usize = BLOCK_BYTES as usize;
-/// The least that a device writes whole.
+/// The unit that a device writes atomically.
 const SECTOR: usize = 512;
 const ZEROS: Block = [0; BLOCK];
-/// So many syncs of a file can be taken back.
+/// How many of a file's latest syncs can be undone.
 const MAX_UNDOABLE_SYNCS: usize = 8;
 
 type Block = [u8; BLOCK];
 
-/// Bytes that are cheap to clone. Blocks of zeros are left out, and all bytes behind the end are zeros.
+/// Bytes that are cheap to clone. Blocks of zeros are left out, and all bytes beyond the end are zeros.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Blocks {
     pub(super) len: u64,
@@ -66,7 +66,7 @@ enum Unsynced {
 
 #[derive(Debug, Default)]
 pub(super) struct Content {
-    /// What is read.
+    /// What reads see: the page cache.
     pub(super) cached: Blocks,
     pub(super) durable: Blocks,
     unsynced: Vec<Unsynced>,
@@ -74,25 +74,26 @@ pub(super) struct Content {
     allocated: BTreeSet<u64>,
     /// A read of these blocks fails until they are written.
     pub(super) unreadable: BTreeSet<u64>,
-    /// The block that has last got more than zeros, and when.
+    /// The time and the block of the last write that left a block with more than zeros.
     pub(super) last_write: Option<(Instant, u64)>,
-    /// Where in that block the write has ended.
+    /// The offset in that block at which the write ended.
     pub(super) last_end: usize,
     /// Like `last_write`, among the blocks before the file's last one.
     pub(super) last_inner_write: Option<(Instant, u64)>,
-    /// For the last syncs, the oldest first.
+    /// What the latest syncs have overwritten, oldest first.
     replaced: VecDeque<Replaced>,
 }
 
 /// The blocks that a sync has replaced on the device, in that order.
 type Replaced = Vec<(u64, Option<Arc<Block>>)>;
 
-/// The parts of the range of `len` bytes from `offset` on: the number of a block, the place in it, and the part of
-/// the range.
+/// Splits `len` bytes at `offset` along block boundaries. Yields the block number, the offset in that block, and
+/// the part's range within the `len` bytes.
 fn parts(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
-        let (number, within) = ((offset + done as u64) / BLOCK_BYTES, (offset as usize + done) % BLOCK);
+        let number = (offset + done as u64) / BLOCK_BYTES;
+        let within = (offset as usize + done) % BLOCK;
         let part = done..len.min(done + BLOCK - within);
         done = part.end;
         (!part.is_empty()).then_some((number, within, part))
@@ -110,7 +111,7 @@ impl Content {
         BLOCK_BYTES * self.allocated.len() as u64
     }
 
-    /// How much a write of `len` bytes at `offset` would add to that.
+    /// How many bytes a write of `len` bytes at `offset` would newly allocate.
     pub(super) fn bytes_to_allocate(&self, offset: u64, len: usize) -> u64 {
         BLOCK_BYTES
             * parts(offset, len).filter(|(number, ..)| !self.allocated.contains(number)).count() as u64
@@ -139,10 +140,10 @@ impl Content {
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64) {
         for (number, within, part) in parts(offset, bytes.len()) {
             let end = within + part.len();
-            let write = |block: &mut Block| block[within..end].copy_from_slice(&bytes[part]);
-            let block = self.cached.change(number, write);
+            let block = self.cached.change(number, |block| block[within..end].copy_from_slice(&bytes[part]));
             if block.is_some() {
-                (self.last_write, self.last_end) = (Some((virtual_now(), number)), end);
+                self.last_write = Some((virtual_now(), number));
+                self.last_end = end;
                 if number < self.last_block() {
                     self.last_inner_write = self.last_write;
                 }
@@ -156,11 +157,12 @@ impl Content {
         }
     }
 
-    /// Changes a bit in one of the last `bytes` of a block that come before `end`, and before the zeros there.
+    /// Flips a bit in a block, in one of the last `bytes` bytes before `end`, not counting trailing zeros.
     pub(super) fn flip_bit(&mut self, block: u64, end: usize, bytes: u64, pick: u64) {
         let Some(last) = self.cached.block(block)[..end].iter().rposition(|byte| *byte != 0) else { return };
         let among = bytes.clamp(1, last as u64 + 1);
-        let (offset, bit) = (last + 1 - (among - pick / 8 % among) as usize, 1 << (pick % 8));
+        let offset = last + 1 - (among - pick / 8 % among) as usize;
+        let bit = 1 << (pick % 8);
         self.corrupt(|blocks| drop(blocks.change(block, |bytes| bytes[offset] ^= bit)));
     }
 
@@ -189,7 +191,8 @@ impl Content {
         }
     }
 
-    /// Puts back what the last sync has replaced before the file's last block. A sync of that block alone does not count.
+    /// Restores what the last sync overwrote, except in the file's last block. Syncs of only that block are
+    /// skipped.
     pub(super) fn undo_sync(&mut self) {
         let last = self.last_block();
         while let Some(mut replaced) = self.replaced.pop_back() {
@@ -203,23 +206,24 @@ impl Content {
         }
     }
 
-    /// The device makes any part of the unsynced changes. The cache keeps all of them, and takes them for
-    /// written, as Linux does after a sync has failed. Returns whether there were any.
+    /// Applies a random subset of the unsynced changes to the device. The cache keeps all of them and treats
+    /// them as written, as Linux does after a failed sync. Returns whether there were any.
     pub(super) fn tear(&mut self, rng: &mut SmallRng) -> bool {
         if self.unsynced.is_empty() {
             return false;
         }
-        let (unit, kept) =
-            (if rng.random() { SECTOR } else { BLOCK }, f64::from(rng.random_range(0..=4)) / 4.0);
+        let unit = if rng.random() { SECTOR } else { BLOCK };
+        let keep_probability = f64::from(rng.random_range(0..=4)) / 4.0;
         for change in std::mem::take(&mut self.unsynced) {
             match change {
                 Unsynced::Block(number, new) => {
                     let new = new.as_deref().unwrap_or(&ZEROS);
                     self.durable.change(number, |block| {
-                        let units = block.chunks_mut(unit).zip(new.chunks(unit));
-                        units
-                            .filter(|_| rng.random_bool(kept))
-                            .for_each(|(old, new)| old.copy_from_slice(new));
+                        for (old, new) in block.chunks_mut(unit).zip(new.chunks(unit)) {
+                            if rng.random_bool(keep_probability) {
+                                old.copy_from_slice(new);
+                            }
+                        }
                     });
                 }
                 Unsynced::Grown(len) if rng.random() => self.durable.len = len.max(self.durable.len),
@@ -231,7 +235,7 @@ impl Content {
         true
     }
 
-    /// The next reads see the device, except where changes wait for it.
+    /// Makes the next reads see the device's content, unless the file has unsynced changes.
     pub(super) fn drop_cached(&mut self) {
         if self.unsynced.is_empty() {
             self.cached.clone_from(&self.durable);
@@ -239,7 +243,7 @@ impl Content {
         }
     }
 
-    /// Changes the file on the device and in the cache, and tells nobody.
+    /// Silently changes the file, both on the device and in the cache.
     pub(super) fn corrupt(&mut self, corrupt: impl Fn(&mut Blocks)) {
         corrupt(&mut self.cached);
         corrupt(&mut self.durable);

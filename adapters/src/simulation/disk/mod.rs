@@ -1,4 +1,4 @@
-//! `Disk`: a file system in memory that can lose its power, fail, and damage what it holds.
+//! `Disk`: an in-memory file system that can lose power, fail, and corrupt its data.
 //!
 //! It promises no more than POSIX does. Until a file is synced, a power failure keeps any subset of the
 //! sectors that were written to it. Until a directory is synced, it keeps any subset of the creations,
@@ -31,7 +31,7 @@ use super::world::Record;
 
 /// The disk of a [`Machine`](super::Machine). It is cheap to clone.
 ///
-/// The calls that damage a file tell nobody, and do nothing if there is no such file.
+/// The methods that corrupt a file do so silently, and do nothing if there is no such file.
 #[derive(Clone)]
 pub struct Disk(Arc<Shared>);
 
@@ -72,7 +72,7 @@ type Aim = Box<dyn FnMut(DiskCall<'_>) -> Option<Strike> + Send>;
 pub struct DiskCall<'a> {
     /// What it does.
     pub kind: DiskCallKind,
-    /// The new name of a rename. Of an open file, the name with which it was opened.
+    /// For a rename, the new name. For an open file, the name with which it was opened.
     pub path: &'a Path,
     /// Where a write begins, or the new length. `None` for other calls.
     pub at: Option<u64>,
@@ -94,7 +94,7 @@ pub enum DiskCallKind {
     Remove,
 }
 
-/// What happens in the place of a call that a fault has [aimed](Disk::aim) at.
+/// What happens to a call that a fault is [aimed](Disk::aim) at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Strike {
@@ -114,17 +114,17 @@ pub enum Strike {
 pub struct DiskCounts {
     /// Power failures while a file had unsynced writes.
     pub torn_writes: u64,
-    /// Power failures that took back a change of a directory.
+    /// Power failures that undid a change to a directory.
     pub lost_names: u64,
     /// Changes and syncs that have failed.
     pub failures: u64,
-    /// Calls that found no room.
+    /// Calls that were refused for lack of space.
     pub refusals: u64,
-    /// Reads that met an unreadable block.
+    /// Reads that hit an unreadable block.
     pub failed_reads: u64,
 }
 
-/// A copy of a file, or of a directory with all that is in it.
+/// A copy of a file, or of a directory with all its contents.
 #[derive(Clone, Hash)]
 pub struct Image(Vec<(PathBuf, Option<Blocks>)>);
 
@@ -136,13 +136,17 @@ impl fmt::Debug for Image {
 
 impl Image {
     fn of(names: &Names, path: &Path, bytes: fn(&Content) -> &Blocks) -> Option<Self> {
-        let readable = |content: &Content| {
-            let mut blocks = bytes(content).clone();
-            blocks.blocks.retain(|number, _| !content.unreadable.contains(number));
-            blocks
-        };
-        let all = names.below(PathBuf::new(), &names.find(path).ok()?).into_iter();
-        Some(Self(all.map(|(path, node)| (path, node.file.map(|file| readable(&file.lock())))).collect()))
+        let mut parts = Vec::new();
+        for (path, node) in names.below(PathBuf::new(), &names.find(path).ok()?) {
+            let blocks = node.file.map(|file| {
+                let content = file.lock();
+                let mut readable = bytes(&content).clone();
+                readable.blocks.retain(|number, _| !content.unreadable.contains(number));
+                readable
+            });
+            parts.push((path, blocks));
+        }
+        Some(Self(parts))
     }
 
     /// A hash of all names and bytes.
@@ -164,14 +168,14 @@ impl Disk {
         Self(Arc::new(Shared { chance, sync, record, state: Mutex::default() }))
     }
 
-    /// Gives the disk a size. A write fails if it needs more blocks than are left. Holes take none, and a deleted file
-    /// keeps its blocks until it is closed. [`heal`](Self::heal) does not change this.
+    /// Gives the disk a size. A write fails if it needs more blocks than are left. Holes take none, and a
+    /// deleted file keeps its blocks until it is closed. [`heal`](Self::heal) does not change this.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.state.lock().limits.capacity = bytes;
     }
 
-    /// Opening more than `count` files at once fails with `EMFILE`. Sockets don't count. [`heal`](Self::heal) does not
-    /// change this.
+    /// Makes opening a file fail with `EMFILE` while `count` files are open. Sockets don't count.
+    /// [`heal`](Self::heal) does not change this.
     pub fn limit_open_files(&self, count: Option<usize>) {
         self.0.state.lock().limits.descriptors = count;
     }
@@ -181,19 +185,20 @@ impl Disk {
         self.0.state.lock().is_full = is_full;
     }
 
-    /// Programs that ask are told that so many `bytes` are free, whatever their writes meet: a disk that is nearly
-    /// full, or with [`set_full`](Self::set_full) a quota. With `None` they are told the truth.
+    /// Reports `bytes` of free space to programs, regardless of whether their writes succeed. This simulates
+    /// a nearly full disk or, with [`set_full`](Self::set_full), a quota. With `None`, the true free space is
+    /// reported.
     pub fn tell_room(&self, bytes: Option<u64>) {
         self.0.state.lock().reported_free_space = bytes;
     }
 
-    /// Fails the creations and writes that `refuses` selects for lack of space, while the disk still reports free space.
-    /// It receives the path and whether the file would grow. `None` lifts the quota.
+    /// Fails the creations and writes that `refuses` selects for lack of space, while the disk still reports
+    /// free space. It receives the path and whether the file would grow. `None` lifts the quota.
     pub fn set_quota(&self, refuses: Option<fn(&Path, bool) -> bool>) {
         self.0.state.lock().quota = refuses;
     }
 
-    /// No sync that begins within `duration` ends before that has passed.
+    /// Syncs that start within the next `duration` do not finish before it has passed.
     pub fn stall(&self, duration: Duration) {
         self.0.state.lock().stalled_until = Some(virtual_now() + duration);
     }
@@ -208,8 +213,8 @@ impl Disk {
         self.0.state.lock().sync_time = duration;
     }
 
-    /// After `calls` more changes and syncs, one fails with `EIO`. A sync that fails loses any part of its
-    /// writes, and the page cache goes on showing them.
+    /// After `calls` more changes and syncs, one fails with `EIO`. A failed sync loses a random subset of its
+    /// writes, but the page cache continues to show them.
     pub fn fail_after(&self, calls: u32) {
         self.0.state.lock().failure_after = Some(calls);
     }
@@ -219,13 +224,13 @@ impl Disk {
         self.0.state.lock().power_failure_after = Some(calls);
     }
 
-    /// Shows `aim` each change and sync before it is made, so that it can strike that one. This replaces an earlier aim.
-    /// It must not call this disk.
+    /// Calls `aim` before each change and sync, so that it can inject a fault there. This replaces an earlier
+    /// `aim`. It must not call this disk.
     pub fn aim(&self, aim: impl FnMut(DiskCall<'_>) -> Option<Strike> + Send + 'static) {
         self.0.state.lock().aim = Some(Box::new(aim));
     }
 
-    /// Whether the disk is full, stands still, or was slowed down.
+    /// Whether the disk is short of space, stalled, or slowed down.
     pub fn is_impaired(&self) -> bool {
         let state = self.0.state.lock();
         let is_slow = !(state.read_time + state.sync_time).is_zero();
@@ -233,15 +238,21 @@ impl Disk {
         lacks_space || is_slow || state.stalled_until > Some(virtual_now())
     }
 
-    /// Ends the faults above. Damage stays.
+    /// Ends the faults above. Corruption stays.
     pub fn heal(&self) {
         let state = &mut *self.0.state.lock();
-        (state.aim, state.reported_free_space, state.quota) = (None, None, None);
-        (state.is_full, state.stalled_until, state.read_time) = (false, None, Duration::ZERO);
-        (state.sync_time, state.failure_after, state.power_failure_after) = (Duration::ZERO, None, None);
+        state.aim = None;
+        state.reported_free_space = None;
+        state.quota = None;
+        state.is_full = false;
+        state.stalled_until = None;
+        state.read_time = Duration::ZERO;
+        state.sync_time = Duration::ZERO;
+        state.failure_after = None;
+        state.power_failure_after = None;
     }
 
-    /// The device writes all that waits in the page cache, as the system lets it do after some seconds.
+    /// Writes all dirty pages to the device, as the kernel does after some seconds.
     pub fn write_back(&self) {
         self.0.state.lock().names.files().for_each(|file| file.lock().sync());
     }
@@ -263,37 +274,33 @@ impl Disk {
         self.with_content(file, |content| content.cached.blocks.keys().copied().collect()).unwrap_or_default()
     }
 
-    /// When a program has last written more than zeros to `file`, and to which block.
+    /// When a program last wrote anything but zeros to `file`, and to which block.
     pub fn last_write(&self, file: &Path) -> Option<(Instant, u64)> {
         self.with_content(file, |content| content.last_write)?
     }
 
-    /// The same among the blocks before the last one of `file`. For a segment of the log, this is where the log ends: its
-    /// last block has the high-water mark.
+    /// Like [`last_write`](Self::last_write), but ignores the last block of `file`. For a log segment, this
+    /// is where the log ends, because the last block holds the high-water mark.
     pub fn last_inner_write(&self, file: &Path) -> Option<(Instant, u64)> {
         self.with_content(file, |content| content.last_inner_write)?
     }
 
-    /// Changes one bit in a block, before the zeros at its end. `pick` says which.
+    /// Flips one bit in a block, before its trailing zeros. `pick` selects the bit.
     pub fn flip_bit(&self, file: &Path, block: u64, pick: u64) {
         self.with_content(file, |content| content.flip_bit(block, BLOCK_BYTES as usize, BLOCK_BYTES, pick));
     }
 
-    /// The same, in one of the last `bytes` before those zeros. In the block that was written last, it leaves out what
-    /// follows that write: a file that is used again has old bytes there.
+    /// Like [`flip_bit`](Self::flip_bit), within the last `bytes` before those zeros. In the block that was
+    /// written last, it ignores everything after that write, because a reused file has stale bytes there.
     pub fn flip_late_bit(&self, file: &Path, block: u64, bytes: u64, pick: u64) {
         self.with_content(file, |content| {
             let is_last = content.last_write.is_some_and(|(_, last)| last == block);
-            content.flip_bit(
-                block,
-                if is_last { content.last_end } else { BLOCK_BYTES as usize },
-                bytes,
-                pick,
-            );
+            let end = if is_last { content.last_end } else { BLOCK_BYTES as usize };
+            content.flip_bit(block, end, bytes, pick);
         });
     }
 
-    /// Changes one bit in the first place where a block of `file` has `text`. Returns whether there is one.
+    /// Flips one bit in the first occurrence of `text` within a block of `file`. Returns whether there is one.
     pub fn flip_bit_in(&self, file: &Path, text: &[u8]) -> bool {
         let found = self.with_content(file, |content| {
             let (block, at) = content.cached.blocks.iter().find_map(|(number, block)| {
@@ -305,8 +312,9 @@ impl Disk {
         found.flatten().is_some()
     }
 
-    /// The device has acknowledged the writes of the last sync of `file`, and has not made them. The file's last block
-    /// stays as it is, and a sync of that alone does not count. Each further call takes back an earlier sync, up to a few.
+    /// Simulates a device that acknowledged the last sync of `file` without writing it. The file's last block
+    /// is left as it is, and syncs of only that block are skipped. Each further call undoes an earlier sync,
+    /// up to a few.
     pub fn lose_last_sync(&self, file: &Path) {
         self.with_content(file, Content::undo_sync);
     }
@@ -326,12 +334,12 @@ impl Disk {
         self.with_content(file, |content| content.unreadable.insert(block));
     }
 
-    /// Cuts a file to `len` bytes.
+    /// Truncates a file to `len` bytes.
     pub fn cut(&self, file: &Path, len: u64) {
         self.with_content(file, |content| content.corrupt(|blocks| blocks.set_len(len.min(blocks.len))));
     }
 
-    /// Removes a file, or a directory with all that is in it.
+    /// Removes a file, or a directory with all its contents.
     pub fn remove(&self, path: &Path) {
         let names = &mut self.0.state.lock().names;
         if let Ok(name) = names.name(path) {
@@ -344,12 +352,12 @@ impl Disk {
         Image::of(&self.0.state.lock().names, path, |content| &content.cached)
     }
 
-    /// Like [`copy`](Self::copy), after a power failure that keeps nothing which was not synced. The disk stays as it is.
+    /// Like [`copy`](Self::copy), as if a power failure had lost everything unsynced. The disk is not changed.
     pub fn durable_copy(&self, path: &Path) -> Option<Image> {
         Image::of(&self.0.state.lock().names.durable_view(), path, |content| &content.durable)
     }
 
-    /// Puts a copy in the place of what has this path, durably. Missing parents are created.
+    /// Durably replaces whatever is at `path` with `image`. Missing parents are created.
     pub fn put(&self, path: &Path, image: &Image) {
         let names = &mut self.0.state.lock().names;
         let missing: Vec<_> = path.ancestors().skip(1).take_while(|dir| names.find(dir).is_err()).collect();
@@ -381,14 +389,18 @@ impl Disk {
         let state = &mut *self.0.state.lock();
         state.power_failure_after = None;
         self.0.chance.draw(|rng| {
-            state.counts.lost_names += u64::from(state.names.lose_power(rng));
+            if state.names.lose_power(rng) {
+                state.counts.lost_names += 1;
+            }
             let mut is_torn = false;
             for file in state.names.files() {
                 let mut content = file.lock();
                 is_torn |= content.tear(rng);
                 content.drop_cached();
             }
-            state.counts.torn_writes += u64::from(is_torn);
+            if is_torn {
+                state.counts.torn_writes += 1;
+            }
         });
     }
 }

@@ -25,7 +25,7 @@ pub(super) type Name = (u64, OsString);
 
 const ROOT: Node = Node { number: 0, file: None };
 
-/// One creation, removal or rename. The device makes all of it or nothing.
+/// One creation, removal or rename. The device applies it atomically.
 #[derive(Debug)]
 pub(super) struct Change {
     pub(super) removed: Option<Name>,
@@ -37,8 +37,14 @@ impl Change {
         self.removed.iter().chain(self.added.iter().map(|(name, _)| name))
     }
 
+    fn affects(&self, name: &Name) -> bool {
+        self.names().any(|affected| affected == name)
+    }
+
     fn apply(&self, names: &mut BTreeMap<Name, Node>) {
-        self.removed.as_ref().map(|name| names.remove(name));
+        if let Some(name) = &self.removed {
+            names.remove(name);
+        }
         names.extend(self.added.clone());
     }
 }
@@ -87,13 +93,13 @@ impl Names {
         }
     }
 
-    /// What is in the directory `dir`, in the order of the names.
+    /// The entries of the directory `dir`, sorted by name.
     pub(super) fn children(&self, dir: u64) -> impl Iterator<Item = (&OsString, &Node)> {
         let names = (dir, OsString::new())..(dir + 1, OsString::new());
         self.cached.range(names).map(|((_, name), node)| (name, node))
     }
 
-    /// `node`, which has the path `path`, and all below it. A directory comes before what is in it.
+    /// `node`, which has the path `path`, and everything below it. A directory comes before its contents.
     pub(super) fn below(&self, path: PathBuf, node: &Node) -> Vec<(PathBuf, Node)> {
         let inner = self.children(node.number).flat_map(|(name, child)| self.below(path.join(name), child));
         [(path.clone(), node.clone())].into_iter().chain(inner).collect()
@@ -104,27 +110,32 @@ impl Names {
         self.unsynced.push(change);
     }
 
-    /// Makes a change that no power failure takes back.
+    /// Makes a change that no power failure can undo.
     pub(super) fn change_durably(&mut self, change: Change) {
         let dirs: Vec<_> = change.names().map(|(dir, _)| *dir).collect();
         self.change(change);
-        dirs.into_iter().for_each(|dir| self.sync(dir));
+        for dir in dirs {
+            self.sync(dir);
+        }
     }
 
-    /// Makes the changes in `dir` durable, and the earlier ones of the same names.
+    /// Makes the changes in `dir` durable, along with earlier changes to the same names.
     pub(super) fn sync(&mut self, dir: u64) {
-        let (mut due, mut others) = (Vec::<Change>::new(), Vec::new());
+        let mut due = Vec::<Change>::new();
+        let mut others = Vec::new();
         for change in std::mem::take(&mut self.unsynced).into_iter().rev() {
             let is_due =
-                |name: &Name| name.0 == dir || due.iter().any(|later| later.names().any(|of| of == name));
-            if change.names().any(is_due) { due.push(change) } else { others.push(change) }
+                change.names().any(|name| name.0 == dir || due.iter().any(|later| later.affects(name)));
+            if is_due { due.push(change) } else { others.push(change) }
         }
-        due.iter().rev().for_each(|change| change.apply(&mut self.durable));
+        for change in due.iter().rev() {
+            change.apply(&mut self.durable);
+        }
         self.unsynced = others.into_iter().rev().collect();
     }
 
-    /// Keeps any part of the unsynced changes, but none that follows a lost change of the same name. Returns
-    /// whether one was lost.
+    /// Keeps a random subset of the unsynced changes, but none that follows a lost change to the same name.
+    /// Returns whether any was lost.
     pub(super) fn lose_power(&mut self, rng: &mut SmallRng) -> bool {
         let mut lost = Vec::new();
         for change in std::mem::take(&mut self.unsynced) {
@@ -140,10 +151,14 @@ impl Names {
 
     /// Like [`files`](Self::files), without those whose directory is gone.
     pub(super) fn reachable_files(&self) -> Vec<&Arc<Mutex<Content>>> {
-        let (mut dirs, mut files) = (vec![ROOT.number], Vec::new());
+        let mut dirs = vec![ROOT.number];
+        let mut files = Vec::new();
         while let Some(dir) = dirs.pop() {
             for (_, node) in self.children(dir) {
-                node.file.as_ref().map_or_else(|| dirs.push(node.number), |file| files.push(file));
+                match &node.file {
+                    Some(file) => files.push(file),
+                    None => dirs.push(node.number),
+                }
             }
         }
         files

@@ -8,7 +8,7 @@ use openraft_engine::{LogId, Membership, StoreId, Vote};
 use tokio::sync::mpsc;
 
 use super::LogStoreHarness;
-use super::model::{ExpectedRead, Model, encode};
+use super::model::{ExpectedRead, Model, ModelEntry, encode};
 use crate::{
     ClientSession, Entry, EntryPayload, EntryRange, Env, IoFlushed, LogIdOf, RaftLogReader, RaftLogStorage,
     RaftTypeConfig, ReadError, SavedVoteOf, StorageError,
@@ -121,7 +121,8 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     // ---- writes: none of these functions waits
 
     fn completion(&mut self) -> IoFlushed {
-        let (n, completions_tx) = (self.submitted, self.completions_tx.clone());
+        let n = self.submitted;
+        let completions_tx = self.completions_tx.clone();
         self.submitted += 1;
         IoFlushed::new(move |result| {
             let _ = completions_tx.send((n, result));
@@ -165,8 +166,8 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
 
     /// Purges up to the entry at `index`, which must be in the log.
     pub(super) fn purge_to_index(&mut self, index: u64) {
-        let at = (index - self.model.first_index()) as usize;
-        self.purge(self.model.entries[at].log_id);
+        let position = (index - self.model.first_index()) as usize;
+        self.purge(self.model.entries[position].log_id);
     }
 
     pub(super) fn save_committed(&mut self, committed: LogIdOf<C>) {
@@ -244,7 +245,8 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
 
     /// Compares the whole log, and reads just before and after it. Does not wait for completions.
     pub(super) async fn check_reads(&mut self) {
-        let (first, next) = (self.model.first_index(), self.model.next_index());
+        let first = self.model.first_index();
+        let next = self.model.next_index();
         if first < next {
             self.check_read(first..next, NO_LIMIT).await;
             self.check_read(next - 1..next, 0).await;
@@ -277,29 +279,32 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
                     format_args!("{asked}: {error}"),
                 );
             }
-            (ExpectedRead::Entries(expected), Ok(found)) => {
-                if let Some((kept, entry)) =
-                    expected.iter().zip(found.iter()).find(|(kept, entry)| kept.log_id != entry.log_id)
-                {
-                    self.broken(
-                        "a read must return the requested entries, as the writes before it left them",
-                        format_args!("{asked}: entry {} instead of {}", entry.log_id, kept.log_id),
-                    );
-                }
-                if found.len() != expected.len() {
-                    self.broken(
-                        "a read must return as many entries as weigh at most max_bytes together, but at least one",
-                        format_args!("{asked}: {} entries instead of {}", found.len(), expected.len()),
-                    );
-                }
-                if let Some((kept, _)) =
-                    expected.iter().zip(found.iter()).find(|(kept, entry)| kept.encoded != encode(entry))
-                {
-                    self.broken(
-                        "an entry must be read back with the same session and payload",
-                        format_args!("{asked}: entry {} differs", kept.log_id),
-                    );
-                }
+            (ExpectedRead::Entries(expected), Ok(found)) => self.check_entries(&asked, expected, &found),
+        }
+    }
+
+    /// Compares the entries that the read `asked` has returned with the model's.
+    fn check_entries(&self, asked: &str, expected: &[ModelEntry<C>], found: &EntryRange<C>) {
+        for (kept, entry) in expected.iter().zip(found.iter()) {
+            if kept.log_id != entry.log_id {
+                self.broken(
+                    "a read must return the requested entries, as the writes before it left them",
+                    format_args!("{asked}: entry {} instead of {}", entry.log_id, kept.log_id),
+                );
+            }
+        }
+        if found.len() != expected.len() {
+            self.broken(
+                "a read must return as many entries as weigh at most max_bytes together, but at least one",
+                format_args!("{asked}: {} entries instead of {}", found.len(), expected.len()),
+            );
+        }
+        for (kept, entry) in expected.iter().zip(found.iter()) {
+            if kept.encoded != encode(entry) {
+                self.broken(
+                    "an entry must be read back with the same session and payload",
+                    format_args!("{asked}: entry {} differs", kept.log_id),
+                );
             }
         }
     }

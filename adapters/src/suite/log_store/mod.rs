@@ -67,9 +67,9 @@ use crate::{RaftLogStorage, RaftTypeConfig, StorageError};
 /// Gives the suite access to a store, and makes values of the application's types.
 #[async_trait]
 pub trait LogStoreHarness<C: RaftTypeConfig>: Send {
-    /// Opens the store with its present content. When the suite calls this again, all writes are completed
-    /// and it has dropped the earlier store and its readers. If the earlier store still does something in the
-    /// background, wait here until it has ended.
+    /// Opens the store with its current content. When the suite calls this again, all writes are completed
+    /// and it has dropped the earlier store and its readers. If the earlier store is still working in the
+    /// background, wait here until it has finished.
     ///
     /// # Errors
     /// If the store cannot be opened. The check then fails.

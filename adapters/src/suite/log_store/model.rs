@@ -101,8 +101,7 @@ impl<C: RaftTypeConfig> Model<C> {
         self.loose_hints.clear();
     }
 
-    /// Takes the committed log id of the store that was opened again. Returns false if the store must not
-    /// have this one.
+    /// Adopts the committed log id of the reopened store. Returns `false` if the store must not have this one.
     pub(super) fn reopened_with_hint(&mut self, found: Option<LogIdOf<C>>) -> bool {
         let allowed = found == self.hint || found.is_some_and(|id| self.loose_hints.contains(&id));
         self.hint = found;

@@ -37,10 +37,13 @@ pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &
     }
     for step in 0..STEPS {
         fixture.context = format!("random_history, seed {seed}, step {step}");
-        let (first, next) = (fixture.model.first_index(), fixture.model.next_index());
+        let first = fixture.model.first_index();
+        let next = fixture.model.next_index();
         match rng.random_range(0..100) {
             0..40 => {
-                term += u64::from(rng.random_bool(0.2));
+                if rng.random_bool(0.2) {
+                    term += 1;
+                }
                 let count =
                     if rng.random_bool(0.1) { rng.random_range(50..300) } else { rng.random_range(1..9) };
                 let mut payloads = Vec::new();

@@ -1,8 +1,10 @@
-//! The conformance suite for transports. It checks the required methods of [`RaftNetwork`], [`FormationNetwork`] and
-//! [`JoinNetwork`] and the stream of appends, together with the server that receives them.
+//! The conformance suite for transports. It checks the required methods of [`RaftNetwork`],
+//! [`FormationNetwork`] and [`JoinNetwork`] and the stream of appends, together with the server that receives
+//! them.
 //!
-//! Write a [`TransportHarness`] for your transport and call [`test_all`] in a test. If the transport breaks a rule, it panics and
-//! names the rule. The suite does not break connections, and does not check authentication or the other optional methods.
+//! Write a [`TransportHarness`] for your transport and call [`test_all`] in a test. If the transport breaks a
+//! rule, it panics and names the rule. The suite does not break connections, and does not check
+//! authentication or the other optional methods.
 
 mod peer;
 #[cfg(test)]
@@ -41,8 +43,8 @@ pub trait TransportHarness<C: RaftTypeConfig>: Send {
     /// The sending side.
     type Network: RaftNetworkFactory<C> + FormationNetwork<C> + JoinNetwork<C>;
 
-    /// Starts a new server for the node `receiver`, which passes all messages to `peer`. Returns a network for the node `sender`, and
-    /// the server's address. The suite no longer uses the previous pair.
+    /// Starts a new server for the node `receiver`, which passes all messages to `peer`. Returns a network
+    /// for the node `sender`, and the server's address. The suite no longer uses the previous pair.
     async fn connect(
         &mut self,
         sender: Identity<C::NodeId>,
@@ -81,6 +83,14 @@ async fn with_timeout<T>(rule: &str, work: impl Future<Output = T>) -> T {
         .unwrap_or_else(|_| broken(rule, &format_args!("nothing for {STEP_TIMEOUT:?}")))
 }
 
+fn replica<NID>(node_id: NID, n: u64) -> Replica<NID> {
+    Replica { node_id, store_id: StoreId(u128::from(n) << 100 | 5) }
+}
+
+fn identity<NID>(replica: Replica<NID>) -> Identity<NID> {
+    Identity { replica, cluster_name: "suite".to_owned(), cluster_id: Some(CLUSTER) }
+}
+
 struct Link<'h, C: RaftTypeConfig, H: TransportHarness<C>> {
     harness: &'h H,
     factory: H::Network,
@@ -93,10 +103,8 @@ struct Link<'h, C: RaftTypeConfig, H: TransportHarness<C>> {
 
 impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
     async fn new(harness: &'h mut H) -> Self {
-        let [from, to] = [1, 2]
-            .map(|n| Replica { node_id: harness.node_id(n), store_id: StoreId(u128::from(n) << 100 | 5) });
-        let identity =
-            |replica| Identity { replica, cluster_name: "suite".to_owned(), cluster_id: Some(CLUSTER) };
+        let from = replica(harness.node_id(1), 1);
+        let to = replica(harness.node_id(2), 2);
         let peer = Peer::new(to);
         let (factory, address) = harness.connect(identity(from), identity(to), peer.clone()).await;
         Self { harness, network: factory.network(to.node_id, &address), factory, address, peer, from, to }
@@ -117,12 +125,19 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
     }
 
     fn heartbeat(&self) -> HeartbeatRequest<C::NodeId> {
-        let (admitted, committed, promise) = (self.log_id(1), self.log_id(2), Duration::from_millis(567));
-        let (from, to, vote) = (self.from, self.to.store_id, self.vote());
-        HeartbeatRequest { from, admitted, to, vote, committed, position: 9, promise, state_hash: None }
+        HeartbeatRequest {
+            from: self.from,
+            admitted: self.log_id(1),
+            to: self.to.store_id,
+            vote: self.vote(),
+            committed: self.log_id(2),
+            position: 9,
+            promise: Duration::from_millis(567),
+            state_hash: None,
+        }
     }
 
-    /// Entries of each kind. The proposal has about `bytes`.
+    /// An append with one entry of each kind. The proposal has about `bytes` bytes.
     fn append(&self, position: u64, bytes: usize) -> AppendEntriesRequest<C> {
         let HeartbeatRequest { from, admitted, to, vote, committed, promise, .. } = self.heartbeat();
         let payloads = [
@@ -130,8 +145,11 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
             EntryPayload::Normal(self.harness.data(position, bytes)),
             EntryPayload::Membership(Box::new(self.membership())),
         ];
-        let entry = |(payload, index)| Entry::new(LogId::new(3, from.node_id, index), payload);
-        let mut entries: Vec<Entry<C>> = payloads.into_iter().zip(3 * position + 1..).map(entry).collect();
+        let mut entries: Vec<Entry<C>> = payloads
+            .into_iter()
+            .zip(3 * position + 1..)
+            .map(|(payload, index)| Entry::new(LogId::new(3, from.node_id, index), payload))
+            .collect();
         entries[1].session = Some(Box::new(ClientSession { client_id: u128::MAX >> 1, sequence: position }));
         let prev_log_id = self.log_id(3 * position);
         let header = AppendHeader { from, admitted, to, vote, prev_log_id, committed, position, promise };
@@ -155,7 +173,7 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
         }
     }
 
-    /// The peer must have seen `request` last, and have given the reply that `call` returns.
+    /// Checks that the last request the peer saw is `request`, and that `call` returns the peer's reply to it.
     async fn exchange<T: Debug>(
         &self,
         rule: &str,
@@ -163,18 +181,17 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
         call: impl Future<Output = Result<T, NetworkError>>,
     ) {
         let reply = with_timeout(rule, call).await.unwrap_or_else(|error| broken(rule, &(request, error)));
-        let (sent, seen) = (
-            (format!("{request:?}"), format!("{reply:?}")),
-            self.peer.seen.borrow().exchanges.last().cloned(),
-        );
+        let sent = (format!("{request:?}"), format!("{reply:?}"));
+        let seen = self.peer.seen.borrow().exchanges.last().cloned();
         if seen.as_ref() != Some(&sent) {
             broken("every field of a request and of its reply must arrive unchanged", &(sent, seen));
         }
     }
 
-    /// Each of them must succeed, or the transport breaks `rule`.
+    /// Makes each kind of small call. If one fails, the transport breaks `rule`.
     async fn small_calls(&self, rule: &str) {
-        let (network, heartbeat) = (&self.network, self.heartbeat());
+        let network = &self.network;
+        let heartbeat = self.heartbeat();
         let HeartbeatRequest { from, admitted, vote, committed: last_log_id, .. } = heartbeat;
         self.exchange(rule, &heartbeat, network.heartbeat(heartbeat, WITHIN)).await;
         let request = VoteRequest {
@@ -197,7 +214,9 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
         let append =
             AppendEntriesRequest { entries: EntryRange::from_entries(Vec::new()), ..self.append(1, 0) };
         self.exchange(SUCCEEDS, &append.header, self.network.append(append.clone(), WITHIN)).await;
-        let (from, to, cluster_name) = (self.from, self.to.node_id, "suite".to_owned());
+        let from = self.from;
+        let to = self.to.node_id;
+        let cluster_name = "suite".to_owned();
         let request = FormRequest { from, to, cluster_name: cluster_name.clone(), cluster_id: CLUSTER };
         self.exchange(SUCCEEDS, &request, self.factory.form(to, &self.address, request.clone())).await;
         let request = JoinRequest {
@@ -211,7 +230,8 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
     }
 
     async fn a_stream_keeps_its_order_and_its_entries(self) {
-        let (mut stream, mut sent) = (self.network.clone().append_stream(WITHIN), Vec::new());
+        let mut stream = self.network.clone().append_stream(WITHIN);
+        let mut sent = Vec::new();
         let rule = "a stream must deliver its appends and their replies in order";
         for position in 0..50 {
             let append = self.append(position, if position == 7 { 5 << 20 } else { 100 });
@@ -234,7 +254,8 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
 
     async fn only_whole_snapshots_are_installed(self) {
         for (position, length) in [(10, SNAPSHOT_BYTES as u64), (11, UNKNOWN_LENGTH)] {
-            let (header, source) = (self.snapshot(position), Source::new(length, usize::MAX));
+            let header = self.snapshot(position);
+            let source = Source::new(length, usize::MAX);
             let content = source.content.clone();
             self.exchange(SUCCEEDS, &header, self.network.snapshot(header.clone(), Box::new(source), WITHIN))
                 .await;
@@ -292,8 +313,8 @@ impl<'h, C: RaftTypeConfig, H: TransportHarness<C>> Link<'h, C, H> {
             }
         }
         self.peer.behavior.send_replace(Behavior::Answers);
-        let (rule, heartbeat) =
-            ("the link must work again, and a late reply must not answer another call", self.heartbeat());
+        let rule = "the link must work again, and a late reply must not answer another call";
+        let heartbeat = self.heartbeat();
         let retries = async {
             loop {
                 match self.network.heartbeat(HeartbeatRequest { position: 77, ..heartbeat }, WITHIN).await {

@@ -47,6 +47,12 @@ pub(super) enum Behavior {
     Overloaded,
 }
 
+impl Behavior {
+    fn delays_reply(self, needs_disk: bool) -> bool {
+        self == Self::Silent || (needs_disk && self == Self::HasSlowDisk)
+    }
+}
+
 type Answer<T> = BoxFuture<'static, Result<T, ServerError>>;
 
 const PROMISE: Duration = Duration::from_millis(1_234);
@@ -73,12 +79,14 @@ impl<C: RaftTypeConfig> Peer<C> {
         reply: T,
         needs_disk: bool,
     ) -> Answer<T> {
-        let (reply, mut behavior) = (self.record(request, reply), self.behavior.subscribe());
-        let waits = move |behavior: &Behavior| {
-            *behavior == Behavior::Silent || needs_disk && *behavior == Behavior::HasSlowDisk
-        };
+        let reply = self.record(request, reply);
+        let mut behavior = self.behavior.subscribe();
         async move {
-            match behavior.wait_for(|behavior| !waits(behavior)).await.map(|behavior| *behavior) {
+            match behavior
+                .wait_for(|behavior| !behavior.delays_reply(needs_disk))
+                .await
+                .map(|behavior| *behavior)
+            {
                 Ok(Behavior::Overloaded) | Err(_) => Err(ServerError::Overloaded),
                 Ok(_) => Ok(reply),
             }
@@ -99,8 +107,8 @@ impl<C: RaftTypeConfig> Peer<C> {
 impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
     fn append_entries(&self, request: AppendEntriesRequest<C>) -> Answer<AppendReply<C::NodeId>> {
         self.seen.send_modify(|seen| seen.entries.extend(request.entries.encoded().concat()));
-        let (position, result) =
-            (request.header.position, AppendResult::Matched(request.entries.last_log_id()));
+        let position = request.header.position;
+        let result = AppendResult::Matched(request.entries.last_log_id());
         self.answer(
             &request.header,
             AppendReply { from: self.me, vote: self.own_vote(), position, result, promised: PROMISE },
@@ -109,7 +117,8 @@ impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
     }
 
     fn heartbeat(&self, request: HeartbeatRequest<C::NodeId>) -> Answer<HeartbeatReply<C::NodeId>> {
-        let (vote, position) = (self.own_vote(), request.position);
+        let vote = self.own_vote();
+        let position = request.position;
         self.answer(
             &request,
             HeartbeatReply { from: self.me, vote, position, accepted: true, promised: PROMISE },
@@ -118,7 +127,8 @@ impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
     }
 
     fn vote(&self, request: VoteRequest<C::NodeId>) -> Answer<VoteReply<C::NodeId>> {
-        let (vote, last_log_id) = (self.own_vote(), Some(self.last_log_id()));
+        let vote = self.own_vote();
+        let last_log_id = Some(self.last_log_id());
         self.answer(
             &request,
             VoteReply { from: self.me, pre_vote: true, vote, granted: true, last_log_id, removed: true },
@@ -185,7 +195,7 @@ impl SnapshotSink for Sink {
             ));
         }
         self.seen.send_modify(|seen| seen.content.extend_from_slice(&chunk));
-        // Without a peer, the check is over.
+        // This only fails if the peer was dropped, and then the check is over.
         let _ = self.behavior.wait_for(|behavior| *behavior != Behavior::HasSlowDisk).await;
         Ok(())
     }
