@@ -9,15 +9,16 @@ use async_trait::async_trait;
 use super::{MemDisk, MemSnapshots};
 use crate::{GroupRecord, GroupStore, RaftLogStorage, RaftTypeConfig, SnapshotStore, StorageError};
 
-/// The stores of all groups of one node. It is cheap to clone, and all clones are the same stores. They
-/// survive when the node ends.
+/// The stores of all groups of one node. It is cheap to clone, and all clones share the same stores. They
+/// outlive the node.
 pub struct MemGroups<C: RaftTypeConfig>(Arc<Mutex<GroupStores<C>>>);
 
 struct GroupStores<C: RaftTypeConfig> {
-    /// The last number that was drawn.
-    drawn: u128,
-    /// It stays empty. The disks of all groups share its mark that the node was rolled back.
-    marked: MemDisk<C>,
+    /// The last id that was handed out.
+    last_id: u128,
+    /// A disk that stays empty. The disks of all groups share its flag that says whether the node was rolled
+    /// back.
+    rollback_flag: MemDisk<C>,
     records: BTreeMap<u64, GroupRecord<C::Node>>,
     stores: BTreeMap<u64, (MemDisk<C>, MemSnapshots<C>)>,
     old_logs: BTreeMap<u64, u64>,
@@ -42,38 +43,45 @@ impl<C: RaftTypeConfig> fmt::Debug for MemGroups<C> {
 }
 
 impl<C: RaftTypeConfig> MemGroups<C> {
-    /// Stores without a group. Give each node another `seed`: the ids of its replicas begin with it.
+    /// Stores without any group. Give each node a different `seed`, which becomes the prefix of its replicas'
+    /// ids.
     pub fn new(seed: u64) -> Self {
-        let (records, stores, old_logs) = Default::default();
-        let groups =
-            GroupStores { drawn: u128::from(seed) << 64, marked: MemDisk::new(), records, stores, old_logs };
+        let groups = GroupStores {
+            last_id: u128::from(seed) << 64,
+            rollback_flag: MemDisk::new(),
+            records: BTreeMap::new(),
+            stores: BTreeMap::new(),
+            old_logs: BTreeMap::new(),
+        };
         Self(Arc::new(Mutex::new(groups)))
     }
 
     /// The snapshots of a group, in the form that [`MemStateMachine::open`](super::MemStateMachine::open)
     /// takes.
     pub fn mem_snapshots(&self, group: u64) -> MemSnapshots<C> {
-        self.of_group(group).1
+        self.stores_of(group).1
     }
 
-    /// For tests: from now on, the log of `group` counts as [old](GroupStore::old_logs), and as so many bytes
-    /// long.
+    /// For tests: from now on, the log of `group` counts as [old](GroupStore::old_logs), with a size of `bytes`.
     pub fn mark_old(&self, group: u64, bytes: u64) {
         self.lock().old_logs.insert(group, bytes);
     }
 
     /// For tests: from now on, the stores count as [rolled back](GroupStore::is_set_back).
     pub fn set_back(&self) {
-        self.lock().marked.set_back();
+        self.lock().rollback_flag.set_back();
     }
 
     fn lock(&self) -> MutexGuard<'_, GroupStores<C>> {
         self.0.lock().expect("no code panics while it holds the groups")
     }
 
-    fn of_group(&self, group: u64) -> (MemDisk<C>, MemSnapshots<C>) {
-        let GroupStores { marked, stores, .. } = &mut *self.lock();
-        stores.entry(group).or_insert_with(|| (marked.another_group(), MemSnapshots::default())).clone()
+    fn stores_of(&self, group: u64) -> (MemDisk<C>, MemSnapshots<C>) {
+        let GroupStores { rollback_flag, stores, .. } = &mut *self.lock();
+        stores
+            .entry(group)
+            .or_insert_with(|| (rollback_flag.another_group(), MemSnapshots::default()))
+            .clone()
     }
 }
 
@@ -94,12 +102,12 @@ impl<C: RaftTypeConfig> GroupStore<C> for MemGroups<C> {
 
     fn draw(&self) -> Result<u128, StorageError> {
         let mut groups = self.lock();
-        groups.drawn += 1;
-        Ok(groups.drawn)
+        groups.last_id += 1;
+        Ok(groups.last_id)
     }
 
     fn log(&self, group: u64) -> Arc<dyn RaftLogStorage<C>> {
-        self.of_group(group).0.open()
+        self.stores_of(group).0.open()
     }
 
     fn snapshots(&self, group: u64) -> Arc<dyn SnapshotStore<C>> {
@@ -116,7 +124,7 @@ impl<C: RaftTypeConfig> GroupStore<C> for MemGroups<C> {
     }
 
     fn is_set_back(&self) -> bool {
-        self.lock().marked.open().is_set_back()
+        self.lock().rollback_flag.open().is_set_back()
     }
 
     fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {

@@ -14,7 +14,7 @@ use openraft_engine::{
 use tokio::sync::oneshot;
 
 use super::faults::{Fate, MessageKind, Transit};
-use super::router::{RouterState, Way, gone};
+use super::router::{Route, RouterState, gone};
 use super::stream::{FaultyStream, OpenStream};
 use crate::{
     AppendEntriesRequest, AppendStream, Env, LogPart, NetworkError, RaftNetwork, RaftServer, RaftTypeConfig,
@@ -22,8 +22,8 @@ use crate::{
     SnapshotSink, SnapshotSource,
 };
 
-/// The size of the chunks in which a snapshot is sent. There are several, so that faults can also happen in
-/// the middle.
+/// The size of the chunks in which a snapshot is sent. Chunks allow faults to strike in the middle of a
+/// transfer.
 const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
 
 /// The connection from one node to another.
@@ -47,9 +47,8 @@ impl<C: RaftTypeConfig> Clone for MemNetwork<C> {
     }
 }
 
-/// Delivers a message after `delay`, in a task of its own, so that it arrives even if the sender no longer
-/// waits for it. `delivery` returns `None` if the message is lost. Then the sender waits until its time limit
-/// is over.
+/// Delivers a message after `delay`, in a separate task, so that it arrives even if the sender has stopped
+/// waiting. `delivery` returns `None` if the message is lost. The sender then waits until it times out.
 pub(super) async fn deliver_late<T: Send + 'static>(
     env: &Env,
     delay: Duration,
@@ -60,7 +59,7 @@ pub(super) async fn deliver_late<T: Send + 'static>(
     env.spawn("mem-message", async move {
         arrival.await;
         match delivery.await {
-            // The sender may no longer wait.
+            // The sender may have stopped waiting.
             Some(answer) => drop(answer_tx.send(answer)),
             None => answer_tx.closed().await,
         }
@@ -104,11 +103,11 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
         deliver: impl FnOnce(&dyn RaftServer<C>) -> BoxFuture<'static, ServerResult<T>> + Send + 'static,
     ) -> Result<T, NetworkError> {
         let exchange = async {
-            let answer = match self.shared.way(self.from, self.to, self.group) {
-                Way::Gone => return Err(gone(self.to)),
-                Way::Cut => pending().await,
-                Way::Open(server) => deliver(&*server).await,
-                Way::Faulty => self.deliver_with_faults(kind, deliver).await?,
+            let answer = match self.shared.route(self.from, self.to, self.group) {
+                Route::Gone => return Err(gone(self.to)),
+                Route::Cut => pending().await,
+                Route::Open(server) => deliver(&*server).await,
+                Route::Faulty => self.deliver_with_faults(kind, deliver).await?,
             };
             if matches!(answer, Err(ServerError::Stopped(_))) {
                 return answer.map_err(|error| self.refusal(error));
@@ -137,7 +136,8 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
             let server = self.shared.server(self.to, self.group).ok_or_else(|| gone(self.to))?;
             return Ok(deliver(&*server).await);
         }
-        let (shared, from, to, group) = (self.shared.clone(), self.from, self.to, self.group);
+        let shared = self.shared.clone();
+        let Self { from, to, group, .. } = *self;
         let delivery = async move {
             match shared.server(to, group) {
                 Some(_) if shared.is_cut(from, to) => None,
@@ -209,7 +209,7 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
 
 #[async_trait]
 impl<C: RaftTypeConfig> RaftNetwork<C> for MemNetwork<C> {
-    /// All nodes run the same program.
+    /// All nodes run the same binary.
     fn known_version(&self) -> Option<ClusterVersion> {
         Some(ClusterVersion::NEWEST)
     }
@@ -246,7 +246,7 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for MemNetwork<C> {
         self.call(MessageKind::ReadIndex, within, move |server| server.read_index(request)).await
     }
 
-    /// For faults, the request is of the kind [`MessageKind::ReadIndex`].
+    /// [`Faults`](super::Faults) sees this request as a [`MessageKind::ReadIndex`].
     async fn read_log(
         &self,
         request: ReadLogRequest<C::NodeId>,
@@ -275,10 +275,10 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for MemNetwork<C> {
         let link = (*self).clone();
         // Read the version first. If the topology changes after that, the stream notices it.
         let version = self.shared.version();
-        match self.shared.way(self.from, self.to, self.group) {
-            Way::Open(server) => Box::new(OpenStream::new(link, within, version, Some(server))),
-            Way::Gone | Way::Cut => Box::new(OpenStream::new(link, within, version, None)),
-            Way::Faulty => Box::new(FaultyStream::new(link, within, version)),
+        match self.shared.route(self.from, self.to, self.group) {
+            Route::Open(server) => Box::new(OpenStream::new(link, within, version, Some(server))),
+            Route::Gone | Route::Cut => Box::new(OpenStream::new(link, within, version, None)),
+            Route::Faulty => Box::new(FaultyStream::new(link, within, version)),
         }
     }
 

@@ -97,7 +97,7 @@ impl<C: RaftTypeConfig, A: MemApp<C>> MemStateMachine<C, A> {
         Self { state: Arc::new(Mutex::new(state)), snapshots, keeps_sessions: false }
     }
 
-    /// Keeps [client sessions](ClientSessions), so that a write takes effect once if its client repeats it.
+    /// Keeps [client sessions](ClientSessions), so that a write takes effect only once if its client retries it.
     #[must_use]
     pub fn keeping_sessions(self) -> Self
     where
@@ -190,9 +190,9 @@ impl<C: RaftTypeConfig, A> fmt::Debug for MemStateReader<C, A> {
 }
 
 impl<C: RaftTypeConfig, A> MemStateReader<C, A> {
-    /// Calls `look` with the state and returns its result. No entries are applied meanwhile.
-    pub fn with<T>(&self, look: impl FnOnce(&A) -> T) -> T {
-        look(&lock(&self.state).app)
+    /// Calls `read` with the state and returns its result. No entries are applied meanwhile.
+    pub fn with<T>(&self, read: impl FnOnce(&A) -> T) -> T {
+        read(&lock(&self.state).app)
     }
 
     /// The last entry whose effect is in the state.

@@ -16,15 +16,15 @@ use tokio::sync::mpsc;
 
 use super::faults::{Fate, MessageKind};
 use super::link::{Direction, MemNetwork};
-use super::router::{Way, gone};
+use super::router::{Route, gone};
 use crate::{
     Alarm, AppendEntriesRequest, AppendStream, Env, NetworkError, RaftServer, RaftTypeConfig, ServerError,
 };
 
 type ReplyOf<C> = AppendReply<<C as RaftTypeConfig>::NodeId>;
 
-/// The time limit of the oldest message without a reply. All messages of a stream have the same time limit,
-/// so one timer is enough. It is set again only when it has rung for a message that was already answered.
+/// The timeout of the oldest unanswered message. All messages of a stream have the same timeout, so one timer is
+/// enough. It is only set again after it has fired for a message that was already answered.
 #[derive(Default)]
 struct OldestDeadline(Alarm);
 
@@ -53,9 +53,9 @@ pub(super) struct OpenStream<C: RaftTypeConfig> {
     link: MemNetwork<C>,
     within: Duration,
     version: u64,
-    /// The receiver. `None` when the connection was cut: then all later messages are lost.
+    /// The receiver. `None` once the connection has been cut, which loses all later messages.
     server: Option<Arc<dyn RaftServer<C>>>,
-    /// Whether the connection back to the sender was cut: then no reply arrives any more.
+    /// Whether the connection back to the sender has been cut, which loses all replies.
     replies_lost: bool,
     in_flight: VecDeque<InFlight<C>>,
     oldest: OldestDeadline,
@@ -81,23 +81,25 @@ impl<C: RaftTypeConfig> OpenStream<C> {
     }
 
     fn follow_topology(&mut self) {
-        let (from, to) = (self.link.from, self.link.to);
+        let MemNetwork { from, to, .. } = self.link;
         self.version = self.link.shared.version();
-        match (self.link.shared.way(from, to, self.link.group), &self.server) {
-            (Way::Gone, _) => self.broken = Some(gone(to)),
-            (Way::Faulty, _) => {
+        match (self.link.shared.route(from, to, self.link.group), &self.server) {
+            (Route::Gone, _) => self.broken = Some(gone(to)),
+            (Route::Faulty, _) => {
                 self.broken = Some(NetworkError::unreachable_because(to, "faults were set meanwhile"));
             }
-            (Way::Open(now), Some(before)) if !Arc::ptr_eq(&now, before) => {
+            (Route::Open(now), Some(before)) if !Arc::ptr_eq(&now, before) => {
                 self.broken = Some(NetworkError::unreachable_because(to, "the node was started again"));
             }
-            (Way::Cut, _) => self.server = None,
-            (Way::Open(_), _) => {}
+            (Route::Cut, _) => self.server = None,
+            (Route::Open(_), _) => {}
         }
         if self.link.shared.is_cut(to, from) {
             // Replies that have not arrived yet are lost, and so are all later ones.
             self.replies_lost = true;
-            self.in_flight.iter_mut().for_each(|message| message.reply = None);
+            for message in &mut self.in_flight {
+                message.reply = None;
+            }
         }
     }
 
@@ -127,8 +129,11 @@ impl<C: RaftTypeConfig> OpenStream<C> {
 impl<C: RaftTypeConfig> AppendStream<C> for OpenStream<C> {
     fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), NetworkError> {
         self.check()?;
-        let reply =
-            self.server.as_ref().map(|server| server.append_entries(request)).filter(|_| !self.replies_lost);
+        let mut reply = self.server.as_ref().map(|server| server.append_entries(request));
+        if self.replies_lost {
+            // The server has received the request, but its reply never arrives.
+            reply = None;
+        }
         self.in_flight.push_back(InFlight { deadline: self.link.env.now() + self.within, reply });
         Ok(())
     }
@@ -184,11 +189,11 @@ impl<C: RaftTypeConfig> FaultyStream<C> {
         let version = self.link.shared.version();
         if self.version != version {
             self.version = version;
-            match self.link.shared.way(self.link.from, self.link.to, self.link.group) {
+            match self.link.shared.route(self.link.from, self.link.to, self.link.group) {
                 // `fate` takes cuts into account for each message.
-                Way::Faulty => {}
-                Way::Gone => self.broken = Some(gone(self.link.to)),
-                Way::Cut | Way::Open(_) => {
+                Route::Faulty => {}
+                Route::Gone => self.broken = Some(gone(self.link.to)),
+                Route::Cut | Route::Open(_) => {
                     let reason = "faults were cleared meanwhile";
                     self.broken = Some(NetworkError::unreachable_because(self.link.to, reason));
                 }
@@ -223,8 +228,7 @@ async fn deliver_in_order<C: RaftTypeConfig>(
             link.env.sleep_until(due).await;
         }
         if link.shared.is_cut(link.from, link.to) {
-            // This message and all later ones are lost. The sender notices it only when its time limit is
-            // over.
+            // This message and all later ones are lost. The sender only notices when it times out.
             while queue.recv().await.is_some() {}
             return;
         }

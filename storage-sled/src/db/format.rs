@@ -1,9 +1,9 @@
 //! The format of the database: its keys, and its values with a version and a checksum.
 //!
-//! A key has one byte for the kind of the value, then the group and other numbers. They are big-endian, so
-//! that sled sorts the keys by these numbers. Small values that change in every round have other kinds than
-//! entries and snapshot chunks. So they are in other leaves of sled's tree, and a new vote does not rewrite a
-//! leaf with much data.
+//! A key is one byte for the kind of value, followed by the group and other numbers. These are big-endian, so
+//! that sled sorts keys numerically. Small values that change in every round use different kinds from entries
+//! and snapshot chunks. That puts them in different leaves of sled's tree, so a new vote does not rewrite a
+//! large leaf.
 //!
 //! A value has the format version (1 byte), a CRC-32 of key, version and body (4 bytes, little-endian), and
 //! the body. The checksum includes the key, so that a value under a wrong key is detected.
@@ -22,7 +22,7 @@ pub(crate) const IDENTITY: &[u8] = &[0x01];
 const PEER: u8 = 0x02;
 const APP: u8 = 0x03;
 const GROUP: u8 = 0x04;
-/// The ids of the clusters that this one replaces. Release 0.3.0 leaves the value as it is.
+/// The ids of the clusters that this one replaces. Release 0.3.0 leaves this value untouched.
 pub(crate) const REPLACED: &[u8] = &[0x05];
 /// The tally of all values with smaller keys.
 pub(crate) const TALLY: &[u8] = &[0x0f];
@@ -36,7 +36,7 @@ const SNAPSHOT_CHUNK: u8 = 0x31;
 
 /// What is wrong with a stored value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Damage {
+pub(crate) enum Corruption {
     #[error("it is shorter than its header")]
     Short,
     #[error("its format {0} is newer than this version supports")]
@@ -71,18 +71,17 @@ pub(crate) fn seal(key: &[u8], body: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Checks a stored value, and returns its body.
-pub(crate) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], Damage> {
-    let (&version, rest) = value.split_first().ok_or(Damage::Short)?;
-    let (crc, body) = rest.split_first_chunk::<4>().ok_or(Damage::Short)?;
+pub(crate) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], Corruption> {
+    let (&version, rest) = value.split_first().ok_or(Corruption::Short)?;
+    let (crc, body) = rest.split_first_chunk::<4>().ok_or(Corruption::Short)?;
     let stored = u32::from_le_bytes(*crc);
     let computed = checksum(key, version, body);
-    // Check the checksum first: a damaged version byte must not be reported as the version of a newer
-    // release.
+    // Verify the checksum first, so that a corrupt version byte is not mistaken for a newer format.
     if stored != computed {
-        return Err(Damage::Checksum { stored, computed });
+        return Err(Corruption::Checksum { stored, computed });
     }
     if version > FORMAT {
-        return Err(Damage::Newer(version));
+        return Err(Corruption::Newer(version));
     }
     Ok(body)
 }
@@ -98,16 +97,16 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 /// Checks and decodes a small value.
-pub(crate) fn unseal_value<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, Damage> {
+pub(crate) fn unseal_value<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, Corruption> {
     decode(unseal(key, value)?)
 }
 
 /// Decodes a small value in postcard, without version and checksum.
-pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Damage> {
-    codec::decode_value(body).map_err(Damage::Decode)
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Corruption> {
+    codec::decode_value(body).map_err(Corruption::Decode)
 }
 
-/// Divides `bytes` into parts of at most `part_bytes`, and returns the key and the value of each.
+/// Splits `bytes` into parts of at most `part_bytes`, and returns the key and the sealed value of each.
 pub(crate) fn seal_parts(
     bytes: &[u8],
     part_bytes: usize,
@@ -120,21 +119,20 @@ pub(crate) fn seal_parts(
     })
 }
 
-/// Joins parts that [`seal_parts`] has made. The third number of each key is the number of the part.
+/// Joins the parts produced by [`seal_parts`]. The third number in each key is the part number.
 pub(crate) fn unseal_parts<K: AsRef<[u8]>, V: AsRef<[u8]>, E>(
     items: impl Iterator<Item = Result<(K, V), E>>,
-) -> Result<Result<Vec<u8>, Damage>, E> {
-    let (mut bytes, mut parts) = (Vec::new(), 0);
-    for item in items {
+) -> Result<Result<Vec<u8>, Corruption>, E> {
+    let mut bytes = Vec::new();
+    for (part, item) in (0..).zip(items) {
         let (key, value) = item?;
-        if number(key.as_ref(), 2) != Some(parts) {
-            return Ok(Err(Damage::Missing));
+        if number(key.as_ref(), 2) != Some(part) {
+            return Ok(Err(Corruption::Missing));
         }
         match unseal(key.as_ref(), value.as_ref()) {
             Ok(body) => bytes.extend_from_slice(body),
-            Err(damage) => return Ok(Err(damage)),
+            Err(corruption) => return Ok(Err(corruption)),
         }
-        parts += 1;
     }
     Ok(Ok(bytes))
 }
@@ -215,8 +213,9 @@ pub(crate) fn snapshot_chunk(group: u64, number: u64, chunk: u64) -> Vec<u8> {
     key(SNAPSHOT_CHUNK, &[group, number, chunk])
 }
 
-/// The first byte of all keys that belong to logs and snapshots. This release has both in files.
-pub(crate) const OLD_KINDS: [u8; 7] =
+/// The first bytes of the keys under which earlier formats store logs and snapshots. This release keeps both in
+/// files.
+pub(crate) const LEGACY_KINDS: [u8; 7] =
     [HEAD, LEADER_START, MEMBERSHIP, RECORD, SNAPSHOT_CURRENT, SNAPSHOT_MANIFEST, SNAPSHOT_CHUNK];
 
 /// The `n`th number of a key of this crate, counted from 0; `None` if the key is too short.
@@ -244,7 +243,7 @@ mod tests {
     #[test]
     fn a_value_in_anothers_place_is_noticed() {
         let value = seal(&head(3), &[b"x"]);
-        assert!(matches!(unseal(&head(4), &value), Err(Damage::Checksum { .. })));
+        assert!(matches!(unseal(&head(4), &value), Err(Corruption::Checksum { .. })));
     }
 
     #[test]
@@ -253,7 +252,7 @@ mod tests {
         let mut value = vec![FORMAT + 1, 0, 0, 0, 0, b'x'];
         let crc = checksum(&key, FORMAT + 1, b"x");
         value[1..5].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(unseal(&key, &value), Err(Damage::Newer(FORMAT + 1)));
+        assert_eq!(unseal(&key, &value), Err(Corruption::Newer(FORMAT + 1)));
     }
 
     #[test]

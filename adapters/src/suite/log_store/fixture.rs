@@ -8,7 +8,7 @@ use openraft_engine::{LogId, Membership, StoreId, Vote};
 use tokio::sync::mpsc;
 
 use super::LogStoreHarness;
-use super::model::{ExpectedRead, Model, encode};
+use super::model::{ExpectedRead, Model, ModelEntry, encode};
 use crate::{
     ClientSession, Entry, EntryPayload, EntryRange, Env, IoFlushed, LogIdOf, RaftLogReader, RaftLogStorage,
     RaftTypeConfig, ReadError, SavedVoteOf, StorageError,
@@ -25,13 +25,13 @@ type Completion = (u64, Result<(), StorageError>);
 pub(super) struct Fixture<'h, C: RaftTypeConfig, H> {
     harness: &'h mut H,
     /// The name of the check and, in a random history, the seed and the step. Failures contain it.
-    pub(super) place: String,
+    pub(super) context: String,
     /// `None` only while the store is being opened again.
     store: Option<Arc<dyn RaftLogStorage<C>>>,
     pub(super) model: Model<C>,
     env: Env,
-    tell: mpsc::UnboundedSender<Completion>,
-    told: mpsc::UnboundedReceiver<Completion>,
+    completions_tx: mpsc::UnboundedSender<Completion>,
+    completions_rx: mpsc::UnboundedReceiver<Completion>,
     submitted: u64,
     completed: u64,
     /// The number of proposals so far. It makes every proposal different.
@@ -42,15 +42,15 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     /// Opens an empty store and checks that it is empty.
     pub(super) async fn begin(harness: &'h mut H, check: &str) -> Self {
         tracing::debug!(check, "checking a log store");
-        let (tell, told) = mpsc::unbounded_channel();
+        let (completions_tx, completions_rx) = mpsc::unbounded_channel();
         let mut fixture = Self {
             harness,
-            place: check.to_owned(),
+            context: check.to_owned(),
             store: None,
             model: Model::default(),
             env: Env::tokio(),
-            tell,
-            told,
+            completions_tx,
+            completions_rx,
             submitted: 0,
             completed: 0,
             proposals: 0,
@@ -63,7 +63,7 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     }
 
     pub(super) fn broken(&self, rule: &str, seen: std::fmt::Arguments<'_>) -> ! {
-        panic!("the log store breaks a rule in {}: {rule}; seen: {seen}", self.place)
+        panic!("the log store breaks a rule in {}: {rule}; seen: {seen}", self.context)
     }
 
     pub(super) fn store(&self) -> &Arc<dyn RaftLogStorage<C>> {
@@ -121,10 +121,11 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     // ---- writes: none of these functions waits
 
     fn completion(&mut self) -> IoFlushed {
-        let (n, tell) = (self.submitted, self.tell.clone());
+        let n = self.submitted;
+        let completions_tx = self.completions_tx.clone();
         self.submitted += 1;
         IoFlushed::new(move |result| {
-            let _ = tell.send((n, result));
+            let _ = completions_tx.send((n, result));
         })
     }
 
@@ -165,8 +166,8 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
 
     /// Purges up to the entry at `index`, which must be in the log.
     pub(super) fn purge_to_index(&mut self, index: u64) {
-        let at = (index - self.model.first_index()) as usize;
-        self.purge(self.model.entries[at].log_id);
+        let position = (index - self.model.first_index()) as usize;
+        self.purge(self.model.entries[position].log_id);
     }
 
     pub(super) fn save_committed(&mut self, committed: LogIdOf<C>) {
@@ -179,7 +180,7 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     /// Waits for all completions.
     pub(super) async fn settle(&mut self) {
         while self.completed < self.submitted {
-            let next = self.env.timeout(COMPLETION_DEADLINE, self.told.recv()).await;
+            let next = self.env.timeout(COMPLETION_DEADLINE, self.completions_rx.recv()).await;
             let Ok(Some((n, result))) = next else {
                 self.broken(
                     "every write must be completed",
@@ -244,7 +245,8 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
 
     /// Compares the whole log, and reads just before and after it. Does not wait for completions.
     pub(super) async fn check_reads(&mut self) {
-        let (first, next) = (self.model.first_index(), self.model.next_index());
+        let first = self.model.first_index();
+        let next = self.model.next_index();
         if first < next {
             self.check_read(first..next, NO_LIMIT).await;
             self.check_read(next - 1..next, 0).await;
@@ -260,8 +262,8 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
         let found = self.reader().read(indexes.clone(), max_bytes).await;
         let asked = format!("read({indexes:?}, {max_bytes})");
         match (self.model.read(indexes.clone(), max_bytes), found) {
-            (ExpectedRead::Compacted { first }, Err(ReadError::Compacted { wanted, first: said }))
-                if (wanted, said) == (indexes.start, first) => {}
+            (ExpectedRead::Compacted { first }, Err(ReadError::Compacted { wanted, first: reported }))
+                if (wanted, reported) == (indexes.start, first) => {}
             (ExpectedRead::Compacted { first }, found) => self.broken(
                 "a read that begins at a purged index must return Compacted, with that index and the first one of the log",
                 format_args!("{asked} where the log begins at {first}: {found:?}"),
@@ -277,29 +279,32 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
                     format_args!("{asked}: {error}"),
                 );
             }
-            (ExpectedRead::Entries(expected), Ok(found)) => {
-                if let Some((kept, entry)) =
-                    expected.iter().zip(found.iter()).find(|(kept, entry)| kept.log_id != entry.log_id)
-                {
-                    self.broken(
-                        "a read must return the requested entries, as the writes before it left them",
-                        format_args!("{asked}: entry {} instead of {}", entry.log_id, kept.log_id),
-                    );
-                }
-                if found.len() != expected.len() {
-                    self.broken(
-                        "a read must return as many entries as weigh at most max_bytes together, but at least one",
-                        format_args!("{asked}: {} entries instead of {}", found.len(), expected.len()),
-                    );
-                }
-                if let Some((kept, _)) =
-                    expected.iter().zip(found.iter()).find(|(kept, entry)| kept.encoded != encode(entry))
-                {
-                    self.broken(
-                        "an entry must be read back with the same session and payload",
-                        format_args!("{asked}: entry {} differs", kept.log_id),
-                    );
-                }
+            (ExpectedRead::Entries(expected), Ok(found)) => self.check_entries(&asked, expected, &found),
+        }
+    }
+
+    /// Compares the entries that the read `asked` has returned with the model's.
+    fn check_entries(&self, asked: &str, expected: &[ModelEntry<C>], found: &EntryRange<C>) {
+        for (kept, entry) in expected.iter().zip(found.iter()) {
+            if kept.log_id != entry.log_id {
+                self.broken(
+                    "a read must return the requested entries, as the writes before it left them",
+                    format_args!("{asked}: entry {} instead of {}", entry.log_id, kept.log_id),
+                );
+            }
+        }
+        if found.len() != expected.len() {
+            self.broken(
+                "a read must return as many entries as weigh at most max_bytes together, but at least one",
+                format_args!("{asked}: {} entries instead of {}", found.len(), expected.len()),
+            );
+        }
+        for (kept, entry) in expected.iter().zip(found.iter()) {
+            if kept.encoded != encode(entry) {
+                self.broken(
+                    "an entry must be read back with the same session and payload",
+                    format_args!("{asked}: entry {} differs", kept.log_id),
+                );
             }
         }
     }

@@ -36,11 +36,14 @@ pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &
         fixture.append_initial_membership();
     }
     for step in 0..STEPS {
-        fixture.place = format!("random_history, seed {seed}, step {step}");
-        let (first, next) = (fixture.model.first_index(), fixture.model.next_index());
+        fixture.context = format!("random_history, seed {seed}, step {step}");
+        let first = fixture.model.first_index();
+        let next = fixture.model.next_index();
         match rng.random_range(0..100) {
             0..40 => {
-                term += u64::from(rng.random_bool(0.2));
+                if rng.random_bool(0.2) {
+                    term += 1;
+                }
                 let count =
                     if rng.random_bool(0.1) { rng.random_range(50..300) } else { rng.random_range(1..9) };
                 let mut payloads = Vec::new();
@@ -86,7 +89,7 @@ pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &
             _ => fixture.check_reads().await,
         }
     }
-    fixture.place = format!("random_history, seed {seed}, at its end");
+    fixture.context = format!("random_history, seed {seed}, at its end");
     fixture.check_reads().await;
     fixture.reopen().await;
 }

@@ -24,7 +24,7 @@ use crate::{
 pub struct Peer<C: RaftTypeConfig> {
     me: ReplicaOf<C>,
     pub(super) seen: watch::Sender<Seen>,
-    pub(super) mood: watch::Sender<Mood>,
+    pub(super) behavior: watch::Sender<Behavior>,
 }
 
 #[derive(Default)]
@@ -39,12 +39,18 @@ pub(super) struct Seen {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Mood {
+pub(super) enum Behavior {
     Answers,
     /// Appends and chunks of snapshots wait.
     HasSlowDisk,
     Silent,
     Overloaded,
+}
+
+impl Behavior {
+    fn delays_reply(self, needs_disk: bool) -> bool {
+        self == Self::Silent || (needs_disk && self == Self::HasSlowDisk)
+    }
 }
 
 type Answer<T> = BoxFuture<'static, Result<T, ServerError>>;
@@ -59,10 +65,10 @@ impl<C: RaftTypeConfig> fmt::Debug for Peer<C> {
 
 impl<C: RaftTypeConfig> Peer<C> {
     pub(super) fn new(me: ReplicaOf<C>) -> Arc<Self> {
-        Arc::new(Self { me, seen: watch::Sender::default(), mood: watch::Sender::new(Mood::Answers) })
+        Arc::new(Self { me, seen: watch::Sender::default(), behavior: watch::Sender::new(Behavior::Answers) })
     }
 
-    fn note<T: fmt::Debug>(&self, request: &dyn fmt::Debug, reply: T) -> T {
+    fn record<T: fmt::Debug>(&self, request: &dyn fmt::Debug, reply: T) -> T {
         self.seen.send_modify(|seen| seen.exchanges.push((format!("{request:?}"), format!("{reply:?}"))));
         reply
     }
@@ -73,11 +79,15 @@ impl<C: RaftTypeConfig> Peer<C> {
         reply: T,
         needs_disk: bool,
     ) -> Answer<T> {
-        let (reply, mut mood) = (self.note(request, reply), self.mood.subscribe());
-        let waits = move |mood: &Mood| *mood == Mood::Silent || needs_disk && *mood == Mood::HasSlowDisk;
+        let reply = self.record(request, reply);
+        let mut behavior = self.behavior.subscribe();
         async move {
-            match mood.wait_for(|mood| !waits(mood)).await.map(|mood| *mood) {
-                Ok(Mood::Overloaded) | Err(_) => Err(ServerError::Overloaded),
+            match behavior
+                .wait_for(|behavior| !behavior.delays_reply(needs_disk))
+                .await
+                .map(|behavior| *behavior)
+            {
+                Ok(Behavior::Overloaded) | Err(_) => Err(ServerError::Overloaded),
                 Ok(_) => Ok(reply),
             }
         }
@@ -97,8 +107,8 @@ impl<C: RaftTypeConfig> Peer<C> {
 impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
     fn append_entries(&self, request: AppendEntriesRequest<C>) -> Answer<AppendReply<C::NodeId>> {
         self.seen.send_modify(|seen| seen.entries.extend(request.entries.encoded().concat()));
-        let (position, result) =
-            (request.header.position, AppendResult::Matched(request.entries.last_log_id()));
+        let position = request.header.position;
+        let result = AppendResult::Matched(request.entries.last_log_id());
         self.answer(
             &request.header,
             AppendReply { from: self.me, vote: self.own_vote(), position, result, promised: PROMISE },
@@ -107,7 +117,8 @@ impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
     }
 
     fn heartbeat(&self, request: HeartbeatRequest<C::NodeId>) -> Answer<HeartbeatReply<C::NodeId>> {
-        let (vote, position) = (self.own_vote(), request.position);
+        let vote = self.own_vote();
+        let position = request.position;
         self.answer(
             &request,
             HeartbeatReply { from: self.me, vote, position, accepted: true, promised: PROMISE },
@@ -116,7 +127,8 @@ impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
     }
 
     fn vote(&self, request: VoteRequest<C::NodeId>) -> Answer<VoteReply<C::NodeId>> {
-        let (vote, last_log_id) = (self.own_vote(), Some(self.last_log_id()));
+        let vote = self.own_vote();
+        let last_log_id = Some(self.last_log_id());
         self.answer(
             &request,
             VoteReply { from: self.me, pre_vote: true, vote, granted: true, last_log_id, removed: true },
@@ -134,7 +146,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
 
     fn begin_snapshot(&self, _: SnapshotHeaderOf<C>) -> Answer<Box<dyn SnapshotSink>> {
         self.seen.send_modify(|seen| seen.content.clear());
-        let sink = Sink { seen: self.seen.clone(), mood: self.mood.subscribe() };
+        let sink = Sink { seen: self.seen.clone(), behavior: self.behavior.subscribe() };
         async move { Ok(Box::new(sink) as _) }.boxed()
     }
 
@@ -157,20 +169,20 @@ impl<C: RaftTypeConfig> RaftServer<C> for Peer<C> {
 impl<C: RaftTypeConfig> FormationServer<C> for Peer<C> {
     async fn form(&self, request: FormRequest<C::NodeId>) -> FormReply<C::NodeId> {
         let known = [self.me, request.from].map(|replica| (replica.node_id, replica.store_id)).into();
-        self.note(&request, FormReply::Recorded { from: self.me, known })
+        self.record(&request, FormReply::Recorded { from: self.me, known })
     }
 }
 
 #[async_trait]
 impl<C: RaftTypeConfig> JoinServer<C> for Peer<C> {
     async fn join(&self, request: JoinRequest<C::NodeId, C::Node>) -> JoinReply<C::Node> {
-        self.note(&request, JoinReply::AskLeader { node: request.node.clone() })
+        self.record(&request, JoinReply::AskLeader { node: request.node.clone() })
     }
 }
 
 struct Sink {
     seen: watch::Sender<Seen>,
-    mood: watch::Receiver<Mood>,
+    behavior: watch::Receiver<Behavior>,
 }
 
 #[async_trait]
@@ -183,8 +195,8 @@ impl SnapshotSink for Sink {
             ));
         }
         self.seen.send_modify(|seen| seen.content.extend_from_slice(&chunk));
-        // Without a peer, the check is over.
-        let _ = self.mood.wait_for(|mood| *mood != Mood::HasSlowDisk).await;
+        // This only fails if the peer was dropped, and then the check is over.
+        let _ = self.behavior.wait_for(|behavior| *behavior != Behavior::HasSlowDisk).await;
         Ok(())
     }
 

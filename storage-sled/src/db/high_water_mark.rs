@@ -1,12 +1,11 @@
-//! The evidence of how far sled's log has come (its high-water mark): a file beside it with the number of
-//! batches that are durable.
+//! The high-water mark of sled's log: a separate file that holds the number of durable batches.
 //!
-//! The writer writes it after the barrier of a round, and syncs it before it completes the round's writes. So
-//! the number is never ahead of a sound database, whenever the power fails, and never behind what a caller
-//! was told.
+//! The writer updates it after a round's barrier, and syncs it before completing the round's writes. So
+//! whenever the power fails, the mark is never ahead of an intact database, and never behind an acknowledged
+//! write.
 //!
-//! The file has two blocks, which are written in turn, so a torn write leaves the number before. Each begins
-//! with the number (8 bytes, little-endian), sealed like a value of sled.
+//! The file has two blocks that are written alternately, so a torn write leaves the previous number readable.
+//! Each block starts with the number (8 bytes, little-endian), sealed like a value in sled.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -15,16 +14,16 @@ use openraft_adapters::system::fs::File;
 
 use super::format::{self, SEAL_BYTES};
 use crate::directory::disk::{Disk, DiskFile};
-use crate::directory::names::EVIDENCE;
+use crate::directory::names::HIGH_WATER_MARK_FILE;
 
 const BLOCK: u64 = 4096;
 
-pub(crate) struct Evidence {
+pub(crate) struct HighWaterMark {
     file: Box<dyn DiskFile>,
     latest: Latest,
 }
 
-/// The greatest number in the file, and the block that has it.
+/// The highest number in the file, and the block that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Latest {
     pub(crate) batches: u64,
@@ -32,43 +31,44 @@ pub(crate) struct Latest {
 }
 
 fn encode(batches: u64) -> Vec<u8> {
-    let mut block = format::seal(EVIDENCE.as_bytes(), &[&batches.to_le_bytes()]);
+    let mut block = format::seal(HIGH_WATER_MARK_FILE.as_bytes(), &[&batches.to_le_bytes()]);
     block.resize(BLOCK as usize, 0);
     block
 }
 
-/// What the evidence in `dir` says; `None` if it is missing, or neither block can be read.
+/// Reads the mark in `dir`. Returns `None` if the file is missing, or neither block is readable.
 pub(crate) fn read(dir: &Path) -> io::Result<Option<Latest>> {
-    let file = match File::open_uncached(dir.join(EVIDENCE)) {
+    let file = match File::open_uncached(dir.join(HIGH_WATER_MARK_FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
-    let of_block = |block: u64| {
-        let mut sealed = [0; SEAL_BYTES + 8];
-        file.read_at(&mut sealed, block * BLOCK).ok()?;
-        let number = format::unseal(EVIDENCE.as_bytes(), &sealed).ok()?;
-        Some(Latest { batches: u64::from_le_bytes(number.try_into().ok()?), block })
-    };
-    Ok(of_block(0).max(of_block(1)))
+    Ok(read_block(&file, 0).max(read_block(&file, 1)))
 }
 
-impl Evidence {
+fn read_block(file: &File, block: u64) -> Option<Latest> {
+    let mut sealed = [0; SEAL_BYTES + 8];
+    file.read_at(&mut sealed, block * BLOCK).ok()?;
+    let number = format::unseal(HIGH_WATER_MARK_FILE.as_bytes(), &sealed).ok()?;
+    Some(Latest { batches: u64::from_le_bytes(number.try_into().ok()?), block })
+}
+
+impl HighWaterMark {
     /// Replaces the file. This is durable when it returns, but not atomic: nothing may depend on the old
     /// file.
     pub(crate) fn create(disk: &dyn Disk, dir: &Path, batches: u64) -> io::Result<Self> {
-        let mut file = disk.create(&dir.join(EVIDENCE), None)?;
+        let mut file = disk.create(&dir.join(HIGH_WATER_MARK_FILE), None)?;
         file.write_at(&encode(batches).repeat(2), 0)?;
         file.sync_all()?;
         disk.sync_dir(dir)?;
         Ok(Self { file, latest: Latest { batches, block: 1 } })
     }
 
-    /// Continues the file in which [`read`] has found `latest`.
+    /// Opens the existing file, in which [`read`] found `latest`.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path, latest: Latest) -> io::Result<Self> {
-        Ok(Self { file: disk.open(&dir.join(EVIDENCE))?, latest })
+        Ok(Self { file: disk.open(&dir.join(HIGH_WATER_MARK_FILE))?, latest })
     }
 
-    /// Records that so many batches are durable. The record is durable when this returns.
+    /// Raises the mark to `batches`. The mark is durable when this returns.
     pub(crate) fn record(&mut self, batches: u64) -> io::Result<()> {
         if batches > self.latest.batches {
             let block = 1 - self.latest.block;
@@ -80,9 +80,9 @@ impl Evidence {
     }
 }
 
-/// Removes the file. It is durable when this returns.
+/// Removes the file. The removal is durable when this returns.
 pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    disk.remove(&dir.join(EVIDENCE))?;
+    disk.remove(&dir.join(HIGH_WATER_MARK_FILE))?;
     disk.sync_dir(dir)
 }
 
@@ -94,11 +94,11 @@ mod tests {
     #[test]
     fn a_changed_bit_costs_one_number_at_most_and_never_gives_a_greater_one() {
         let dir = tempfile::tempdir().unwrap();
-        let mut evidence = Evidence::create(&System, dir.path(), 1).unwrap();
-        (2..=6).for_each(|batches| evidence.record(batches).unwrap());
-        let whole = std::fs::read(dir.path().join(EVIDENCE)).unwrap();
+        let mut high_water_mark = HighWaterMark::create(&System, dir.path(), 1).unwrap();
+        (2..=6).for_each(|batches| high_water_mark.record(batches).unwrap());
+        let whole = std::fs::read(dir.path().join(HIGH_WATER_MARK_FILE)).unwrap();
         let found = |bytes: &[u8]| {
-            std::fs::write(dir.path().join(EVIDENCE), bytes).unwrap();
+            std::fs::write(dir.path().join(HIGH_WATER_MARK_FILE), bytes).unwrap();
             read(dir.path()).unwrap().map(|latest| latest.batches)
         };
         for (at, left) in [(0, 5), (BLOCK as usize, 6)] {
