@@ -47,7 +47,7 @@ pub(crate) type Hashed<C> = (Vec<(u64, Hashing)>, StoredMembershipOf<C>);
 
 impl<C: RaftTypeConfig> StateMachineCommand<C> {
     /// Whether the command comes from the core. The core's later commands must wait for it.
-    pub(super) fn is_ordered(&self) -> bool {
+    pub(super) fn is_from_core(&self) -> bool {
         matches!(self, Self::Apply { .. } | Self::BuildSnapshot | Self::InstallSnapshot { .. })
     }
 
@@ -102,7 +102,7 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) early_builds: u32,
     /// Every task that uses the state machine's store has a clone of this sender. At its end, the core waits
     /// until all clones are dropped.
-    pub(crate) using: Arc<oneshot::Sender<Infallible>>,
+    pub(crate) task_guard: Arc<oneshot::Sender<Infallible>>,
 }
 
 impl<C: RaftTypeConfig> Applier<C> {
@@ -167,10 +167,10 @@ impl<C: RaftTypeConfig> Applier<C> {
             return (Vec::new(), membership);
         }
         let hashes = self.hashes.get_or_insert_default();
-        if hashes.ask(end) {
-            hashes.keep(self.group, end - 1, self.machine.begin_state_hash().await);
+        if hashes.on_query(end) {
+            hashes.start(self.group, end - 1, self.machine.begin_state_hash().await);
         }
-        (hashes.kept(), membership)
+        (hashes.recent(), membership)
     }
 
     /// The index after which `entries` must be cut, because the state is hashed there by time.
@@ -182,16 +182,16 @@ impl<C: RaftTypeConfig> Applier<C> {
     async fn hash(&mut self, index: u64) {
         if self.chunks.is_hashed(index) {
             let hash = self.machine.begin_state_hash().await.await;
-            self.tell_hash(index, hash);
+            self.report_hash(index, hash);
         }
         if let Some(hashes) = &mut self.hashes
             && hashes.reach(index)
         {
-            hashes.keep(self.group, index, self.machine.begin_state_hash().await);
+            hashes.start(self.group, index, self.machine.begin_state_hash().await);
         }
     }
 
-    fn tell_hash(&self, index: u64, hash: Option<u64>) {
+    fn report_hash(&self, index: u64, hash: Option<u64>) {
         if let Some(hash) = hash {
             self.inbox.notify(Notification::StateHashed { own: StateHash { index, hash } });
         }
@@ -221,7 +221,7 @@ impl<C: RaftTypeConfig> Applier<C> {
                 format!("the state is newer: it has already applied entries up to {applied}"),
             ));
         }
-        self.check_known(meta.membership.membership.app_version())?;
+        self.check_app_version(meta.membership.membership.app_version())?;
         self.machine.install_snapshot(&meta).await?;
         (self.applied, self.missing, self.hashes) = (last, None, None);
         self.answer_covered(last);
@@ -230,7 +230,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     }
 
     /// An older program might take the commands of a newer version for something else.
-    fn check_known(&self, cluster: u16) -> Result<(), StorageError> {
+    fn check_app_version(&self, cluster: u16) -> Result<(), StorageError> {
         let known = self.known_app_version;
         match cluster > known {
             true => Err(StorageError::message("changing the state", Fatal::NewerApp { cluster, known })),
@@ -242,7 +242,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     fn check_version(&self, entries: &EntryRange<C>) -> Result<(), StorageError> {
         let before = self.membership.as_ref().map_or(0, |stored| stored.membership.app_version());
         let stated = entries.runs().filter_map(|run| Some(run.membership()?.app_version()));
-        self.check_known(stated.fold(before, u16::max))
+        self.check_app_version(stated.fold(before, u16::max))
     }
 
     /// Checks that `entries` directly follow the last applied one.
@@ -273,7 +273,7 @@ impl<C: RaftTypeConfig> Applier<C> {
             });
             let entries = match read? {
                 Intact::Entries(entries) => entries,
-                Intact::Damaged(error) => {
+                Intact::Corrupt(error) => {
                     self.missing = Some(next);
                     self.inbox.notify(Notification::ApplyStopped { next, error });
                     return Ok(());
@@ -294,12 +294,12 @@ impl<C: RaftTypeConfig> Applier<C> {
             let action = format!("applying from index {next}");
             return Err(StorageError::message(action, format!("the log store returned {entries:?}")));
         };
-        for mut batch in self.chunks.cut(entries) {
+        for mut batch in self.chunks.split(entries) {
             while let (Some(first), Some(end)) = (batch.first_index(), batch.end_index()) {
                 let cut = self.hashed_within(&batch).map_or(end, |index| index + 1);
                 let fitting = self.machine.entries_with_room(&batch);
                 if fitting == 0 {
-                    self.wait_for_room(&batch.slice(first..first + 1)).boxed().await?;
+                    self.wait_for_space(&batch.slice(first..first + 1)).boxed().await?;
                 }
                 let cut = cut.min(first + fitting.max(1) as u64);
                 let rest = if cut < end { batch.slice(cut..end) } else { EntryRange::empty() };
@@ -312,7 +312,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     }
 
     /// Builds the snapshots that are ordered meanwhile, because only a purge of the log may free the space.
-    async fn wait_for_room(&mut self, entries: &EntryRange<C>) -> Result<(), StorageError> {
+    async fn wait_for_space(&mut self, entries: &EntryRange<C>) -> Result<(), StorageError> {
         let Some(queued) = self.queued_builds.clone() else { return Ok(()) };
         loop {
             let built = self.early_builds;
@@ -333,15 +333,15 @@ impl<C: RaftTypeConfig> Applier<C> {
         self.check_version(&entries)?;
         let content = Content::of(&entries);
         let at_once = Tuning::ApplyNow.is_on()
-            && self.chunks.is_one(&entries)
+            && self.chunks.is_single_batch(&entries)
             && !content.in_sessions
             && !self.machine.may_refuse();
         let at_once = at_once && self.hashed_within(&entries).is_none() && self.check_fence().is_ok();
         let replies = if at_once { self.machine.apply_now(&entries) } else { None };
         let Some(replies) = replies else { return Ok(entries) };
-        self.applied(&entries, content, Replies::Plain(replies?.into_iter()))?;
+        self.finish_batch(&entries, content, Replies::Plain(replies?.into_iter()))?;
         if let Some(last) = entries.last_log_id().filter(|last| self.chunks.is_hashed(last.index)) {
-            self.tell_hash(last.index, self.machine.state_hash());
+            self.report_hash(last.index, self.machine.state_hash());
         }
         Ok(EntryRange::empty())
     }
@@ -358,11 +358,11 @@ impl<C: RaftTypeConfig> Applier<C> {
             true => Replies::InSessions(self.machine.apply_in_sessions(entries.clone()).await?.into_iter()),
             false => Replies::Plain(self.machine.apply(entries.clone()).await?.into_iter()),
         };
-        self.applied(&entries, content, replies)
+        self.finish_batch(&entries, content, replies)
     }
 
     /// A batch was applied: answers its writes, and updates the membership.
-    fn applied(
+    fn finish_batch(
         &mut self,
         entries: &EntryRange<C>,
         Content { proposals, .. }: Content,
@@ -403,7 +403,7 @@ impl<C: RaftTypeConfig> Applier<C> {
                 match result {
                     // This node lost its leadership, and a later leader has committed another entry at this
                     // index.
-                    _ if write.log_id != log_id => write.caller.replaced(self.led_by(log_id)),
+                    _ if write.log_id != log_id => write.caller.replaced(self.proposer_of(log_id)),
                     Some(result) => write.answer(result),
                     None => write.caller.opened(log_id),
                 }
@@ -414,7 +414,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     }
 
     /// The leader that has proposed the entry at `log_id`.
-    fn led_by(&self, log_id: LogIdOf<C>) -> ForwardToLeader<C> {
+    fn proposer_of(&self, log_id: LogIdOf<C>) -> ForwardToLeader<C> {
         let known = self.membership.clone().unwrap_or_default();
         ForwardToLeader::of(&known.membership, Some(log_id.leader_id.node_id))
     }
@@ -442,14 +442,14 @@ impl<C: RaftTypeConfig> Applier<C> {
         };
         match builder {
             Ok(builder) => {
-                let using = self.using.clone();
+                let task_guard = self.task_guard.clone();
                 self.builder = Some(self.env.spawn("snapshot", async move {
                     let built = AssertUnwindSafe(builder.build()).catch_unwind().await;
                     let result = built.unwrap_or_else(|panic| {
                         Err(StorageError::message("building a snapshot", panic_text(&*panic)))
                     });
                     inbox.notify(Notification::SnapshotBuilt { result, took: env.now().since(begun) });
-                    drop(using);
+                    drop(task_guard);
                 }));
             }
             Err(error) => {
@@ -565,7 +565,7 @@ mod tests {
             builder: None,
             queued_builds: None,
             early_builds: 0,
-            using: Arc::new(oneshot::channel().0),
+            task_guard: Arc::new(oneshot::channel().0),
         }
     }
 

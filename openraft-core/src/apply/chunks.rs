@@ -19,15 +19,15 @@ impl Chunks {
         self.state_hash_every.is_some_and(|every| index.is_multiple_of(every))
     }
 
-    /// Whether `entries` are a single batch, so that [`cut`](Self::cut) would leave them whole.
-    pub(crate) fn is_one<C: RaftTypeConfig>(&self, entries: &EntryRange<C>) -> bool {
+    /// Whether `entries` are a single batch, so that [`split`](Self::cut) would leave them whole.
+    pub(crate) fn is_single_batch<C: RaftTypeConfig>(&self, entries: &EntryRange<C>) -> bool {
         let (first, last) = (entries.first_index().unwrap_or(0), entries.end_index().unwrap_or(0));
         let hashed_before = |every: u64| first.next_multiple_of(every) + 1 < last;
         entries.weight() <= self.max_bytes && !self.state_hash_every.is_some_and(hashed_before)
     }
 
     /// Cuts `entries`, in order, into batches without gaps.
-    pub(crate) fn cut<C: RaftTypeConfig>(
+    pub(crate) fn split<C: RaftTypeConfig>(
         self,
         entries: EntryRange<C>,
     ) -> impl Iterator<Item = EntryRange<C>> + Send {
@@ -72,9 +72,9 @@ mod tests {
     }
 
     fn ends(chunks: Chunks, entries: EntryRange<T>) -> Vec<u64> {
-        let whole = chunks.is_one(&entries);
+        let whole = chunks.is_single_batch(&entries);
         let ends: Vec<u64> =
-            chunks.cut(entries).map(|batch| batch.last_log_id().expect("never empty").index).collect();
+            chunks.split(entries).map(|batch| batch.last_log_id().expect("never empty").index).collect();
         assert!(!whole || ends.len() <= 1, "`is_one` is true, but the batches end at {ends:?}");
         ends
     }

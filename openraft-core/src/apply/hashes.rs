@@ -14,9 +14,9 @@ use openraft_adapters::{RaftTypeConfig, StoredMembershipOf, panic_text};
 use openraft_engine::StateHash;
 
 /// A burst of writes after a calm time costs no more hashes than this.
-const BETWEEN_QUESTIONS_MAX: u8 = 3;
+const BETWEEN_QUERIES_MAX: u8 = 3;
 /// They span more than two questions, so that a replica which is asked later still finds its indexes.
-const KEPT_MAX: usize = 8;
+const RECENT_MAX: usize = 8;
 
 /// What [`Raft::hash_state`](crate::Raft::hash_state) returns.
 #[derive(Clone, Debug)]
@@ -32,24 +32,24 @@ pub struct RecentHashes<C: RaftTypeConfig> {
 /// When the state is hashed. `end` is always the index after the last applied entry.
 #[derive(Clone, Copy, Debug, Default)]
 struct Schedule {
-    end_at_question: Option<u64>,
+    end_at_query: Option<u64>,
     stride: Option<u64>,
-    made_since: u8,
+    hashes_since_query: u8,
 }
 
 impl Schedule {
     /// Returns whether the state is hashed now.
-    fn ask(&mut self, end: u64) -> bool {
-        let progress = self.end_at_question.map_or(0, |before| end.saturating_sub(before));
-        let is_due = progress == 0 || self.made_since == 0;
+    fn on_query(&mut self, end: u64) -> bool {
+        let progress = self.end_at_query.map_or(0, |before| end.saturating_sub(before));
+        let is_due = progress == 0 || self.hashes_since_query == 0;
         let stride = progress.checked_ilog2().map(|bits| 1 << bits);
-        *self = Self { end_at_question: Some(end), stride, made_since: 0 };
+        *self = Self { end_at_query: Some(end), stride, hashes_since_query: 0 };
         is_due
     }
 
     /// The next index after whose entry the state is hashed.
     fn next(&self, end: u64) -> Option<u64> {
-        end.checked_next_multiple_of(self.stride.filter(|_| self.made_since < BETWEEN_QUESTIONS_MAX)?)
+        end.checked_next_multiple_of(self.stride.filter(|_| self.hashes_since_query < BETWEEN_QUERIES_MAX)?)
     }
 }
 
@@ -60,13 +60,15 @@ pub(crate) type Hashing = Shared<BoxFuture<'static, Option<u64>>>;
 #[derive(Default)]
 pub(crate) struct Hashes {
     schedule: Schedule,
-    kept: VecDeque<(u64, Hashing)>,
+    recent: VecDeque<(u64, Hashing)>,
 }
 
 impl Hashes {
     /// Notes a question. Returns whether the present state must be hashed for it.
-    pub(super) fn ask(&mut self, end: u64) -> bool {
-        self.schedule.ask(end) && self.kept.back().map_or(0, |(index, _)| index + 1) < end && self.is_idle()
+    pub(super) fn on_query(&mut self, end: u64) -> bool {
+        self.schedule.on_query(end)
+            && self.recent.back().map_or(0, |(index, _)| index + 1) < end
+            && self.is_idle()
     }
 
     /// The next index after whose entry the state is hashed.
@@ -77,16 +79,16 @@ impl Hashes {
     /// The entry at `index` was applied last. Returns whether the state must be hashed now.
     pub(super) fn reach(&mut self, index: u64) -> bool {
         let is_due = self.next(index) == Some(index);
-        self.schedule.made_since += u8::from(is_due);
+        self.schedule.hashes_since_query += u8::from(is_due);
         is_due && self.is_idle()
     }
 
     /// One hash is computed at a time, because each holds a thread and a view of the state.
     fn is_idle(&self) -> bool {
-        self.kept.back().is_none_or(|(_, hashing)| hashing.clone().now_or_never().is_some())
+        self.recent.back().is_none_or(|(_, hashing)| hashing.clone().now_or_never().is_some())
     }
 
-    pub(super) fn keep(&mut self, group: Option<u64>, index: u64, hashing: BoxFuture<'static, Option<u64>>) {
+    pub(super) fn start(&mut self, group: Option<u64>, index: u64, hashing: BoxFuture<'static, Option<u64>>) {
         let hashing = AssertUnwindSafe(hashing).catch_unwind().map(move |hashed| {
             hashed
                 .inspect_err(|panic| {
@@ -94,16 +96,16 @@ impl Hashes {
                 })
                 .ok()?
         });
-        if self.kept.len() == KEPT_MAX {
-            self.kept.pop_front();
+        if self.recent.len() == RECENT_MAX {
+            self.recent.pop_front();
         }
-        self.kept.push_back((index, hashing.boxed().shared()));
+        self.recent.push_back((index, hashing.boxed().shared()));
         // The first poll starts the work.
         self.is_idle();
     }
 
-    pub(super) fn kept(&self) -> Vec<(u64, Hashing)> {
-        self.kept.iter().cloned().collect()
+    pub(super) fn recent(&self) -> Vec<(u64, Hashing)> {
+        self.recent.iter().cloned().collect()
     }
 }
 
@@ -119,13 +121,13 @@ mod tests {
         for question in questions {
             while let Some(index) = hashes.next(end).filter(|index| *index < question) {
                 assert!(hashes.reach(index));
-                hashes.keep(None, index, std::future::ready(Some(0)).boxed());
+                hashes.start(None, index, std::future::ready(Some(0)).boxed());
                 indexes.insert(index);
                 end = index + 1;
             }
             end = question;
-            if hashes.ask(end) {
-                hashes.keep(None, end - 1, std::future::ready(Some(0)).boxed());
+            if hashes.on_query(end) {
+                hashes.start(None, end - 1, std::future::ready(Some(0)).boxed());
                 assert!(indexes.insert(end - 1), "the state at {} is hashed twice", end - 1);
             }
         }
@@ -158,8 +160,8 @@ mod tests {
     #[test]
     fn no_hash_is_begun_while_one_is_computed() {
         let mut hashes = Hashes::default();
-        assert!(hashes.ask(5));
-        hashes.keep(None, 4, std::future::pending().boxed());
-        assert!(!hashes.ask(6) && !hashes.reach(6));
+        assert!(hashes.on_query(5));
+        hashes.start(None, 4, std::future::pending().boxed());
+        assert!(!hashes.on_query(6) && !hashes.reach(6));
     }
 }

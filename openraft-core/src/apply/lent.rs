@@ -1,4 +1,4 @@
-//! `Lent`: the snapshots of a state on disk that members fetch part by part.
+//! `LentSnapshots`: the snapshots of a state on disk that members fetch part by part.
 //!
 //! Such a snapshot is made when it is asked for. So all parts must come from the one that was made for the
 //! first.
@@ -21,7 +21,7 @@ type Made<C> = Result<Option<Arc<Snapshot<C>>>, StorageError>;
 type Making<C> = Shared<BoxFuture<'static, Made<C>>>;
 
 /// At most one snapshot for each member.
-pub(super) struct Lent<C: RaftTypeConfig> {
+pub(super) struct LentSnapshots<C: RaftTypeConfig> {
     loans: Arc<ByMember<C>>,
     making: Mutex<LiteMap<C::NodeId, Making<C>>>,
 }
@@ -32,7 +32,7 @@ struct Loan<C: RaftTypeConfig> {
     was_used: bool,
 }
 
-impl<C: RaftTypeConfig> Lent<C> {
+impl<C: RaftTypeConfig> LentSnapshots<C> {
     pub(super) fn new() -> Self {
         Self { loans: Arc::default(), making: Mutex::default() }
     }

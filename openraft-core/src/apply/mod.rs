@@ -33,7 +33,7 @@ use crate::inbox::Inbox;
 use crate::inbox::message::{Notification, RaftMsg};
 use applier::{Applier, StateMachineCommand};
 use hashes::RecentHashes;
-use lent::Lent;
+use lent::LentSnapshots;
 
 /// The core's access to the state machine.
 ///
@@ -50,7 +50,7 @@ struct Worker<C: RaftTypeConfig> {
     applier: tokio::sync::Mutex<Applier<C>>,
     commands: Mutex<Commands<C>>,
     /// How many of the core's commands are not completed yet.
-    ordered: AtomicUsize,
+    core_commands: AtomicUsize,
     /// See [`Applier::queued_builds`].
     queued_builds: Option<Arc<AtomicU32>>,
     access: Option<Arc<dyn SnapshotAccess<C>>>,
@@ -61,12 +61,12 @@ struct Worker<C: RaftTypeConfig> {
     inbox: Arc<Inbox<C>>,
 }
 
-type OnDisk<C> = (Arc<dyn DurableState>, Lent<C>);
+type OnDisk<C> = (Arc<dyn DurableState>, LentSnapshots<C>);
 
 struct Commands<C: RaftTypeConfig> {
     waiting: VecDeque<StateMachineCommand<C>>,
     /// Whether there is a task.
-    under_way: bool,
+    has_task: bool,
     /// The core has ended or the state machine has failed. No more commands are taken.
     closed: bool,
 }
@@ -74,16 +74,16 @@ struct Commands<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> StateMachineLane<C> {
     pub(crate) fn new(applier: Applier<C>) -> Self {
         let (group, access) = (applier.group, applier.machine.snapshot_access());
-        let durable = applier.durable.clone().map(|state| Box::new((state, Lent::new())));
+        let durable = applier.durable.clone().map(|state| Box::new((state, LentSnapshots::new())));
         let (fence, env, inbox) = (applier.fence.clone(), applier.env.clone(), applier.inbox.clone());
         let queued_builds = applier.queued_builds.clone();
-        let commands = Commands { waiting: VecDeque::new(), under_way: false, closed: false };
-        let (applier, ordered) = (tokio::sync::Mutex::new(applier), AtomicUsize::new(0));
+        let commands = Commands { waiting: VecDeque::new(), has_task: false, closed: false };
+        let (applier, core_commands) = (tokio::sync::Mutex::new(applier), AtomicUsize::new(0));
         Self(Arc::new(Worker {
             group,
             applier,
             commands: commands.into(),
-            ordered,
+            core_commands,
             queued_builds,
             access,
             durable,
@@ -127,12 +127,12 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
     }
 
     /// Leaves a command to the task. If the state machine has failed, nothing happens: the core was told.
-    pub(crate) fn order(&self, command: StateMachineCommand<C>) {
-        self.0.ordered.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn submit(&self, command: StateMachineCommand<C>) {
+        self.0.core_commands.fetch_add(1, Ordering::Relaxed);
         if let (StateMachineCommand::BuildSnapshot, Some(queued)) = (&command, &self.0.queued_builds) {
             queued.fetch_add(1, Ordering::Relaxed);
         }
-        self.0.take(command);
+        self.0.enqueue(command);
     }
 
     /// Applies the entries from `since` to `upto`, or leaves that to the task. `tail` contains the last of
@@ -148,7 +148,7 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
     ) -> Result<bool, StorageError> {
         // With a count of zero, the task has completed all earlier commands of the core and changes nothing
         // any more.
-        if self.0.ordered.load(Ordering::Acquire) == 0
+        if self.0.core_commands.load(Ordering::Acquire) == 0
             && tail.first_index() == Some(since)
             && let Ok(mut applier) = self.0.applier.try_lock()
             && !applier.in_use
@@ -159,7 +159,7 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
                 return Ok(true);
             }
         }
-        self.order(StateMachineCommand::Apply { since, upto, tail });
+        self.submit(StateMachineCommand::Apply { since, upto, tail });
         Ok(false)
     }
 }
@@ -182,13 +182,13 @@ impl<C: RaftTypeConfig> Worker<C> {
     }
 
     /// Adds a command, and starts the task if there is none. Drops the command if no more are taken.
-    fn take(self: &Arc<Self>, command: StateMachineCommand<C>) {
+    fn enqueue(self: &Arc<Self>, command: StateMachineCommand<C>) {
         let mut commands = self.commands.lock();
         if commands.closed {
             return;
         }
         commands.waiting.push_back(command);
-        if !std::mem::replace(&mut commands.under_way, true) {
+        if !std::mem::replace(&mut commands.has_task, true) {
             drop(commands);
             self.env.spawn("state-machine", self.clone().run());
         }
@@ -203,17 +203,17 @@ impl<C: RaftTypeConfig> Worker<C> {
             && let Some(later) = commands.waiting.pop_front_if(|later| command.is_continued_by(later))
         {
             command.extend(later);
-            self.ordered.fetch_sub(1, Ordering::Relaxed);
+            self.core_commands.fetch_sub(1, Ordering::Relaxed);
         }
         if next.is_none() {
-            (commands.under_way, commands.waiting) = (false, VecDeque::new());
+            (commands.has_task, commands.waiting) = (false, VecDeque::new());
         }
         next
     }
 
     /// The task. If the state machine fails or panics, the core is told why.
     async fn run(self: Arc<Self>) {
-        let fatal = match AssertUnwindSafe(self.carry_out()).catch_unwind().await {
+        let fatal = match AssertUnwindSafe(self.execute_all()).catch_unwind().await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => Fatal::Storage(error),
             Err(panic) => Fatal::Panicked(panic_text(&*panic)),
@@ -228,15 +228,15 @@ impl<C: RaftTypeConfig> Worker<C> {
         self.inbox.notify(Notification::StateMachineFailed { fatal });
     }
 
-    async fn carry_out(&self) -> Result<(), StorageError> {
+    async fn execute_all(&self) -> Result<(), StorageError> {
         while let Some(command) = self.next() {
-            let ordered = command.is_ordered();
+            let is_from_core = command.is_from_core();
             let mut applier = self.applier.lock().await;
             applier.in_use = true;
             applier.execute(command).await?;
             applier.in_use = false;
-            if ordered {
-                self.ordered.fetch_sub(1, Ordering::Release);
+            if is_from_core {
+                self.core_commands.fetch_sub(1, Ordering::Release);
             }
         }
         Ok(())
@@ -309,7 +309,7 @@ impl<C: RaftTypeConfig> Snapshots<C> {
     }
 
     /// `member` needs no further part.
-    pub(crate) fn take_back(&self, member: C::NodeId) {
+    pub(crate) fn end_loan(&self, member: C::NodeId) {
         if let Some((_, lent)) = self.0.durable.as_deref() {
             lent.remove(member);
         }
@@ -330,7 +330,7 @@ impl<C: RaftTypeConfig> Snapshots<C> {
     ) -> Result<T, StorageError> {
         let (tx, rx) = oneshot::channel();
         let gone = || StorageError::message(action, "the state machine has stopped");
-        self.0.take(command(tx));
+        self.0.enqueue(command(tx));
         rx.await.map_err(|_| gone())?
     }
 }
@@ -377,7 +377,7 @@ impl<C: RaftTypeConfig> SnapshotSource for WatchedSource<C> {
         if let Err(error) = &read {
             tracing::error!(%error, group = self.group, "the snapshot cannot be read; building a new one");
             // Sending fails only if the core has ended.
-            let _ = self.inbox.send(RaftMsg::SnapshotDamaged);
+            let _ = self.inbox.send(RaftMsg::SnapshotCorrupt);
         }
         read
     }

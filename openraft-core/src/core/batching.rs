@@ -15,7 +15,7 @@ use openraft_adapters::Tuning;
 
 /// The core does not yield to further writes after this time, because answers of followers and heartbeats
 /// wait too.
-const LONGEST_YIELD: Duration = Duration::from_millis(1);
+const MAX_YIELD: Duration = Duration::from_millis(1);
 
 /// What the core does with the writes that wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Batching {
     /// Whether the core goes on yielding, if its last yield has brought `arrived` requests and the first was
     /// `elapsed` ago.
     pub(super) fn yields_again(arrived: usize, elapsed: Duration) -> bool {
-        arrived > 0 && elapsed < LONGEST_YIELD
+        arrived > 0 && elapsed < MAX_YIELD
     }
 
     /// The leader has proposed entries, which end before the index `end`.

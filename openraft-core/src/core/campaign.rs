@@ -12,9 +12,9 @@ use crate::host::tickets::{Candidate, Ticket};
 
 /// How long a group waits for its former leader after a start, if no ticket is free. That node campaigns
 /// first, so that not all nodes campaign for the same groups.
-const FORMER_LEADER_FIRST: Duration = Duration::from_secs(10);
+const FORMER_LEADER_HEAD_START: Duration = Duration::from_secs(10);
 /// A core that waits for a ticket does not ask again before.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What a core remembers of its campaign.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(super) struct Campaign {
     /// If this core waits for a ticket: when it asks again.
     waits: Option<Timestamp>,
     /// If it has left the first campaign to the former leader: until when.
-    yielded: Option<Timestamp>,
+    yielded_until: Option<Timestamp>,
 }
 
 impl Campaign {
@@ -48,21 +48,22 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         let vote = self.engine.vote();
         let another_led = vote.term > 0 && vote.node_id != self.me.node_id;
-        if another_led && !self.engine.has_heard_a_leader() && campaign.yielded.is_none() {
-            campaign.yielded = Some(now + FORMER_LEADER_FIRST);
-            return self.engine.delay_election(now, FORMER_LEADER_FIRST);
+        if another_led && !self.engine.has_heard_a_leader() && campaign.yielded_until.is_none() {
+            campaign.yielded_until = Some(now + FORMER_LEADER_HEAD_START);
+            return self.engine.delay_election(now, FORMER_LEADER_HEAD_START);
         }
-        if campaign.waits.replace(now + ASK_AGAIN).is_none() {
+        if campaign.waits.replace(now + RETRY_INTERVAL).is_none() {
             let inbox: Arc<dyn Candidate> = self.inbox.clone();
             host.tickets.wait(Arc::downgrade(&inbox));
         }
-        self.engine.delay_election(now, ASK_AGAIN);
+        self.engine.delay_election(now, RETRY_INTERVAL);
     }
 
     /// Whether this core's campaign was delayed, and it has heard of no leader since.
     pub(super) fn waits_to_campaign(&self) -> bool {
-        let (Campaign { waits, yielded, .. }, due) = (&self.kept.campaign, self.engine.election_deadline());
-        due.is_some() && (due == *waits || due == *yielded)
+        let (Campaign { waits, yielded_until, .. }, due) =
+            (&self.kept.campaign, self.engine.election_deadline());
+        due.is_some() && (due == *waits || due == *yielded_until)
     }
 
     /// A ticket is free for this core, which has waited for it.

@@ -27,7 +27,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// As [`execute`](Self::execute); returns what the accepted part of `input` weighs.
     pub(super) fn execute_with(&mut self, input: Option<&EntryRange<C>>) -> Result<u64, Fatal> {
         let mut accepted = 0;
-        self.tell_hooks();
+        self.notify_hooks();
         let mut commands = std::mem::take(&mut self.turn.commands);
         self.engine.take_commands_into(&mut commands);
         for command in commands.drain(..) {
@@ -81,13 +81,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
                 Command::BuildSnapshot => {
                     self.submit_apply()?;
-                    self.state_machine.order(StateMachineCommand::BuildSnapshot);
+                    self.state_machine.submit(StateMachineCommand::BuildSnapshot);
                 }
                 Command::InstallSnapshot { meta } => {
                     self.submit_apply()?;
                     self.turn.is_over = true;
-                    self.awake.repair.installs_snapshot(true);
-                    self.state_machine.order(StateMachineCommand::InstallSnapshot { meta });
+                    self.awake.repair.set_installing(true);
+                    self.state_machine.submit(StateMachineCommand::InstallSnapshot { meta });
                 }
                 Command::RebuildReplications { start, stop } => self.rebuild_replications(start, &stop),
                 Command::ReplicateInputEntries { .. } => self.awake.notices.entries(),
@@ -110,11 +110,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Reports a change of leadership to the hooks. Called after each call of the engine that ordered or
     /// applied something, and at the end of a turn, so that hooks see even a leadership shorter than a turn.
-    pub(super) fn tell_hooks(&mut self) {
+    pub(super) fn notify_hooks(&mut self) {
         let leader_view = LeaderView::of(&self.engine);
         if leader_view != self.awake.leader_view {
             self.awake.leader_view = leader_view;
-            self.hooks.tell(leader_view);
+            self.hooks.notify(leader_view);
         }
     }
 
@@ -161,12 +161,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.handle_notifications(now)?;
             self.repair(now)?;
         }
-        self.tell_hooks();
+        self.notify_hooks();
         self.use_version();
         self.time_writes(now);
         self.turn.is_over = false;
         if let Some(notice) = self.awake.notices.take(now, load) {
-            self.tell_followers(now, notice);
+            self.notify_followers(now, notice);
         }
         self.awake.backlog = self.tail.advance(LogProgress {
             flushed: self.engine.flushed().next_index(),

@@ -13,7 +13,7 @@ use openraft_adapters::{
 use openraft_engine::{LogIdOptionExt, Timestamp};
 
 use super::RaftCore;
-use super::pending_calls::NOBODY;
+use super::pending_calls::NO_CALLER;
 use crate::Fatal;
 use crate::log::fetch::NoSnapshot;
 use crate::log::reader::LogReader;
@@ -23,7 +23,7 @@ const REPLAY_BYTES: u64 = 8 << 20;
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Tells the engine whether the disk has room for the entries behind a snapshot that is being sent.
-    pub(super) fn check_room(&mut self) {
+    pub(super) fn check_free_space(&mut self) {
         if let Some(state) = self.state_machine.durable() {
             // The next look is at the next checkpoint, and the state grows with the log.
             let growth = self.config.snapshot_every_bytes.unwrap_or(0).saturating_mul(2);
@@ -32,9 +32,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 
     /// The state has reported a fault. If `stopped_at` is set, the state machine waits before this entry.
-    pub(super) fn note_state_fault(&mut self, stopped_at: Option<u64>) -> Result<(), Fatal> {
+    pub(super) fn handle_state_fault(&mut self, stopped_at: Option<u64>) -> Result<(), Fatal> {
         if let Some(next) = stopped_at {
-            self.note_stopped(next);
+            self.handle_apply_stopped(next);
             // A snapshot may have replaced the state by now. Only a repair orders the entries again.
             let cause = || StorageError::message(format!("applying entry {next}"), "the state is lost");
             self.check_state()?;
@@ -92,7 +92,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         if self.engine.is_leader() && !self.engine.holds_proposals() {
             if self.awake.repair.tries_to_hand_over() {
-                self.transfer_leader(now, NOBODY, None);
+                self.transfer_leader(now, NO_CALLER, None);
             } else {
                 self.engine.resign_without_state(now);
             }

@@ -24,7 +24,7 @@ use openraft_engine::Timestamp;
 use crate::host::heartbeat_limit::Load;
 
 /// How long after a commit the followers get a notice of it, unless an append tells them earlier.
-const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);
+const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 
 /// Why the followers are told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub(super) struct Notices {
 /// Whether the followers know of the last commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Commit {
-    Told,
+    Announced,
     /// It happened in this turn.
     New,
     /// They are told at this time, unless another notice leaves earlier.
@@ -70,7 +70,7 @@ enum Commit {
 
 impl Notices {
     pub(super) fn new(heartbeat_interval: Duration, spare_lag: Duration) -> Self {
-        Self { heartbeat_interval, spare_lag, reason: None, position: 0, commit: Commit::Told }
+        Self { heartbeat_interval, spare_lag, reason: None, position: 0, commit: Commit::Announced }
     }
 
     /// There are entries or a snapshot to send.
@@ -95,14 +95,14 @@ impl Notices {
     /// The leader has committed entries.
     #[inline]
     pub(super) fn committed(&mut self) {
-        if self.commit == Commit::Told {
+        if self.commit == Commit::Announced {
             self.commit = Commit::New;
         }
     }
 
     /// A follower has asked for a read index. It serves its read only when it knows of the commit.
     pub(super) fn follower_reads(&mut self, now: Timestamp) {
-        if self.commit != Commit::Told {
+        if self.commit != Commit::Announced {
             self.commit = Commit::Due(now);
         }
     }
@@ -118,13 +118,13 @@ impl Notices {
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         match self.commit {
             Commit::Due(at) => Some(at),
-            Commit::Told | Commit::New => None,
+            Commit::Announced | Commit::New => None,
         }
     }
 
     /// Whether the followers have heard of everything.
     pub(super) fn is_empty(&self) -> bool {
-        self.reason.is_none() && self.commit == Commit::Told
+        self.reason.is_none() && self.commit == Commit::Announced
     }
 
     /// The notice that leaves at the end of this turn, if there is one.
@@ -135,7 +135,7 @@ impl Notices {
         }
         let is_due = self.deadline().is_some_and(|at| at <= now);
         let reason = self.reason.take().or(is_due.then_some(Reason::Commit))?;
-        self.commit = Commit::Told;
+        self.commit = Commit::Announced;
         let spare_lag = match reason {
             Reason::Entries => self.spare_lag(load),
             Reason::Commit | Reason::Heartbeat => Duration::ZERO,
@@ -147,7 +147,7 @@ impl Notices {
     /// as its append. So a busy node leaves it to the regular heartbeat. Only stale reads can see this.
     fn commit_delay(&self, load: Load) -> Duration {
         match load {
-            Load::Normal => COMMIT_TOLD_WITHIN,
+            Load::Normal => COMMIT_NOTICE_DELAY,
             Load::Busy => self.heartbeat_interval,
         }
     }

@@ -39,13 +39,13 @@ impl<C: RaftTypeConfig> Default for Networks<C> {
 
 impl<C: RaftTypeConfig> Networks<C> {
     /// Asks each network for the newest version that its node has shown to know.
-    pub(super) fn ask_versions(&mut self) {
+    pub(super) fn refresh_versions(&mut self) {
         for (_, peer) in self.peers.iter_mut() {
             peer.known_version = peer.network.known_version();
         }
     }
 
-    /// What [`ask_versions`](Self::ask_versions) has found for the node `id`.
+    /// What [`refresh_versions`](Self::ask_versions) has found for the node `id`.
     pub(super) fn known_version(&self, id: &C::NodeId) -> Option<ClusterVersion> {
         self.peers.get(id)?.known_version
     }
@@ -66,7 +66,11 @@ pub(super) struct Replication<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Passes the leader's state to the task of each follower, unless the engine lets a spare one wait.
-    pub(super) fn tell_followers(&mut self, now: Timestamp, Notice { reason, position, spare_lag }: Notice) {
+    pub(super) fn notify_followers(
+        &mut self,
+        now: Timestamp,
+        Notice { reason, position, spare_lag }: Notice,
+    ) {
         if reason == Reason::Commit {
             // On the wire, it is a heartbeat.
             self.count_heartbeat(now);
@@ -218,9 +222,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         request: TimeoutNowRequest<C::NodeId>,
     ) {
         let (network, group) = (self.network(to, node), self.group);
-        let within = Duration::from_millis(self.config.election_timeout_min_ms);
+        let timeout = Duration::from_millis(self.config.election_timeout_min_ms);
         self.env.spawn("timeout-now", async move {
-            match network.timeout_now(request, within).await {
+            match network.timeout_now(request, timeout).await {
                 Ok(reply) if reply.accepted => {
                     tracing::info!(
                         target = %to, group,
@@ -248,9 +252,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let (network, group) = (self.network(to, node), self.group);
         let inbox = self.inbox.clone();
         // The answer waits for the voter's disk. It counts for as long as a campaign can last.
-        let within = Duration::from_millis(self.config.election_timeout_max_ms);
+        let timeout = Duration::from_millis(self.config.election_timeout_max_ms);
         self.env.spawn("vote", async move {
-            match network.vote(request, within).await {
+            match network.vote(request, timeout).await {
                 // Only an answer from the node that was asked counts.
                 Ok(reply) if reply.from.node_id == to => {
                     // Sending fails only if the core has ended.

@@ -11,7 +11,7 @@ pub(super) struct PendingCalls<T> {
 }
 
 /// A token for requests whose answer is not needed.
-pub(super) const NOBODY: u64 = u64::MAX;
+pub(super) const NO_CALLER: u64 = u64::MAX;
 
 impl<T> Default for PendingCalls<T> {
     fn default() -> Self {
@@ -27,20 +27,20 @@ impl<T> PendingCalls<T> {
 
     /// Adds a call and returns its token. No earlier call of this core had the same `serial`.
     pub(super) fn add(&mut self, serial: u64, caller: T) -> u64 {
-        let at = self.free.pop().unwrap_or_else(|| {
+        let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 calls wait at a time")
         });
-        let token = serial << 32 | u64::from(at);
-        self.slots[at as usize] = Some((token, caller));
+        let token = serial << 32 | u64::from(slot);
+        self.slots[slot as usize] = Some((token, caller));
         token
     }
 
     /// Removes and returns the call with this token, if it still waits.
     pub(super) fn take(&mut self, token: u64) -> Option<T> {
-        let at = token as u32;
-        let (_, caller) = self.slots.get_mut(at as usize)?.take_if(|(own, _)| *own == token)?;
-        self.free.push(at);
+        let slot = token as u32;
+        let (_, caller) = self.slots.get_mut(slot as usize)?.take_if(|(own, _)| *own == token)?;
+        self.free.push(slot);
         Some(caller)
     }
 
@@ -62,7 +62,7 @@ mod tests {
         assert_eq!(callers.take(a), None);
         let c = callers.add(3, "c");
         assert_eq!(
-            (callers.take(a), callers.take(NOBODY)),
+            (callers.take(a), callers.take(NO_CALLER)),
             (None, None),
             "the slot now belongs to another call"
         );

@@ -62,7 +62,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.awake.urgent = urgent;
         self.awake.timers.set(Timer::Metrics, None);
         // Ask the network before the metrics are locked, because an adapter may read them.
-        self.kept.networks.ask_versions();
+        self.kept.networks.refresh_versions();
         let (mut revised, mut membership_changed) = (event, false);
         self.metrics.send_if_modified(|metrics| {
             let RaftMetrics { state, current_leader, misfit, .. } = *metrics;

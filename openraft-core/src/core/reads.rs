@@ -105,13 +105,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Asks the leader. The time limit is an election timeout: a leader that takes longer is probably being
     /// replaced.
     fn send_read_index(&mut self, leader: C::NodeId, node: &C::Node, tokens: Vec<u64>) {
-        let number = self.kept.serial.draw();
+        let number = self.kept.serial.next_number();
         self.awake.follower_reads.asked = Some(Asked { number, leader, tokens });
         let network = self.network(leader, node);
         let inbox = self.inbox.clone();
-        let (request, within) = (ReadIndexRequest { from: self.me }, self.config.election_timeout_max());
+        let (request, timeout) = (ReadIndexRequest { from: self.me }, self.config.election_timeout_max());
         self.env.spawn("read-index", async move {
-            let answer = network.read_index(request, within).await;
+            let answer = network.read_index(request, timeout).await;
             // Sending fails only if the core has ended.
             let _ = inbox.send(RaftMsg::ReadIndexAnswered { number, answer });
         });

@@ -4,7 +4,7 @@ use openraft_adapters::RaftTypeConfig;
 use openraft_engine::{LogIdOptionExt, Timestamp};
 
 use super::RaftCore;
-use super::pending_calls::NOBODY;
+use super::pending_calls::NO_CALLER;
 use super::respond::Responder;
 use super::wake::Timer;
 use crate::inbox::message::{Notification, RaftMsg, Triggered, VoterCheck};
@@ -34,10 +34,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.engine.handle_applied(now, log_id);
                 // The hooks must learn when the leader has applied its first entry, although the engine
                 // orders nothing then.
-                self.tell_hooks();
+                self.notify_hooks();
             }
             Notification::StateHashed { own } => {
-                let mismatch = self.kept.state_hashes.get_or_insert_default().note_own(own);
+                let mismatch = self.kept.state_hashes.get_or_insert_default().record_own(own);
                 self.log_hash_mismatch(mismatch);
             }
             Notification::SnapshotBuilt { result: Ok(meta), took } => {
@@ -45,19 +45,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     id = %self.me.node_id, snapshot = %meta.name(), group = self.group,
                     "snapshot built"
                 );
-                self.last_snapshot.note_built(took);
-                self.check_room();
+                self.last_snapshot.record_built(took);
+                self.check_free_space();
                 self.engine.note_lineage(&meta);
                 self.engine.handle_snapshot_built(now, meta.last_log_id);
                 self.checkpoint_if_owed();
             }
             Notification::SnapshotBuilt { result: Err(error), .. } => {
-                self.check_room();
+                self.check_free_space();
                 tracing::warn!(
                     id = %self.me.node_id, %error, group = self.group,
                     "could not build a snapshot; keeping the previous one"
                 );
-                self.last_snapshot.note(Some(&error));
+                self.last_snapshot.record_outcome(Some(&error));
                 self.engine.handle_snapshot_built(now, None);
                 self.checkpoint_if_owed();
             }
@@ -68,19 +68,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                         "could not install a snapshot from another node"
                     );
                 }
-                self.last_snapshot.note(result.as_ref().err());
-                self.awake.repair.installs_snapshot(false);
+                self.last_snapshot.record_outcome(result.as_ref().err());
+                self.awake.repair.set_installing(false);
                 self.engine.handle_snapshot_installed(result.is_ok());
                 self.checkpoint_if_owed();
                 self.check_state()?;
             }
-            Notification::EntriesDamaged { error } => self.note_damage(error),
+            Notification::EntriesCorrupt { error } => self.handle_corruption(error),
             Notification::ApplyStopped { next, error } => {
                 // The repair may have ended by now. Only a repair orders the entries again.
-                self.note_damage(error);
-                self.note_stopped(next);
+                self.handle_corruption(error);
+                self.handle_apply_stopped(next);
             }
-            Notification::StateFault { stopped_at } => self.note_state_fault(stopped_at)?,
+            Notification::StateFault { stopped_at } => self.handle_state_fault(stopped_at)?,
             Notification::EntriesRepaired { result } => self.handle_repaired(result)?,
             Notification::MayCampaign { ticket } => self.begin_campaign(now, ticket),
             Notification::StateMachineFailed { fatal } => return Err(fatal),
@@ -101,11 +101,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.budget.release(arrived - accepted);
                 return Ok(());
             }
-            RaftMsg::AppendWithoutRoom { header, tx } => {
+            RaftMsg::AppendOverBudget { header, tx } => {
                 let token = self.token(Responder::Append(tx));
                 self.engine.handle_append_refused_busy(now, token, header);
                 self.execute(None)?;
-                self.make_room();
+                self.free_memory();
             }
             RaftMsg::Heartbeat { request, tx } => {
                 let token = self.token(Responder::Heartbeat(tx));
@@ -114,7 +114,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 // Compare only with the hash of the leader that this node follows.
                 if let Some(leaders) = state_hash.filter(|_| self.engine.vote() == vote) {
                     let mismatch =
-                        self.kept.state_hashes.get_or_insert_default().note_leaders(leader, leaders);
+                        self.kept.state_hashes.get_or_insert_default().record_leader_hash(leader, leaders);
                     self.log_hash_mismatch(mismatch);
                 }
             }
@@ -164,7 +164,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             RaftMsg::LogRead { number, answer } => self.handle_log_read(number, answer),
             RaftMsg::SnapshotFetched { meta } => self.handle_snapshot_fetched(now, meta),
             RaftMsg::SnapshotWanted { by } => self.send_snapshot_to(by),
-            RaftMsg::SnapshotDamaged => {
+            RaftMsg::SnapshotCorrupt => {
                 self.engine.replace_snapshot();
             }
             RaftMsg::BuildSnapshot => {
@@ -219,7 +219,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 if !self.is_stopping() {
                     self.awake.timers.set(Timer::Stop, Some(deadline));
                     // The end of the transfer, however it ends, lets the node stop.
-                    self.transfer_leader(now, NOBODY, None);
+                    self.transfer_leader(now, NO_CALLER, None);
                 }
             }
         }
@@ -231,7 +231,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// entries no longer count in the budget; if they are applied later, they are read from the log store.
     /// This is not needed while the disk or the state machine has work, because its end frees memory. A lost
     /// state does no work.
-    fn make_room(&self) {
+    fn free_memory(&self) {
         let undecided = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
         if let Some(flushed) = self.engine.flushed().filter(|_| undecided || self.engine.has_lost_state()) {
             self.tail.settle(flushed.index + 1);
@@ -261,7 +261,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 "transferring leadership: this log lacks entries that a follower needs"
             );
             // If no voter can take over, this node remains the leader.
-            self.transfer_leader(now, NOBODY, None);
+            self.transfer_leader(now, NO_CALLER, None);
         }
     }
 

@@ -25,7 +25,7 @@ use openraft_engine::{LogIdOptionExt, Replica, Timestamp};
 
 use super::RaftCore;
 use super::lost_state::Replay;
-use super::pending_calls::NOBODY;
+use super::pending_calls::NO_CALLER;
 use crate::Fatal;
 use crate::inbox::message::{Notification, RaftMsg};
 use crate::log::fetch::{Donor, NoSnapshot, REPAIR_BYTES};
@@ -123,7 +123,7 @@ impl<C: RaftTypeConfig> Repair<C> {
         }
     }
 
-    pub(super) fn installs_snapshot(&mut self, installing: bool) {
+    pub(super) fn set_installing(&mut self, installing: bool) {
         self.installing = installing;
     }
 
@@ -154,7 +154,7 @@ impl<C: RaftTypeConfig> Repair<C> {
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// A read has met a damaged entry.
-    pub(super) fn note_damage(&mut self, cause: StorageError) {
+    pub(super) fn handle_corruption(&mut self, cause: StorageError) {
         if self.awake.repair.cause.is_none() {
             tracing::error!(
                 id = %self.me.node_id, error = %cause, group = self.group,
@@ -165,7 +165,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 
     /// The state machine has applied everything before the entry `next`, which cannot be read.
-    pub(super) fn note_stopped(&mut self, next: u64) {
+    pub(super) fn handle_apply_stopped(&mut self, next: u64) {
         self.awake.repair.stopped_at = Some(next);
         self.turn.apply = None;
     }
@@ -181,7 +181,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     #[cold]
     fn continue_repair(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
-        let damaged = self.report_damage(now)?;
+        let damaged = self.report_corruption(now)?;
         self.resume_applying();
         let is_lost = self.engine.has_lost_state();
         match (&self.awake.repair.step, damaged) {
@@ -208,7 +208,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Tells the engine where the log is damaged, until it purges no more. Returns the first damaged entries
     /// that remain.
-    fn report_damage(&mut self, now: Timestamp) -> Result<Option<Range<u64>>, Fatal> {
+    fn report_corruption(&mut self, now: Timestamp) -> Result<Option<Range<u64>>, Fatal> {
         loop {
             let log = self.engine.purged().next_index()..self.engine.last_log_id().next_index();
             let inside = self.log.damaged().into_iter().map(|d| d.start.max(log.start)..d.end.min(log.end));
@@ -253,7 +253,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         // `false` comes before `true`.
         let next = others.min_by_key(|(id, _)| (Some(**id) != leader, **id));
         let Some(donor) = next.map(|(id, _)| *id).and_then(|id| self.donor(id)) else {
-            return self.no_member_has_sent(now, damaged.start, cause);
+            return self.handle_no_donor(now, damaged.start, cause);
         };
         let request = ReadLogRequest {
             from: self.me,
@@ -261,7 +261,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             indexes: damaged,
             max_bytes: REPAIR_BYTES,
         };
-        let (number, inbox) = (self.kept.serial.draw(), self.inbox.clone());
+        let (number, inbox) = (self.kept.serial.next_number(), self.inbox.clone());
         self.awake.repair.step = Step::Asked { from: donor.replica.node_id, number };
         self.env.spawn("repair", async move {
             let answer = donor.entries(request).await;
@@ -279,15 +279,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             me: self.me,
             replica: Replica { node_id: id, store_id: member.store_id },
             network: self.network(id, &member.node),
-            within: self.config.replication.rpc_timeout,
+            timeout: self.config.replication.rpc_timeout,
         })
     }
 
     /// No member has given the entry `first`.
-    fn no_member_has_sent(&mut self, now: Timestamp, first: u64, cause: StorageError) -> Result<(), Fatal> {
+    fn handle_no_donor(&mut self, now: Timestamp, first: u64, cause: StorageError) -> Result<(), Fatal> {
         let is_applied = first < self.engine.applied().next_index();
         let repair = &mut self.awake.repair;
-        if !is_applied && repair.asked.values().all(|why| *why == NoEntry::Unsupported) {
+        if !is_applied && repair.asked.values().all(|reason| *reason == NoEntry::Unsupported) {
             // No member can ever send the entry. Continue as with a store that cannot be repaired.
             if repair.stopped_at.is_some() {
                 return Err(Fatal::Storage(cause));
@@ -306,7 +306,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.trigger_snapshot();
         } else if self.engine.is_leader() {
             // If no voter can take over, this node remains the leader.
-            self.transfer_leader(now, NOBODY, None);
+            self.transfer_leader(now, NO_CALLER, None);
         } else if !self.engine.is_promised(now) && !repair.installing && self.engine.misfit().is_none() {
             self.fetch_snapshot(first);
         }
@@ -315,7 +315,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Starts to receive the snapshot of a member that has purged the entry `first`, if there is one.
     fn fetch_snapshot(&mut self, first: u64) {
-        let purged = self.awake.repair.asked.iter().filter(|(_, why)| **why == NoEntry::Purged);
+        let purged = self.awake.repair.asked.iter().filter(|(_, reason)| **reason == NoEntry::Purged);
         let members: Vec<_> = purged.map(|(id, _)| *id).collect();
         self.fetch_from(&members, first + 1, None);
     }
@@ -355,7 +355,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn handle_snapshot_fetched(&mut self, now: Timestamp, meta: Option<SnapshotMetaOf<C>>) {
         self.awake.repair.step = Step::Pauses(now + PAUSE);
         if let Some(meta) = meta {
-            self.engine.handle_fetched_snapshot(now, NOBODY, meta);
+            self.engine.handle_fetched_snapshot(now, NO_CALLER, meta);
         }
     }
 
@@ -365,9 +365,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if number != asked {
             return;
         }
-        let why = match answer {
+        let reason = match answer {
             Ok(LogPart::Entries(entries)) => {
-                let own = self.own(entries);
+                let own = self.matching_prefix(entries);
                 if !own.is_empty() {
                     let inbox = self.inbox.clone();
                     let done = move |result| inbox.notify(Notification::EntriesRepaired { result });
@@ -382,13 +382,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             Ok(LogPart::Missing) | Err(_) => NoEntry::Missing,
         };
         let repair = &mut self.awake.repair;
-        repair.asked.insert(from, why);
+        repair.asked.insert(from, reason);
         repair.step = Step::None;
     }
 
     /// The first of these entries, as long as the log store has the same ones. They may have been purged or
     /// replaced since they were asked for.
-    fn own(&self, entries: EntryRange<C>) -> EntryRange<C> {
+    fn matching_prefix(&self, entries: EntryRange<C>) -> EntryRange<C> {
         let Some(first) = entries.first_index() else { return entries };
         let same = entries.iter().zip(first..).take_while(|(entry, index)| {
             entry.log_id.index == *index && self.engine.log_id_at(*index) == Some(entry.log_id)

@@ -37,7 +37,7 @@ fn answer<T>(tx: oneshot::Sender<T>, reply: T) {
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Stores a caller and returns its token.
     pub(super) fn token(&mut self, responder: Responder<C>) -> u64 {
-        self.awake.responders.add(self.kept.serial.draw(), responder)
+        self.awake.responders.add(self.kept.serial.next_number(), responder)
     }
 
     /// Sends the engine's answer to the caller of `token`.
@@ -140,7 +140,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         for write in taken.writes.into_iter().chain(queued.writes) {
             let error = match fatal {
-                Fatal::Stopped => self.left_to_another(),
+                Fatal::Stopped => self.redirect_error(),
                 cause => WriteError::Fatal(cause.clone()),
             };
             self.refuse_write(write, error);

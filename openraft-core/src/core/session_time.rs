@@ -7,7 +7,7 @@ use openraft_engine::Timestamp;
 
 /// How often a leader tells the state machines how much time has passed, if clients write in sessions. This
 /// is how exactly they know when a session expires.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Every leader counts only from its first write in a session on. So the state machines never count more time
 /// than has passed, whatever the clocks of the nodes say.
@@ -23,7 +23,7 @@ impl SessionTime {
     /// if that is due.
     pub(super) fn take_due(&mut self, term: u64, now: Timestamp) -> Option<ClientSession> {
         let passed = (term == self.term).then(|| now.since(self.since));
-        if passed.is_some_and(|passed| passed < TOLD_EVERY) {
+        if passed.is_some_and(|passed| passed < REPORT_INTERVAL) {
             return None;
         }
         *self = Self { term, since: now };

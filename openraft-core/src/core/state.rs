@@ -196,7 +196,7 @@ pub(super) struct Serial(u64);
 
 impl Serial {
     #[inline]
-    pub(super) fn draw(&mut self) -> u64 {
+    pub(super) fn next_number(&mut self) -> u64 {
         self.0 += 1;
         self.0
     }

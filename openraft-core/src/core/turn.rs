@@ -53,13 +53,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.host.is_some() && self.engine.is_leader() {
             self.engine.rest_early(load == Load::Busy);
         }
-        let may_give_way = self.engine.is_behind_its_quorum() && !self.engine.holds_proposals();
-        if may_give_way && self.engine.next_deadline().is_some_and(|due| due <= now) {
+        let may_transfer = self.engine.is_behind_its_quorum() && !self.engine.holds_proposals();
+        if may_transfer && self.engine.next_deadline().is_some_and(|due| due <= now) {
             self.update_avoided();
         }
         self.engine.handle_deadline(now);
-        if may_give_way && self.engine.holds_proposals() {
-            self.role_log().gives_way();
+        if may_transfer && self.engine.holds_proposals() {
+            self.role_log().transferring_for_slow_disk();
         }
         self.execute(None)?;
         if !had_heartbeat && self.awake.notices.has_heartbeat() {

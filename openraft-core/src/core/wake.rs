@@ -25,9 +25,9 @@ use crate::inbox::{Closed, Queues};
 /// If its next deadline is at least this far away, a core frees its empty buffers.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
 /// If its next deadline is at least this far away, a quiescent core sleeps.
-const SHORTEST_SLEEP: Duration = Duration::from_secs(1);
+const MIN_SLEEP: Duration = Duration::from_secs(1);
 /// The longest sleep, for a core without a deadline.
-const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// A reason to begin a turn although nothing arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,12 +128,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let next = self.arm_alarm();
         if self.may_sleep() {
             let pause = next.map_or(Duration::MAX, |next| next.since(self.env.now()));
-            if pause >= SHORTEST_SLEEP {
-                return self.take_or_sleep(pause.min(LONGEST_SLEEP));
+            if pause >= MIN_SLEEP {
+                return self.take_or_sleep(pause.min(MAX_SLEEP));
             }
         }
         if next.is_none_or(|next| next.since(self.awake.waiter.turned_at) >= LONG_PAUSE) {
-            self.give_back_buffers();
+            self.release_buffers();
         }
         let (inbox, awake) = (&self.inbox, &mut self.awake);
         let mut turned_at = Some(awake.waiter.turned_at);
@@ -199,12 +199,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.inbox.take_any(&mut self.awake.taken).map_err(|Closed| Fatal::Stopped)? {
             return Ok(());
         }
-        self.give_back_buffers();
+        self.release_buffers();
         Err(End::Idle(pause))
     }
 
     /// Frees the empty buffers, because a node may have thousands of idle groups.
-    fn give_back_buffers(&mut self) {
+    fn release_buffers(&mut self) {
         self.inbox.shrink();
         self.awake.stopwatch.stop();
         if self.awake.taken.is_empty() {

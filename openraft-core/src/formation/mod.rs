@@ -38,9 +38,9 @@ pub use id::{cluster_id, is_formed_alone, is_formed_from};
 pub use status::{FormationStatus, PeerFormation};
 
 /// The pauses before peers that have not agreed are asked again.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// How long a peer may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a node cannot take part in forming. These errors do not go away by themselves; what a node only waits
 /// for is in [`FormationStatus`].
@@ -83,7 +83,7 @@ pub struct Formation<C: RaftTypeConfig> {
     cluster_id: ClusterId,
     state: Mutex<FormationProgress<C::NodeId>>,
     /// Notified when the store of another node becomes known.
-    news: Notify,
+    peer_recorded: Notify,
     status: watch::Sender<FormationStatus<C::NodeId>>,
 }
 
@@ -114,7 +114,7 @@ impl<C: RaftTypeConfig> Formation<C> {
             cluster_id: cluster_id(&cluster_name, &list),
             list,
             state: Mutex::new(FormationProgress { known, formed: None }),
-            news: Notify::new(),
+            peer_recorded: Notify::new(),
             status: watch::Sender::new(FormationStatus { formed: false, peers }),
             identity,
         }
@@ -159,7 +159,7 @@ impl<C: RaftTypeConfig> Formation<C> {
     ) -> Result<InitialNodes<C::NodeId, C::Node>, FormError> {
         let me = self.check_directory()?;
         let mut agreed = vec![me.node_id];
-        let mut pauses = PAUSES;
+        let mut backoff = BACKOFF;
         loop {
             let open = self.list.iter().filter(|(id, _)| !agreed.contains(*id));
             let asked =
@@ -168,9 +168,9 @@ impl<C: RaftTypeConfig> Formation<C> {
             // Compare only after all answers were taken: one answer may complete the record with which
             // another one is compared.
             for (id, answer) in answers {
-                let verdict = answer?.and_then(|known| self.compare(&known));
-                self.publish(id, &verdict);
-                if verdict.is_ok() {
+                let agreement = answer?.and_then(|known| self.compare(&known));
+                self.publish(id, &agreement);
+                if agreement.is_ok() {
                     agreed.push(id);
                 }
             }
@@ -180,8 +180,8 @@ impl<C: RaftTypeConfig> Formation<C> {
             tokio::select! {
                 biased;
                 // Each node is announced at most once, so this loop cannot run without pauses.
-                () = self.news.notified() => pauses.reset(),
-                () = env.sleep(pauses.next_pause()) => {}
+                () = self.peer_recorded.notified() => backoff.reset(),
+                () = env.sleep(backoff.next_pause()) => {}
             }
         }
     }
@@ -211,11 +211,11 @@ impl<C: RaftTypeConfig> Formation<C> {
     ) -> Result<Result<BTreeMap<C::NodeId, StoreId>, String>, StorageError> {
         let cluster_name = self.identity.identity().cluster_name;
         let request = FormRequest { from: me, to: target, cluster_name, cluster_id: self.cluster_id };
-        let (from, known) = match env.timeout(ANSWER_WITHIN, network.form(target, node, request)).await {
+        let (from, known) = match env.timeout(ANSWER_TIMEOUT, network.form(target, node, request)).await {
             Ok(Ok(FormReply::Recorded { from, known })) => (from, known),
             Ok(Ok(FormReply::Refused { reason })) => return Ok(Err(format!("it refused: {reason}"))),
             Ok(Err(error)) => return Ok(Err(error.to_string())),
-            Err(_) => return Ok(Err(format!("it did not answer within {ANSWER_WITHIN:?}"))),
+            Err(_) => return Ok(Err(format!("it did not answer within {ANSWER_TIMEOUT:?}"))),
         };
         if from.node_id != target {
             return Ok(Err(format!(
@@ -240,7 +240,7 @@ impl<C: RaftTypeConfig> Formation<C> {
     async fn record(&self, peer: ReplicaOf<C>) -> Result<ReplicaOf<C>, StorageError> {
         let recorded = self.identity.record_peer(peer).await?;
         if self.state.lock().known.insert(recorded.node_id, recorded.store_id).is_none() {
-            self.news.notify_one();
+            self.peer_recorded.notify_one();
         }
         Ok(recorded)
     }
@@ -296,15 +296,15 @@ impl<C: RaftTypeConfig> Formation<C> {
         Ok(nodes)
     }
 
-    fn publish(&self, id: C::NodeId, verdict: &Result<(), String>) {
-        let now = match verdict {
+    fn publish(&self, id: C::NodeId, agreement: &Result<(), String>) {
+        let now = match agreement {
             Ok(()) => PeerFormation::Recorded,
             Err(reason) => PeerFormation::Waiting { reason: reason.clone() },
         };
         self.status.send_if_modified(|status| {
             let changed = status.peers.get(&id) != Some(&now);
             if changed {
-                match verdict {
+                match agreement {
                     Ok(()) => tracing::info!(target = %id, "bootstrapping a cluster: a node is ready"),
                     Err(reason) => {
                         tracing::info!(target = %id, reason, "bootstrapping a cluster: waiting for a node")
@@ -360,8 +360,8 @@ impl<C: RaftTypeConfig> Formation<C> {
 }
 
 /// The answer to a node that asks with another store than the recorded one.
-fn wiped<NID: NodeId>(me: NID, asker: Replica<NID>, known: StoreId) -> String {
-    let id = asker.node_id;
+fn wiped<NID: NodeId>(me: NID, requester: Replica<NID>, known: StoreId) -> String {
+    let id = requester.node_id;
     format!(
         "node {me} has recorded a different store ({known}) for node {id}: the directory of node {id} was \
          wiped or replaced, or two nodes are running with id {id}. Give each node its own id, put the old \
@@ -373,35 +373,35 @@ fn wiped<NID: NodeId>(me: NID, asker: Replica<NID>, known: StoreId) -> String {
 impl<C: RaftTypeConfig> FormationServer<C> for Formation<C> {
     async fn form(&self, request: FormRequest<C::NodeId>) -> FormReply<C::NodeId> {
         let me = self.identity.identity();
-        let (asker, my_id) = (request.from, me.replica.node_id);
+        let (requester, my_id) = (request.from, me.replica.node_id);
         if let Some(reason) = self.objection(&me, &request) {
             return FormReply::Refused { reason };
         }
         let formed = self.state.lock().formed.clone();
         if let Some(members) = formed {
-            return match members.get(&asker.node_id) {
-                Some(store_id) if *store_id == asker.store_id => {
+            return match members.get(&requester.node_id) {
+                Some(store_id) if *store_id == requester.store_id => {
                     FormReply::Recorded { from: me.replica, known: members }
                 }
-                Some(store_id) => FormReply::Refused { reason: wiped(my_id, asker, *store_id) },
+                Some(store_id) => FormReply::Refused { reason: wiped(my_id, requester, *store_id) },
                 None => FormReply::Refused {
                     reason: format!(
                         "node {} is not a member of this cluster, which is already bootstrapped: it must \
                          join instead",
-                        asker.node_id
+                        requester.node_id
                     ),
                 },
             };
         }
-        if !self.list.contains_key(&asker.node_id) {
-            let reason = format!("node {} is not in the list of nodes", asker.node_id);
+        if !self.list.contains_key(&requester.node_id) {
+            let reason = format!("node {} is not in the list of nodes", requester.node_id);
             return FormReply::Refused { reason };
         }
-        match self.record(asker).await {
-            Ok(recorded) if recorded == asker => {
+        match self.record(requester).await {
+            Ok(recorded) if recorded == requester => {
                 FormReply::Recorded { from: me.replica, known: self.state.lock().known.clone() }
             }
-            Ok(recorded) => FormReply::Refused { reason: wiped(my_id, asker, recorded.store_id) },
+            Ok(recorded) => FormReply::Refused { reason: wiped(my_id, requester, recorded.store_id) },
             Err(error) => {
                 FormReply::Refused { reason: format!("node {my_id} could not record your store: {error}") }
             }

@@ -111,7 +111,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         &self,
         to: Option<ClusterVersion>,
     ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
-        if let Some(agreed) = self.shared.token_comes_with.get().and_then(|agreed| agreed()) {
+        if let Some(agreed) = self.shared.token_version.get().and_then(|agreed| agreed()) {
             self.raise_agreed_version(agreed, true).await?;
         }
         self.change(&|tx| RaftMsg::RaiseVersion { to, tx }).await
@@ -125,7 +125,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         &self,
         agreed: Box<dyn Fn() -> Option<ClusterVersion> + Send + Sync>,
     ) -> bool {
-        self.shared.token_comes_with.set(agreed).is_ok()
+        self.shared.token_version.set(agreed).is_ok()
     }
 
     /// Like [`raise_version`](Self::raise_version), for a new cluster. The caller has found out, while the

@@ -30,7 +30,7 @@ use crate::inbox::Inbox;
 use crate::inbox::gate::Gate;
 use crate::inbox::message::{ClientWriteRequest, Proposals, RaftMsg, ReadFailure, SessionWrite};
 use crate::inbox::write_caller::{WriteAnswer, WriteCaller};
-use crate::log::budget::{Budget, NoRoom, Reservation};
+use crate::log::budget::{Budget, OverBudget, Reservation};
 use crate::log::reader::LogReader;
 use crate::observe::leadership::Hooks;
 use crate::observe::snapshots::{LastSnapshot, SnapshotBuilds};
@@ -95,7 +95,7 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     /// Whether the committed membership requires the token.
     pub(crate) requires_token: Arc<AtomicBool>,
     /// Names the version with which the token is about to be required.
-    pub(crate) token_comes_with:
+    pub(crate) token_version:
         OnceLock<Box<dyn Fn() -> Option<openraft_engine::ClusterVersion> + Send + Sync>>,
     /// Names the nodes that should not lead.
     pub(crate) avoided: Avoided<C::NodeId>,
@@ -365,7 +365,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let budget = &self.shared.budget;
         match budget.try_hold(bytes) {
             Ok(()) => Ok(Reservation { budget: budget.clone(), bytes }),
-            Err(NoRoom { held, limit }) => {
+            Err(OverBudget { held, limit }) => {
                 Err(WriteError::Overloaded { by: WriteLimit::Memory, held, limit })
             }
         }
@@ -388,7 +388,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         if weight > limit.saturating_add(ENTRY_OVERHEAD_BYTES) {
             return Err(WriteError::TooLarge { size: weight - ENTRY_OVERHEAD_BYTES, limit });
         }
-        if let Err(NoRoom { held, limit }) = self.shared.budget.try_hold(weight) {
+        if let Err(OverBudget { held, limit }) = self.shared.budget.try_hold(weight) {
             return Err(WriteError::Overloaded { by: WriteLimit::Memory, held, limit });
         }
         let deadline = self.shared.env.now() + within;
@@ -666,7 +666,7 @@ impl<C: RaftTypeConfig> Raft<C> {
                     | RaftMsg::EnsureLinearizable { .. }
                     | RaftMsg::ChangeMembership { .. }
                     | RaftMsg::AppendEntries { .. }
-                    | RaftMsg::AppendWithoutRoom { .. }
+                    | RaftMsg::AppendOverBudget { .. }
                     | RaftMsg::Heartbeat { .. }
                     | RaftMsg::ReadIndex { .. }
             )

@@ -76,7 +76,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         let is_backlogged =
             state.is_some_and(|state| self.shared.budget.holds_more_than(state.backlog_limit()));
         if is_backlogged || self.shared.budget.try_hold(weight).is_err() {
-            return self.ask_from(permit, 0, |tx| RaftMsg::AppendWithoutRoom { header: request.header, tx });
+            return self.ask_from(permit, 0, |tx| RaftMsg::AppendOverBudget { header: request.header, tx });
         }
         self.ask_from(permit, weight, |tx| RaftMsg::AppendEntries { request, tx })
     }
@@ -128,7 +128,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
             }
             match log.read_intact(indexes.start..end, max_bytes.min(REPAIR_BYTES)).await {
                 Ok(Intact::Entries(entries)) => Ok(LogPart::Entries(entries)),
-                Ok(Intact::Damaged(_)) => Ok(LogPart::Missing),
+                Ok(Intact::Corrupt(_)) => Ok(LogPart::Missing),
                 Err(ReadError::Compacted { .. }) => {
                     if let Some(shared) = shared.upgrade().filter(|_| must_apply) {
                         // If this node does not lead, the core does nothing.
@@ -165,14 +165,14 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
             let _permit = permit;
             let Some(snapshots) = snapshots else { return Err(stopped(shared.upgrade())) };
             if snapshots.fenced().is_some() {
-                snapshots.take_back(request.from.node_id);
+                snapshots.end_loan(request.from.node_id);
                 return Ok(None);
             }
             let current = snapshots.lend(request.from.node_id, request.offset).await;
-            let rebuild = if current.is_err() { RaftMsg::SnapshotDamaged } else { RaftMsg::BuildSnapshot };
+            let rebuild = if current.is_err() { RaftMsg::SnapshotCorrupt } else { RaftMsg::BuildSnapshot };
             let covers = |snapshot: &Snapshot<C>| snapshot.meta.last_log_id.next_index() >= request.covers;
             let Some(lent) = current.ok().flatten().filter(|lent| covers(lent)) else {
-                snapshots.take_back(request.from.node_id);
+                snapshots.end_loan(request.from.node_id);
                 if let Some(shared) = shared.upgrade() {
                     // The peer asks again, and gets the new one.
                     let _ = shared.inbox.send(rebuild);
@@ -187,7 +187,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
             };
             let goes_on = |part: &Bytes| !part.is_empty() && request.offset + (part.len() as u64) < length;
             if !content.as_ref().is_ok_and(goes_on) {
-                snapshots.take_back(request.from.node_id);
+                snapshots.end_loan(request.from.node_id);
             }
             // If the content is damaged, the source has told the core.
             Ok(content.ok().map(|content| SnapshotPart { meta: meta.clone(), length, content }))

@@ -106,7 +106,7 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
     /// read them itself.
     #[doc(alias("corrupt", "corruption"))]
     pub fn repair(&self, error: StorageError) {
-        self.raft.shared.inbox.notify(Notification::EntriesDamaged { error });
+        self.raft.shared.inbox.notify(Notification::EntriesCorrupt { error });
     }
 
     /// For `openraft-node`: see `Engine::purge_for_space`.

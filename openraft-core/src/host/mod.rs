@@ -70,8 +70,8 @@ impl Sleepers {
     }
 
     /// Like [`new`](Self::new), with another limit on campaigns at the same time.
-    pub fn with_campaigns(env: Env, at_once: usize) -> Self {
-        Self::with_limits(env, at_once, Self::HEARTBEATS_PER_SECOND)
+    pub fn with_campaigns(env: Env, concurrency: usize) -> Self {
+        Self::with_limits(env, concurrency, Self::HEARTBEATS_PER_SECOND)
     }
 
     /// Like [`with_campaigns`](Self::with_campaigns), with another limit on heartbeats than 1,000 a second.

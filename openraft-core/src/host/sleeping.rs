@@ -51,7 +51,7 @@ struct SleepTable {
 /// Where a sleeper is found.
 pub(crate) struct SleepSlot {
     sleepers: SleepingCores,
-    at: (Timestamp, u64),
+    key: (Timestamp, u64),
 }
 
 impl SleepSlot {
@@ -59,7 +59,7 @@ impl SleepSlot {
     pub(crate) fn wake(self) {
         let (woken, last) = {
             let mut table = self.sleepers.0.table.lock();
-            let woken = table.sleeping.remove(&self.at);
+            let woken = table.sleeping.remove(&self.key);
             (woken, table.sleeping.is_empty())
         };
         if last {
@@ -99,14 +99,14 @@ impl SleepingCores {
             return Err(sleeper);
         }
         table.count += 1;
-        let at = (until, table.count);
-        let is_first = table.sleeping.first_key_value().is_none_or(|(first, _)| at < *first);
-        table.sleeping.insert(at, sleeper);
+        let key = (until, table.count);
+        let is_first = table.sleeping.first_key_value().is_none_or(|(first, _)| key < *first);
+        table.sleeping.insert(key, sleeper);
         drop(table);
         if is_first {
             self.0.changed.notify_one();
         }
-        Ok(SleepSlot { sleepers: self.clone(), at })
+        Ok(SleepSlot { sleepers: self.clone(), key })
     }
 
     /// Starts the task that wakes sleepers at their deadlines, unless there is one. Locks that a sleeper

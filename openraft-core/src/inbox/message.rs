@@ -80,7 +80,7 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     /// A peer's append; the entries' weight is held in the budget.
     AppendEntries { request: AppendEntriesRequest<C>, tx: PeerCall<AppendReply<C::NodeId>> },
     /// A peer's append for whose entries there is no memory.
-    AppendWithoutRoom { header: AppendHeader<C::NodeId>, tx: PeerCall<AppendReply<C::NodeId>> },
+    AppendOverBudget { header: AppendHeader<C::NodeId>, tx: PeerCall<AppendReply<C::NodeId>> },
     /// A peer's heartbeat.
     Heartbeat { request: HeartbeatRequest<C::NodeId>, tx: PeerCall<HeartbeatReply<C::NodeId>> },
     /// A leader's order to campaign at once.
@@ -148,7 +148,7 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     /// A member without a state needs a newer snapshot than this node has.
     BuildSnapshot,
     /// This node's snapshot cannot be read.
-    SnapshotDamaged,
+    SnapshotCorrupt,
     /// A caller stops the node.
     Shutdown { deadline: Timestamp },
 }
@@ -226,7 +226,7 @@ pub(crate) enum Notification<C: RaftTypeConfig> {
     /// A received snapshot was installed, or not.
     SnapshotInstalled { result: Result<(), StorageError> },
     /// A read has met a damaged entry.
-    EntriesDamaged { error: StorageError },
+    EntriesCorrupt { error: StorageError },
     /// The state machine has applied everything before the entry `next`, whose stored copy is damaged.
     ApplyStopped { next: u64, error: StorageError },
     /// The state on disk has a fault. If `stopped_at` is set, the state machine waits before this entry.

@@ -25,14 +25,14 @@ use openraft_engine::{
 };
 use tokio::sync::watch;
 
-use crate::observe::role_log::is_further;
+use crate::observe::role_log::is_secondary_group;
 use crate::{ChangeMembershipError, Raft};
 use reach::{Objection, Prober};
 
 /// The pauses before the next member is asked.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// How long a member may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks the id and the address of a node that asks to join. The error is the reason to refuse it now.
 type Condition<C> = Box<
@@ -95,10 +95,10 @@ impl<C: RaftTypeConfig> Admission<C> {
         self
     }
 
-    /// What must still hold when the address of `asker` is changed: a removal in between must not be undone.
-    fn while_member(&self, asker: ReplicaOf<C>) -> Vec<ChangePrecondition<C::NodeId>> {
+    /// What must still hold when the address of `requester` is changed: a removal in between must not be undone.
+    fn membership_precondition(&self, requester: ReplicaOf<C>) -> Vec<ChangePrecondition<C::NodeId>> {
         let stored = self.raft.metrics().borrow().membership.clone();
-        let log_id = stored.log_id.filter(|_| self.keeps_removed_out && stored.membership.knows(&asker));
+        let log_id = stored.log_id.filter(|_| self.keeps_removed_out && stored.membership.knows(&requester));
         log_id.map(ChangePrecondition::Membership).into_iter().collect()
     }
 
@@ -109,7 +109,7 @@ impl<C: RaftTypeConfig> Admission<C> {
         cluster_id: ClusterId,
         request: &JoinRequest<C::NodeId, C::Node>,
     ) -> Option<String> {
-        let asker = request.from;
+        let requester = request.from;
         if request.cluster_name != me.cluster_name {
             return Some(format!(
                 "this is cluster {:?}, not {:?}: use the same cluster name on every node",
@@ -127,10 +127,10 @@ impl<C: RaftTypeConfig> Admission<C> {
         let membership = &metrics.membership.membership;
         // If several nodes have moved, they may have each other's old addresses. The leader checks which node
         // answers where.
-        if self.prober.is_some() && membership.knows(&asker) {
+        if self.prober.is_some() && membership.knows(&requester) {
             return None;
         }
-        let mut others = membership.nodes().iter().filter(|(id, _)| **id != asker.node_id);
+        let mut others = membership.nodes().iter().filter(|(id, _)| **id != requester.node_id);
         let (id, _) = others.find(|(_, member)| member.node == request.node)?;
         Some(format!(
             "node {id} of this cluster already has the address that you advertise: give every node its own \
@@ -140,27 +140,27 @@ impl<C: RaftTypeConfig> Admission<C> {
 
     /// Whether a committed membership has this node as it asks for. Then any member may say so. The leader
     /// cannot: perhaps the asker itself leads, and has not received the answer to an earlier request.
-    fn has_admitted(&self, asker: ReplicaOf<C>, node: &C::Node, promote: bool) -> bool {
+    fn has_admitted(&self, requester: ReplicaOf<C>, node: &C::Node, promote: bool) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let membership = &metrics.membership.membership;
-        let member = membership.nodes().get(&asker.node_id).filter(|_| membership.knows(&asker));
+        let member = membership.nodes().get(&requester.node_id).filter(|_| membership.knows(&requester));
         let as_asked = member.is_some_and(|member| {
             member.node == *node
-                && (!promote || member.promote || membership.voter_ids().contains(&asker.node_id))
+                && (!promote || member.promote || membership.voter_ids().contains(&requester.node_id))
         });
         as_asked && metrics.membership.log_id <= metrics.committed
     }
 
     /// Whether this node leads, and the membership in force requires the token.
-    fn leads_and_states_token(&self) -> bool {
+    fn leads_and_requires_token(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         metrics.current_leader == Some(metrics.id) && metrics.membership.membership.requires_token()
     }
 
     /// Checks the asker's address, if this node leads.
-    async fn verify(&self, asker: ReplicaOf<C>, node: &C::Node) -> Result<(), Objection> {
+    async fn verify(&self, requester: ReplicaOf<C>, node: &C::Node) -> Result<(), Objection> {
         let Some(prober) = &self.prober else { return Ok(()) };
         let known = {
             let metrics = self.raft.metrics();
@@ -168,21 +168,21 @@ impl<C: RaftTypeConfig> Admission<C> {
             if metrics.current_leader != Some(metrics.id) {
                 return Ok(());
             }
-            metrics.membership.membership.nodes().get(&asker.node_id).cloned()
+            metrics.membership.membership.nodes().get(&requester.node_id).cloned()
         };
         match known {
-            Some(member) if member.store_id != asker.store_id || member.node == *node => Ok(()),
-            Some(member) => reach::has_moved(&self.raft, prober, asker, &member, node).await,
-            None if self.keeps_removed_out => reach::is_new(&self.raft, prober, asker, node).await,
-            None => reach::answers(&self.raft, prober, asker, node).await,
+            Some(member) if member.store_id != requester.store_id || member.node == *node => Ok(()),
+            Some(member) => reach::has_moved(&self.raft, prober, requester, &member, node).await,
+            None if self.keeps_removed_out => reach::is_new(&self.raft, prober, requester, node).await,
+            None => reach::answers(&self.raft, prober, requester, node).await,
         }
     }
 }
 
 /// The answer to a node that has the id of the node that it asks.
-fn myself<NID: NodeId>(me: &Replica<NID>, asker: &Replica<NID>) -> String {
+fn own_id_refusal<NID: NodeId>(me: &Replica<NID>, requester: &Replica<NID>) -> String {
     let id = me.node_id;
-    if me == asker {
+    if me == requester {
         format!("node {id} tried to join through itself: give it the address of an existing member")
     } else {
         format!("this is node {id} itself: give the new node another id")
@@ -194,7 +194,7 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
     async fn join(&self, request: JoinRequest<C::NodeId, C::Node>) -> JoinReply<C::Node> {
         let (me, required_token) = (self.identity.identity(), self.raft.requires_token());
         if request.from.node_id == me.replica.node_id {
-            return JoinReply::Refused { reason: myself(&me.replica, &request.from) };
+            return JoinReply::Refused { reason: own_id_refusal(&me.replica, &request.from) };
         }
         let Some(cluster_id) = me.cluster_id.filter(|_| self.raft.is_initialized()) else {
             return JoinReply::NotNow {
@@ -212,14 +212,14 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
         if self.has_admitted(from, &node, promote) {
             return JoinReply::Admitted { cluster_id };
         }
-        let unchanged = self.while_member(from);
+        let unchanged = self.membership_precondition(from);
         match self.verify(from, &node).await {
             Ok(()) => {}
-            Err(Objection::Now(reason)) => return JoinReply::NotNow { reason },
-            Err(Objection::Lasting(reason)) => return JoinReply::Refused { reason },
+            Err(Objection::Temporary(reason)) => return JoinReply::NotNow { reason },
+            Err(Objection::Permanent(reason)) => return JoinReply::Refused { reason },
         }
         // The server has let the request in without a look at its token. It checks the next one.
-        if !required_token && self.leads_and_states_token() {
+        if !required_token && self.leads_and_requires_token() {
             return JoinReply::NotNow {
                 reason: "the cluster has just started requiring its token".to_owned(),
             };
@@ -229,7 +229,8 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
         match self.raft.change_membership_if(change, unchanged).await {
             Ok(log_id) => {
                 let group = self.raft.group();
-                let words = if is_further(group) { "a replica has joined" } else { "a node has joined" };
+                let words =
+                    if is_secondary_group(group) { "a replica has joined" } else { "a node has joined" };
                 tracing::info!(node = %from, %log_id, promote, group, "{words}");
                 JoinReply::Admitted { cluster_id }
             }
@@ -322,17 +323,17 @@ impl<C: RaftTypeConfig> Joining<C> {
         let mut members = self.members.iter().enumerate().cycle();
         let mut reasons = Reasons::new(self.members.len());
         let mut leader: Option<C::Node> = None;
-        let mut pauses = PAUSES;
+        let mut backoff = BACKOFF;
         loop {
             let named = leader.is_some();
             let asked = leader.take().map(|node| (self.members.len(), node));
             let asked = asked.or_else(|| members.next().map(|(i, node)| (i, node.clone())));
             let (i, asked) = asked.expect("the list of members is repeated for ever");
-            let reason = match env.timeout(ANSWER_WITHIN, network.join(&asked, self.request())).await {
+            let reason = match env.timeout(ANSWER_TIMEOUT, network.join(&asked, self.request())).await {
                 Ok(Ok(JoinReply::Admitted { cluster_id })) => {
                     self.identity.record_cluster(cluster_id).await?;
                     let group = self.group;
-                    match is_further(group) {
+                    match is_secondary_group(group) {
                         true => {
                             tracing::info!(group_id = %cluster_id, group, "the group has admitted this replica")
                         }
@@ -358,10 +359,10 @@ impl<C: RaftTypeConfig> Joining<C> {
                 }
                 Ok(Ok(JoinReply::NotNow { reason })) => format!("a member replied: {reason}"),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("a member did not answer within {ANSWER_WITHIN:?}"),
+                Err(_) => format!("a member did not answer within {ANSWER_TIMEOUT:?}"),
             };
             reasons.publish(i, reason, &self.waiting, self.group);
-            env.sleep(pauses.next_pause()).await;
+            env.sleep(backoff.next_pause()).await;
         }
     }
 
@@ -403,7 +404,7 @@ impl Reasons {
         waiting.send_if_modified(|before| {
             let is_new = *before != reason;
             if is_new {
-                let what = if is_further(group) { "a group" } else { "a cluster" };
+                let what = if is_secondary_group(group) { "a group" } else { "a cluster" };
                 tracing::info!(reason, group, "joining {what}: not admitted yet");
                 *before = reason;
             }

@@ -12,14 +12,14 @@ use openraft_engine::{AppendHeader, AppendResult, LogId, Member};
 use crate::Raft;
 
 /// How long a node may take to answer at an address.
-const WITHIN: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason to refuse an address.
 pub(super) enum Objection {
     /// The reason may go away by itself.
-    Now(String),
+    Temporary(String),
     /// The reason does not go away by itself.
-    Lasting(String),
+    Permanent(String),
 }
 
 /// Makes the connections to the given addresses, and formats addresses for messages.
@@ -28,7 +28,7 @@ pub(super) struct Prober<C: RaftTypeConfig> {
     pub(super) show: fn(&C::Node) -> String,
 }
 
-/// Checks that `asker`, which is not a member yet, answers at `node`. It refuses appends until it knows that
+/// Checks that `requester`, which is not a member yet, answers at `node`. It refuses appends until it knows that
 /// it was admitted, but a refusal is an answer too.
 ///
 /// # Errors
@@ -36,42 +36,46 @@ pub(super) struct Prober<C: RaftTypeConfig> {
 pub(super) async fn answers<C: RaftTypeConfig>(
     raft: &Raft<C>,
     prober: &Prober<C>,
-    asker: ReplicaOf<C>,
+    requester: ReplicaOf<C>,
     node: &C::Node,
 ) -> Result<(), Objection> {
-    match ask(raft, prober, asker, node).await {
+    match ask(raft, prober, requester, node).await {
         Ok(_) | Err(NetworkError::Refused { .. }) => Ok(()),
         Err(error) => Err(unreachable(&error)),
     }
 }
 
-/// Like [`answers`], and also checks that `asker` has no log. One that has was a member, and has been removed.
+/// Like [`answers`], and also checks that `requester` has no log. One that has was a member, and has been removed.
 ///
 /// # Errors
 /// If there is no connection, or it does not show that its log is empty.
 pub(super) async fn is_new<C: RaftTypeConfig>(
     raft: &Raft<C>,
     prober: &Prober<C>,
-    asker: ReplicaOf<C>,
+    requester: ReplicaOf<C>,
     node: &C::Node,
 ) -> Result<(), Objection> {
     let last = raft.metrics().borrow().last_log;
-    match ask_after(raft, prober, asker, node, last).await {
+    match ask_after(raft, prober, requester, node, last).await {
         Ok((_, AppendResult::Conflict { hint: None })) | Err(NetworkError::Refused { .. }) => Ok(()),
-        Ok((from, _)) if from != asker => Ok(()),
+        Ok((from, _)) if from != requester => Ok(()),
         // Not a lasting one: an earlier request may have admitted it just now.
-        Ok((_, AppendResult::Matched(_) | AppendResult::Conflict { .. })) => Err(Objection::Now(format!(
-            "node {0} was removed from the cluster: to use it again, run `raftctl member replace {0}` with \
+        Ok((_, AppendResult::Matched(_) | AppendResult::Conflict { .. })) => {
+            Err(Objection::Temporary(format!(
+                "node {0} was removed from the cluster: to use it again, run `raftctl member replace {0}` with \
              its address among the endpoints",
-            asker.node_id
-        ))),
-        Ok(_) => Err(Objection::Now("you are not a member, and cannot accept entries right now".to_owned())),
+                requester.node_id
+            )))
+        }
+        Ok(_) => {
+            Err(Objection::Temporary("you are not a member, and cannot accept entries right now".to_owned()))
+        }
         Err(error) => Err(unreachable(&error)),
     }
 }
 
 fn unreachable(error: &NetworkError) -> Objection {
-    Objection::Now(format!(
+    Objection::Temporary(format!(
         "the leader cannot reach you at the address that you advertise ({error}): advertise one that the \
          other nodes can reach"
     ))
@@ -85,22 +89,23 @@ fn unreachable(error: &NetworkError) -> Objection {
 pub(super) async fn has_moved<C: RaftTypeConfig>(
     raft: &Raft<C>,
     prober: &Prober<C>,
-    asker: ReplicaOf<C>,
+    requester: ReplicaOf<C>,
     member: &Member<C::NodeId, C::Node>,
     node: &C::Node,
 ) -> Result<(), Objection> {
-    let id = asker.node_id;
+    let id = requester.node_id;
     let (was, is) = ((prober.show)(&member.node), (prober.show)(node));
-    let (old, new) = futures::join!(ask(raft, prober, asker, &member.node), ask(raft, prober, asker, node));
+    let (old, new) =
+        futures::join!(ask(raft, prober, requester, &member.node), ask(raft, prober, requester, node));
     match old {
-        Ok((from, _)) if from == asker => {
-            return Err(Objection::Lasting(format!(
+        Ok((from, _)) if from == requester => {
+            return Err(Objection::Permanent(format!(
                 "node {id} still answers at {was}, but you claim that it is at {is}: if both are running, \
                  stop one, because two nodes must never run on copies of the same directory"
             )));
         }
         Err(error @ NetworkError::Timeout { .. }) => {
-            return Err(Objection::Now(format!(
+            return Err(Objection::Temporary(format!(
                 "a process accepts connections at {was}, the old address of node {id}, but does not respond \
                  ({error}): it must exit before the new address {is} can be used"
             )));
@@ -110,15 +115,15 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
     match new {
         // The store has the entry. Or it has a higher vote than the leader: then another leader will follow,
         // and the node asks that one again.
-        Ok((from, AppendResult::Matched(_) | AppendResult::HigherVote)) if from == asker => Ok(()),
-        Ok((from, AppendResult::Conflict { .. })) if from == asker => Err(Objection::Lasting(format!(
+        Ok((from, AppendResult::Matched(_) | AppendResult::HigherVote)) if from == requester => Ok(()),
+        Ok((from, AppendResult::Conflict { .. })) if from == requester => Err(Objection::Permanent(format!(
             "the directory of node {id} lacks entries that it had acknowledged: it is an older copy. Keep it, and replace \
              the member (`raftctl member replace {id}`)"
         ))),
-        Ok((from, _)) if from == asker => {
-            Err(Objection::Now("you cannot accept entries right now".to_owned()))
+        Ok((from, _)) if from == requester => {
+            Err(Objection::Temporary("you cannot accept entries right now".to_owned()))
         }
-        Ok((from, _)) => Err(Objection::Lasting(format!("{from} answered at {is} instead of {asker}"))),
+        Ok((from, _)) => Err(Objection::Permanent(format!("{from} answered at {is} instead of {requester}"))),
         Err(error) => Err(unreachable(&error)),
     }
 }
@@ -128,18 +133,19 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
 async fn ask<C: RaftTypeConfig>(
     raft: &Raft<C>,
     prober: &Prober<C>,
-    asker: ReplicaOf<C>,
+    requester: ReplicaOf<C>,
     node: &C::Node,
 ) -> Result<(ReplicaOf<C>, AppendResult<C::NodeId>), NetworkError> {
-    let matched = raft.metrics().borrow().followers.get(&asker.node_id).and_then(|follower| follower.matched);
-    ask_after(raft, prober, asker, node, matched).await
+    let matched =
+        raft.metrics().borrow().followers.get(&requester.node_id).and_then(|follower| follower.matched);
+    ask_after(raft, prober, requester, node, matched).await
 }
 
 /// The same with `prev_log_id`, which must be in this leader's log.
 async fn ask_after<C: RaftTypeConfig>(
     raft: &Raft<C>,
     prober: &Prober<C>,
-    asker: ReplicaOf<C>,
+    requester: ReplicaOf<C>,
     node: &C::Node,
     prev_log_id: Option<LogId<C::NodeId>>,
 ) -> Result<(ReplicaOf<C>, AppendResult<C::NodeId>), NetworkError> {
@@ -151,13 +157,13 @@ async fn ask_after<C: RaftTypeConfig>(
         AppendHeader {
             from: me,
             admitted: nodes.get(&me.node_id).map(|member| member.admitted),
-            to: asker.store_id,
+            to: requester.store_id,
             vote: metrics.vote,
             prev_log_id,
             ..AppendHeader::default()
         }
     };
     let request = AppendEntriesRequest { header, entries: EntryRange::empty() };
-    let reply = prober.network.network(asker.node_id, node).append(request, WITHIN).await?;
+    let reply = prober.network.network(requester.node_id, node).append(request, PROBE_TIMEOUT).await?;
     Ok((reply.from, reply.result))
 }

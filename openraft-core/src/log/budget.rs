@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How much memory the tail of a group may always take, even if there is none left for all groups.
-const SMALLEST_SHARE: u64 = 8 * 1024;
+const MIN_SHARE: u64 = 8 * 1024;
 
 /// The memory for the entries of several groups of one node. Each group also has a limit of its own. A group
 /// that holds nothing may always hold one entry, so a busy group cannot stop the others. Clones are the same
@@ -52,7 +52,7 @@ pub(crate) struct Budget {
 
 /// There is no room for more bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NoRoom {
+pub(crate) struct OverBudget {
     pub(crate) held: u64,
     pub(crate) limit: u64,
 }
@@ -82,18 +82,18 @@ impl Budget {
 
     /// Reserves `bytes` if the limits allow it. If nothing else is in use, any number is allowed. Zero bytes
     /// are always allowed.
-    pub(crate) fn try_hold(&self, bytes: u64) -> Result<(), NoRoom> {
+    pub(crate) fn try_hold(&self, bytes: u64) -> Result<(), OverBudget> {
         let take = |held: u64| {
             (bytes == 0 || held == 0 || held.saturating_add(bytes) <= self.limit)
                 .then(|| held.saturating_add(bytes))
         };
         let before = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
-        let before = before.map_err(|held| NoRoom { held, limit: self.limit })?;
+        let before = before.map_err(|held| OverBudget { held, limit: self.limit })?;
         if let Some(SharedBudget(common)) = &self.shared {
             let all = common.held.fetch_add(bytes, Ordering::Relaxed);
             if bytes > 0 && before > 0 && all.saturating_add(bytes) > common.limit {
                 self.release(bytes);
-                return Err(NoRoom { held: all, limit: common.limit });
+                return Err(OverBudget { held: all, limit: common.limit });
             }
         }
         Ok(())
@@ -132,7 +132,7 @@ impl Budget {
         match &self.shared {
             Some(SharedBudget(common)) if common.kept.load(Ordering::Relaxed) > common.limit => {
                 let groups = common.groups.load(Ordering::Relaxed).max(1);
-                (common.limit / groups).clamp(SMALLEST_SHARE.min(self.limit), self.limit)
+                (common.limit / groups).clamp(MIN_SHARE.min(self.limit), self.limit)
             }
             _ => self.limit,
         }
@@ -172,12 +172,12 @@ mod tests {
     fn one_entry_of_any_size_is_admitted_when_nothing_is_held_and_then_the_limit_counts() {
         let budget = Budget::new(200, None);
         assert_eq!(budget.try_hold(1_000), Ok(()));
-        assert_eq!(budget.try_hold(1), Err(NoRoom { held: 1_000, limit: 100 }));
+        assert_eq!(budget.try_hold(1), Err(OverBudget { held: 1_000, limit: 100 }));
         assert_eq!(budget.try_hold(0), Ok(()), "a message without entries needs no room");
         budget.release(1_000);
         assert_eq!(budget.try_hold(60), Ok(()));
         assert_eq!(budget.try_hold(40), Ok(()));
-        assert_eq!(budget.try_hold(1), Err(NoRoom { held: 100, limit: 100 }));
+        assert_eq!(budget.try_hold(1), Err(OverBudget { held: 100, limit: 100 }));
     }
 
     #[test]
@@ -187,7 +187,7 @@ mod tests {
         let (one, two) = (group(), group());
         assert_eq!(one.try_hold(90), Ok(()));
         assert_eq!(two.try_hold(40), Ok(()));
-        assert_eq!(two.try_hold(1), Err(NoRoom { held: 130, limit: 100 }));
+        assert_eq!(two.try_hold(1), Err(OverBudget { held: 130, limit: 100 }));
         assert_eq!((one.held(), two.held(), shared.held()), (90, 40, 130));
         one.release(80);
         assert_eq!(two.try_hold(40), Ok(()));

@@ -27,7 +27,7 @@ pub(crate) struct Donor<C: RaftTypeConfig> {
     pub(crate) replica: ReplicaOf<C>,
     pub(crate) network: Arc<dyn RaftNetwork<C>>,
     /// The time limit for each request.
-    pub(crate) within: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// Why a member has given no snapshot.
@@ -50,7 +50,7 @@ impl<C: RaftTypeConfig> Donor<C> {
         &self,
         request: ReadLogRequest<C::NodeId>,
     ) -> Result<LogPart<C>, NetworkError> {
-        let part = self.network.read_log(request, self.within).await?;
+        let part = self.network.read_log(request, self.timeout).await?;
         if matches!(part, LogPart::Entries(_)) {
             self.identify().await?;
         }
@@ -108,7 +108,7 @@ impl<C: RaftTypeConfig> Donor<C> {
 
     async fn snapshot_part(&self, covers: u64, offset: u64) -> Result<SnapshotPart<C>, NoSnapshot> {
         let request = ReadSnapshotRequest { from: self.me, covers, offset, max_bytes: REPAIR_BYTES };
-        self.network.read_snapshot(request, self.within).await?.ok_or(NoSnapshot::NotYet)
+        self.network.read_snapshot(request, self.timeout).await?.ok_or(NoSnapshot::NotYet)
     }
 
     /// Checks that the member answers at its address. The question is a pre-vote for the term 0: every
@@ -122,7 +122,7 @@ impl<C: RaftTypeConfig> Donor<C> {
             last_log_id: None,
             deposes: None,
         };
-        let answerer = self.network.vote(request, self.within).await?.from;
+        let answerer = self.network.vote(request, self.timeout).await?.from;
         if answerer == self.replica {
             return Ok(());
         }

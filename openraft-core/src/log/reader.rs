@@ -31,13 +31,13 @@ pub(crate) enum Intact<C: RaftTypeConfig> {
     /// Entries from the first index on.
     Entries(EntryRange<C>),
     /// The stored copy of the first entry is damaged, or was when it was read.
-    Damaged(StorageError),
+    Corrupt(StorageError),
 }
 
 /// Why a read has returned no entries.
 enum Failure {
     /// `first` is the first damaged entry of those that were asked for.
-    Damage {
+    Corruption {
         first: u64,
         error: StorageError,
     },
@@ -62,22 +62,22 @@ impl<C: RaftTypeConfig> LogReader<C> {
         max_bytes: u64,
     ) -> Result<Intact<C>, ReadError> {
         loop {
-            match self.read_or_name_damage(&indexes, max_bytes).await {
+            match self.read_or_locate_corruption(&indexes, max_bytes).await {
                 Ok(entries) => return Ok(Intact::Entries(entries)),
-                Err(Failure::Damage { first, .. }) if first > indexes.start => indexes.end = first,
-                Err(Failure::Damage { error, .. }) => return Ok(Intact::Damaged(error)),
+                Err(Failure::Corruption { first, .. }) if first > indexes.start => indexes.end = first,
+                Err(Failure::Corruption { error, .. }) => return Ok(Intact::Corrupt(error)),
                 Err(Failure::Other(error)) => return Err(error),
             }
         }
     }
 
-    async fn read_or_name_damage(
+    async fn read_or_locate_corruption(
         &self,
         indexes: &Range<u64>,
         max_bytes: u64,
     ) -> Result<EntryRange<C>, Failure> {
         loop {
-            let before = self.damage();
+            let before = self.repair_state();
             let error = match self.reader.read(indexes.clone(), max_bytes).await {
                 Err(ReadError::Storage(error)) => error,
                 read => return read.map_err(Failure::Other),
@@ -86,10 +86,10 @@ impl<C: RaftTypeConfig> LogReader<C> {
             let met =
                 damaged.iter().find(|damaged| damaged.end > indexes.start && damaged.start < indexes.end);
             if let Some(first) = met.map(|damaged| damaged.start.max(indexes.start)) {
-                self.inbox.notify(Notification::EntriesDamaged { error: error.clone() });
-                return Err(Failure::Damage { first, error });
+                self.inbox.notify(Notification::EntriesCorrupt { error: error.clone() });
+                return Err(Failure::Corruption { first, error });
             }
-            if before == self.damage() {
+            if before == self.repair_state() {
                 return Err(Failure::Other(error.into()));
             }
         }
@@ -97,7 +97,7 @@ impl<C: RaftTypeConfig> LogReader<C> {
 
     /// If this is the same before and after a read, no repair has ended in between: one that was submitted earlier
     /// would have shortened the list, and a later one would have raised the count.
-    fn damage(&self) -> (u64, Vec<Range<u64>>) {
+    fn repair_state(&self) -> (u64, Vec<Range<u64>>) {
         (self.repairs.load(Ordering::SeqCst), self.log.damaged())
     }
 }
@@ -105,8 +105,8 @@ impl<C: RaftTypeConfig> LogReader<C> {
 #[async_trait]
 impl<C: RaftTypeConfig> RaftLogReader<C> for LogReader<C> {
     async fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<EntryRange<C>, ReadError> {
-        self.read_or_name_damage(&indexes, max_bytes).await.map_err(|failure| match failure {
-            Failure::Damage { error, .. } => error.into(),
+        self.read_or_locate_corruption(&indexes, max_bytes).await.map_err(|failure| match failure {
+            Failure::Corruption { error, .. } => error.into(),
             Failure::Other(error) => error,
         })
     }

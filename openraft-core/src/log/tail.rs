@@ -42,7 +42,7 @@ impl<C: RaftTypeConfig> Drop for Tail<C> {
     fn drop(&mut self) {
         let inner = self.inner.get_mut();
         self.budget.tail_changed(inner.weight, 0);
-        self.budget.release(inner.settled.behind);
+        self.budget.release(inner.settled.suffix_weight);
     }
 }
 
@@ -80,11 +80,11 @@ pub(crate) struct Backlog {
     pub(crate) unapplied: u64,
 }
 
-/// An index, and the weight of the entries in memory from this index on (`behind`).
+/// An index, and the weight of the entries in memory from this index on (`suffix_weight`).
 #[derive(Clone, Copy)]
 struct Mark {
     index: u64,
-    behind: u64,
+    suffix_weight: u64,
 }
 
 /// The weight of those entries of `part` that are in `indexes`.
@@ -109,15 +109,15 @@ impl<C: RaftTypeConfig> TailState<C> {
         // Usually the mark moves to the end of the tail or of the part before the last. Then its weight is
         // known and need not be added up.
         let passed = match self.parts.back() {
-            Some(last) if last.end_index() == Some(index) => mark(self).behind,
+            Some(last) if last.end_index() == Some(index) => mark(self).suffix_weight,
             Some(last) if last.first_index() == Some(index) => {
                 let last = last.weight();
-                mark(self).behind - last
+                mark(self).suffix_weight - last
             }
             _ => self.weight_between(from, index),
         };
         let mark = mark(self);
-        *mark = Mark { index, behind: mark.behind - passed };
+        *mark = Mark { index, suffix_weight: mark.suffix_weight - passed };
     }
 
     /// The weight of the entries in memory from `from` to `to`.
@@ -158,9 +158,9 @@ impl<C: RaftTypeConfig> TailState<C> {
     /// budget.
     fn settle(&mut self, end: u64, budget: &Budget) {
         if end > self.settled.index {
-            let held = self.settled.behind;
+            let held = self.settled.suffix_weight;
             self.move_mark(|inner| &mut inner.settled, end);
-            budget.release(held - self.settled.behind);
+            budget.release(held - self.settled.suffix_weight);
             self.evict(budget.tail_limit() / COPIES);
         }
     }
@@ -171,9 +171,9 @@ impl<C: RaftTypeConfig> TailState<C> {
     }
 
     /// Like [`evict`](Self::evict), but only parts that end at `end` or earlier, which is not behind the
-    /// settled mark. Also drops them while there are more than `most_parts`.
-    fn evict_before(&mut self, end: u64, limit: u64, most_parts: usize) {
-        while self.weight > limit || self.parts.len() > most_parts {
+    /// settled mark. Also drops them while there are more than `max_parts`.
+    fn evict_before(&mut self, end: u64, limit: u64, max_parts: usize) {
+        while self.weight > limit || self.parts.len() > max_parts {
             let Some(oldest) = self.parts.front() else { return };
             if oldest.end_index().is_none_or(|oldest| oldest > end) {
                 return;
@@ -183,7 +183,7 @@ impl<C: RaftTypeConfig> TailState<C> {
             // If the core made room, these entries may not be committed or applied yet. Their weight no
             // longer counts.
             for mark in [&mut self.committed, &mut self.applied] {
-                mark.behind -= weight_of(&gone, mark.index..u64::MAX);
+                mark.suffix_weight -= weight_of(&gone, mark.index..u64::MAX);
             }
         }
     }
@@ -192,8 +192,8 @@ impl<C: RaftTypeConfig> TailState<C> {
 impl<C: RaftTypeConfig> Tail<C> {
     /// An empty tail. The next entry has the index `end`.
     pub(crate) fn new(budget: Arc<Budget>, end: u64, purged: Option<LogIdOf<C>>) -> Self {
-        let settled = Mark { index: end, behind: 0 };
-        let undecided = Mark { index: 0, behind: 0 };
+        let settled = Mark { index: end, suffix_weight: 0 };
+        let undecided = Mark { index: 0, suffix_weight: 0 };
         let (parts, weight) = (VecDeque::new(), 0);
         let inner = TailState { parts, weight, settled, committed: undecided, applied: undecided, purged };
         Self { budget, inner: Mutex::new(inner) }
@@ -209,7 +209,7 @@ impl<C: RaftTypeConfig> Tail<C> {
         let (before, weight) = (inner.weight, entries.weight());
         inner.weight += weight;
         for mark in inner.marks() {
-            mark.behind += weight;
+            mark.suffix_weight += weight;
         }
         inner.parts.push_back(entries);
         inner.evict(self.budget.tail_limit() / COPIES);
@@ -237,8 +237,8 @@ impl<C: RaftTypeConfig> Tail<C> {
         let end = inner.settled.index.min(reached.replicated.unwrap_or(u64::MAX));
         inner.evict_before(end.saturating_sub(1), KEPT_BYTES, KEPT_PARTS);
         self.budget.tail_changed(before, inner.weight);
-        let uncommitted = inner.committed.behind;
-        Backlog { uncommitted, unapplied: inner.applied.behind.saturating_sub(uncommitted) }
+        let uncommitted = inner.committed.suffix_weight;
+        Backlog { uncommitted, unapplied: inner.applied.suffix_weight.saturating_sub(uncommitted) }
     }
 
     /// Drops all entries that may be dropped.
@@ -254,13 +254,13 @@ impl<C: RaftTypeConfig> Tail<C> {
     pub(crate) fn truncate(&self, since: u64) {
         let mut inner = self.inner.lock();
         let mut gone = 0;
-        let (end, released) = (inner.end().unwrap_or(since), inner.settled.behind);
+        let (end, released) = (inner.end().unwrap_or(since), inner.settled.suffix_weight);
         let lost =
             inner.marks().map(|mark| mark.index.max(since)).map(|from| inner.weight_between(from, end));
         for (mark, lost) in inner.marks().into_iter().zip(lost) {
-            mark.behind -= lost;
+            mark.suffix_weight -= lost;
         }
-        let released = released - inner.settled.behind;
+        let released = released - inner.settled.suffix_weight;
         while inner.parts.back().is_some_and(|last| last.end_index() > Some(since)) {
             let last = inner.parts.pop_back().expect("just seen");
             let stays = last.slice(0..since);
@@ -282,12 +282,12 @@ impl<C: RaftTypeConfig> Tail<C> {
         let mut inner = self.inner.lock();
         inner.purged = Some(upto);
         if log_end == upto.index + 1 {
-            let released = inner.settled.behind;
+            let released = inner.settled.suffix_weight;
             self.budget.tail_changed(inner.weight, 0);
             inner.parts.clear();
             inner.weight = 0;
             for mark in inner.marks() {
-                *mark = Mark { index: mark.index.max(log_end), behind: 0 };
+                *mark = Mark { index: mark.index.max(log_end), suffix_weight: 0 };
             }
             self.budget.release(released);
         }

@@ -130,13 +130,13 @@ struct HooksState<C: RaftTypeConfig> {
     last_id: u64,
     /// Each hook's task has a clone of this sender. At its end, the core waits until all clones are dropped.
     /// `None`: the core has ended.
-    using: Option<Arc<oneshot::Sender<Infallible>>>,
+    task_guard: Option<Arc<oneshot::Sender<Infallible>>>,
 }
 
 impl<C: RaftTypeConfig> Hooks<C> {
-    pub(crate) fn new(using: Arc<oneshot::Sender<Infallible>>) -> Arc<Self> {
+    pub(crate) fn new(task_guard: Arc<oneshot::Sender<Infallible>>) -> Arc<Self> {
         let (view, queues) = (LeaderView::default(), LiteMap::new());
-        Arc::new(Self(Mutex::new(HooksState { view, queues, last_id: 0, using: Some(using) })))
+        Arc::new(Self(Mutex::new(HooksState { view, queues, last_id: 0, task_guard: Some(task_guard) })))
     }
 
     fn lock(&self) -> MutexGuard<'_, HooksState<C>> {
@@ -144,7 +144,7 @@ impl<C: RaftTypeConfig> Hooks<C> {
     }
 
     /// Reports the changes since the last call to every hook.
-    pub(crate) fn tell(&self, now: LeaderView<C>) {
+    pub(crate) fn notify(&self, now: LeaderView<C>) {
         let mut inner = self.lock();
         for change in inner.view.changes(&now) {
             for queue in inner.queues.values() {
@@ -159,10 +159,10 @@ impl<C: RaftTypeConfig> Hooks<C> {
     /// then closes the queues.
     pub(crate) fn end(&self) {
         let vote = self.lock().view.vote;
-        self.tell(LeaderView { leader: None, vote, gained: false });
+        self.notify(LeaderView { leader: None, vote, gained: false });
         let mut inner = self.lock();
         inner.queues.clear();
-        inner.using = None;
+        inner.task_guard = None;
     }
 
     pub(crate) fn add(
@@ -173,18 +173,18 @@ impl<C: RaftTypeConfig> Hooks<C> {
     ) -> LeadershipGuard<C> {
         let ended = Arc::new(AtomicBool::new(false));
         let (tx, mut changes) = mpsc::unbounded_channel();
-        let (id, using) = {
+        let (id, task_guard) = {
             let mut inner = self.lock();
             inner.last_id += 1;
             let id = inner.last_id;
-            let Some(using) = inner.using.clone() else {
+            let Some(task_guard) = inner.task_guard.clone() else {
                 return LeadershipGuard { hooks: Weak::new(), id, ended };
             };
             for change in LeaderView::default().changes(&inner.view) {
                 let _ = tx.send(change);
             }
             inner.queues.insert(id, tx);
-            (id, using)
+            (id, task_guard)
         };
         let dropped = ended.clone();
         env.spawn("leadership-hook", async move {
@@ -200,7 +200,7 @@ impl<C: RaftTypeConfig> Hooks<C> {
                     );
                 }
             }
-            drop(using);
+            drop(task_guard);
         });
         LeadershipGuard { hooks: Arc::downgrade(self), id, ended }
     }

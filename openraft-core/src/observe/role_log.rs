@@ -8,7 +8,7 @@ use openraft_engine::{Misfit, ServerState, StepDown};
 use crate::Fatal;
 
 /// Whether `group` is one that a node joins and leaves while it goes on running: any but its own, the group 0.
-pub(crate) fn is_further(group: Option<u64>) -> bool {
+pub(crate) fn is_secondary_group(group: Option<u64>) -> bool {
     group.is_some_and(|group| group != 0)
 }
 
@@ -52,7 +52,7 @@ impl RoleLog<'_> {
     }
 
     /// The replica has begun to hand over because of its disk.
-    pub(crate) fn gives_way(self) {
+    pub(crate) fn transferring_for_slow_disk(self) {
         let Self { id, group } = self;
         tracing::warn!(
             %id, group,
@@ -78,7 +78,7 @@ impl RoleLog<'_> {
     /// The replica was told to stop.
     pub(crate) fn stopping(self) {
         let Self { id, group } = self;
-        match is_further(group) {
+        match is_secondary_group(group) {
             true => tracing::debug!(%id, group, "the replica is told to close"),
             false => tracing::info!(%id, group, "shutting down"),
         }
@@ -87,7 +87,7 @@ impl RoleLog<'_> {
     /// The core has ended.
     pub(crate) fn stopped(self, end: &Fatal) {
         let Self { id, group } = self;
-        match (end, is_further(group)) {
+        match (end, is_secondary_group(group)) {
             (Fatal::Stopped, true) => tracing::info!(%id, group, "the replica is closed"),
             (Fatal::Stopped, false) => tracing::info!(%id, group, "stopped"),
             (error, true) => tracing::error!(%id, %error, group, "the replica has stopped"),

@@ -41,13 +41,13 @@ impl LastSnapshot {
         self.0.lock().1
     }
 
-    pub(crate) fn note_built(&self, took: Duration) {
+    pub(crate) fn record_built(&self, took: Duration) {
         let (failure, builds) = &mut *self.0.lock();
         (*failure, builds.count, builds.time) = (None, builds.count + 1, builds.time + took);
     }
 
     /// A snapshot was installed, or one has failed with this `error`.
-    pub(crate) fn note(&self, error: Option<&StorageError>) {
+    pub(crate) fn record_outcome(&self, error: Option<&StorageError>) {
         let (last, _) = &mut *self.0.lock();
         let in_a_row = last.as_ref().map_or(0, |failure| failure.in_a_row) + 1;
         *last = error.map(|error| Box::new(SnapshotFailure { in_a_row, cause: error.to_string() }));

@@ -52,14 +52,14 @@ impl<C: RaftTypeConfig> StateHashes<C> {
     }
 
     /// Takes a new hash of this node's state. Returns the first mismatch, once.
-    pub(crate) fn note_own(&mut self, own: StateHash) -> Option<StateHashMismatch<C>> {
+    pub(crate) fn record_own(&mut self, own: StateHash) -> Option<StateHashMismatch<C>> {
         let leaders = self.leaders.iter().find(|(_, hash)| hash.index == own.index).copied();
         keep(&mut self.own, own);
         leaders.and_then(|(leader, leaders)| self.compare(own, leader, leaders))
     }
 
     /// Takes the leader's hash from a heartbeat. Returns the first mismatch, once.
-    pub(crate) fn note_leaders(
+    pub(crate) fn record_leader_hash(
         &mut self,
         leader: C::NodeId,
         leaders: StateHash,
@@ -106,13 +106,13 @@ mod tests {
     #[test]
     fn hashes_of_one_index_are_compared_whichever_comes_first_and_the_first_mismatch_stands() {
         let mut hashes = StateHashes::<T>::default();
-        assert_eq!(hashes.note_own(hash(10, 1)), None);
-        assert_eq!(hashes.note_leaders(2, hash(10, 1)), None);
-        assert_eq!(hashes.note_leaders(2, hash(20, 7)), None, "not applied here yet");
+        assert_eq!(hashes.record_own(hash(10, 1)), None);
+        assert_eq!(hashes.record_leader_hash(2, hash(10, 1)), None);
+        assert_eq!(hashes.record_leader_hash(2, hash(20, 7)), None, "not applied here yet");
         let expected = StateHashMismatch { index: 20, own: 8, leaders: 7, leader: 2 };
-        assert_eq!(hashes.note_own(hash(20, 8)), Some(expected));
-        assert_eq!(hashes.note_own(hash(30, 8)), None);
-        assert_eq!(hashes.note_leaders(2, hash(30, 9)), None, "only the first mismatch is reported");
+        assert_eq!(hashes.record_own(hash(20, 8)), Some(expected));
+        assert_eq!(hashes.record_own(hash(30, 8)), None);
+        assert_eq!(hashes.record_leader_hash(2, hash(30, 9)), None, "only the first mismatch is reported");
         assert_eq!(hashes.mismatch(), Some(expected));
     }
 
@@ -120,11 +120,11 @@ mod tests {
     fn only_the_last_few_are_kept() {
         let mut hashes = StateHashes::<T>::default();
         for i in 0..100 {
-            hashes.note_own(hash(i, i));
-            hashes.note_leaders(2, hash(i + 1_000, 0));
+            hashes.record_own(hash(i, i));
+            hashes.record_leader_hash(2, hash(i + 1_000, 0));
         }
         assert_eq!((hashes.own.len(), hashes.leaders.len()), (KEPT_MAX, KEPT_MAX));
-        assert_eq!(hashes.note_leaders(2, hash(3, 99)), None, "forgotten");
+        assert_eq!(hashes.record_leader_hash(2, hash(3, 99)), None, "forgotten");
         assert_eq!(hashes.latest(), Some(hash(99, 99)));
     }
 }

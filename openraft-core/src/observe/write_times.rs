@@ -66,7 +66,7 @@ impl Stopwatch {
     }
 
     /// All entries before `committed` are committed, and those before `applied` are applied.
-    pub(crate) fn note(&mut self, counted: &WriteCounters, now: Timestamp, committed: u64, applied: u64) {
+    pub(crate) fn advance(&mut self, counted: &WriteCounters, now: Timestamp, committed: u64, applied: u64) {
         if self.proposed.is_empty() && self.committed.is_empty() {
             return;
         }
@@ -101,9 +101,9 @@ mod tests {
         let mut stopwatch = Stopwatch::default();
         stopwatch.start(at(0), 5, 3);
         stopwatch.start(at(1), 7, 2);
-        stopwatch.note(&counted, at(2), 6, 5);
-        stopwatch.note(&counted, at(4), 7, 5);
-        stopwatch.note(&counted, at(9), 7, 7);
+        stopwatch.advance(&counted, at(2), 6, 5);
+        stopwatch.advance(&counted, at(4), 7, 5);
+        stopwatch.advance(&counted, at(9), 7, 7);
         let WriteTimes { commit, apply } = counted.read();
         let some = |times: &TimeCounts| -> Vec<(u128, u64)> {
             let some = times.counts.iter().filter(|(_, count)| *count > 0);
@@ -119,7 +119,7 @@ mod tests {
         let mut stopwatch = Stopwatch::default();
         stopwatch.start(at(0), 5, 3);
         stopwatch.stop();
-        stopwatch.note(&counted, at(2), 6, 6);
+        stopwatch.advance(&counted, at(2), 6, 6);
         assert!(counted.read().commit.counts.iter().all(|(_, count)| *count == 0));
     }
 }

@@ -1,12 +1,12 @@
 //! Starts a node, as its `options` say. `recover` reads and checks its stores, and `restore` gets the state
 //! from another member if the own snapshot is damaged. `cut` follows a restore or a recovery. If
-//! these lack `room`, they are tried again. Then the core and its handle are put together.
+//! these lack `disk_full`, they are tried again. Then the core and its handle are put together.
 
 mod cut;
+mod disk_full;
 pub(crate) mod options;
 mod recover;
 mod restore;
-mod room;
 #[cfg(test)]
 mod tests;
 
@@ -130,7 +130,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         config.validate()?;
         let fence = state_machine.fence(me);
         let donors = || fence.as_ref().and_then(|fence| fence.fenced()).map(|fenced| fenced.donors);
-        let mut pauses = room::PAUSES;
+        let mut backoff = disk_full::BACKOFF;
         let found = loop {
             let restoring = Restoring {
                 me,
@@ -145,8 +145,8 @@ impl<C: RaftTypeConfig> Raft<C> {
                 Err(StartError::Storage(cause))
                     if durable.as_ref().is_some_and(|state| state.has_lacked_room()) =>
                 {
-                    room::report(group, &ask, &cause)?;
-                    env.sleep(pauses.next_pause()).await;
+                    disk_full::report(group, &ask, &cause)?;
+                    env.sleep(backoff.next_pause()).await;
                 }
                 found => break found?,
             }
@@ -199,9 +199,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         let inbox = Inbox::new();
         let (metrics_tx, metrics) = watch::channel(RaftMetrics::of(me.node_id, &engine, &budget));
         let requires_token = Arc::new(AtomicBool::new(engine.requires_token()));
-        let (using, state_machine_done) = oneshot::channel();
-        let using = Arc::new(using);
-        let hooks = Hooks::new(using.clone());
+        let (task_guard, state_machine_done) = oneshot::channel();
+        let task_guard = Arc::new(task_guard);
+        let hooks = Hooks::new(task_guard.clone());
         let reader = Arc::new(LogReader::new(log.clone(), inbox.clone()));
 
         if let Some(state) = &durable {
@@ -234,12 +234,12 @@ impl<C: RaftTypeConfig> Raft<C> {
             builder: None,
             queued_builds: durable.is_some().then(Arc::default),
             early_builds: 0,
-            using,
+            task_guard,
         });
 
         let fatal = Arc::new(OnceLock::new());
         let avoided = Arc::new(OnceLock::new());
-        let reads = Arc::downgrade(&reader);
+        let weak_reader = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
         let (write_times, last_snapshot) = (WriteCounters::default(), LastSnapshot::default());
         let spare_follower_lag_ms =
@@ -276,12 +276,12 @@ impl<C: RaftTypeConfig> Raft<C> {
             env: env.clone(),
             budget,
             inbox,
-            log: reads,
+            log: weak_reader,
             snapshots,
             fence,
             metrics,
             requires_token,
-            token_comes_with: OnceLock::new(),
+            token_version: OnceLock::new(),
             avoided,
             refuses_clients: AtomicBool::new(false),
             durable: durable.as_ref().map(Arc::downgrade),
@@ -315,7 +315,7 @@ async fn prepare<C: RaftTypeConfig>(
     let lacked_room = || durable.as_ref().is_some_and(|state| state.has_lacked_room());
     let mut found = match recover(log, machine).await {
         Err(error) if lacks_its_state(&error) && (durable.is_none() || is_lost()) && !lacked_room() => {
-            restoring.take_over(log, machine, error).await?;
+            restoring.install_from_any_member(log, machine, error).await?;
             recover(log, machine).await?
         }
         found => found?,

@@ -20,11 +20,11 @@ pub(super) async fn recover<C: RaftTypeConfig>(
         return Err(StartError::BehindSnapshot { applied: applied.index(), snapshot: covered.index() });
     }
     let reaches = found.last_log_id.next_index().max(covered.next_index());
-    let given_up = given_up(log, &found);
-    if applied.next_index() > reaches || given_up.next_index() > applied.next_index() {
+    let last_discarded = last_discarded(log, &found);
+    if applied.next_index() > reaches || last_discarded.next_index() > applied.next_index() {
         return Err(StartError::Gap {
             applied: applied.index(),
-            purged: given_up.index(),
+            purged: last_discarded.index(),
             last: found.last_log_id.index(),
         });
     }
@@ -59,7 +59,7 @@ pub(super) async fn recover<C: RaftTypeConfig>(
 /// empty, although the node has acknowledged its entries. Then the committed log id is the snapshot's last one.
 /// Otherwise that id is saved only for durable entries, so it is beyond the log only in a store that is
 /// rolled back.
-pub(super) fn given_up<C: RaftTypeConfig>(
+pub(super) fn last_discarded<C: RaftTypeConfig>(
     log: &dyn RaftLogStorage<C>,
     found: &LogState<C>,
 ) -> Option<LogIdOf<C>> {

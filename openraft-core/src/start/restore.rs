@@ -17,12 +17,12 @@ use openraft_engine::{Backoff, Lineage, LogIdOptionExt, LogIds, Replica, SavedVo
 use openraft_replication::ReplicationConfig;
 use tokio::sync::watch;
 
-use super::recover::{given_up, log_ids};
+use super::recover::{last_discarded, log_ids};
 use crate::StartError;
 use crate::log::fetch::{Donor, NoSnapshot};
 
 /// The pauses after no member has sent a snapshot.
-const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
 /// Whether a start has failed because the node lacks a state that other members have.
 pub(super) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool {
@@ -61,7 +61,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
     /// `cause`, if this node knows no other member, or if all of them refuse. An error too if they have
     /// contradicted its committed entries: their state may be the wrong one. With [`Ask::Once`], also
     /// [`StartError::NoSnapshotYet`].
-    pub(super) async fn take_over(
+    pub(super) async fn install_from_any_member(
         &self,
         log: &dyn RaftLogStorage<C>,
         state_machine: &mut dyn RaftStateMachine<C>,
@@ -94,8 +94,9 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         // If the log was dropped for it, the snapshot was this node's only copy of entries that it has
         // acknowledged.
         let is_dropped = found.last_log_id == found.purged;
-        let covers = installed.filter(|_| is_dropped).next_index().max(given_up(log, &found).next_index());
-        let covered = [given_up(log, &found), described.as_ref().and_then(|meta| meta.last_log_id)];
+        let covers =
+            installed.filter(|_| is_dropped).next_index().max(last_discarded(log, &found).next_index());
+        let covered = [last_discarded(log, &found), described.as_ref().and_then(|meta| meta.last_log_id)];
         let is_foreign = |meta: &SnapshotMetaOf<C>| is_of_another_history(meta, &found, covered);
         // A log that was replaced may state memberships that were never committed.
         let logged =
@@ -116,7 +117,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             node_id != self.me.node_id && self.donors.as_ref().is_none_or(is_donor)
         };
         let others: Vec<_> = members.nodes().iter().filter(|(id, it)| may_send(**id, it.store_id)).collect();
-        let (mut refusals, mut pauses) = (LiteMap::<C::NodeId, String>::new(), PAUSES);
+        let (mut refusals, mut backoff) = (LiteMap::<C::NodeId, String>::new(), BACKOFF);
         let mut foreign = LiteMap::<C::NodeId, ()>::new();
         while refusals.len() < others.len() {
             for (id, member) in &others {
@@ -124,7 +125,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                     me: self.me,
                     replica: Replica { node_id: **id, store_id: member.store_id },
                     network: self.network.network(**id, &member.node),
-                    within: self.config.rpc_timeout,
+                    timeout: self.config.rpc_timeout,
                 };
                 match install_from(&donor, covers, is_foreign, state_machine).await {
                     Ok(()) => {
@@ -174,7 +175,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                     "this node cannot restore its state: its snapshot is corrupt or missing, and no other \
                      member has sent one yet; retrying. If all members have lost theirs, restore a backup"
                 );
-                self.env.sleep(pauses.next_pause()).await;
+                self.env.sleep(backoff.next_pause()).await;
             }
         }
         // The remedy may be as small as the right token.

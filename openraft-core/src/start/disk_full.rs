@@ -9,7 +9,7 @@ use super::restore::Ask;
 use crate::{FOR_ROOM, StartError};
 
 /// The pauses between two attempts.
-pub(super) const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
+pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
 /// Says that an attempt has failed with `cause`, and that the start waits.
 ///
