@@ -10,9 +10,9 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use crate::error::GroupError;
 
 /// How many replicas are started, stopped or handed over at the same time.
-pub(crate) const AT_ONCE: usize = 64;
+pub(crate) const MAX_CONCURRENCY: usize = 64;
 
-/// Does `work` for each item, for [`AT_ONCE`] of them at the same time.
+/// Does `work` for each item, for [`MAX_CONCURRENCY`] of them at the same time.
 pub(crate) fn for_each<'a, T, F: Future<Output = ()> + Send + 'a>(
     items: impl IntoIterator<Item = T, IntoIter: Send + 'a>,
     mut work: impl FnMut(T) -> F + Send + 'a,
@@ -21,7 +21,7 @@ pub(crate) fn for_each<'a, T, F: Future<Output = ()> + Send + 'a>(
 }
 
 fn run_limited<'a>(work: Box<dyn Iterator<Item = BoxFuture<'a, ()>> + Send + 'a>) -> BoxFuture<'a, ()> {
-    stream::iter(work).buffer_unordered(AT_ONCE).collect().boxed()
+    stream::iter(work).buffer_unordered(MAX_CONCURRENCY).collect().boxed()
 }
 
 /// Waits for all `attempts`, and returns whether one has succeeded.

@@ -20,7 +20,7 @@ use crate::lifecycle::halting::{self, KeepAnyCut};
 use crate::lifecycle::joining::JoinAs;
 use crate::lifecycle::replicas::Replicas;
 use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving};
-use crate::running::address::tell_address;
+use crate::running::address::announce_address;
 use crate::upkeep;
 use crate::upkeep::leaders;
 use crate::upkeep::survey::SurveyCache;
@@ -64,7 +64,7 @@ pub(crate) trait Groups<C: RaftTypeConfig>: Send + Sync {
         keep: Option<KeepAnyCut<C>>,
     ) -> Result<(), GroupError>;
     async fn spread_leaders(&self) -> usize;
-    async fn tell_address(&self);
+    async fn announce_address(&self);
     async fn shutdown(&self);
 }
 
@@ -182,11 +182,11 @@ impl<C: RaftTypeConfig> Groups<C> for NodeGroups<C> {
         leaders::spread_now(&self.inner).await
     }
 
-    async fn tell_address(&self) {
+    async fn announce_address(&self) {
         let running: Vec<_> = self.inner.lock().all_running().cloned().collect();
         for_each(running, |running| {
             let inner = self.inner.clone();
-            async move { tell_address(&inner.parts, &running).await }
+            async move { announce_address(&inner.parts, &running).await }
         })
         .await;
     }

@@ -15,11 +15,11 @@ use openraft_adapters::{
 use openraft_engine::ClusterId;
 
 use crate::error::GroupError;
-use crate::lifecycle::destroying::{destroy_led, note_destroyed};
+use crate::lifecycle::destroying::{destroy_led, record_destroyed};
 use crate::lifecycle::replicas::Replicas;
 use crate::peers::{is_inquiry, not_now, redirect, refused};
 use crate::running::replica::Running;
-use crate::table::Life;
+use crate::table::Phase;
 use crate::upkeep::survey::SurveyCache;
 
 /// Answers the requests of other nodes. It does not keep the groups running.
@@ -77,10 +77,10 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             let Some(group_id) = request.group_id else {
                 return GroupReply::Done { group_id: ClusterId::default() };
             };
-            let noted = note_destroyed(replicas, group, group_id, Some(request.from)).await;
-            return noted.map_or_else(not_now, |()| GroupReply::Done { group_id });
+            let recorded = record_destroyed(replicas, group, group_id, Some(request.from)).await;
+            return recorded.map_or_else(not_now, |()| GroupReply::Done { group_id });
         }
-        let running = match Self::asked_about(replicas, &request) {
+        let running = match Self::find_replica(replicas, &request) {
             Ok(running) => running,
             Err(reply) => return reply,
         };
@@ -100,7 +100,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
     }
 
     /// The running replica of the group with the number in `request`, or the answer if there is none.
-    fn asked_about(
+    fn find_replica(
         replicas: &Replicas<C>,
         request: &GroupRequest<C::NodeId, C::Node>,
     ) -> Result<Arc<Running<C>>, GroupReply<C::Node>> {
@@ -109,7 +109,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             return Ok(running.clone());
         }
         let ended = groups.destroyed(group).map(|record| record.group_id);
-        let is_changing = matches!(groups.life(group), Some(Life::Changing { .. }));
+        let is_changing = matches!(groups.phase(group), Some(Phase::Changing { .. }));
         let failed = groups.has_failed(group);
         Err(match ended.filter(|ended| request.group_id.is_none() || request.group_id == *ended) {
             Some(Some(group_id)) => GroupReply::Ended { group_id },
@@ -153,7 +153,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             | GroupQuestion::Destroy
                 if !running.leads() =>
             {
-                name_leader(&running)
+                redirect_to_leader(&running)
             }
             // The node may have another replica by now. That one stays.
             GroupQuestion::Leave => {
@@ -175,7 +175,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             GroupQuestion::Destroy => {
                 let (owned, replica) = (replicas.clone(), Arc::downgrade(&running));
                 let work = async move { destroy_led(&owned, &running).await };
-                replicas.change(group, replica, Box::pin(work)).await.map_or_else(not_now, |()| done)
+                replicas.change_replica(group, replica, Box::pin(work)).await.map_or_else(not_now, |()| done)
             }
             other => refused(format!("this release does not support the request {other:?}")),
         }
@@ -214,7 +214,7 @@ fn answer_while_joining<C: RaftTypeConfig>(
     }
 }
 
-fn name_leader<C: RaftTypeConfig>(running: &Running<C>) -> GroupReply<C::Node> {
+fn redirect_to_leader<C: RaftTypeConfig>(running: &Running<C>) -> GroupReply<C::Node> {
     let metrics = running.raft.metrics();
     let metrics = metrics.borrow();
     let nodes = metrics.membership.membership.nodes();

@@ -182,15 +182,15 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         T: Send + 'static,
         F: Future<Output = Result<T, String>> + Send,
     {
-        let (store, (tell, told)) = (self.store.clone(), oneshot::channel());
+        let (store, (tx, rx)) = (self.store.clone(), oneshot::channel());
         let keep = async move {
             let kept = keep(store.log(group), store.snapshots(group)).await?;
             // The caller may have given up.
-            let _ = tell.send(kept);
+            let _ = tx.send(kept);
             Ok(())
         };
         self.groups.discard(group, Box::pin(keep)).await?;
-        Ok(told.await.expect("a replica is discarded only after `keep` has succeeded"))
+        Ok(rx.await.expect("a replica is discarded only after `keep` has succeeded"))
     }
 
     /// Creates a replica with the store `store_id`, in the group with the id `group_id`. It asks `members` to admit
@@ -312,7 +312,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
     /// This node's replica of a group, if it is halted.
     pub fn halted(&self, group: u64) -> Option<HaltedReplica<LogIdOf<C>>> {
-        self.groups.replicas().lock().halted(group).map(Halted::shown)
+        self.groups.replicas().lock().halted(group).map(Halted::to_public)
     }
 
     /// Disaster recovery after the loss of a quorum: makes the halted replica of the group with the id `old`
@@ -396,7 +396,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// Tells all groups the present address of this node, if they know another one. Call this after a start
     /// at a new address, once other nodes reach this one there.
     pub async fn tell_address(&self) {
-        self.groups.tell_address().await;
+        self.groups.announce_address().await;
     }
 
     /// Stops all replicas. Those that lead hand over first. When this returns, the store may be closed.

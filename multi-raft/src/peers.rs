@@ -10,7 +10,7 @@ use openraft_engine::{ClusterId, Node, NodeId, Replica, StoreId};
 use crate::erased::parts::Parts;
 
 /// How long a node may take to answer a question.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const STILL_JOINING: &str = "it is still joining the group itself";
 pub(crate) const STILL_CREATING: &str = "it is still creating the group";
@@ -29,8 +29,8 @@ pub(crate) type AddressedRequest<C> =
 pub(crate) fn distinct<N: Node>(nodes: impl Iterator<Item = N>) -> Vec<N> {
     let mut sorted: Vec<N> = Vec::new();
     for node in nodes {
-        if let Err(at) = sorted.binary_search(&node) {
-            sorted.insert(at, node);
+        if let Err(position) = sorted.binary_search(&node) {
+            sorted.insert(position, node);
         }
     }
     sorted
@@ -112,13 +112,13 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
         self,
         (id, node): &Addressee<C>,
         request: GroupRequest<C::NodeId, C::Node>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<GroupReply<C::Node>, String> {
         let asked = match id {
             Some(id) => self.parts.network.ask_node_about_group(*id, node, request),
             None => self.parts.network.ask_about_group(node, request),
         };
-        match self.parts.env.timeout(within, asked).await {
+        match self.parts.env.timeout(timeout, asked).await {
             Ok(answer) => answer.map_err(|error| error.to_string()),
             Err(_) => Err("a member did not answer".to_owned()),
         }
@@ -129,9 +129,9 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
     pub(crate) async fn ask_all(
         self,
         requests: Vec<AddressedRequest<C>>,
-        within: Duration,
+        timeout: Duration,
     ) -> Vec<Option<GroupReply<C::Node>>> {
-        let ask = |(to, request)| async move { self.ask(&to, request, within).await.ok() }.boxed();
+        let ask = |(to, request)| async move { self.ask(&to, request, timeout).await.ok() }.boxed();
         let asked: Vec<_> = requests.into_iter().map(ask).collect();
         join_all(asked).await
     }
@@ -144,7 +144,7 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
     ) -> Vec<Option<GroupReply<C::Node>>> {
         let request = inquiry(group, self.parts.node_id, &self.parts.cluster_name);
         let requests = nodes.into_iter().map(|node| (node, request.clone())).collect();
-        self.ask_all(requests, ANSWER_WITHIN).await
+        self.ask_all(requests, ANSWER_TIMEOUT).await
     }
 
     /// Asks one node whether it has a group with this number. `None` if it does not answer.
@@ -152,9 +152,9 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
         self,
         of: &Addressee<C>,
         group: u64,
-        within: Duration,
+        timeout: Duration,
     ) -> Option<GroupReply<C::Node>> {
-        self.ask(of, inquiry(group, self.parts.node_id, &self.parts.cluster_name), within).await.ok()
+        self.ask(of, inquiry(group, self.parts.node_id, &self.parts.cluster_name), timeout).await.ok()
     }
 
     /// Returns the answer of the leader, or of a node that knows the end of the group. A refusal is none:
@@ -167,12 +167,12 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
     ) -> Option<GroupReply<C::Node>> {
         // Without the id of the group, a duplicate group's answer would count.
         let mut may_have_moved = request.group_id.is_some();
-        for at in 0.. {
-            if at == members.len() && std::mem::take(&mut may_have_moved) {
+        for position in 0.. {
+            if position == members.len() && std::mem::take(&mut may_have_moved) {
                 members.extend(self.rest_of_cluster(&members));
             }
-            let Some(member) = members.get(at) else { break };
-            match self.ask(member, request.clone(), ANSWER_WITHIN).await {
+            let Some(member) = members.get(position) else { break };
+            match self.ask(member, request.clone(), ANSWER_TIMEOUT).await {
                 Ok(GroupReply::AskLeader { node }) if members.iter().all(|known| known.1 != node) => {
                     members.push((None, node));
                 }

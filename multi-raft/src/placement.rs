@@ -17,8 +17,8 @@ pub type Placement<NID> = BTreeMap<u64, Vec<NID>>;
 /// assert_eq!(leaders, [2, 3, 1, 2, 3, 1]);
 /// ```
 pub fn preferred_leader<NID: Copy>(group: u64, voters: &BTreeSet<NID>) -> Option<NID> {
-    let at = group.checked_rem(voters.len() as u64)?;
-    voters.iter().nth(usize::try_from(at).ok()?).copied()
+    let position = group.checked_rem(voters.len() as u64)?;
+    voters.iter().nth(usize::try_from(position).ok()?).copied()
 }
 
 /// Rebalances the groups in `before` over `nodes`, so that each has `replicas` replicas (or one on every
@@ -73,9 +73,9 @@ pub fn place<NID: Ord + Copy>(
 
 /// The nodes with the highest and the lowest count, if these differ by more than one.
 fn uneven<NID: Ord + Copy>(counts: &BTreeMap<NID, usize>) -> Option<(NID, NID)> {
-    let (most, high) = counts.iter().max_by_key(|(_, count)| **count)?;
-    let (least, low) = counts.iter().min_by_key(|(_, count)| **count)?;
-    (*high > low + 1).then_some((*most, *least))
+    let (fullest, high) = counts.iter().max_by_key(|(_, count)| **count)?;
+    let (emptiest, low) = counts.iter().min_by_key(|(_, count)| **count)?;
+    (*high > low + 1).then_some((*fullest, *emptiest))
 }
 
 /// Puts another member first where its node leads fewer groups.
@@ -92,7 +92,9 @@ fn spread_leaders<NID: Ord + Copy>(placed: &mut Placement<NID>, nodes: &BTreeSet
         changed = false;
         for members in placed.values_mut() {
             let count = |node: &NID| leads.get(node).copied().unwrap_or(0);
-            let Some(best) = (0..members.len()).min_by_key(|at| count(&members[*at])) else { continue };
+            let Some(best) = (0..members.len()).min_by_key(|position| count(&members[*position])) else {
+                continue;
+            };
             if count(&members[best]) + 1 < count(&members[0]) {
                 *leads.entry(members[0]).or_default() -= 1;
                 *leads.entry(members[best]).or_default() += 1;

@@ -13,10 +13,10 @@ use crate::parts::OWN_GROUP;
 use crate::running::replica::{LeftReplica, Running};
 use crate::running::status::{GroupReplica, GroupStatus};
 
-/// Where this node's replica of a group is in its life. A group that has no `Life` has no data on this node.
+/// Where this node's replica of a group is in its life. A group that has no `Phase` has no data on this node.
 ///
 /// The rare variants are boxed, because a node may have thousands of groups.
-pub(crate) enum Life<C: RaftTypeConfig> {
+pub(crate) enum Phase<C: RaftTypeConfig> {
     Running(Arc<Running<C>>),
     /// It does not run, and the change that is under way has not yet started it, halted it or removed its data.
     Changing {
@@ -28,7 +28,7 @@ pub(crate) enum Life<C: RaftTypeConfig> {
         record: Box<GroupRecord<C::Node>>,
         reason: String,
         /// Its state may be whole then.
-        waits_for_room: bool,
+        waits_for_space: bool,
     },
     /// It was stopped for a recovery.
     Halted {
@@ -58,7 +58,7 @@ pub(crate) enum Remains {
 /// Why a halted replica does not run, if nothing else is wrong with it.
 pub(crate) const HALTED: &str = "it was stopped for group recovery; its files are kept";
 
-impl<C: RaftTypeConfig> Life<C> {
+impl<C: RaftTypeConfig> Phase<C> {
     pub(crate) fn halted(record: &GroupRecord<C::Node>) -> Self {
         let replica = Box::new(Halted {
             group_id: record.group_id.unwrap_or_default(),
@@ -99,8 +99,8 @@ impl<C: RaftTypeConfig> Life<C> {
 }
 
 pub(crate) struct GroupTable<C: RaftTypeConfig> {
-    lives: LiteMap<u64, Life<C>>,
-    /// How often `lives` has changed.
+    phases: LiteMap<u64, Phase<C>>,
+    /// How often `phases` has changed.
     revision: u64,
     contradicted: BTreeSet<u64>,
     /// The groups that a call is about to create. It still asks the other nodes whether they have one.
@@ -114,13 +114,13 @@ pub(crate) struct GroupTable<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> GroupTable<C> {
     pub(crate) fn new() -> Self {
         let (contradicted, founding, closed) = Default::default();
-        Self { lives: LiteMap::new(), revision: 0, contradicted, founding, closed, left: Vec::new() }
+        Self { phases: LiteMap::new(), revision: 0, contradicted, founding, closed, left: Vec::new() }
     }
 
     /// Only `Replicas::advance` calls this.
-    pub(crate) fn advance(&mut self, group: u64, next: impl FnOnce(Option<Life<C>>) -> Option<Life<C>>) {
-        if let Some(life) = next(self.lives.remove(&group)) {
-            self.lives.insert(group, life);
+    pub(crate) fn advance(&mut self, group: u64, next: impl FnOnce(Option<Phase<C>>) -> Option<Phase<C>>) {
+        if let Some(phase) = next(self.phases.remove(&group)) {
+            self.phases.insert(group, phase);
         }
         if !self.has_failed(group) {
             self.contradicted.remove(&group);
@@ -132,20 +132,20 @@ impl<C: RaftTypeConfig> GroupTable<C> {
         self.revision
     }
 
-    pub(crate) fn life(&self, group: u64) -> Option<&Life<C>> {
-        self.lives.get(&group)
+    pub(crate) fn phase(&self, group: u64) -> Option<&Phase<C>> {
+        self.phases.get(&group)
     }
 
     pub(crate) fn running(&self, group: u64) -> Option<&Arc<Running<C>>> {
-        if let Life::Running(running) = self.life(group)? { Some(running) } else { None }
+        if let Phase::Running(running) = self.phase(group)? { Some(running) } else { None }
     }
 
     pub(crate) fn all_running(&self) -> impl Iterator<Item = &Arc<Running<C>>> {
-        self.lives.values().filter_map(|life| if let Life::Running(it) = life { Some(it) } else { None })
+        self.phases.values().filter_map(|phase| if let Phase::Running(it) = phase { Some(it) } else { None })
     }
 
     pub(crate) fn has_failed(&self, group: u64) -> bool {
-        self.life(group).and_then(Life::failure).is_some()
+        self.phase(group).and_then(Phase::failure).is_some()
     }
 
     pub(crate) fn has_failed_contradicted(&self, group: u64) -> bool {
@@ -153,52 +153,52 @@ impl<C: RaftTypeConfig> GroupTable<C> {
     }
 
     /// Notes that a failed replica may have the only copy of acknowledged writes, until it starts or is removed.
-    pub(crate) fn note_contradicted(&mut self, group: u64) {
+    pub(crate) fn mark_contradicted(&mut self, group: u64) {
         self.contradicted.extend(self.has_failed(group).then_some(group));
     }
 
     pub(crate) fn halted(&self, group: u64) -> Option<&Halted<LogIdOf<C>>> {
-        if let Life::Halted { replica, .. } = self.life(group)? { Some(replica) } else { None }
+        if let Phase::Halted { replica, .. } = self.phase(group)? { Some(replica) } else { None }
     }
 
     /// The record of a replica that has lost its state, and waits for a snapshot.
     pub(crate) fn restoring(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
         self.waiting(group)
-            .filter(|_| matches!(self.life(group), Some(Life::Restoring { waits_for_room: false, .. })))
+            .filter(|_| matches!(self.phase(group), Some(Phase::Restoring { waits_for_space: false, .. })))
     }
 
     /// The same, or of one that waits for room.
     pub(crate) fn waiting(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
-        if let Life::Restoring { record, .. } = self.life(group)? { Some(record) } else { None }
+        if let Phase::Restoring { record, .. } = self.phase(group)? { Some(record) } else { None }
     }
 
     pub(crate) fn all_restoring(&self) -> Vec<(u64, GroupRecord<C::Node>)> {
-        let record = |(group, life): (&u64, &Life<C>)| match life {
-            Life::Restoring { record, .. } => Some((*group, (**record).clone())),
+        let record = |(group, phase): (&u64, &Phase<C>)| match phase {
+            Phase::Restoring { record, .. } => Some((*group, (**record).clone())),
             _ => None,
         };
-        self.lives.iter().filter_map(record).collect()
+        self.phases.iter().filter_map(record).collect()
     }
 
     pub(crate) fn destroyed(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
-        self.life(group)?.destroyed()
+        self.phase(group)?.destroyed()
     }
 
     pub(crate) fn all_destroyed(&self) -> Vec<(u64, GroupRecord<C::Node>)> {
-        self.lives.iter().filter_map(|(group, life)| Some((*group, life.destroyed()?.clone()))).collect()
+        self.phases.iter().filter_map(|(group, phase)| Some((*group, phase.destroyed()?.clone()))).collect()
     }
 
     /// The id of the group, if this node was a member of it and has left.
     pub(crate) fn former(&self, group: u64) -> Option<ClusterId> {
-        match self.life(group)? {
-            Life::Ended { record, .. } if record.stage == GroupStage::Removed => record.group_id,
+        match self.phase(group)? {
+            Phase::Ended { record, .. } if record.stage == GroupStage::Removed => record.group_id,
             _ => None,
         }
     }
 
     /// The record of a replica that has ended, if some of its data may still have to be removed.
     pub(crate) fn leftover(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
-        if let Life::Ended { record, data: Remains::Unknown } = self.life(group)? {
+        if let Phase::Ended { record, data: Remains::Unknown } = self.phase(group)? {
             Some(record)
         } else {
             None
@@ -206,13 +206,13 @@ impl<C: RaftTypeConfig> GroupTable<C> {
     }
 
     pub(crate) fn all_leftovers(&self) -> Vec<u64> {
-        let is_left = |life: &Life<C>| matches!(life, Life::Ended { data: Remains::Unknown, .. });
-        self.lives.iter().filter(|(_, life)| is_left(life)).map(|(group, _)| *group).collect()
+        let is_left = |phase: &Phase<C>| matches!(phase, Phase::Ended { data: Remains::Unknown, .. });
+        self.phases.iter().filter(|(_, phase)| is_left(phase)).map(|(group, _)| *group).collect()
     }
 
     /// Fails if this number can have no running replica here.
-    pub(crate) fn may_have(&self, group: u64) -> Result<(), GroupError> {
-        match self.life(group).and_then(Life::failure) {
+    pub(crate) fn check_available(&self, group: u64) -> Result<(), GroupError> {
+        match self.phase(group).and_then(Phase::failure) {
             _ if group == OWN_GROUP => Err(GroupError::Reserved),
             _ if self.destroyed(group).is_some() => Err(GroupError::Destroyed { group }),
             Some(reason) => Err(GroupError::failed(group, reason)),
@@ -222,6 +222,6 @@ impl<C: RaftTypeConfig> GroupTable<C> {
 
     /// All groups of which this node has a replica, or had one when the group was destroyed.
     pub(crate) fn statuses<T: RaftTypeConfig>(&self) -> BTreeMap<u64, GroupStatus<T>> {
-        self.lives.iter().filter_map(|(group, life)| Some((*group, life.status()?))).collect()
+        self.phases.iter().filter_map(|(group, phase)| Some((*group, phase.status()?))).collect()
     }
 }

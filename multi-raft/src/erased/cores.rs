@@ -21,7 +21,7 @@ use crate::parts::MultiParts;
 pub(crate) enum NotStarted {
     NoSnapshotYet(GroupError),
     /// The disk is full. `cause` is the store's own error, which `error` explains further.
-    NoRoomYet {
+    DiskFull {
         error: GroupError,
         cause: String,
     },
@@ -94,7 +94,7 @@ impl<C: RaftTypeConfig> AnyCores<IdsOf<C>> for MultiParts<C> {
             let error = GroupError::failed(group, &cause);
             match cause {
                 StartError::NoSnapshotYet { .. } => NotStarted::NoSnapshotYet(error),
-                StartError::NoRoomYet { cause } => NotStarted::NoRoomYet { error, cause: cause.to_string() },
+                StartError::NoRoomYet { cause } => NotStarted::DiskFull { error, cause: cause.to_string() },
                 _ => NotStarted::Failed(error),
             }
         })?;

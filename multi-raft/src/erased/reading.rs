@@ -52,7 +52,7 @@ pub(crate) async fn read_snapshot(source: &dyn SnapshotSource) -> Result<(), Sto
 }
 
 /// The action in the error of [`read_state`] if the disk was full. A later call may succeed.
-pub(crate) const WITHOUT_ROOM: &str = "reading its state for group recovery";
+pub(crate) const DISK_FULL_ACTION: &str = "reading its state for group recovery";
 
 /// Reads the state on disk of a replica that does not run, if it has one. It is opened as a start would open it.
 pub(super) async fn read_state<C: RaftTypeConfig>(
@@ -74,7 +74,7 @@ pub(super) async fn read_state<C: RaftTypeConfig>(
     };
     let base = match (read.await, state.fault()) {
         (_, Some(StateFault::Lost(cause))) => Ok(Base::Lost(cause)),
-        (Err(error), _) if state.has_lacked_room() => Err(StorageError::message(WITHOUT_ROOM, error)),
+        (Err(error), _) if state.has_lacked_room() => Err(StorageError::message(DISK_FULL_ACTION, error)),
         (read, _) => read,
     };
     state.close().await;

@@ -84,7 +84,7 @@ pub(crate) trait AnyLog<C: RaftTypeConfig>: Any + Send + Sync {
     async fn log_state(&self) -> Result<LogState<C>, StorageError>;
     fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed);
     fn truncate(&self, since: u64, flushed: IoFlushed);
-    fn has_damaged_entries(&self) -> bool;
+    fn has_corrupt_entries(&self) -> bool;
 
     /// [`read_stored`], with this log and the snapshots of its group.
     async fn read_stored(
@@ -122,7 +122,7 @@ impl<C: RaftTypeConfig> AnyLog<IdsOf<C>> for TypedLog<C> {
         self.log.truncate(since, flushed);
     }
 
-    fn has_damaged_entries(&self) -> bool {
+    fn has_corrupt_entries(&self) -> bool {
         !self.log.damaged().is_empty()
     }
 

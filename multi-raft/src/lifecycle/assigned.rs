@@ -25,13 +25,13 @@ pub(crate) async fn create<C: RaftTypeConfig>(
     };
     let owned = replicas.clone();
     let work = async move {
-        owned.may_have(group)?;
+        owned.check_available(group)?;
         if owned.running(group).is_some() {
             return Err(GroupError::Exists { group, reason: "this node has a replica".to_owned() });
         }
         owned.create_recorded(group, record).await.map(drop)
     };
-    replicas.carry_out(group, Box::pin(work)).await
+    replicas.run_change(group, Box::pin(work)).await
 }
 
 /// See [`MultiRaft::drop_abandoned`](crate::MultiRaft::drop_abandoned).
@@ -48,7 +48,7 @@ pub(crate) async fn drop_abandoned<C: RaftTypeConfig>(
         let store_id = running.raft.replica().store_id;
         owned.clear(group, GroupRecord { store_id, group_id: None, stage: GroupStage::Removed }).await
     };
-    replicas.change(group, replica, Box::pin(work)).await
+    replicas.change_replica(group, replica, Box::pin(work)).await
 }
 
 /// See [`MultiRaft::drop_empty`](crate::MultiRaft::drop_empty).
@@ -69,5 +69,5 @@ pub(crate) async fn drop_empty<C: RaftTypeConfig>(
         }
         owned.clear(group, GroupRecord { stage: GroupStage::Removed, ..record }).await
     };
-    replicas.change(group, replica, Box::pin(work)).await
+    replicas.change_replica(group, replica, Box::pin(work)).await
 }

@@ -17,8 +17,8 @@ use crate::lifecycle::replicas::Replicas;
 use crate::running::replica::Running;
 
 /// How long other members may take to repair damage, and how long the replica may take to write a snapshot.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(1);
-const SAVED_WITHIN: Duration = Duration::from_secs(10);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(1);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a damaged replica is read again.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -45,7 +45,7 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
         let waited = env.now().since(*first_read.get_or_insert(env.now()));
         let mut check = match read {
             Ok(check) => check,
-            Err(error) if waited >= SAVED_WITHIN => return Err(GroupError::failed(group, error)),
+            Err(error) if waited >= SNAPSHOT_TIMEOUT => return Err(GroupError::failed(group, error)),
             // The store does not call this damage, so nothing is cut off. A snapshot makes the applied entries needless.
             Err(_) => {
                 let _ = raft.trigger(Action::Snapshot).await;
@@ -63,9 +63,9 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
                 repair(raft, &*log, damage, check.is_unsaved).await;
             }
         }
-        let within = if check.is_unsaved { SAVED_WITHIN } else { REPAIRED_WITHIN };
+        let timeout = if check.is_unsaved { SNAPSHOT_TIMEOUT } else { REPAIR_TIMEOUT };
         // A replica that is closed applies nothing new, and its core has published how far it is by then.
-        if waited >= within + Duration::from_millis(replicas.parts.config.metrics_interval_ms) {
+        if waited >= timeout + Duration::from_millis(replicas.parts.config.metrics_interval_ms) {
             return Ok(check);
         }
         replicas.changes.until_stopped(env.sleep(PAUSE)).await?;
@@ -74,7 +74,7 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
 
 /// Lets the replica do what it does when a read of its own meets damage. The next read shows what has come of it.
 async fn repair<C: RaftTypeConfig>(raft: &dyn AnyRaft<C>, log: &dyn AnyLog<C>, damage: &str, save: bool) {
-    if !log.has_damaged_entries() {
+    if !log.has_corrupt_entries() {
         // The replica builds another snapshot if this read fails.
         let _ = read_own_snapshot(raft).await;
     } else {
@@ -94,7 +94,7 @@ pub(crate) async fn checkpoint<C: RaftTypeConfig>(raft: &dyn AnyRaft<C>, env: &E
         return false;
     }
     let saved =
-        env.timeout(SAVED_WITHIN, raft.wait_for(&|it| it.snapshot >= it.applied, "a checkpoint")).await;
+        env.timeout(SNAPSHOT_TIMEOUT, raft.wait_for(&|it| it.snapshot >= it.applied, "a checkpoint")).await;
     matches!(saved, Ok(Ok(_))) && raft.state_loss().is_none()
 }
 
@@ -106,7 +106,7 @@ async fn read_own_snapshot<C: RaftTypeConfig>(raft: &dyn AnyRaft<C>) -> Result<(
 }
 
 /// Whether the log has all that the replica `me` has, from the first entry on, and all of it can be read.
-pub(crate) async fn makes_up_for_state<C: RaftTypeConfig>(
+pub(crate) async fn can_rebuild_state<C: RaftTypeConfig>(
     log: &dyn AnyLog<C>,
     me: ReplicaOf<C>,
 ) -> Result<bool, StorageError> {

@@ -26,7 +26,7 @@ pub(crate) async fn create<C: RaftTypeConfig>(
     mut voters: BTreeMap<C::NodeId, C::Node>,
 ) -> Result<Arc<dyn AnyRaft<C>>, GroupError> {
     replicas.wait_until_restored(group).await?;
-    replicas.may_have(group)?;
+    replicas.check_available(group)?;
     if let Some(running) = replicas.running(group) {
         return Ok(running.raft.clone());
     }

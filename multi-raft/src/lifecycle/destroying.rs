@@ -36,7 +36,7 @@ pub(crate) async fn destroy_led<C: RaftTypeConfig>(
 /// Notes that the group with the id `ended` has ended, and removes this node's replica of it. Changes nothing
 /// unless this node has or had a replica of that very group. `last_leader` is the replica that has destroyed
 /// it, if that one tells.
-pub(crate) async fn note_destroyed<C: RaftTypeConfig>(
+pub(crate) async fn record_destroyed<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     group: u64,
     ended: ClusterId,
@@ -76,5 +76,5 @@ pub(crate) async fn note_destroyed<C: RaftTypeConfig>(
         let stage = GroupStage::Destroyed { untold: Vec::new() };
         owned.clear(group, GroupRecord { store_id: StoreId(0), group_id: Some(ended), stage }).await
     };
-    replicas.carry_out(group, Box::pin(work)).await
+    replicas.run_change(group, Box::pin(work)).await
 }

@@ -55,7 +55,7 @@ pub(crate) async fn discard<C: RaftTypeConfig>(
         }
         Ok(())
     };
-    replicas.carry_out(group, Box::pin(work)).await
+    replicas.run_change(group, Box::pin(work)).await
 }
 
 /// Removes the data of a replica that does not run. Returns the record that it had, if the store has not lost

@@ -8,7 +8,7 @@ use openraft_engine::LogIdOptionExt;
 
 use crate::erased::raft::Action;
 use crate::error::GroupError;
-use crate::lifecycle::destroying::note_destroyed;
+use crate::lifecycle::destroying::record_destroyed;
 use crate::lifecycle::replicas::Replicas;
 use crate::peers::Addressee;
 use crate::running::replica::Running;
@@ -28,11 +28,13 @@ pub(crate) async fn check_member<C: RaftTypeConfig>(
         replicas.peers().question(group, group_id, running.raft.replica(), still_member::<C>(committed));
     match replicas.peers().ask_members(members, request).await {
         // After an error it still has no leader, and asks again.
-        Some(GroupReply::Ended { group_id }) => drop(note_destroyed(replicas, group, group_id, None).await),
+        Some(GroupReply::Ended { group_id }) => drop(record_destroyed(replicas, group, group_id, None).await),
         // The replica stays leaderless, so it asks again.
         Some(GroupReply::NoMember) if !may_delete(replicas, running) => {}
         Some(GroupReply::NoMember) => remove_excluded(replicas, running, GroupStage::Removed, admitted).await,
-        Some(GroupReply::OtherHistory) => note_other_history(replicas, running, committed.next_index()).await,
+        Some(GroupReply::OtherHistory) => {
+            handle_other_history(replicas, running, committed.next_index()).await
+        }
         Some(GroupReply::Done { .. }) => *running.contradicted.lock() = None,
         _ => {}
     }
@@ -47,15 +49,19 @@ pub(crate) fn still_member<C: RaftTypeConfig>(committed: Option<LogIdOf<C>>) -> 
 }
 
 /// Quarantines a replica once its own side has had the time to elect a leader, and has committed nothing.
-async fn note_other_history<C: RaftTypeConfig>(replicas: &Replicas<C>, running: &Running<C>, committed: u64) {
+async fn handle_other_history<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    running: &Running<C>,
+    committed: u64,
+) {
     let now = replicas.parts.env.now();
     let since = {
         let mut known = running.contradicted.lock();
         known.take_if(|(_, index)| *index != committed);
         known.get_or_insert((now, committed)).0
     };
-    let patience = Duration::from_millis(replicas.parts.config.election_timeout_max_ms) * ELECTIONS_AWAITED;
-    if now.since(since) >= patience {
+    let timeout = Duration::from_millis(replicas.parts.config.election_timeout_max_ms) * ELECTIONS_AWAITED;
+    if now.since(since) >= timeout {
         // A replica that has stopped asks again after its next start.
         let _ = running.raft.trigger(Action::Contradiction).await;
     }
@@ -93,7 +99,7 @@ async fn remove_excluded<C: RaftTypeConfig>(
     let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(running));
     let running = running.clone();
     let work = async move { owned.remove_unless_admitted(&running, stage, admitted).await.map(drop) };
-    match replicas.change(group, replica, Box::pin(work)).await {
+    match replicas.change_replica(group, replica, Box::pin(work)).await {
         Ok(()) | Err(GroupError::Busy { .. } | GroupError::NoReplica { .. } | GroupError::Stopped) => {}
         Err(error) => {
             tracing::warn!(group, %error, "could not remove a replica that is not a member")

@@ -20,10 +20,10 @@ use crate::lifecycle::replicas::Replicas;
 use crate::peers::has_replica;
 
 /// How long a member may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a member that has not answered lately. So a dead node does not cost a second for each of
 /// thousands of groups.
-const SILENT_ANSWER_WITHIN: Duration = Duration::from_millis(100);
+const SILENT_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a member counts as silent.
 const SILENT_FOR: Duration = Duration::from_secs(10);
 /// The pause before something is asked again.
@@ -49,18 +49,18 @@ impl<C: RaftTypeConfig> Founder<C> {
         group: u64,
     ) -> Result<Arc<dyn AnyRaft<C>>, GroupError> {
         replicas.wait_until_restored(group).await?;
-        replicas.may_have(group)?;
+        replicas.check_available(group)?;
         if let Some(running) = replicas.running(group) {
             return Ok(running.raft.clone());
         }
         let (founder, owned) = (self.clone(), replicas.clone());
-        replicas.carry_out(group, Box::pin(async move { founder.found(&owned, group).await })).await
+        replicas.run_change(group, Box::pin(async move { founder.found(&owned, group).await })).await
     }
 
     /// Creates the group with this node as its only member, and waits until it leads. Call this in a change
     /// of the group.
     async fn found(&self, replicas: &Replicas<C>, group: u64) -> Result<Arc<dyn AnyRaft<C>>, GroupError> {
-        replicas.may_have(group)?;
+        replicas.check_available(group)?;
         if let Some(running) = replicas.running(group) {
             return Ok(running.raft.clone());
         }
@@ -111,10 +111,11 @@ impl<C: RaftTypeConfig> Founder<C> {
         let exists = |what: &str| Err(GroupError::Exists { group, reason: format!("node {id} {what}") });
         loop {
             let is_silent = self.silent.lock().get(&id).is_some_and(|until| env.now() < *until);
-            let (within, begun) = (if is_silent { SILENT_ANSWER_WITHIN } else { ANSWER_WITHIN }, env.now());
-            let Some(reply) = replicas.peers().inquire(&member, group, within).await else {
+            let (timeout, begun) =
+                (if is_silent { SILENT_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT }, env.now());
+            let Some(reply) = replicas.peers().inquire(&member, group, timeout).await else {
                 // A node that refuses the connection costs no time, and may be back at the next question.
-                if env.now().since(begun) >= ANSWER_WITHIN {
+                if env.now().since(begun) >= ANSWER_TIMEOUT {
                     self.silent.lock().insert(id, env.now() + SILENT_FOR);
                 }
                 return Ok(());

@@ -9,12 +9,12 @@ use openraft_adapters::{
 };
 use openraft_engine::{ClusterId, Replica, StoreId};
 
-use crate::erased::reading::{Base, ReplicaCheck, WITHOUT_ROOM};
+use crate::erased::reading::{Base, DISK_FULL_ACTION, ReplicaCheck};
 use crate::erased::store::AnyLog;
 use crate::error::GroupError;
-use crate::lifecycle::checking::{check_running, checkpoint, makes_up_for_state};
+use crate::lifecycle::checking::{can_rebuild_state, check_running, checkpoint};
 use crate::lifecycle::replicas::Replicas;
-use crate::table::{HALTED, Life};
+use crate::table::{HALTED, Phase};
 
 /// A replica that was [halted](crate::MultiRaft::halt).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(crate) struct Halted<L> {
 }
 
 impl<L: Copy> Halted<L> {
-    pub(crate) fn shown(&self) -> HaltedReplica<L> {
+    pub(crate) fn to_public(&self) -> HaltedReplica<L> {
         let (&Self { group_id, store_id, .. }, check) = (self, self.check.as_ref());
         let (last_log_id, reaches) = check.map_or((None, None), |check| (check.last_log_id, check.reaches));
         HaltedReplica { group_id, store_id, is_read: check.is_some(), last_log_id, reaches }
@@ -56,7 +56,7 @@ pub(crate) async fn check<C: RaftTypeConfig>(
 ) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
     let (running, halted, is_changing, is_restoring) = {
         let groups = replicas.lock();
-        let is_changing = matches!(groups.life(group), Some(Life::Changing { .. }));
+        let is_changing = matches!(groups.phase(group), Some(Phase::Changing { .. }));
         (
             groups.running(group).cloned(),
             groups.halted(group).cloned(),
@@ -72,7 +72,7 @@ pub(crate) async fn check<C: RaftTypeConfig>(
             }
             // The halt then clears its state.
             let log = running.raft.log().ok_or(GroupError::Busy { group })?;
-            match makes_up_for_state(&*log, running.raft.replica()).await {
+            match can_rebuild_state(&*log, running.raft.replica()).await {
                 Ok(true) => Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check }),
                 Ok(false) => Ok(check),
                 Err(error) => Err(GroupError::failed(group, error)),
@@ -85,7 +85,7 @@ pub(crate) async fn check<C: RaftTypeConfig>(
         (_, Some(Halted { group_id, .. })) => {
             let owned = replicas.clone();
             replicas
-                .carry_out(group, Box::pin(async move { read_halted(&owned, group, group_id, None).await }))
+                .run_change(group, Box::pin(async move { read_halted(&owned, group, group_id, None).await }))
                 .await
         }
         (None, None) if is_changing => Err(GroupError::Busy { group }),
@@ -107,7 +107,7 @@ async fn start_from_log<C: RaftTypeConfig>(
             false => Ok(None),
         }
     });
-    match replicas.carry_out(group, work).await? {
+    match replicas.run_change(group, work).await? {
         Some(running) => check_running(replicas, &running).await.map(Some),
         None => Ok(None),
     }
@@ -121,7 +121,7 @@ async fn clear_state<C: RaftTypeConfig>(
     me: ReplicaOf<C>,
 ) -> Result<bool, StorageError> {
     let store = &replicas.parts.store;
-    if !makes_up_for_state(&*store.log(group), me).await? {
+    if !can_rebuild_state(&*store.log(group), me).await? {
         return Ok(false);
     }
     let cleared = store.clear_state(group).await;
@@ -185,17 +185,17 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                 owned.run(group, before).await?;
                 return Err(GroupError::failed(group, error));
             }
-            owned.advance(group, |_| Some(Life::halted(&halted)));
+            owned.advance(group, |_| Some(Phase::halted(&halted)));
             owned.lock().closed.remove(&(group, group_id));
             tracing::warn!(group, "stopped the replica for group recovery; its files are kept");
         }
         match read_halted(&owned, group, group_id, base).await?.damage {
             None => Ok(()),
             Some(damage) => Err(owned
-                .note_failure(group, format!("it was stopped for group recovery and is corrupt: {damage}"))),
+                .mark_failed(group, format!("it was stopped for group recovery and is corrupt: {damage}"))),
         }
     };
-    replicas.carry_out(group, Box::pin(work)).await
+    replicas.run_change(group, Box::pin(work)).await
 }
 
 fn find<C: RaftTypeConfig>(
@@ -237,16 +237,16 @@ async fn read_halted<C: RaftTypeConfig>(
         Ok::<_, StorageError>(check)
     };
     let check = read.await.map_err(|error| {
-        if error.action == WITHOUT_ROOM {
-            return replicas.note_failure(group, format!("it waits for room on its disk ({error})"));
+        if error.action == DISK_FULL_ACTION {
+            return replicas.mark_failed(group, format!("it waits for room on its disk ({error})"));
         }
         let reason = format!(
             "it was stopped for a recovery and cannot be read ({error}): use `discard --force` to leave it \
              out"
         );
-        replicas.note_failure(group, reason)
+        replicas.mark_failed(group, reason)
     })?;
-    note_check(replicas, group, Some(check.clone()));
+    set_check(replicas, group, Some(check.clone()));
     Ok(check)
 }
 
@@ -259,14 +259,14 @@ pub(crate) type KeepAnyCut<C> =
     Box<dyn FnOnce(&dyn AnyLog<C>, u64) -> BoxFuture<'static, Result<(), String>> + Send>;
 
 /// Cuts the log of a halted replica off at its damage, if another read finds that too. It keeps all up to `kept`.
-async fn cut_off<C: RaftTypeConfig>(
+async fn truncate_at_corruption<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     group_id: ClusterId,
     kept: LogIdOf<C>,
     keep: Option<KeepAnyCut<C>>,
 ) -> Result<(), GroupError> {
-    note_check(replicas, group, None);
+    set_check(replicas, group, None);
     let ReplicaCheck { last_log_id, damage, .. } = read_halted(replicas, group, group_id, None).await?;
     let Some(damage) = damage else { return Ok(()) };
     let Some(last) = last_log_id.filter(|last| *last >= kept) else {
@@ -274,28 +274,24 @@ async fn cut_off<C: RaftTypeConfig>(
     };
     let log = replicas.parts.store.log(group);
     if let Some(keep) = keep {
-        keep(&*log, last.index + 1).await.map_err(|reason| replicas.note_failure(group, reason))?;
+        keep(&*log, last.index + 1).await.map_err(|reason| replicas.mark_failed(group, reason))?;
     }
     tracing::warn!(group, %last, damage, "truncating the log at the point of corruption");
     flushed(|io| log.truncate(last.index + 1, io)).await.map_err(|error| GroupError::failed(group, error))?;
-    note_check(replicas, group, None);
+    set_check(replicas, group, None);
     Ok(())
 }
 
-fn note_check<C: RaftTypeConfig>(
-    replicas: &Replicas<C>,
-    group: u64,
-    check: Option<ReplicaCheck<LogIdOf<C>>>,
-) {
-    replicas.advance(group, |mut life| {
-        if let Some(Life::Halted { replica, reason }) = &mut life {
+fn set_check<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64, check: Option<ReplicaCheck<LogIdOf<C>>>) {
+    replicas.advance(group, |mut phase| {
+        if let Some(Phase::Halted { replica, reason }) = &mut phase {
             // An earlier attempt to read it may have failed.
             if check.as_ref().is_some_and(|check| check.damage.is_none()) {
                 HALTED.clone_into(reason);
             }
             replica.check = check;
         }
-        life
+        phase
     });
 }
 
@@ -314,10 +310,10 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
         let damaged = reported.filter(|check| check.damage.is_some());
         if let Some(ReplicaCheck { last_log_id, damage: Some(damage), .. }) = damaged {
             let Some(last) = last_log_id else { return Err(GroupError::failed(group, damage)) };
-            cut_off(&owned, group, old, last, keep).await?;
+            truncate_at_corruption(&owned, group, old, last, keep).await?;
         }
         let record = owned.parts.cores.refound(group, group_id, store_id).await?;
         owned.run(group, record).await.map(drop)
     };
-    replicas.carry_out(group, Box::pin(work)).await
+    replicas.run_change(group, Box::pin(work)).await
 }

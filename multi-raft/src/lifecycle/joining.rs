@@ -26,7 +26,7 @@ pub(crate) async fn join<C: RaftTypeConfig>(
     join_as: JoinAs,
 ) -> Result<Arc<dyn AnyRaft<C>>, GroupError> {
     replicas.wait_until_restored(group).await?;
-    match replicas.may_have(group) {
+    match replicas.check_available(group) {
         Err(GroupError::Destroyed { .. }) => check_that_duplicate_ended(replicas, group, &members).await?,
         other => other?,
     }
@@ -41,7 +41,7 @@ pub(crate) async fn join<C: RaftTypeConfig>(
         if present.identity.record().group_id.is_some() && !present.leads() && members.iter().all(is_new) {
             let members = members.iter().map(|node| (None, node.clone())).collect();
             replicas.changes.until_stopped(check_member(replicas, &present, members)).await?;
-            replicas.may_have(group)?;
+            replicas.check_available(group)?;
         }
     }
     let present = replicas.running(group);
@@ -51,7 +51,7 @@ pub(crate) async fn join<C: RaftTypeConfig>(
             let owned = replicas.clone();
             let stage = GroupStage::Joined { members, promote: join_as == JoinAs::Voter };
             let work = async move { owned.create(group, None, stage).await };
-            replicas.carry_out(group, Box::pin(work)).await?
+            replicas.run_change(group, Box::pin(work)).await?
         }
     };
     let mut standing = running.arriving().standing.clone();

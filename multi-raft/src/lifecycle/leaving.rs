@@ -9,15 +9,15 @@ use openraft_adapters::{GroupQuestion, GroupReply, GroupStage, RaftTypeConfig};
 use crate::error::GroupError;
 use crate::lifecycle::destroying::destroy_led;
 use crate::lifecycle::replicas::Replicas;
-use crate::peers::{ANSWER_WITHIN, Addressee, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, not_now};
+use crate::peers::{ANSWER_TIMEOUT, Addressee, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, not_now};
 use crate::running::replica::{LeftReplica, Running};
 
 /// The pause before the next member is asked.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How late a request to join may arrive.
-const LATE_BY: Duration = Duration::from_secs(30);
+const MAX_JOIN_DELAY: Duration = Duration::from_secs(30);
 /// After this time, the node does not try to reach the group any more.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(3_600);
+const GIVE_UP_AFTER: Duration = Duration::from_secs(3_600);
 
 /// See [`MultiRaft::leave`](crate::MultiRaft::leave).
 pub(crate) async fn leave<C: RaftTypeConfig>(
@@ -40,7 +40,7 @@ pub(crate) async fn leave<C: RaftTypeConfig>(
             }
         }
     };
-    replicas.change(group, replica, Box::pin(work)).await
+    replicas.change_replica(group, replica, Box::pin(work)).await
 }
 
 /// See [`MultiRaft::destroy`](crate::MultiRaft::destroy).
@@ -58,14 +58,14 @@ pub(crate) async fn destroy<C: RaftTypeConfig>(
         // Another node led.
         owned.remove(&running, GroupStage::Destroyed { untold: Vec::new() }).await
     };
-    replicas.change(group, replica, Box::pin(work)).await
+    replicas.change_replica(group, replica, Box::pin(work)).await
 }
 
 fn running_replica<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
 ) -> Result<Arc<Running<C>>, GroupError> {
-    replicas.may_have(group)?;
+    replicas.check_available(group)?;
     replicas.running(group).ok_or(GroupError::NoReplica { group })
 }
 
@@ -81,7 +81,7 @@ async fn ask_leader<C: RaftTypeConfig>(
     // A member that hangs uses up the time that it gets. So the leader is asked first, if one is known. It
     // gets only half of the time, because it may have been replaced.
     let (mut named, mut turns) = (running.other_leader(), 0..);
-    let mut first_within = named.is_some().then(|| replicas.parts.call_timeout() / 2);
+    let mut first_timeout = named.is_some().then(|| replicas.parts.call_timeout() / 2);
     // Those that have no replica of the group.
     let mut without: Vec<C::Node> = Vec::new();
     loop {
@@ -97,10 +97,10 @@ async fn ask_leader<C: RaftTypeConfig>(
         }
         let next_member = || members.get(turns.next()? % members.len().max(1)).cloned();
         let reply = if running.leads() {
-            do_as_leader(replicas, running, &question).await?
+            execute_as_leader(replicas, running, &question).await?
         } else if let Some(member) = named.take().or_else(next_member) {
-            let within = first_within.take().unwrap_or_else(|| end.since(env.now()));
-            let asked = ask_to_do(replicas, running, &member, question.clone(), within);
+            let timeout = first_timeout.take().unwrap_or_else(|| end.since(env.now()));
+            let asked = request_from_member(replicas, running, &member, question.clone(), timeout);
             let reply = replicas.changes.until_stopped(asked).await?;
             asked_now = Some(member.1);
             reply.unwrap_or_else(not_now)
@@ -146,7 +146,7 @@ async fn ask_leader<C: RaftTypeConfig>(
 }
 
 /// Leaves or destroys a group that this node leads. Returns what it would answer to another node.
-async fn do_as_leader<C: RaftTypeConfig>(
+async fn execute_as_leader<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     running: &Running<C>,
     question: &GroupQuestion<C::Node>,
@@ -165,18 +165,18 @@ async fn do_as_leader<C: RaftTypeConfig>(
 }
 
 /// Asks another member to remove this replica, or to destroy the group.
-async fn ask_to_do<C: RaftTypeConfig>(
+async fn request_from_member<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     running: &Running<C>,
     member: &Addressee<C>,
     question: GroupQuestion<C::Node>,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<GroupReply<C::Node>, String> {
-    let (leaves, end) = (question == GroupQuestion::Leave, replicas.parts.env.now() + within);
+    let (leaves, end) = (question == GroupQuestion::Leave, replicas.parts.env.now() + timeout);
     let request = |question| {
         replicas.peers().question(running.group, running.group_id(), running.raft.replica(), question)
     };
-    let reply = replicas.peers().ask(member, request(question), within).await?;
+    let reply = replicas.peers().ask(member, request(question), timeout).await?;
     let has_left = running.was_removed() || !running.raft.is_initialized();
     if !leaves || has_left || !matches!(reply, GroupReply::Done { .. }) {
         return Ok(reply);
@@ -198,7 +198,7 @@ async fn has_duplicate<C: RaftTypeConfig>(
     node: Option<C::Node>,
 ) -> bool {
     let Some((node, mine)) = node.zip(running.group_id()) else { return false };
-    let reply = replicas.peers().inquire(&(None, node), running.group, ANSWER_WITHIN).await;
+    let reply = replicas.peers().inquire(&(None, node), running.group, ANSWER_TIMEOUT).await;
     matches!(reply, Some(GroupReply::Done { group_id }) if group_id != mine)
 }
 
@@ -207,9 +207,9 @@ async fn has_duplicate<C: RaftTypeConfig>(
 pub(crate) async fn ask_to_leave<C: RaftTypeConfig>(replicas: &Replicas<C>, left: LeftReplica<C>) {
     let LeftReplica { group, group_id, replica, .. } = left;
     let request = replicas.peers().question(group, group_id, replica, GroupQuestion::Leave);
-    let heard = replicas.peers().ask_members(left.members.clone(), request).await.is_some();
+    let is_answered = replicas.peers().ask_members(left.members.clone(), request).await.is_some();
     let since = replicas.parts.env.now().since(left.asked_at);
-    if !(heard && since >= LATE_BY || since >= GIVEN_UP_AFTER) {
+    if !(is_answered && since >= MAX_JOIN_DELAY || since >= GIVE_UP_AFTER) {
         replicas.lock().left.push(left);
     }
 }

@@ -4,7 +4,7 @@
 //! removed. So after a crash the record tells a start what to do. Data without a record means that the store
 //! has lost the record: it is never touched.
 //!
-//! Only the task that holds the change of a group moves its replica from one `Life` to the next. So a replica that
+//! Only the task that holds the change of a group moves its replica from one `Phase` to the next. So a replica that
 //! this task has stopped stays listed until the task has decided what becomes of it.
 
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ use crate::running::arrival::Arriving;
 use crate::running::identity::GroupIdentity;
 use crate::running::replica::{LeftReplica, Running};
 use crate::running::start::{Start, finish_start};
-use crate::table::{GroupTable, Life, Remains};
+use crate::table::{GroupTable, Phase, Remains};
 
 const NO_RECORD: &str = "this node has a log for the group but no record of the group, so its store is \
                          corrupt. The log has been kept. If other nodes have the group, give this node a new \
@@ -39,7 +39,7 @@ const NO_RECORD: &str = "this node has a log for the group but no record of the 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Awaited {
     Snapshot,
-    Room,
+    FreeSpace,
 }
 
 /// How often a caller checks whether its replica, which lacked its snapshot, has started.
@@ -79,7 +79,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 
     /// Gives the replica of `group` its next life. The caller holds the change of the group, or shuts the node down.
-    pub(crate) fn advance(&self, group: u64, next: impl FnOnce(Option<Life<C>>) -> Option<Life<C>>) {
+    pub(crate) fn advance(&self, group: u64, next: impl FnOnce(Option<Phase<C>>) -> Option<Phase<C>>) {
         assert!(
             self.changes.is_under_way(group) || self.changes.are_stopped(),
             "the replica of the group {group} is changed outside a change"
@@ -88,9 +88,9 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 
     /// Lists a replica that does not run as being changed.
-    fn note_changing(&self, group: u64) {
+    fn mark_changing(&self, group: u64) {
         let had_failed = self.lock().has_failed(group);
-        self.advance(group, |_| Some(Life::Changing { had_failed }));
+        self.advance(group, |_| Some(Phase::Changing { had_failed }));
     }
 
     pub(crate) fn peers(&self) -> Peers<'_, C> {
@@ -114,12 +114,12 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 
     /// Fails if this number can have no running replica here.
-    pub(crate) fn may_have(&self, group: u64) -> Result<(), GroupError> {
-        self.lock().may_have(group)
+    pub(crate) fn check_available(&self, group: u64) -> Result<(), GroupError> {
+        self.lock().check_available(group)
     }
 
     /// Fails if no replica may be created or removed on this node.
-    fn may_change(&self, group: u64) -> Result<(), GroupError> {
+    fn check_not_rolled_back(&self, group: u64) -> Result<(), GroupError> {
         if self.parts.store.is_set_back() { Err(GroupError::SetBack { group }) } else { Ok(()) }
     }
 
@@ -129,8 +129,10 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let is_undecided = || {
             let is_changed = self.changes.is_under_way(group);
             let groups = self.lock();
-            matches!(groups.life(group), Some(Life::Restoring { .. } | Life::Changing { had_failed: true }))
-                || (is_changed && groups.has_failed(group))
+            matches!(
+                groups.phase(group),
+                Some(Phase::Restoring { .. } | Phase::Changing { had_failed: true })
+            ) || (is_changed && groups.has_failed(group))
         };
         while is_undecided() {
             self.changes.until_stopped(self.parts.env.sleep(CHECK_EVERY)).await?;
@@ -140,26 +142,26 @@ impl<C: RaftTypeConfig> Replicas<C> {
 
     /// Carries out `work` on a task of its own, so that it is finished even if the caller gives up. No other
     /// call changes the group meanwhile.
-    pub(crate) async fn carry_out<T: Send + 'static>(
+    pub(crate) async fn run_change<T: Send + 'static>(
         &self,
         group: u64,
         work: BoxFuture<'static, Result<T, GroupError>>,
     ) -> Result<T, GroupError> {
-        self.may_change(group)?;
+        self.check_not_rolled_back(group)?;
         let change = self.changes.begin(group)?;
-        let (tell, told) = oneshot::channel();
+        let (tx, rx) = oneshot::channel();
         self.parts.env.spawn("group-change", async move {
             let result = work.await;
             drop(change);
             // The caller may have given up.
-            let _ = tell.send(result);
+            let _ = tx.send(result);
         });
-        told.await.unwrap_or(Err(GroupError::Stopped))
+        rx.await.unwrap_or(Err(GroupError::Stopped))
     }
 
-    /// Like [`carry_out`](Self::carry_out), for a change of a replica that the caller has found before.
+    /// Like [`run_change`](Self::carry_out), for a change of a replica that the caller has found before.
     /// Changes nothing if that one was removed since: another replica of the group may be in its place.
-    pub(crate) async fn change<T: Send + 'static>(
+    pub(crate) async fn change_replica<T: Send + 'static>(
         self: &Arc<Self>,
         group: u64,
         replica: Weak<Running<C>>,
@@ -173,7 +175,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
                 _ => Err(GroupError::NoReplica { group }),
             }
         };
-        self.carry_out(group, Box::pin(work)).await
+        self.run_change(group, Box::pin(work)).await
     }
 
     /// Starts a replica of a group that exists, and remembers it, or the reason why it did not start.
@@ -196,12 +198,12 @@ impl<C: RaftTypeConfig> Replicas<C> {
         }
         // One that waits for its snapshot is listed so during each attempt.
         if self.lock().waiting(group).is_none() {
-            self.note_changing(group);
+            self.mark_changing(group);
         }
         let mut awaited = None;
         let started = self.start_replica(group, record.clone(), start, &mut awaited).await;
-        let life = match &started {
-            Ok(running) => Life::Running(running.clone()),
+        let phase = match &started {
+            Ok(running) => Phase::Running(running.clone()),
             Err(error) => {
                 self.parts.cores.close_mailbox(group);
                 let reason = match error {
@@ -210,7 +212,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
                 };
                 match awaited {
                     // A later start would not write the first membership. Nobody has heard of it, so it is created anew.
-                    Some(Awaited::Room) if start == Start::Founding => Life::Ended {
+                    Some(Awaited::FreeSpace) if start == Start::Founding => Phase::Ended {
                         record: Box::new(GroupRecord {
                             group_id: None,
                             stage: GroupStage::Removed,
@@ -218,20 +220,20 @@ impl<C: RaftTypeConfig> Replicas<C> {
                         }),
                         data: Remains::Unknown,
                     },
-                    Some(awaited) => Life::Restoring {
+                    Some(awaited) => Phase::Restoring {
                         record: Box::new(record),
                         reason,
-                        waits_for_room: awaited == Awaited::Room,
+                        waits_for_space: awaited == Awaited::FreeSpace,
                     },
-                    None => Life::Failed { reason },
+                    None => Phase::Failed { reason },
                 }
             }
         };
-        let is_contradicted = matches!(life, Life::Failed { .. })
+        let is_contradicted = matches!(phase, Phase::Failed { .. })
             && self.parts.store.log(group).log_state().await.is_ok_and(|log| log.vote.is_contradicted());
-        self.advance(group, |_| Some(life));
+        self.advance(group, |_| Some(phase));
         if is_contradicted {
-            self.lock().note_contradicted(group);
+            self.lock().mark_contradicted(group);
         }
         started
     }
@@ -255,8 +257,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
                 *awaited = Some(Awaited::Snapshot);
                 error
             }
-            NotStarted::NoRoomYet { error, cause } => {
-                *awaited = Some(Awaited::Room);
+            NotStarted::DiskFull { error, cause } => {
+                *awaited = Some(Awaited::FreeSpace);
                 if start == Start::Founding { GroupError::failed(group, cause) } else { error }
             }
             NotStarted::Failed(error) => error,
@@ -291,14 +293,14 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let failed = |error: StorageError| GroupError::failed(group, error);
         self.clear_leftover(group).await?;
         if self.has_data(group).await.map_err(failed)? {
-            return Err(self.note_failure(group, NO_RECORD));
+            return Err(self.mark_failed(group, NO_RECORD));
         }
-        self.may_change(group)?;
+        self.check_not_rolled_back(group)?;
         let start = if record.stage == GroupStage::Led { Start::Founding } else { Start::Existing };
         let mut before = None;
-        self.advance(group, |life| {
-            before = life;
-            Some(Life::Changing { had_failed: false })
+        self.advance(group, |phase| {
+            before = phase;
+            Some(Phase::Changing { had_failed: false })
         });
         if let Err(error) = self.parts.store.record(group, Some(record.clone())).await {
             self.advance(group, |_| before);
@@ -321,9 +323,9 @@ impl<C: RaftTypeConfig> Replicas<C> {
         }
         running.joining_has_ended().await;
         self.parts.cores.close_mailbox(running.group);
-        self.advance(running.group, |life| match life {
-            Some(Life::Running(it)) if std::ptr::eq(&*it, running) => {
-                Some(Life::Changing { had_failed: false })
+        self.advance(running.group, |phase| match phase {
+            Some(Phase::Running(it)) if std::ptr::eq(&*it, running) => {
+                Some(Phase::Changing { had_failed: false })
             }
             // A shutdown and a change may both stop it.
             other => other,
@@ -365,12 +367,12 @@ impl<C: RaftTypeConfig> Replicas<C> {
     /// Removes the data of a replica that was stopped. The stage in `record` says why.
     pub(crate) async fn clear(&self, group: u64, record: GroupRecord<C::Node>) -> Result<(), GroupError> {
         // The store may have been rolled back since the change began.
-        self.may_change(group).inspect_err(|error| drop(self.note_failure(group, error)))?;
-        self.note_changing(group);
+        self.check_not_rolled_back(group).inspect_err(|error| drop(self.mark_failed(group, error)))?;
+        self.mark_changing(group);
         // A crash may come at any time. With this record, the next start removes what is left.
         match self.parts.store.record(group, Some(record.clone())).await {
             Ok(()) => self.clear_recorded(group, record).await,
-            Err(error) => Err(self.note_failure(group, error)),
+            Err(error) => Err(self.mark_failed(group, error)),
         }
     }
 
@@ -381,7 +383,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         if !self.remember(group, record) && cleared.is_ok() {
             cleared = store.record(group, None).await;
         }
-        cleared.map_err(|error| self.note_failure(group, error))
+        cleared.map_err(|error| self.mark_failed(group, error))
     }
 
     /// Remembers that the group was destroyed, or that this node has left it. Returns whether the record must
@@ -389,20 +391,20 @@ impl<C: RaftTypeConfig> Replicas<C> {
     fn remember(&self, group: u64, record: GroupRecord<C::Node>) -> bool {
         let stays = matches!(record.stage, GroupStage::Destroyed { .. }) || record.group_id.is_some();
         self.advance(group, |_| {
-            stays.then(|| Life::Ended { record: Box::new(record), data: Remains::Nothing })
+            stays.then(|| Phase::Ended { record: Box::new(record), data: Remains::Nothing })
         });
         stays
     }
 
     /// Lists a replica that does not run as failed.
-    pub(crate) fn note_failure(&self, group: u64, cause: impl ToString) -> GroupError {
+    pub(crate) fn mark_failed(&self, group: u64, cause: impl ToString) -> GroupError {
         let reason = log_failure(group, cause);
         let error = GroupError::failed(group, &reason);
-        self.advance(group, |life| {
-            Some(match life {
-                Some(Life::Halted { replica, .. }) => Life::Halted { replica, reason },
-                Some(Life::Ended { record, .. }) => Life::Ended { record, data: Remains::Stuck(reason) },
-                _ => Life::Failed { reason },
+        self.advance(group, |phase| {
+            Some(match phase {
+                Some(Phase::Halted { replica, .. }) => Phase::Halted { replica, reason },
+                Some(Phase::Ended { record, .. }) => Phase::Ended { record, data: Remains::Stuck(reason) },
+                _ => Phase::Failed { reason },
             })
         });
         error
@@ -419,7 +421,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
             let _change = self.changes.begin(group);
             // A log that cannot be read may have entries.
             if self.has_data(group).await.unwrap_or(true) {
-                self.note_failure(group, NO_RECORD);
+                self.mark_failed(group, NO_RECORD);
             }
         }
         for_each(records, |(group, record)| self.restart(group, record)).await;
@@ -429,7 +431,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     async fn restart(&self, group: u64, mut record: GroupRecord<C::Node>) {
         let _change = self.changes.begin(group);
         match record.stage {
-            GroupStage::Halted => return self.advance(group, |_| Some(Life::halted(&record))),
+            GroupStage::Halted => return self.advance(group, |_| Some(Phase::halted(&record))),
             // The store may have lost the later record that the node has left the group.
             _ if record.stage.has_replica()
                 && self.parts.store.is_set_back()
@@ -451,7 +453,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
             _ if record.stage.has_replica() => return drop(self.run(group, record).await),
             _ => {}
         }
-        self.advance(group, |_| Some(Life::Ended { record: Box::new(record), data: Remains::Unknown }));
+        self.advance(group, |_| Some(Phase::Ended { record: Box::new(record), data: Remains::Unknown }));
     }
 
     /// Removes what a crash may have left of replicas that were being removed.
@@ -460,7 +462,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         for_each(groups, |group| async move {
             let owned = self.clone();
             // A failure stays in the list of groups. If the group is busy, the next round does this.
-            let _ = self.carry_out(group, Box::pin(async move { owned.clear_leftover(group).await })).await;
+            let _ = self.run_change(group, Box::pin(async move { owned.clear_leftover(group).await })).await;
         })
         .await;
     }

@@ -12,7 +12,7 @@ use crate::running::replica::Running;
 
 /// Tells a group the present address of this node, if the membership has another one. Gives up after an
 /// error; the next call tries again.
-pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &Parts<C>, running: &Running<C>) {
+pub(crate) async fn announce_address<C: RaftTypeConfig>(parts: &Parts<C>, running: &Running<C>) {
     let me = running.identity.replica();
     let known = {
         let metrics = running.raft.metrics();
@@ -24,7 +24,7 @@ pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &Parts<C>, running: &
     let Some(known) = known else { return };
     let group = running.group;
     let others: Vec<C::Node> = running.others().into_iter().map(|(_, node)| node).collect();
-    let told = if running.leads() || others.is_empty() {
+    let announced = if running.leads() || others.is_empty() {
         let change = MembershipChange::SetNodes(BTreeMap::from([(me.node_id, parts.address.clone())]));
         running.raft.change_membership_if(change, Vec::new()).await.map_err(|error| error.message)
     } else {
@@ -44,7 +44,7 @@ pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &Parts<C>, running: &
             Err(_) => Err(joining.waiting().borrow().clone()),
         }
     };
-    if let Err(error) = told {
+    if let Err(error) = announced {
         tracing::info!(group, error, "could not update this node's address in the group yet");
     }
 }

@@ -18,7 +18,7 @@ use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
 use crate::erased::metrics::Metrics;
-use crate::peers::ANSWER_WITHIN;
+use crate::peers::ANSWER_TIMEOUT;
 use crate::running::join_requests::JoinRequester;
 
 /// Whether a replica is joining its group, is a member, or was refused.
@@ -113,7 +113,7 @@ impl<C: RaftTypeConfig> Arrival<C> {
             if unknown && leads(&raft.metrics().borrow()) {
                 return self.requester.identity.record_cluster(ClusterId(self.requester.store.draw()?)).await;
             }
-            self.requester.env.sleep(ANSWER_WITHIN).await;
+            self.requester.env.sleep(ANSWER_TIMEOUT).await;
         }
     }
 
@@ -127,6 +127,6 @@ impl<C: RaftTypeConfig> Arrival<C> {
             question: GroupQuestion::Join { node: self.address.clone(), promote: false },
         };
         let answer = self.requester.network.ask_node_about_group(id, member, request);
-        self.requester.env.timeout(ANSWER_WITHIN, answer).await.ok()?.ok()
+        self.requester.env.timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
     }
 }

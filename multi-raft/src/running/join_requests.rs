@@ -22,7 +22,7 @@ use crate::erased::raft::AnyRaft;
 use crate::erased::store::AnyStore;
 use crate::error::GroupError;
 use crate::peers::{
-    ANSWER_WITHIN, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, distinct, has_replica, inquiry,
+    ANSWER_TIMEOUT, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, distinct, has_replica, inquiry,
 };
 use crate::running::identity::GroupIdentity;
 
@@ -45,7 +45,7 @@ pub(crate) struct JoinAttempts {
     /// The group, if a node has answered that it was destroyed.
     pub(crate) ended: OnceLock<ClusterId>,
     /// When the last one was sent.
-    pub(crate) at: Mutex<Option<Timestamp>>,
+    pub(crate) last_sent_at: Mutex<Option<Timestamp>>,
 }
 
 fn retry_later<N: Node>(reason: impl ToString) -> JoinReply<N> {
@@ -66,7 +66,7 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for JoinRequester<C> {
         let group_id = cluster_id.or(self.identity.group_id());
         let question = GroupQuestion::Join { node, promote };
         let mut request = GroupRequest { group: self.group, group_id, from, cluster_name, question };
-        let is_first = self.asked.at.lock().is_none() && !self.raft.is_initialized();
+        let is_first = self.asked.last_sent_at.lock().is_none() && !self.raft.is_initialized();
         if is_first && group_id.is_none() {
             let which = inquiry(self.group, from.node_id, &request.cluster_name);
             match self.network.ask_about_group(member, which).await? {
@@ -76,12 +76,12 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for JoinRequester<C> {
                 },
                 GroupReply::Failed => return Ok(retry_later("its replica is not running")),
                 reply if has_replica(&reply) => {}
-                reply => return Ok(self.judge(member, &request, reply).await),
+                reply => return Ok(self.interpret(member, &request, reply).await),
             }
         }
-        *self.asked.at.lock() = Some(self.env.now());
+        *self.asked.last_sent_at.lock() = Some(self.env.now());
         let reply = self.network.ask_about_group(member, request.clone()).await?;
-        Ok(self.judge(member, &request, reply).await)
+        Ok(self.interpret(member, &request, reply).await)
     }
 }
 
@@ -108,7 +108,7 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
 
     /// What the answer of `member` means for the replica. A refusal ends its requests, and may end the
     /// replica.
-    async fn judge(
+    async fn interpret(
         &self,
         member: &C::Node,
         request: &GroupRequest<C::NodeId, C::Node>,
@@ -187,6 +187,6 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
         request: &GroupRequest<C::NodeId, C::Node>,
     ) -> Option<GroupReply<C::Node>> {
         let which = inquiry(self.group, request.from.node_id, &request.cluster_name);
-        self.env.timeout(ANSWER_WITHIN, self.network.ask_about_group(node, which)).await.ok()?.ok()
+        self.env.timeout(ANSWER_TIMEOUT, self.network.ask_about_group(node, which)).await.ok()?.ok()
     }
 }

@@ -90,7 +90,7 @@ impl<C: RaftTypeConfig> Running<C> {
 
     /// Whether this replica knows of its removal only from a voter's answer, and a leader should first compare histories.
     /// A rolled-back majority may have replaced the only replica with some acknowledged writes.
-    pub(crate) fn awaits_word_of_leader(&self) -> bool {
+    pub(crate) fn awaits_leader_confirmation(&self) -> bool {
         let metrics = self.raft.metrics().borrow();
         let is_in_own_log = metrics.membership.log_id <= metrics.committed
             && !metrics.membership.membership.knows(&self.raft.replica());
@@ -146,7 +146,7 @@ impl<C: RaftTypeConfig> Running<C> {
 
     /// When this replica last asked to be admitted.
     pub(crate) fn asked_at(&self) -> Option<Timestamp> {
-        *self.asked.at.lock()
+        *self.asked.last_sent_at.lock()
     }
 
     /// The other nodes in the membership of this replica.

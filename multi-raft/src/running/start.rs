@@ -63,7 +63,7 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
             raft.initialize_alone(parts.address.clone()).await.map_err(failed)?;
         }
         identity.record_founded().await.map_err(|error| failed(error.to_string()))?;
-        begin_with(group, (parts.version)(), &*raft).await.map_err(failed)?;
+        set_initial_version(group, (parts.version)(), &*raft).await.map_err(failed)?;
     } else if !joins && !raft.is_initialized() {
         // An error means that it has stopped already.
         let _ = raft.shutdown().await;
@@ -92,8 +92,9 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
     let arriving = Mutex::new(match arrival {
         None => arrived.clone(),
         Some(arrival) => {
-            let ((told, standing), waiting) = (watch::channel(Standing::Arriving), arrival.joining.waiting());
-            let asking = async move { drop(told.send_replace(arrival.run().await)) };
+            let ((standing_tx, standing), waiting) =
+                (watch::channel(Standing::Arriving), arrival.joining.waiting());
+            let asking = async move { drop(standing_tx.send_replace(arrival.run().await)) };
             Arc::new(Arriving { standing, waiting, task: Some(parts.env.spawn("group-arrival", asking)) })
         }
     });
@@ -111,7 +112,7 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
 }
 
 /// Gives a new group its version while it has one member. Later, every member would have to answer.
-async fn begin_with<C: RaftTypeConfig>(
+async fn set_initial_version<C: RaftTypeConfig>(
     group: u64,
     version: ClusterVersion,
     raft: &dyn AnyRaft<C>,

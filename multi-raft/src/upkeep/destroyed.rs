@@ -4,12 +4,12 @@ use openraft_adapters::{GroupQuestion, GroupRecord, GroupReply, GroupStage, Raft
 use openraft_engine::Replica;
 
 use crate::lifecycle::replicas::Replicas;
-use crate::peers::ANSWER_WITHIN;
-use crate::table::Life;
+use crate::peers::ANSWER_TIMEOUT;
+use crate::table::Phase;
 
 /// Tells the nodes that may still have a replica of a destroyed group. A node that does not answer is asked
 /// once in a call, and not again if it has left the cluster.
-pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>) {
+pub(super) async fn notify_former_members<C: RaftTypeConfig>(replicas: &Replicas<C>) {
     let destroyed = replicas.lock().all_destroyed();
     let cluster = (replicas.parts.members)().unwrap_or_default();
     let has_left = |node: &C::Node| !cluster.is_empty() && cluster.values().all(|member| member != node);
@@ -23,7 +23,7 @@ pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>)
         let request = replicas.peers().question(group, record.group_id, me, GroupQuestion::Destroyed);
         let asked: Vec<_> = untold.iter().filter(|node| !silent.contains(*node)).collect();
         let requests = asked.iter().map(|node| ((None, C::Node::clone(node)), request.clone())).collect();
-        let answers = replicas.peers().ask_all(requests, ANSWER_WITHIN).await;
+        let answers = replicas.peers().ask_all(requests, ANSWER_TIMEOUT).await;
         let mut left = untold.clone();
         for (node, answer) in asked.into_iter().zip(answers) {
             match answer {
@@ -46,8 +46,8 @@ pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>)
         if let Err(error) = replicas.parts.store.record(group, Some(record.clone())).await {
             tracing::warn!(group, %error, "could not record which nodes know that the group was destroyed");
         }
-        replicas.advance(group, |life| match life {
-            Some(Life::Ended { data, .. }) => Some(Life::Ended { record: Box::new(record), data }),
+        replicas.advance(group, |phase| match phase {
+            Some(Phase::Ended { data, .. }) => Some(Phase::Ended { record: Box::new(record), data }),
             other => other,
         });
     }

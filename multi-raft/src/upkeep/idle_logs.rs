@@ -18,11 +18,11 @@ const CHECK_EVERY: u64 = 30;
 /// snapshot has failed.
 const RETRY_AFTER: u64 = 120;
 /// How many groups build such a snapshot at the same time.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_SNAPSHOTS: usize = 16;
 /// For how many rounds a snapshot is waited for.
-const LONGEST_SNAPSHOT: u64 = 60;
+const SNAPSHOT_TIMEOUT_ROUNDS: u64 = 60;
 /// How long a state machine may take to show its snapshot. The other work of upkeep waits meanwhile.
-const ANSWER_WITHIN: Duration = Duration::from_millis(50);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The groups with old logs, and what is done about them.
 pub(super) struct IdleLogs<C: RaftTypeConfig> {
@@ -46,7 +46,7 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
     }
 
     /// Called in each round of upkeep. It does not wait for the disk.
-    pub(super) async fn shorten(&mut self, replicas: &Replicas<C>, round: u64) {
+    pub(super) async fn compact(&mut self, replicas: &Replicas<C>, round: u64) {
         let config = &replicas.parts.config;
         // Without any of these limits, the application wants to keep its logs.
         if config
@@ -80,7 +80,7 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
     }
 
     async fn begin_snapshots(&mut self, replicas: &Replicas<C>, round: u64) {
-        while self.building.len() < AT_ONCE
+        while self.building.len() < MAX_CONCURRENT_SNAPSHOTS
             && let Some((group, log_bytes)) = self.waiting.pop_first()
         {
             let Some(running) = replicas.running(group) else { continue };
@@ -90,12 +90,12 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
             let pays = running.raft.has_state_on_disk()
                 || {
                     let present =
-                        replicas.parts.env.timeout(ANSWER_WITHIN, running.raft.current_snapshot()).await;
+                        replicas.parts.env.timeout(ANSWER_TIMEOUT, running.raft.current_snapshot()).await;
                     matches!(present, Ok(Ok(present)) if present.as_ref().is_none_or(|it| it.source.len() <= log_bytes))
                 };
             let begun = pays && running.raft.trigger(Action::Snapshot).await == Ok(true);
             let covers = applied.filter(|_| begun);
-            self.building.push(Building { group, covers, last_round: round + LONGEST_SNAPSHOT });
+            self.building.push(Building { group, covers, last_round: round + SNAPSHOT_TIMEOUT_ROUNDS });
         }
     }
 

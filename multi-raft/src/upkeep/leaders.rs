@@ -16,7 +16,7 @@ use crate::placement::preferred_leader;
 
 /// How long a node leads a group before it hands over by itself. This keeps a node that fails repeatedly from
 /// getting its groups back each time.
-const STAYS: Duration = Duration::from_secs(300);
+const MIN_TENURE: Duration = Duration::from_secs(300);
 
 /// Since when this node leads a group, and under which vote.
 pub(super) struct Leading<C: RaftTypeConfig>(LiteMap<u64, (VoteOf<C>, Timestamp)>);
@@ -37,7 +37,7 @@ impl<C: RaftTypeConfig> Leading<C> {
             let vote = raft.metrics().borrow().vote;
             let known = self.0.get(group).filter(|(led, _)| *led == vote);
             let begun = known.map_or(now, |(_, begun)| *begun);
-            let is_due = now.since(begun) >= STAYS;
+            let is_due = now.since(begun) >= MIN_TENURE;
             // Writes wait during an attempt, and a replica without a state refuses each. So a failure costs another wait.
             since.insert(*group, (vote, if is_due { now } else { begun }));
             is_due

@@ -13,7 +13,7 @@ use openraft_engine::{ClusterVersion, LogIdOptionExt, Replica};
 use parking_lot::Mutex;
 
 use crate::concurrent::for_each;
-use crate::lifecycle::destroying::note_destroyed;
+use crate::lifecycle::destroying::record_destroyed;
 use crate::lifecycle::excluded::{check_member, still_member};
 use crate::lifecycle::leaving::ask_to_leave;
 use crate::lifecycle::replicas::Replicas;
@@ -22,7 +22,7 @@ use crate::upkeep::survey::SurveyCache;
 
 /// How many replicas without a leader ask in a round. In the next one, it is the turn of those with the next
 /// numbers.
-const ASK_AT_ONCE: usize = 64;
+const MAX_CHECKS_PER_ROUND: usize = 64;
 
 #[derive(Default)]
 pub(super) struct LostGroups {
@@ -76,11 +76,12 @@ impl LostGroups {
         let survey = surveys.current(replicas);
         doubted.extend(survey.leaderless.iter().chain(&survey.removed));
         let mut asking = replicas.running_of(&Vec::from_iter(doubted));
-        asking.retain(|running| running.standing() == Standing::Member || running.awaits_word_of_leader());
+        asking
+            .retain(|running| running.standing() == Standing::Member || running.awaits_leader_confirmation());
         let last = self.asked_last.load(Ordering::Relaxed);
         let next = asking.partition_point(|running| running.group <= last);
         asking.rotate_left(next);
-        asking.truncate(ASK_AT_ONCE);
+        asking.truncate(MAX_CHECKS_PER_ROUND);
         self.asked_last.store(asking.last().map_or(last, |running| running.group), Ordering::Relaxed);
         for_each(asking, |running| async move { check_member(replicas, &running, running.others()).await })
             .await;
@@ -101,7 +102,7 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
         // After an error the replica is still listed, and asks again.
         match ask_about_stored(replicas, group, &record).await {
             Some(GroupReply::Ended { group_id }) => {
-                drop(note_destroyed(replicas, group, group_id, None).await)
+                drop(record_destroyed(replicas, group, group_id, None).await)
             }
             Some(GroupReply::NoMember) => {
                 let owned = replicas.clone();
@@ -121,11 +122,11 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
                     );
                     owned.clear(group, GroupRecord { stage: GroupStage::Removed, ..record }).await
                 };
-                drop(replicas.carry_out(group, Box::pin(work)).await);
+                drop(replicas.run_change(group, Box::pin(work)).await);
             }
             // This is not stored, because a member with the right history may still send a snapshot.
             Some(GroupReply::OtherHistory) => {
-                replicas.lock().note_contradicted(group);
+                replicas.lock().mark_contradicted(group);
                 tracing::error!(
                     group,
                     "the group lacks entries that this replica has committed, so a voter was rolled back; keeping this replica's log"

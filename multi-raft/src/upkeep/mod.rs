@@ -19,7 +19,7 @@ use std::sync::atomic::AtomicBool;
 use openraft_adapters::RaftTypeConfig;
 
 use crate::lifecycle::replicas::Replicas;
-use crate::upkeep::destroyed::tell_of_destroyed;
+use crate::upkeep::destroyed::notify_former_members;
 use crate::upkeep::idle_logs::IdleLogs;
 use crate::upkeep::leaders::Leading;
 use crate::upkeep::lost_groups::LostGroups;
@@ -29,7 +29,7 @@ use crate::upkeep::survey::SurveyCache;
 use crate::upkeep::versions::raise_versions;
 
 /// How often the node tells others of destroyed groups again, and raises the version of groups, in rounds.
-const TELL_EVERY: u64 = 5;
+const NOTIFY_EVERY: u64 = 5;
 /// How often it looks for groups that another node should lead, in rounds.
 const SPREAD_EVERY: u64 = 10;
 
@@ -65,15 +65,15 @@ fn spawn_main_task<C: RaftTypeConfig>(
                 }
                 replicas.clear_leftovers().await;
                 delete_removed(replicas, &surveys).await;
-                if round % TELL_EVERY == 0 {
-                    tell_of_destroyed(replicas).await;
+                if round % NOTIFY_EVERY == 0 {
+                    notify_former_members(replicas).await;
                     lost.check_lost_groups(replicas, &surveys);
                     raise_versions(replicas, &surveys).await;
                 }
                 if round % SPREAD_EVERY == 0 && replicas.parts.spread_leaders {
                     leading.spread(replicas).await;
                 }
-                logs.shorten(replicas, round).await;
+                logs.compact(replicas, round).await;
             };
             if replicas.changes.until_stopped(work).await.is_err() {
                 return;

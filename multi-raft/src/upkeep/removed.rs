@@ -17,7 +17,7 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
     }
     for running in replicas.running_of(&survey.removed) {
         // This comes first, because the caller that asks may get the permission to delete only once.
-        if running.awaits_word_of_leader() {
+        if running.awaits_leader_confirmation() {
             continue;
         }
         // Since the survey, a new replica may have taken the place of the removed one.
@@ -37,7 +37,7 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
             drop(running);
             owned.run(group, record).await.map(drop)
         };
-        match replicas.change(group, replica, Box::pin(work)).await {
+        match replicas.change_replica(group, replica, Box::pin(work)).await {
             Ok(()) | Err(GroupError::Busy { .. } | GroupError::NoReplica { .. } | GroupError::Stopped) => {}
             Err(error) => {
                 tracing::error!(group, %error, "the data of a removed replica could not be deleted")

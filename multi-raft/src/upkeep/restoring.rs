@@ -11,7 +11,7 @@ use openraft_engine::Backoff;
 
 use crate::concurrent::for_each;
 use crate::lifecycle::replicas::Replicas;
-use crate::running::address::tell_address;
+use crate::running::address::announce_address;
 use crate::upkeep::round::UpkeepRound;
 
 /// The pause after each attempt doubles, from the first of these to the second.
@@ -43,5 +43,5 @@ async fn restore<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64) {
     // An error is logged, and stays in the list of groups.
     let Ok(running) = replicas.run(group, record).await else { return };
     drop(change);
-    tell_address(&replicas.parts, &running).await;
+    announce_address(&replicas.parts, &running).await;
 }

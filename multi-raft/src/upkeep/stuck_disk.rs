@@ -9,7 +9,7 @@ use futures::FutureExt;
 use openraft_adapters::RaftTypeConfig;
 use openraft_engine::Timestamp;
 
-use crate::concurrent::{AT_ONCE, any_succeeds};
+use crate::concurrent::{MAX_CONCURRENCY, any_succeeds};
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 use crate::lifecycle::replicas::Replicas;
@@ -60,7 +60,7 @@ impl DiskWatch {
             groups = led.len(),
             "a disk write is stuck; transferring leadership of the groups that this node leads"
         );
-        for some in led.chunks(AT_ONCE) {
+        for some in led.chunks(MAX_CONCURRENCY) {
             let attempts = some.iter().map(|running| hand_over(replicas, &*running.raft).boxed()).collect();
             let has_moved = any_succeeds(attempts).await;
             // If no group has moved, the other disks may be stuck too. Then the remaining leaders can at
@@ -89,6 +89,6 @@ async fn hand_over<C: RaftTypeConfig>(replicas: &Replicas<C>, raft: &dyn AnyRaft
     let _ = raft.transfer_leader(None).await;
     let followed =
         raft.wait_for_event(&|metrics| metrics.current_leader.is_some_and(|leader| leader != metrics.id));
-    let within = Duration::from_millis(replicas.parts.config.election_timeout_max_ms);
-    replicas.parts.env.timeout(within, followed).await.is_ok()
+    let timeout = Duration::from_millis(replicas.parts.config.election_timeout_max_ms);
+    replicas.parts.env.timeout(timeout, followed).await.is_ok()
 }

@@ -9,7 +9,7 @@ use crate::lifecycle::replicas::Replicas;
 use crate::upkeep::survey::SurveyCache;
 
 /// How long a group may take to raise its version.
-const RAISED_WITHIN: Duration = Duration::from_secs(2);
+const RAISE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Raises the groups that this node leads to the version of the cluster.
 pub(super) async fn raise_versions<C: RaftTypeConfig>(replicas: &Replicas<C>, surveys: &SurveyCache<C>) {
@@ -24,7 +24,7 @@ pub(super) async fn raise_versions<C: RaftTypeConfig>(replicas: &Replicas<C>, su
     for_each(replicas.running_of(&behind), |running| async move {
         let raised = running.raft.raise_version(version);
         // A later round tries again.
-        if let Ok(Err(error)) = replicas.parts.env.timeout(RAISED_WITHIN, raised).await {
+        if let Ok(Err(error)) = replicas.parts.env.timeout(RAISE_TIMEOUT, raised).await {
             tracing::debug!(group = running.group, %version, %error, "the version is not raised yet");
         }
     })

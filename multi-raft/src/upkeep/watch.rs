@@ -18,14 +18,14 @@ use crate::upkeep::round::UpkeepRound;
 use crate::upkeep::survey::{Neighbour, SurveyCache};
 
 /// How long a node may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this many unanswered questions in a row, a node counts as failed.
 const MISSES: u32 = 2;
 /// How many groups a question names, and how many leaders its answer wakes. The next question is for the next
 /// ones.
-const NAMED: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 /// How many leaders are told at once that a follower is back, and the pause before the next ones.
-const TOLD_AT_ONCE: usize = 64;
+const WAKE_BATCH_SIZE: usize = 64;
 const WAKE_PAUSE: Duration = Duration::from_millis(25);
 
 /// Starts the task, which ends with the groups. It is apart from the main task, whose work is slow just when
@@ -75,7 +75,7 @@ impl<C: RaftTypeConfig> Watched<C> {
             ((Some(*id), neighbour.address.clone()), request)
         });
         let requests = requests.collect();
-        let answers = replicas.peers().ask_all(requests, ANSWER_WITHIN).await;
+        let answers = replicas.peers().ask_all(requests, ANSWER_TIMEOUT).await;
         let (mut doubted, mut woken) = (Vec::new(), Vec::new());
         for ((&id, Neighbour { leads: groups, absent, .. }), answer) in survey.neighbours.iter().zip(answers)
         {
@@ -110,7 +110,7 @@ impl<C: RaftTypeConfig> Watched<C> {
             // A replica that has ended needs no leader.
             let _ = running.raft.trigger(Action::DoubtLeader).await;
         }
-        for some in woken.chunks(TOLD_AT_ONCE) {
+        for some in woken.chunks(WAKE_BATCH_SIZE) {
             for running in replicas.running_of(some) {
                 // A replica that has ended has no followers.
                 let _ = running.raft.trigger(Action::Heartbeat).await;
@@ -121,10 +121,10 @@ impl<C: RaftTypeConfig> Watched<C> {
     }
 }
 
-/// The next [`NAMED`] of `groups`, from the group `next` on. Moves `next` behind them, or to the beginning if
+/// The next [`PAGE_SIZE`] of `groups`, from the group `next` on. Moves `next` behind them, or to the beginning if
 /// they are the last.
 fn next_page<'a>(groups: &'a [u64], next: &mut u64) -> &'a [u64] {
     let left = &groups[groups.partition_point(|group| group < next)..];
-    *next = left.get(NAMED).copied().unwrap_or(0);
-    &left[..left.len().min(NAMED)]
+    *next = left.get(PAGE_SIZE).copied().unwrap_or(0);
+    &left[..left.len().min(PAGE_SIZE)]
 }
