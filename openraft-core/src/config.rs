@@ -10,8 +10,8 @@ use openraft_replication::ReplicationConfig;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// How often a leader sends heartbeats to its followers, in milliseconds. Default 100. Must be at most
-    /// half of `election_timeout_min_ms`. It leaves out most of them while the followers acknowledge writes
-    /// at shorter intervals.
+    /// half of `election_timeout_min_ms`. The leader skips most heartbeats while its followers acknowledge
+    /// writes more often than this.
     pub heartbeat_interval_ms: u64,
     /// The shortest time without a leader after which a node campaigns, in milliseconds. Default 500. A
     /// shorter time makes failover faster. But if the network or a disk pauses for longer than this,
@@ -23,17 +23,17 @@ pub struct Config {
     /// Whether a node first asks the others if it would win, before it campaigns (pre-vote). Default true: a
     /// node that was cut off or paused then comes back without causing an election.
     pub pre_vote: bool,
-    /// How much this node is preferred as leader, from 0 to 3. Default 3. When the leader is lost, a node
-    /// waits longer before its first campaign: for each step below 3, by the difference between the two
-    /// election timeouts. A node never takes leadership from another one because of its priority. If it
-    /// cannot be elected because it lacks the last entries, the node that is elected in its place hands over
-    /// to it when it has caught up.
+    /// How strongly this node is preferred as leader, from 0 to 3. Default 3. When the leader is lost, a node
+    /// delays its first campaign by the difference between the two election timeouts for each step below 3.
+    /// A node never takes leadership from another because of its priority. If it cannot be elected because it
+    /// lacks the latest entries, the node that is elected instead transfers leadership to it once it has
+    /// caught up.
     pub election_priority: u8,
-    /// How long commit, the node's own disk or its state machine may make no progress while work waits, in
-    /// milliseconds. Then a leader steps down. A node also does not campaign while its own disk or state
-    /// machine is stuck for longer than this. Default 10,000; `None`: no limit. Must be more than
-    /// `election_timeout_max_ms`. A leader that is elected again, while nothing is committed, waits for
-    /// commit twice as long each time: a large entry may need more time on a slow line.
+    /// How long the commit index, the node's own disk or its state machine may make no progress while work is
+    /// waiting, in milliseconds. After that, a leader steps down. A node also does not campaign while its own
+    /// disk or state machine has been stuck for longer than this. Default 10,000; `None`: no limit. Must be
+    /// more than `election_timeout_max_ms`. A leader that is re-elected while nothing gets committed waits
+    /// twice as long for a commit each time, because a large entry may need more time on a slow link.
     pub stall_timeout_ms: Option<u64>,
     /// Whether the leader serves [`ReadPolicy::Lease`](crate::ReadPolicy::Lease) reads without asking a
     /// quorum, as long as its followers' promises are valid. Default false, because this trusts clocks. When
@@ -41,14 +41,14 @@ pub struct Config {
     /// then rely on promises that have long ended, and serve reads that miss another leader's writes.
     pub lease_reads: bool,
     /// By how much the rates of two nodes' clocks may differ, in millionths. Default 50,000, which is 5 %.
-    /// The lease is shortened by this share.
+    /// The lease is shortened by this fraction.
     pub clock_drift_ppm: u32,
     /// The memory for entries, in bytes: for those that wait to be proposed, written, sent or applied, and
     /// for the tail that is kept for followers. Default 64 MiB. Half of it is for entries that are on their
     /// way to followers. When the other half is used up, the node refuses writes as overloaded, and answers
     /// appends from its leader with "busy".
     pub memory_budget_bytes: u64,
-    /// The largest proposal, in bytes of its stored form. Default 8 MiB. A larger one is refused at once.
+    /// The largest proposal, in bytes of its stored form. Default 8 MiB. A larger one is refused immediately.
     /// Must be at most half of `memory_budget_bytes`.
     pub max_proposal_bytes: u64,
     /// How many bytes of proposals may wait on the leader to be committed. Default 32 MiB. When a write would
@@ -61,16 +61,15 @@ pub struct Config {
     /// With a lower limit, reads, snapshots and a shutdown wait less for a slow state machine. A higher limit
     /// compensates for its pauses.
     pub max_unapplied_bytes: u64,
-    /// The largest batch of entries that the state machine gets at once, in bytes. A single entry may be
-    /// larger. Default 1 MiB. With smaller batches, callers get their answers sooner, and the state machine
-    /// holds its locks for a shorter time. Larger batches cost it less work.
+    /// The largest batch of entries that is passed to the state machine in one call, in bytes. A single entry
+    /// may be larger. Default 1 MiB. With smaller batches, callers get their replies sooner, and the state
+    /// machine holds its locks for less time. Larger batches are cheaper to apply.
     pub max_apply_bytes: u64,
     /// All nodes hash their state at every index that is a multiple of this, and followers compare their hash
-    /// with the leader's. That shows that two states differ, not which is right:
-    /// [`Raft::hash_state`](crate::Raft::hash_state) serves for that. This needs a state machine that [provides a
+    /// with the leader's. This shows that two states differ, but not which one is right: use
+    /// [`Raft::hash_state`](crate::Raft::hash_state) for that. It needs a state machine that [provides a
     /// hash](openraft_adapters::RaftStateMachine::state_hash). Default `None`: off. Must be the same on all
-    /// nodes, or there is nothing to compare. It costs the time for the hash, and ends the batch at that
-    /// index.
+    /// nodes, or there is nothing to compare. Each hash takes time, and ends the batch at that index.
     pub state_hash_every: Option<u64>,
     /// The time limit for a write, in milliseconds. Default 5,000. After that, the caller gets an error: the
     /// write was not proposed in time, or its outcome is unknown.
@@ -93,9 +92,9 @@ pub struct Config {
     pub snapshot_keep_entries: u64,
     /// The limit for these entries in bytes: fewer of them stay if they are large. Default 16 MiB.
     pub snapshot_keep_bytes: u64,
-    /// How many bytes of the log, about, may be kept from being purged because a follower still needs them. A
-    /// follower that needs more gets the snapshot. Default 1 GiB. The disk needs room for this, in addition
-    /// to the log that the settings above keep.
+    /// Roughly how many bytes of the log may be retained because a follower still needs them. A follower that
+    /// needs more gets the snapshot. Default 1 GiB. The disk needs free space for this, in addition to the
+    /// log that the settings above keep.
     pub purge_pin_bytes: u64,
     /// When a follower has not answered for this many milliseconds, no entries are kept for it any more.
     /// Default 600,000.
@@ -104,26 +103,25 @@ pub struct Config {
     pub max_peer_messages: usize,
     /// How many linearizable reads may wait. Further ones are refused. Default 65,536.
     pub max_waiting_reads: usize,
-    /// How many messages the core handles in one turn at most, and how many writes. Default 1,024. With
-    /// fewer, it submits I/O sooner; with more, it makes larger batches.
+    /// The most messages, and the most writes, that the core handles in one turn. Default 1,024. With fewer,
+    /// it submits I/O sooner; with more, it makes larger batches.
     pub turn_messages: usize,
     /// How many bytes of proposals make a full batch: the core takes no further ones in the same turn.
     /// Default 1 MiB.
     pub turn_bytes: u64,
     /// How often metrics that change with every write are published, on average and in milliseconds.
-    /// Default 1. A change is published after this time at the latest. A new leader or membership is
-    /// published at once. 0 means: after every turn. On a busy node in memory, that can cost up to a third of
-    /// its writes per second.
+    /// Default 1. A change is published within this time. A new leader or membership is published
+    /// immediately. With 0, metrics are published after every turn, which can cost a busy in-memory node up
+    /// to a third of its write throughput.
     pub metrics_interval_ms: u64,
-    /// Whether an idle leader asks its followers to quiesce ("rest"), and for how many milliseconds. Meanwhile
-    /// they do not campaign, and the leader sends a heartbeat only after half of this time. This makes idle
-    /// groups cheap. But if the leader fails meanwhile, the others notice it only when this time is over,
-    /// unless you call [`Trigger::doubt_leader`](crate::Trigger::doubt_leader), as `openraft-multi` does.
-    /// Default `None`: heartbeats are always sent at the same interval. Must be more than
-    /// `election_timeout_max_ms`.
+    /// Whether an idle leader asks its followers to quiesce ("rest"), and for how many milliseconds. During
+    /// that time they do not campaign, and the leader sends its next heartbeat only halfway through. This
+    /// makes idle groups cheap. But if the leader fails, the others notice only when the time is up, unless
+    /// you call [`Trigger::doubt_leader`](crate::Trigger::doubt_leader), as `openraft-multi` does. Default
+    /// `None`: heartbeats are always sent at the same interval. Must be more than `election_timeout_max_ms`.
     #[doc(alias("quiesce", "hibernate"))]
     pub rest_ms: Option<u64>,
-    /// Limits and pauses of the replication to each follower.
+    /// The limits and backoff for replication to each follower.
     pub replication: ReplicationConfig,
     /// The seed for random numbers. Default 0. Each node combines it with its store id, so all nodes may have
     /// the same seed.
@@ -172,7 +170,7 @@ impl Config {
     /// Checks the configuration.
     ///
     /// # Errors
-    /// The first rule that is broken, with advice what to change.
+    /// The first rule that is violated, with advice on what to change.
     pub fn validate(&self) -> Result<(), InvalidConfig> {
         self.engine_config(Replica::<u64>::default()).validate()?;
         if self.max_proposal_bytes.saturating_mul(2) > self.memory_budget_bytes {

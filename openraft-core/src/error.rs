@@ -77,8 +77,8 @@ pub enum WriteError<C: RaftTypeConfig> {
     /// The node has stopped. If the write had been proposed, its outcome is unknown.
     #[error(transparent)]
     Fatal(#[from] Fatal),
-    /// Not proposed: the state has reached its limit, the command needs a later version of the application, or its key belongs
-    /// to another group.
+    /// Not proposed: the state has reached its size limit, the command needs a newer application version, or
+    /// its key belongs to another group.
     #[error("refused: {reason}")]
     Refused {
         /// Why, and what to do.
@@ -189,7 +189,7 @@ pub enum ChangeMembershipError<C: RaftTypeConfig> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InitializeError<C: RaftTypeConfig> {
-    /// The list of nodes is not valid or does not contain this node, or this node already has a log.
+    /// The list of nodes is invalid or does not contain this node, or this node already has a log.
     #[error(transparent)]
     Refused(openraft_engine::InitializeError<C::NodeId>),
     /// The node has stopped.
@@ -197,7 +197,8 @@ pub enum InitializeError<C: RaftTypeConfig> {
     Fatal(#[from] Fatal),
 }
 
-/// What a start [reports](crate::Raft::start_reporting) while the disk is full. The cause follows.
+/// The prefix of what a start [reports](crate::Raft::start_reporting) while the disk is full. The cause
+/// follows it.
 pub const FOR_ROOM: &str = "for room on its disk";
 
 /// Why a node did not start.
@@ -210,7 +211,7 @@ pub enum StartError<C: RaftTypeConfig> {
     /// The log store or the state machine cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The cluster has a version that this program does not know.
+    /// The cluster is at a version that this binary does not support.
     #[error(
         "the cluster is at version {cluster}, but this binary only supports versions up to {}: run the newer \
          release that this node ran before",
@@ -240,7 +241,7 @@ pub enum StartError<C: RaftTypeConfig> {
         /// The last entry that the snapshot covers.
         snapshot: Option<u64>,
     },
-    /// The log and the state machine do not fit together: there are entries missing between them.
+    /// The log and the state machine do not match: entries are missing between them.
     #[error(
         "the state machine has applied {}, but the log has {}: {}",
         entries_up_to(*applied),
@@ -255,7 +256,7 @@ pub enum StartError<C: RaftTypeConfig> {
         /// The last entry of the log.
         last: Option<u64>,
     },
-    /// The state does not come from this log: it is of another cluster, or of another history.
+    /// The state was not built from this log: it belongs to another cluster or another history.
     #[error(
         "the state machine has applied entry {}, but the log has {} at that index: this state does not \
          belong to this log; put the node's own state back, or move this one aside",
@@ -274,11 +275,11 @@ pub enum StartError<C: RaftTypeConfig> {
         /// Why its own state cannot be restored.
         cause: String,
     },
-    /// The disk has no room for what a state on disk must write at its start. Only
+    /// The disk has no free space for what an on-disk state must write at startup. Only
     /// [`Raft::try_start_group`](crate::Raft::try_start_group) returns this: try again later.
     #[error("it waits {FOR_ROOM} ({cause})")]
     NoRoomYet {
-        /// What has failed.
+        /// The operation that failed.
         cause: String,
     },
 }
@@ -301,7 +302,7 @@ fn entries_up_to(last: Option<u64>) -> String {
     last.map_or_else(|| "no entries".to_owned(), |last| format!("all entries up to {last}"))
 }
 
-/// What a log has that ends with `last`, and from which everything up to `purged` was removed.
+/// Describes the contents of a log that ends at `last` and was purged up to `purged`.
 fn entries_between(purged: Option<u64>, last: Option<u64>) -> String {
     let first = purged.map_or(0, |purged| purged + 1);
     match last.filter(|last| *last >= first) {

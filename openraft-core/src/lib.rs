@@ -1,9 +1,9 @@
-//! A running Raft node: `RaftCore`, the task that carries out what the engine decides, and [`Raft`], the
-//! handle to it.
+//! A running Raft node: `RaftCore`, the task that executes what the engine decides, and [`Raft`], the handle
+//! to it.
 //!
 //! [`Raft::start`] starts a node from its [`RaftParts`]: configuration, clock, network, log and state
 //! machine. One task, the core, then takes messages from callers (`client_write`), from peers
-//! (`append_entries`) and from replication. It calls the engine for each, and carries out the commands that
+//! (`append_entries`) and from replication. It calls the engine for each, and executes the commands that
 //! the engine returns. It never waits for the disk, the state machine or the network.
 //!
 //! # Example
@@ -63,16 +63,15 @@
 //!
 //! - `handle` has the calls: [`Raft`], its [`Trigger`], and the trait `RaftServer`, which peers call.
 //! - `inbox` has the messages to the core, and the queues in which they wait.
-//! - `core` is the core's task. In each turn it takes what is ready, calls the engine and carries out its
-//!   commands.
+//! - `core` is the core's task. In each turn it drains the inbox, calls the engine and executes its commands.
 //! - `log` keeps the newest entries in memory, counts their bytes, and reads the others.
 //! - `apply` gives committed entries to the state machine, and answers the writes that wait for them.
 //! - `host` is what the groups of one node share: [`Sleepers`].
-//! - `observe` is what a node shows of itself: [`RaftMetrics`], [`LeadershipChange`], [`WriteTimes`], traces
-//!   of writes.
+//! - `observe` is what a node exposes about itself: [`RaftMetrics`], [`LeadershipChange`], [`WriteTimes`],
+//!   and traces of writes.
 //! - `start` checks what the stores contain, and starts the core. Settings that are not in [`Config`] are
 //!   [`StartOptions`].
-//! - [`formation`] makes one cluster out of empty directories, before there is a core. [`join`] adds a node
+//! - [`formation`] bootstraps a cluster from empty directories, before there is a core. [`join`] adds a node
 //!   to a running cluster.
 //! - `config` has the settings, and `error` one enum for each operation.
 

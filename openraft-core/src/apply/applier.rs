@@ -39,29 +39,32 @@ pub(crate) enum StateMachineCommand<C: RaftTypeConfig> {
     CurrentSnapshot { tx: oneshot::Sender<Result<Option<Snapshot<C>>, StorageError>> },
     /// Return the last hashes, by their indexes, and the applied membership.
     Hashes { tx: oneshot::Sender<Result<Hashed<C>, StorageError>> },
-    /// Say whether a write in a session would be executed.
+    /// Report whether a write in a client session would be executed.
     WouldExecute { write: ClientSession, tx: oneshot::Sender<Result<Option<bool>, StorageError>> },
 }
 
 pub(crate) type Hashed<C> = (Vec<(u64, Hashing)>, StoredMembershipOf<C>);
 
 impl<C: RaftTypeConfig> StateMachineCommand<C> {
-    /// Whether the command comes from the core. The core's later commands must wait for it.
+    /// Whether the command comes from the core, whose later commands must wait for it.
     pub(super) fn is_from_core(&self) -> bool {
         matches!(self, Self::Apply { .. } | Self::BuildSnapshot | Self::InstallSnapshot { .. })
     }
 
-    /// Whether both apply entries, and `later` has all those in memory that directly follow.
+    /// Whether both commands apply entries, and those of `later` follow directly and are all in memory.
     pub(super) fn is_continued_by(&self, later: &Self) -> bool {
-        let (Self::Apply { upto, .. }, Self::Apply { since, tail, .. }) = (self, later) else { return false };
+        let Self::Apply { upto, .. } = self else { return false };
+        let Self::Apply { since, tail, .. } = later else { return false };
         *since == upto.index + 1 && tail.first_index() == Some(*since)
     }
 
     /// Adds the entries of `later`, which must [continue](Self::is_continued_by) these.
     pub(super) fn extend(&mut self, later: Self) {
-        if let (Self::Apply { upto, tail, .. }, Self::Apply { upto: end, tail: more, .. }) = (self, later) {
-            *upto = end;
-            tail.push(more);
+        if let Self::Apply { upto, tail, .. } = self
+            && let Self::Apply { upto: later_upto, tail: later_tail, .. } = later
+        {
+            *upto = later_upto;
+            tail.push(later_tail);
         }
     }
 }
@@ -71,23 +74,24 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     /// For logs.
     pub(crate) group: Option<u64>,
     pub(crate) machine: Box<dyn RaftStateMachine<C>>,
-    /// Its state, if that is on disk.
+    /// The state machine's state, if it is kept on disk.
     pub(crate) durable: Option<Arc<dyn DurableState>>,
     pub(crate) fence: Option<Arc<StateFence<C::NodeId>>>,
-    /// `None` until somebody asks for them.
+    /// `None` until the first query for hashes.
     pub(crate) hashes: Option<Box<Hashes>>,
-    /// The newest version of the application that it knows.
+    /// The newest application version that the state machine supports.
     pub(crate) known_app_version: u16,
     /// True while the task calls the state machine. It stays true if the state machine fails or panics, so
     /// that the core does not call it again.
     pub(crate) in_use: bool,
-    /// The stored copy of this entry is damaged, or the state was lost before it. Until the core orders it again, no later one is applied.
+    /// The index at which applying has stopped, because the stored entry is corrupt or the state was lost. No
+    /// later entry is applied until the core submits this one again.
     pub(crate) missing: Option<u64>,
     /// The last entry whose effect is in the state. Batches and snapshots are checked against it here,
-    /// because the state may have moved on since the engine ordered them.
+    /// because the state may have advanced since the engine issued the command.
     pub(crate) applied: Option<LogIdOf<C>>,
-    /// The membership in force at the last applied entry. Snapshots contain it. `None`: it may be stated in a
-    /// damaged entry, and is unknown until the next one is applied.
+    /// The membership in effect at the last applied entry. Snapshots contain it. `None` if it may be in a
+    /// corrupt entry: it is then unknown until the next membership is applied.
     pub(crate) membership: Option<StoredMembershipOf<C>>,
     pub(crate) log: Arc<LogReader<C>>,
     pub(crate) env: Env,
@@ -98,10 +102,10 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) builder: Option<TaskHandle>,
     /// How many queued commands ask for a snapshot. Only on-disk states count them.
     pub(crate) queued_builds: Option<Arc<AtomicU32>>,
-    /// How many of those were carried out early, while entries waited for disk space.
+    /// How many of those were executed early, while entries were waiting for disk space.
     pub(crate) early_builds: u32,
-    /// Every task that uses the state machine's store has a clone of this sender. At its end, the core waits
-    /// until all clones are dropped.
+    /// Every task that uses the state machine's store holds a clone of this sender. When the core stops, it
+    /// waits until all clones are dropped.
     pub(crate) task_guard: Arc<oneshot::Sender<Infallible>>,
 }
 
@@ -113,7 +117,9 @@ impl<C: RaftTypeConfig> Applier<C> {
                 self.apply(since, upto, tail).await.or_else(|error| self.wait_if_lost(error))
             }
             StateMachineCommand::BuildSnapshot => {
-                self.queued_builds.as_ref().inspect(|queued| _ = queued.fetch_sub(1, Ordering::Relaxed));
+                if let Some(queued) = &self.queued_builds {
+                    queued.fetch_sub(1, Ordering::Relaxed);
+                }
                 if self.early_builds > 0 {
                     self.early_builds -= 1;
                     return Ok(());
@@ -145,8 +151,10 @@ impl<C: RaftTypeConfig> Applier<C> {
                 Ok(())
             }
             StateMachineCommand::WouldExecute { write, tx } => {
+                let would_execute = self.machine.would_execute(write);
+                let answer = if would_execute.is_some() && self.is_lost() { None } else { would_execute };
                 // The caller may have given up.
-                let _ = tx.send(Ok(self.machine.would_execute(write).filter(|_| !self.is_lost())));
+                let _ = tx.send(Ok(answer));
                 Ok(())
             }
         }
@@ -154,7 +162,10 @@ impl<C: RaftTypeConfig> Applier<C> {
 
     /// Fails while the state is fenced.
     fn check_fence(&self) -> Result<(), StorageError> {
-        self.fence.as_ref().and_then(|fence| fence.fenced()).map_or(Ok(()), |fenced| Err(fenced.cause))
+        match self.fence.as_ref().and_then(|fence| fence.fenced()) {
+            Some(fenced) => Err(fenced.cause),
+            None => Ok(()),
+        }
     }
 
     fn is_lost(&self) -> bool {
@@ -162,7 +173,8 @@ impl<C: RaftTypeConfig> Applier<C> {
     }
 
     async fn recent_hashes(&mut self) -> Hashed<C> {
-        let (end, membership) = (self.applied.next_index(), self.membership.clone().unwrap_or_default());
+        let end = self.applied.next_index();
+        let membership = self.membership.clone().unwrap_or_default();
         if self.is_lost() {
             return (Vec::new(), membership);
         }
@@ -173,7 +185,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         (hashes.recent(), membership)
     }
 
-    /// The index after which `entries` must be cut, because the state is hashed there by time.
+    /// The index at which `entries` must be split, because a periodic hash is due after that entry.
     fn hashed_within(&self, entries: &EntryRange<C>) -> Option<u64> {
         self.hashes.as_ref()?.next(entries.first_index()?).filter(|index| Some(*index) < entries.end_index())
     }
@@ -197,7 +209,8 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
     }
 
-    /// Returns `error`, with which an apply has failed, unless a snapshot will replace the state.
+    /// Handles a failed apply. If the state is lost, applying waits for a snapshot to replace it. Otherwise
+    /// `error` is returned.
     fn wait_if_lost(&mut self, error: StorageError) -> Result<(), StorageError> {
         if !self.is_lost() {
             return Err(error);
@@ -207,8 +220,8 @@ impl<C: RaftTypeConfig> Applier<C> {
         Ok(())
     }
 
-    /// Replaces the state by a received snapshot, unless that would take the state back. A snapshot that was
-    /// ordered in the place of a damaged entry is too old if the entry was repaired and applied in the
+    /// Replaces the state with a received snapshot, unless that would roll the state back. A snapshot that
+    /// was requested to replace a corrupt entry is too old if the entry has been repaired and applied in the
     /// meantime.
     async fn install_snapshot(&mut self, meta: SnapshotMetaOf<C>) -> Result<(), StorageError> {
         let last = meta.last_log_id;
@@ -223,26 +236,28 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
         self.check_app_version(meta.membership.membership.app_version())?;
         self.machine.install_snapshot(&meta).await?;
-        (self.applied, self.missing, self.hashes) = (last, None, None);
+        self.applied = last;
+        self.missing = None;
+        self.hashes = None;
         self.answer_covered(last);
         self.membership = Some(meta.membership);
         Ok(())
     }
 
-    /// An older program might take the commands of a newer version for something else.
+    /// An older binary might misinterpret the commands of a newer application version.
     fn check_app_version(&self, cluster: u16) -> Result<(), StorageError> {
         let known = self.known_app_version;
-        match cluster > known {
-            true => Err(StorageError::message("changing the state", Fatal::NewerApp { cluster, known })),
-            false => Ok(()),
+        if cluster > known {
+            return Err(StorageError::message("changing the state", Fatal::NewerApp { cluster, known }));
         }
+        Ok(())
     }
 
-    /// Checks that the state machine knows the version of the application that `entries` have.
+    /// Checks that the state machine supports every application version that `entries` are written under.
     fn check_version(&self, entries: &EntryRange<C>) -> Result<(), StorageError> {
-        let before = self.membership.as_ref().map_or(0, |stored| stored.membership.app_version());
-        let stated = entries.runs().filter_map(|run| Some(run.membership()?.app_version()));
-        self.check_app_version(stated.fold(before, u16::max))
+        let current = self.membership.as_ref().map_or(0, |stored| stored.membership.app_version());
+        let in_entries = entries.runs().filter_map(|run| Some(run.membership()?.app_version()));
+        self.check_app_version(in_entries.fold(current, u16::max))
     }
 
     /// Checks that `entries` directly follow the last applied one.
@@ -258,7 +273,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         ))
     }
 
-    /// Whether entries from `since` on must wait for one that is damaged.
+    /// Whether the entries from `since` on must wait, because applying has stopped at an earlier one.
     pub(super) fn lacks_an_entry_before(&mut self, since: u64) -> bool {
         self.missing = self.missing.filter(|missing| *missing < since);
         self.missing.is_some()
@@ -290,12 +305,17 @@ impl<C: RaftTypeConfig> Applier<C> {
     /// Applies entries in batches. The first one must have the index `next`. Returns the index after the last
     /// one.
     async fn apply_entries(&mut self, entries: EntryRange<C>, next: u64) -> Result<u64, StorageError> {
-        let Some(last) = entries.last_log_id().filter(|_| entries.first_index() == Some(next)) else {
-            let action = format!("applying from index {next}");
-            return Err(StorageError::message(action, format!("the log store returned {entries:?}")));
+        let last = match entries.last_log_id() {
+            Some(last) if entries.first_index() == Some(next) => last,
+            _ => {
+                let action = format!("applying from index {next}");
+                return Err(StorageError::message(action, format!("the log store returned {entries:?}")));
+            }
         };
         for mut batch in self.chunks.split(entries) {
-            while let (Some(first), Some(end)) = (batch.first_index(), batch.end_index()) {
+            while let Some(first) = batch.first_index()
+                && let Some(end) = batch.end_index()
+            {
                 let cut = self.hashed_within(&batch).map_or(end, |index| index + 1);
                 let fitting = self.machine.entries_with_room(&batch);
                 if fitting == 0 {
@@ -311,14 +331,15 @@ impl<C: RaftTypeConfig> Applier<C> {
         Ok(last.index + 1)
     }
 
-    /// Builds the snapshots that are ordered meanwhile, because only a purge of the log may free the space.
+    /// Waits until the disk has space for `entries`. Snapshots that are requested meanwhile are built early,
+    /// because purging the log may be the only way to free that space.
     async fn wait_for_space(&mut self, entries: &EntryRange<C>) -> Result<(), StorageError> {
         let Some(queued) = self.queued_builds.clone() else { return Ok(()) };
         loop {
             let built = self.early_builds;
-            let is_ordered = || queued.load(Ordering::Relaxed) > built;
-            self.machine.wait_for_room(entries, &is_ordered).await;
-            if !is_ordered() || self.machine.entries_with_room(entries) > 0 {
+            let is_build_queued = || queued.load(Ordering::Relaxed) > built;
+            self.machine.wait_for_room(entries, &is_build_queued).await;
+            if !is_build_queued() || self.machine.entries_with_room(entries) > 0 {
                 return Ok(());
             }
             self.early_builds += 1;
@@ -326,18 +347,19 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
     }
 
-    /// Applies the entries if they are a single batch and the state machine can apply them at once. Otherwise
-    /// returns them, for the task: the core must not be occupied for long.
+    /// Applies the entries if they form a single batch that the state machine can apply immediately.
+    /// Otherwise returns them, to be applied by the task: the core must not be blocked for long.
     pub(super) fn apply_now(&mut self, entries: EntryRange<C>) -> Result<EntryRange<C>, StorageError> {
         self.check_follows(&entries)?;
         self.check_version(&entries)?;
         let content = Content::of(&entries);
-        let at_once = Tuning::ApplyNow.is_on()
+        let may_apply_now = Tuning::ApplyNow.is_on()
             && self.chunks.is_single_batch(&entries)
             && !content.in_sessions
-            && !self.machine.may_refuse();
-        let at_once = at_once && self.hashed_within(&entries).is_none() && self.check_fence().is_ok();
-        let replies = if at_once { self.machine.apply_now(&entries) } else { None };
+            && !self.machine.may_refuse()
+            && self.hashed_within(&entries).is_none()
+            && self.check_fence().is_ok();
+        let replies = if may_apply_now { self.machine.apply_now(&entries) } else { None };
         let Some(replies) = replies else { return Ok(entries) };
         self.finish_batch(&entries, content, Replies::Plain(replies?.into_iter()))?;
         if let Some(last) = entries.last_log_id().filter(|last| self.chunks.is_hashed(last.index)) {
@@ -354,14 +376,15 @@ impl<C: RaftTypeConfig> Applier<C> {
         if content.in_sessions {
             check_plan_changes(&entries)?;
         }
-        let replies = match content.in_sessions || self.machine.may_refuse() {
-            true => Replies::InSessions(self.machine.apply_in_sessions(entries.clone()).await?.into_iter()),
-            false => Replies::Plain(self.machine.apply(entries.clone()).await?.into_iter()),
+        let replies = if content.in_sessions || self.machine.may_refuse() {
+            Replies::InSessions(self.machine.apply_in_sessions(entries.clone()).await?.into_iter())
+        } else {
+            Replies::Plain(self.machine.apply(entries.clone()).await?.into_iter())
         };
         self.finish_batch(&entries, content, replies)
     }
 
-    /// A batch was applied: answers its writes, and updates the membership.
+    /// Answers the writes of a batch that was just applied, and updates the membership.
     fn finish_batch(
         &mut self,
         entries: &EntryRange<C>,
@@ -382,12 +405,13 @@ impl<C: RaftTypeConfig> Applier<C> {
         // Taken only after the checks: if they fail, the writes are still there, and the core answers them
         // with the cause.
         let mut pending = self.pending.take_through(last.index);
-        let states_any = entries.runs().any(|run| run.membership().is_some());
+        let has_membership = entries.runs().any(|run| run.membership().is_some());
         // The entries matter only if callers wait for replies or if one contains a membership. On followers
         // this is rare.
-        let of_interest = if states_any || !pending.is_empty() { entries } else { &EntryRange::empty() };
-        for entry in of_interest.iter() {
-            let (log_id, index) = (entry.log_id, entry.log_id.index);
+        let relevant = if has_membership || !pending.is_empty() { entries } else { &EntryRange::empty() };
+        for entry in relevant.iter() {
+            let log_id = entry.log_id;
+            let index = log_id.index;
             let result = match &entry.payload {
                 EntryPayload::Normal(_) => {
                     Some(replies.next(log_id).expect("there is one reply for each proposal"))
@@ -413,7 +437,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         Ok(())
     }
 
-    /// The leader that has proposed the entry at `log_id`.
+    /// The leader that proposed the entry at `log_id`.
     fn proposer_of(&self, log_id: LogIdOf<C>) -> ForwardToLeader<C> {
         let known = self.membership.clone().unwrap_or_default();
         ForwardToLeader::of(&known.membership, Some(log_id.leader_id.node_id))
@@ -428,10 +452,12 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
     }
 
-    /// Takes the view of the state between two batches, and starts a task that writes the snapshot while
-    /// other entries are applied.
+    /// Takes a view of the state between two batches, and spawns a task that writes the snapshot while
+    /// later entries are applied.
     async fn build_snapshot(&mut self) -> Result<(), StorageError> {
-        let (inbox, env, begun) = (self.inbox.clone(), self.env.clone(), self.env.now());
+        let inbox = self.inbox.clone();
+        let env = self.env.clone();
+        let begun = self.env.now();
         let builder = match self.check_fence().map(|()| self.membership.clone()) {
             Ok(Some(membership)) => self.machine.snapshot_builder(membership).await,
             Err(fenced) => Err(fenced),
@@ -461,22 +487,22 @@ impl<C: RaftTypeConfig> Applier<C> {
     }
 }
 
-/// A log store that was written before there were plans may keep only the fields that it knows.
+/// Fails if an entry has lost its plan change. A log store that predates plans may persist only the fields
+/// that it knows.
 fn check_plan_changes<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Result<(), StorageError> {
     let mut marked = entries.iter().filter(|entry| entry.session.as_deref() == Some(&ClientSession::OF_PLAN));
-    marked.find(|entry| entry.plan_change().is_none()).map_or(Ok(()), |entry| {
-        let cause =
-            "a log store or transport dropped the entry's plan change: it must preserve Entry::plan_change";
-        Err(StorageError::message(format!("applying entry {}", entry.log_id), cause))
-    })
+    let Some(entry) = marked.find(|entry| entry.plan_change().is_none()) else { return Ok(()) };
+    let cause =
+        "a log store or transport dropped the entry's plan change: it must preserve Entry::plan_change";
+    Err(StorageError::message(format!("applying entry {}", entry.log_id), cause))
 }
 
-/// What there is in a batch of entries.
+/// A summary of a batch of entries.
 #[derive(Clone, Copy)]
 struct Content {
     /// How many entries are proposals.
     proposals: usize,
-    /// Whether a client session concerns any of them.
+    /// Whether any entry belongs to a client session.
     in_sessions: bool,
 }
 
@@ -484,14 +510,16 @@ impl Content {
     fn of<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Self {
         let mut content = Self { proposals: 0, in_sessions: false };
         entries.iter().for_each(|entry| {
-            content.proposals += usize::from(matches!(entry.payload, EntryPayload::Normal(_)));
+            if matches!(entry.payload, EntryPayload::Normal(_)) {
+                content.proposals += 1;
+            }
             content.in_sessions |= entry.session.is_some();
         });
         content
     }
 }
 
-/// What a state machine has returned for the proposals of a batch.
+/// The state machine's replies to the proposals of a batch.
 enum Replies<C: RaftTypeConfig> {
     Plain(std::vec::IntoIter<C::R>),
     InSessions(std::vec::IntoIter<SessionResult<C>>),

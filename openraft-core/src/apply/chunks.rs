@@ -1,4 +1,4 @@
-//! `Chunks`: cuts entries into batches for the state machine, by weight and at the indexes where all nodes
+//! `Chunks`: splits entries into batches for the state machine, by weight and at the indexes where all nodes
 //! hash their state.
 
 use openraft_adapters::{EntryRange, RaftTypeConfig};
@@ -19,14 +19,15 @@ impl Chunks {
         self.state_hash_every.is_some_and(|every| index.is_multiple_of(every))
     }
 
-    /// Whether `entries` are a single batch, so that [`split`](Self::cut) would leave them whole.
+    /// Whether `entries` are a single batch, so that [`split`](Self::split) would leave them whole.
     pub(crate) fn is_single_batch<C: RaftTypeConfig>(&self, entries: &EntryRange<C>) -> bool {
-        let (first, last) = (entries.first_index().unwrap_or(0), entries.end_index().unwrap_or(0));
-        let hashed_before = |every: u64| first.next_multiple_of(every) + 1 < last;
-        entries.weight() <= self.max_bytes && !self.state_hash_every.is_some_and(hashed_before)
+        let first = entries.first_index().unwrap_or(0);
+        let end = entries.end_index().unwrap_or(0);
+        entries.weight() <= self.max_bytes
+            && self.state_hash_every.is_none_or(|every| first.next_multiple_of(every) + 1 >= end)
     }
 
-    /// Cuts `entries`, in order, into batches without gaps.
+    /// Splits `entries` into consecutive batches.
     pub(crate) fn split<C: RaftTypeConfig>(
         self,
         entries: EntryRange<C>,

@@ -1,9 +1,9 @@
-//! Hashes of the state by time, at indexes that the replicas share without a message.
+//! Periodic state hashes, taken at indexes that the replicas have in common without exchanging a message.
 //!
-//! Each replica is asked for its hashes at its own times. A quiescent group has the same index on all
-//! replicas, so each hashes what it has. In a busy group, each hashes at the multiples of a *stride*: the
-//! greatest power of two that fits into what it has applied since it was last asked. The replicas have the
-//! same stride or nearly, and so share every index that is a multiple of the greatest one.
+//! Each replica is queried for its hashes at different times. In a quiescent group all replicas are at the
+//! same index, so each hashes its current state. In a busy group, each hashes at the multiples of a *stride*:
+//! the largest power of two that does not exceed the number of entries it has applied since the last query.
+//! The replicas' strides are equal or close, so they share every index that is a multiple of the largest one.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
@@ -13,19 +13,19 @@ use futures::future::{BoxFuture, Shared};
 use openraft_adapters::{RaftTypeConfig, StoredMembershipOf, panic_text};
 use openraft_engine::StateHash;
 
-/// A burst of writes after a calm time costs no more hashes than this.
+/// The most hashes that a burst of writes after a quiet period can cause.
 const BETWEEN_QUERIES_MAX: u8 = 3;
-/// They span more than two questions, so that a replica which is asked later still finds its indexes.
+/// These cover more than two queries, so a replica that is queried later still finds its indexes among them.
 const RECENT_MAX: usize = 8;
 
 /// What [`Raft::hash_state`](crate::Raft::hash_state) returns.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RecentHashes<C: RaftTypeConfig> {
-    /// The last few hashes of the present state, the oldest first. Empty if the state machine has none, or if its state
-    /// is lost.
+    /// The last few hashes of the current state, oldest first. Empty if the state machine provides no hash,
+    /// or if its state is lost.
     pub hashes: Vec<StateHash>,
-    /// The membership at the last applied entry, which is a committed one. Empty while it is not known.
+    /// The membership at the last applied entry, which is therefore committed. Empty while it is unknown.
     pub membership: StoredMembershipOf<C>,
 }
 
@@ -38,7 +38,7 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Returns whether the state is hashed now.
+    /// Starts a new period. Returns whether the current state should be hashed.
     fn on_query(&mut self, end: u64) -> bool {
         let progress = self.end_at_query.map_or(0, |before| end.saturating_sub(before));
         let is_due = progress == 0 || self.hashes_since_query == 0;
@@ -47,13 +47,16 @@ impl Schedule {
         is_due
     }
 
-    /// The next index after whose entry the state is hashed.
+    /// The index of the next entry after which the state is hashed.
     fn next(&self, end: u64) -> Option<u64> {
-        end.checked_next_multiple_of(self.stride.filter(|_| self.hashes_since_query < BETWEEN_QUERIES_MAX)?)
+        if self.hashes_since_query >= BETWEEN_QUERIES_MAX {
+            return None;
+        }
+        end.checked_next_multiple_of(self.stride?)
     }
 }
 
-/// A hash that may still be computed, on another thread.
+/// A hash whose computation may still be running on another thread.
 pub(crate) type Hashing = Shared<BoxFuture<'static, Option<u64>>>;
 
 /// The hashes of one replica.
@@ -64,23 +67,25 @@ pub(crate) struct Hashes {
 }
 
 impl Hashes {
-    /// Notes a question. Returns whether the present state must be hashed for it.
+    /// Records a query. Returns whether the current state must be hashed for it.
     pub(super) fn on_query(&mut self, end: u64) -> bool {
         self.schedule.on_query(end)
             && self.recent.back().map_or(0, |(index, _)| index + 1) < end
             && self.is_idle()
     }
 
-    /// The next index after whose entry the state is hashed.
+    /// The index of the next entry after which the state is hashed.
     pub(super) fn next(&self, end: u64) -> Option<u64> {
         self.schedule.next(end)
     }
 
-    /// The entry at `index` was applied last. Returns whether the state must be hashed now.
+    /// Called after the entry at `index` was applied. Returns whether the state must be hashed now.
     pub(super) fn reach(&mut self, index: u64) -> bool {
-        let is_due = self.next(index) == Some(index);
-        self.schedule.hashes_since_query += u8::from(is_due);
-        is_due && self.is_idle()
+        if self.next(index) != Some(index) {
+            return false;
+        }
+        self.schedule.hashes_since_query += 1;
+        self.is_idle()
     }
 
     /// One hash is computed at a time, because each holds a thread and a view of the state.
@@ -89,12 +94,12 @@ impl Hashes {
     }
 
     pub(super) fn start(&mut self, group: Option<u64>, index: u64, hashing: BoxFuture<'static, Option<u64>>) {
-        let hashing = AssertUnwindSafe(hashing).catch_unwind().map(move |hashed| {
-            hashed
-                .inspect_err(|panic| {
-                    tracing::error!(panic = panic_text(&**panic), group, "hashing the state failed")
-                })
-                .ok()?
+        let hashing = AssertUnwindSafe(hashing).catch_unwind().map(move |hashed| match hashed {
+            Ok(hash) => hash,
+            Err(panic) => {
+                tracing::error!(panic = panic_text(&*panic), group, "hashing the state failed");
+                None
+            }
         });
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();

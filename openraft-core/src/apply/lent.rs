@@ -1,7 +1,6 @@
-//! `LentSnapshots`: the snapshots of a state on disk that members fetch part by part.
+//! `LentSnapshots`: the snapshots of an on-disk state that other members are fetching in parts.
 //!
-//! Such a snapshot is made when it is asked for. So all parts must come from the one that was made for the
-//! first.
+//! Such a snapshot is made on demand, so all parts must come from the one that was made for the first part.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,7 +11,7 @@ use litemap::LiteMap;
 use openraft_adapters::{Env, RaftTypeConfig, Snapshot, SnapshotAccess, StorageError};
 use parking_lot::Mutex;
 
-/// A snapshot is dropped if its member has asked for no part during this time.
+/// A snapshot is dropped if its member requests no part for this long.
 const IDLE: Duration = Duration::from_secs(60);
 
 type ByMember<C> = Mutex<LiteMap<<C as RaftTypeConfig>::NodeId, Loan<C>>>;
@@ -28,7 +27,7 @@ pub(super) struct LentSnapshots<C: RaftTypeConfig> {
 
 struct Loan<C: RaftTypeConfig> {
     snapshot: Arc<Snapshot<C>>,
-    /// Whether a part was asked for since the last look.
+    /// Whether a part was requested since the last expiry check.
     was_used: bool,
 }
 
@@ -37,12 +36,18 @@ impl<C: RaftTypeConfig> LentSnapshots<C> {
         Self { loans: Arc::default(), making: Mutex::default() }
     }
 
-    /// Makes a snapshot for `member`. If its length must be measured, that can take longer than a request may. So
-    /// the next request waits for the same one.
+    /// Makes a snapshot for `member`. Measuring its length can take longer than the request's timeout, so a
+    /// retried request waits for the same snapshot.
     pub(super) async fn make(&self, member: C::NodeId, access: &Arc<dyn SnapshotAccess<C>>) -> Made<C> {
         let access = access.clone();
-        let new = || async move { Ok(access.current_snapshot().await?.map(Arc::new)) }.boxed().shared();
-        let making = self.making.lock().entry(member).or_insert_with(new).clone();
+        let making = self
+            .making
+            .lock()
+            .entry(member)
+            .or_insert_with(|| {
+                async move { Ok(access.current_snapshot().await?.map(Arc::new)) }.boxed().shared()
+            })
+            .clone();
         let made = making.await;
         self.making.lock().remove(&member);
         made
@@ -80,10 +85,14 @@ async fn expire<C: RaftTypeConfig>(
         env.sleep(IDLE).await;
         let Some(loans) = loans.upgrade() else { return };
         let mut loans = loans.lock();
-        let is_this_one = |loan: &&mut Loan<C>| Arc::as_ptr(&loan.snapshot) == lent.as_ptr();
-        let Some(loan) = loans.get_mut(&member).filter(is_this_one) else { return };
+        let Some(loan) = loans.get_mut(&member) else { return };
+        if Arc::as_ptr(&loan.snapshot) != lent.as_ptr() {
+            // The member has a newer loan, with an expiry task of its own.
+            return;
+        }
         if !std::mem::take(&mut loan.was_used) {
-            return drop(loans.remove(&member));
+            drop(loans.remove(&member));
+            return;
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The lane of the state machine: its commands wait here, and are carried out in order by a task or by the
-//! core itself.
+//! The state machine's lane: its commands queue here, and are executed in order by a task or by the core
+//! itself.
 //!
-//! `applier` carries out one command. `chunks` cuts entries to size for it, and `pending_writes` has the
-//! callers that it answers. `lent` has the snapshots that members are fetching, and `hashes` the hashes by time.
+//! `applier` executes one command. `chunks` splits entries into batches for it, and `pending_writes` holds
+//! the callers that it answers. `lent` holds the snapshots that members are fetching, and `hashes` the
+//! periodic state hashes.
 
 pub(crate) mod applier;
 pub(crate) mod chunks;
@@ -37,13 +38,13 @@ use lent::LentSnapshots;
 
 /// The core's access to the state machine.
 ///
-/// The state machine has a task of its own, because it may be slow. There is one only while it has commands:
-/// a node may have thousands of idle groups. If a state machine can apply at once, the core calls it
-/// directly, provided that the task has nothing left to do for the core. Starting a task for every write
-/// would cost as much as the write.
+/// The state machine runs on its own task, because it may be slow. The task exists only while there are
+/// commands: a node may have thousands of idle groups. If a state machine can apply immediately, the core
+/// calls it directly, provided that the task has no commands left from the core. Spawning a task for every
+/// write would cost as much as the write itself.
 pub(crate) struct StateMachineLane<C: RaftTypeConfig>(Arc<Worker<C>>);
 
-/// The commands for the state machine, and the task that carries them out.
+/// The commands for the state machine, and the task that executes them.
 struct Worker<C: RaftTypeConfig> {
     /// For logs.
     group: Option<u64>,
@@ -65,25 +66,27 @@ type OnDisk<C> = (Arc<dyn DurableState>, LentSnapshots<C>);
 
 struct Commands<C: RaftTypeConfig> {
     waiting: VecDeque<StateMachineCommand<C>>,
-    /// Whether there is a task.
+    /// Whether the task is running.
     has_task: bool,
-    /// The core has ended or the state machine has failed. No more commands are taken.
+    /// The core has stopped or the state machine has failed, so no more commands are accepted.
     closed: bool,
 }
 
 impl<C: RaftTypeConfig> StateMachineLane<C> {
     pub(crate) fn new(applier: Applier<C>) -> Self {
-        let (group, access) = (applier.group, applier.machine.snapshot_access());
+        let group = applier.group;
+        let access = applier.machine.snapshot_access();
         let durable = applier.durable.clone().map(|state| Box::new((state, LentSnapshots::new())));
-        let (fence, env, inbox) = (applier.fence.clone(), applier.env.clone(), applier.inbox.clone());
+        let fence = applier.fence.clone();
+        let env = applier.env.clone();
+        let inbox = applier.inbox.clone();
         let queued_builds = applier.queued_builds.clone();
         let commands = Commands { waiting: VecDeque::new(), has_task: false, closed: false };
-        let (applier, core_commands) = (tokio::sync::Mutex::new(applier), AtomicUsize::new(0));
         Self(Arc::new(Worker {
             group,
-            applier,
+            applier: tokio::sync::Mutex::new(applier),
             commands: commands.into(),
-            core_commands,
+            core_commands: AtomicUsize::new(0),
             queued_builds,
             access,
             durable,
@@ -98,7 +101,7 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
         self.0.durable.as_deref().map(|(state, _)| state)
     }
 
-    /// What is wrong with the state. One that is fenced counts as lost.
+    /// The state's fault, if it has one. A fenced state counts as lost.
     pub(crate) fn fault(&self) -> Option<StateFault> {
         self.0.fault()
     }
@@ -111,13 +114,13 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
         self.0.access.as_ref()
     }
 
-    /// The snapshots, for other tasks than the core.
+    /// Access to the snapshots for tasks other than the core.
     pub(crate) fn snapshots(&self) -> Snapshots<C> {
         Snapshots(self.0.clone())
     }
 
-    /// Drops the applier's own copy of `membership`, if it has one. It gets one when it reads the entry from
-    /// the log store.
+    /// Saves memory by replacing the applier's membership with a clone of `membership`, if they are equal.
+    /// The applier has a separate copy if it read the entry from the log store.
     pub(crate) fn share(&self, membership: &StoredMembershipOf<C>) {
         if let Ok(mut applier) = self.0.applier.try_lock()
             && applier.membership.as_ref() == Some(membership)
@@ -126,17 +129,20 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
         }
     }
 
-    /// Leaves a command to the task. If the state machine has failed, nothing happens: the core was told.
+    /// Queues a command for the task. If the state machine has failed, the command is dropped: the core is
+    /// notified of the failure separately.
     pub(crate) fn submit(&self, command: StateMachineCommand<C>) {
         self.0.core_commands.fetch_add(1, Ordering::Relaxed);
-        if let (StateMachineCommand::BuildSnapshot, Some(queued)) = (&command, &self.0.queued_builds) {
+        if matches!(command, StateMachineCommand::BuildSnapshot)
+            && let Some(queued) = &self.0.queued_builds
+        {
             queued.fetch_add(1, Ordering::Relaxed);
         }
         self.0.enqueue(command);
     }
 
-    /// Applies the entries from `since` to `upto`, or leaves that to the task. `tail` contains the last of
-    /// them. Returns whether they are applied already.
+    /// Applies the entries from `since` to `upto`, or queues them for the task. `tail` contains the last of
+    /// them. Returns whether they have already been applied.
     ///
     /// # Errors
     /// If the state machine was called here and failed.
@@ -165,7 +171,7 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
 }
 
 impl<C: RaftTypeConfig> Drop for StateMachineLane<C> {
-    /// The task completes what was ordered before.
+    /// The task still completes the commands that are already queued.
     fn drop(&mut self) {
         self.0.commands.lock().closed = true;
     }
@@ -177,11 +183,11 @@ impl<C: RaftTypeConfig> Worker<C> {
     }
 
     fn fault(&self) -> Option<StateFault> {
-        let of_disk = self.durable.as_deref().and_then(|(state, _)| state.fault());
-        of_disk.or_else(|| Some(StateFault::Lost(self.fenced()?.cause)))
+        let disk_fault = self.durable.as_deref().and_then(|(state, _)| state.fault());
+        disk_fault.or_else(|| Some(StateFault::Lost(self.fenced()?.cause)))
     }
 
-    /// Adds a command, and starts the task if there is none. Drops the command if no more are taken.
+    /// Queues a command, and spawns the task if it is not running. Drops the command if the lane is closed.
     fn enqueue(self: &Arc<Self>, command: StateMachineCommand<C>) {
         let mut commands = self.commands.lock();
         if commands.closed {
@@ -198,33 +204,35 @@ impl<C: RaftTypeConfig> Worker<C> {
     fn next(&self) -> Option<StateMachineCommand<C>> {
         let mut commands = self.commands.lock();
         let mut next = commands.waiting.pop_front();
-        // Each batch is a transaction of a state on disk, so few large ones cost less.
-        while let (Some(command), Some(_)) = (&mut next, &self.durable)
+        // For an on-disk state, each batch is a transaction, so a few large batches are cheaper.
+        while self.durable.is_some()
+            && let Some(command) = &mut next
             && let Some(later) = commands.waiting.pop_front_if(|later| command.is_continued_by(later))
         {
             command.extend(later);
             self.core_commands.fetch_sub(1, Ordering::Relaxed);
         }
         if next.is_none() {
-            (commands.has_task, commands.waiting) = (false, VecDeque::new());
+            commands.has_task = false;
+            commands.waiting = VecDeque::new();
         }
         next
     }
 
-    /// The task. If the state machine fails or panics, the core is told why.
+    /// The body of the task. If the state machine fails or panics, this reports the cause to the core.
     async fn run(self: Arc<Self>) {
         let fatal = match AssertUnwindSafe(self.execute_all()).catch_unwind().await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => Fatal::Storage(error),
             Err(panic) => Fatal::Panicked(panic_text(&*panic)),
         };
-        let left = {
+        let unexecuted = {
             let mut commands = self.commands.lock();
             commands.closed = true;
             std::mem::take(&mut commands.waiting)
         };
         // Callers that wait for one of these get an error.
-        drop(left);
+        drop(unexecuted);
         self.inbox.notify(Notification::StateMachineFailed { fatal });
     }
 
@@ -243,11 +251,11 @@ impl<C: RaftTypeConfig> Worker<C> {
     }
 }
 
-/// The snapshots of the state machine, for the tasks that exchange them with other nodes. If the state
-/// machine gives no access to them, its task is asked, which may take as long as an `apply`.
+/// The state machine's snapshots, for the tasks that exchange them with other nodes. If the state machine
+/// offers no direct access, requests go through its task, which may take as long as an `apply`.
 pub(crate) struct Snapshots<C: RaftTypeConfig>(Arc<Worker<C>>);
 
-/// The same, without keeping the state machine.
+/// Like [`Snapshots`], but does not keep the state machine alive.
 pub(crate) struct WeakSnapshots<C: RaftTypeConfig>(Weak<Worker<C>>);
 
 impl<C: RaftTypeConfig> WeakSnapshots<C> {
@@ -279,11 +287,13 @@ impl<C: RaftTypeConfig> Snapshots<C> {
     pub(crate) async fn recent_hashes(self) -> Result<RecentHashes<C>, StorageError> {
         let (kept, membership) =
             self.ask("hashing the state", |tx| StateMachineCommand::Hashes { tx }).await?;
-        // A node that ends need not wait for this caller.
+        // A stopping node need not wait for this caller.
         drop(self);
         let mut hashes = Vec::with_capacity(kept.len());
         for (index, hashing) in kept {
-            hashes.extend(hashing.await.map(|hash| StateHash { index, hash }));
+            if let Some(hash) = hashing.await {
+                hashes.push(StateHash { index, hash });
+            }
         }
         Ok(RecentHashes { hashes, membership })
     }
@@ -293,7 +303,7 @@ impl<C: RaftTypeConfig> Snapshots<C> {
         self.ask("checking a session", |tx| StateMachineCommand::WouldExecute { write, tx }).await.ok()?
     }
 
-    /// The snapshot of which `member` asks for the part at `offset`.
+    /// The snapshot from which `member` gets the part at `offset`.
     pub(crate) async fn lend(
         &self,
         member: C::NodeId,
@@ -308,7 +318,7 @@ impl<C: RaftTypeConfig> Snapshots<C> {
         Ok(lent.make(member, access).await?.inspect(|snapshot| lent.insert(&self.0.env, member, snapshot)))
     }
 
-    /// `member` needs no further part.
+    /// Releases the snapshot that `member` was fetching.
     pub(crate) fn end_loan(&self, member: C::NodeId) {
         if let Some((_, lent)) = self.0.durable.as_deref() {
             lent.remove(member);
@@ -329,9 +339,8 @@ impl<C: RaftTypeConfig> Snapshots<C> {
         command: impl FnOnce(oneshot::Sender<Result<T, StorageError>>) -> StateMachineCommand<C>,
     ) -> Result<T, StorageError> {
         let (tx, rx) = oneshot::channel();
-        let gone = || StorageError::message(action, "the state machine has stopped");
         self.0.enqueue(command(tx));
-        rx.await.map_err(|_| gone())?
+        rx.await.map_err(|_| StorageError::message(action, "the state machine has stopped"))?
     }
 }
 
@@ -344,12 +353,12 @@ impl<C: RaftTypeConfig> SnapshotProvider<C> for Snapshots<C> {
         let current = match &self.0.access {
             Some(access) => access.current_snapshot().await,
             None => {
-                let command = |tx| StateMachineCommand::CurrentSnapshot { tx };
-                self.ask("asking for the current snapshot", command).await
+                self.ask("asking for the current snapshot", |tx| StateMachineCommand::CurrentSnapshot { tx })
+                    .await
             }
         };
         if self.are_made_on_demand() {
-            // Such a state reports its damage itself.
+            // An on-disk state reports corruption itself.
             return current;
         }
         Ok(current?.map(|Snapshot { meta, source }| {

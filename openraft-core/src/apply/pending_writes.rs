@@ -54,8 +54,8 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
         self.0.lock().is_empty()
     }
 
-    /// Adds writes in ascending order of their indexes. Returns those that waited at the same indexes or
-    /// later: this node proposed them when it led before, and its log no longer has them.
+    /// Adds writes in ascending index order. Returns those that were waiting at the same or later indexes:
+    /// this node proposed them in an earlier leadership, and its log no longer contains them.
     pub(crate) fn push(&self, writes: Vec<PendingWrite<C>>) -> VecDeque<PendingWrite<C>> {
         let mut held = self.0.lock();
         if held.is_empty() {
@@ -84,8 +84,8 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
         std::mem::take(&mut self.0.lock())
     }
 
-    /// The writes from `index` on must be answered by `deadline`, if theirs is later. Returns whether there
-    /// are any.
+    /// Shortens the deadlines of the writes from `index` on to `deadline`, if theirs are later. Returns
+    /// whether there are any such writes.
     pub(crate) fn limit_from(&self, index: u64, deadline: Timestamp) -> bool {
         let mut held = self.0.lock();
         let begin = held.partition_point(|write| write.log_id.index < index);
@@ -97,7 +97,8 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
     /// others.
     pub(crate) fn take_late(&self, now: Timestamp) -> (Vec<PendingWrite<C>>, Option<Timestamp>) {
         let mut held = self.0.lock();
-        let (mut late, mut earliest) = (Vec::new(), None::<Timestamp>);
+        let mut late = Vec::new();
+        let mut earliest: Option<Timestamp> = None;
         for write in std::mem::take(&mut *held) {
             if write.deadline <= now {
                 late.push(write);

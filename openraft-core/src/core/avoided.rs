@@ -1,5 +1,5 @@
-//! The nodes that should not lead. The core asks for them just before it may choose a successor, so a change
-//! wakes no group.
+//! The nodes that should not lead. The core queries them just before it may choose a successor, so a change
+//! does not have to wake any group.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};

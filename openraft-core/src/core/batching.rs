@@ -1,7 +1,7 @@
-//! `Batching`: whether the writes that wait are proposed now, or the core first lets more of them come.
+//! `Batching`: decides whether the queued writes are proposed now, or the core first waits for more.
 //!
 //! Each batch costs a write to the log and a message to every follower, so a few large batches are cheaper
-//! than many small ones. A caller that is alone is never delayed. The first row that applies decides:
+//! than many small ones. A lone caller is never delayed. The first matching row decides:
 //!
 //! | situation | step |
 //! |---|---|
@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use openraft_adapters::Tuning;
 
-/// The core does not yield to further writes after this time, because answers of followers and heartbeats
-/// wait too.
+/// The longest time for which the core yields to further writes, because follower replies and heartbeats are
+/// waiting too.
 const MAX_YIELD: Duration = Duration::from_millis(1);
 
-/// What the core does with the writes that wait.
+/// What the core does with the queued writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Propose,
@@ -34,13 +34,13 @@ pub(super) enum Step {
 pub(super) struct Writes {
     /// How many calls wait to be proposed.
     pub(super) requests: usize,
-    /// How many proposals these have.
+    /// How many proposals those calls contain.
     pub(super) proposals: usize,
     /// Whether earlier writes wait to be applied.
     pub(super) are_under_way: bool,
 }
 
-/// What the core has learnt from its last batches.
+/// What the core has learned from its recent batches.
 #[derive(Debug)]
 pub(super) struct Batching {
     /// This many requests are a full batch.
@@ -50,7 +50,7 @@ pub(super) struct Batching {
     /// Whether the last batch was not durable yet at the end of the turn that proposed it, as with any log on
     /// a disk.
     appends_take_time: bool,
-    /// How many entries were applied together last. About as many callers may be about to write again.
+    /// How many entries were in the last applied batch. About as many callers may be about to write again.
     answered: usize,
 }
 
@@ -83,8 +83,8 @@ impl Batching {
         requests >= self.full
     }
 
-    /// Whether the core goes on yielding, if its last yield has brought `arrived` requests and the first was
-    /// `elapsed` ago.
+    /// Whether the core keeps yielding, given that the last yield brought `arrived` requests and the first
+    /// yield was `elapsed` ago.
     pub(super) fn yields_again(arrived: usize, elapsed: Duration) -> bool {
         arrived > 0 && elapsed < MAX_YIELD
     }
@@ -101,8 +101,8 @@ impl Batching {
         self.answered = count;
     }
 
-    /// Notes at the end of a turn whether its batch is durable. `flushed` is the index after the last durable
-    /// entry.
+    /// Records at the end of a turn whether its batch is already durable. `flushed` is the index after the
+    /// last durable entry.
     #[inline]
     pub(super) fn end_turn(&mut self, flushed: u64) {
         if let Some(end) = self.proposed_end.take() {

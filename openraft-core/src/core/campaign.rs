@@ -1,5 +1,5 @@
-//! The core's part in the limit on [campaigns](crate::host::tickets): when it asks for a ticket, and when it
-//! gives it back.
+//! The core's side of the limit on concurrent [campaigns](crate::host::tickets): when it requests a ticket,
+//! and when it returns it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::host::tickets::{Candidate, Ticket};
 /// How long a group waits for its former leader after a start, if no ticket is free. That node campaigns
 /// first, so that not all nodes campaign for the same groups.
 const FORMER_LEADER_HEAD_START: Duration = Duration::from_secs(10);
-/// A core that waits for a ticket does not ask again before.
+/// How long a core that is queued for a ticket waits before it tries again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What a core remembers of its campaign.
 #[derive(Default)]
 pub(super) struct Campaign {
     ticket: Option<Ticket>,
-    /// If this core waits for a ticket: when it asks again.
+    /// While this core is queued for a ticket: when it tries again.
     waits: Option<Timestamp>,
-    /// If it has left the first campaign to the former leader: until when.
+    /// If it has left the first campaign to the former leader: when that head start ends.
     yielded_until: Option<Timestamp>,
 }
 
@@ -39,7 +39,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if !self.engine.wants_to_campaign(now) {
             return;
         }
-        // The last campaign has failed. Those who wait are next.
+        // Any previous campaign has failed, so its ticket goes to the next core in the queue.
         let campaign = &mut self.kept.campaign;
         campaign.ticket = None;
         campaign.ticket = host.tickets.take();
@@ -59,36 +59,36 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.engine.delay_election(now, RETRY_INTERVAL);
     }
 
-    /// Whether this core's campaign was delayed, and it has heard of no leader since.
+    /// Whether this core's campaign was delayed, and it has not heard from a leader since.
     pub(super) fn waits_to_campaign(&self) -> bool {
-        let (Campaign { waits, yielded_until, .. }, due) =
-            (&self.kept.campaign, self.engine.election_deadline());
-        due.is_some() && (due == *waits || due == *yielded_until)
+        let campaign = &self.kept.campaign;
+        let deadline = self.engine.election_deadline();
+        deadline.is_some() && (deadline == campaign.waits || deadline == campaign.yielded_until)
     }
 
-    /// A ticket is free for this core, which has waited for it.
+    /// Called when this core, which was queued, receives a ticket.
     pub(super) fn begin_campaign(&mut self, now: Timestamp, ticket: Ticket) {
         let waited = self.kept.campaign.waits.take();
-        // Otherwise, a leader has sent a message since, or this node has voted for another one.
+        // If the deadline has moved, a leader has sent a message since, or this node has voted for another.
         if waited.is_some() && self.engine.election_deadline() == waited {
             self.kept.campaign.ticket = Some(ticket);
             self.engine.trigger_elect(now);
         }
     }
 
-    /// Gives the ticket back when the campaign is decided. If this node has won, it first commits an entry:
-    /// this is the larger part of the work.
+    /// Returns the ticket once the campaign is decided. A winner keeps it until it has committed an entry,
+    /// because that is the larger part of the work.
     pub(super) fn end_campaign(&mut self) {
         if self.kept.campaign.is_under_way() {
-            let goes_on = match self.engine.role() {
+            let is_undecided = match self.engine.role() {
                 ServerState::PreCandidate | ServerState::Candidate => true,
                 ServerState::Leader => {
-                    let own = self.engine.vote().leader_id();
-                    self.engine.committed().is_none_or(|committed| committed.leader_id != own)
+                    let leader_id = self.engine.vote().leader_id();
+                    self.engine.committed().is_none_or(|committed| committed.leader_id != leader_id)
                 }
                 _ => false,
             };
-            if !goes_on {
+            if !is_undecided {
                 self.kept.campaign.ticket = None;
             }
         }

@@ -1,4 +1,4 @@
-//! Carries out the engine's commands, in order within each lane. The appends and applies of a turn are
+//! Executes the engine's commands, in order within each lane. The appends and applies of a turn are
 //! submitted together at its end.
 
 use openraft_adapters::system::show;
@@ -14,17 +14,17 @@ use crate::log::tail::LogProgress;
 use crate::observe::leadership::LeaderView;
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Carries out what the engine has ordered. `input` are the entries of the call just made.
+    /// Executes the commands that the engine has issued. `input` holds the entries of the call just made.
     #[inline]
     pub(super) fn execute(&mut self, input: Option<&EntryRange<C>>) -> Result<(), Fatal> {
-        // Most calls order nothing.
+        // Most calls issue no commands.
         if self.engine.has_commands() {
             self.execute_with(input)?;
         }
         Ok(())
     }
 
-    /// As [`execute`](Self::execute); returns what the accepted part of `input` weighs.
+    /// Like [`execute`](Self::execute), and returns the weight of the accepted part of `input`.
     pub(super) fn execute_with(&mut self, input: Option<&EntryRange<C>>) -> Result<u64, Fatal> {
         let mut accepted = 0;
         self.notify_hooks();
@@ -61,7 +61,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     self.submit_append();
                     self.turn.is_over = true;
                     self.tail.truncate(since);
-                    // The log is dropped for a snapshot. If the purge is lost, this says how far that reached.
+                    // The log is being dropped for a snapshot. If a crash loses the purge, the commit hint
+                    // still shows how far the snapshot reached.
                     if let Some(covered) = self.engine.purged().filter(|purged| purged.index >= since) {
                         self.log.save_committed(covered);
                     }
@@ -108,8 +109,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(accepted)
     }
 
-    /// Reports a change of leadership to the hooks. Called after each call of the engine that ordered or
-    /// applied something, and at the end of a turn, so that hooks see even a leadership shorter than a turn.
+    /// Reports a change of leadership to the hooks. Called after each engine call that issued a command or
+    /// applied entries, and at the end of a turn, so that hooks see even a leadership shorter than a turn.
     pub(super) fn notify_hooks(&mut self) {
         let leader_view = LeaderView::of(&self.engine);
         if leader_view != self.awake.leader_view {
@@ -130,18 +131,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// Submits this turn's appends as one, under the number of the last. Returns whether there were any.
+    /// Submits this turn's appends as one write, with the I/O number of the last. Returns whether there were
+    /// any.
     pub(super) fn submit_append(&mut self) -> bool {
         let Some((io, entries)) = self.turn.append.take() else { return false };
         self.log.append(entries, self.flushed(io));
         true
     }
 
-    /// Submits this turn's applies as one. Returns whether the state machine is done with them already.
+    /// Submits this turn's applies as one command. Returns whether the state machine has already finished it.
     fn submit_apply(&mut self) -> Result<bool, Fatal> {
         let Some((since, upto)) = self.turn.apply.take() else { return Ok(false) };
         if self.awake.repair.stops_applying() {
-            // The core orders this again after the damaged entry is repaired.
+            // The core submits these entries again after the repair.
             return Ok(false);
         }
         let tail = self.tail.suffix(since..upto.index + 1);
@@ -150,7 +152,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(self.state_machine.apply(since, upto, tail)?)
     }
 
-    /// Submits what the turn gathered, tells the followers, publishes the metrics, and answers the changes that they show.
+    /// Submits what the turn has gathered, notifies the followers, publishes the metrics, and then answers
+    /// the callers whose changes the metrics show.
     pub(super) fn finish_turn(&mut self, now: Timestamp, load: Load) -> Result<(), Fatal> {
         self.execute(None)?;
         self.repair(now)?;
@@ -187,7 +190,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if allowed && matches!(entry.payload, EntryPayload::Blank) { entry.made_up() } else { entry }
     }
 
-    /// The completion of write `io`.
+    /// The completion callback for write `io`.
     fn flushed(&self, io: u64) -> IoFlushed {
         let inbox = self.inbox.clone();
         IoFlushed::new(move |result| inbox.notify(Notification::LogFlushed { io, result }))

@@ -1,7 +1,7 @@
-//! The core replaces a state that is lost or fenced, and watches the room on the disk of a state.
+//! Replaces a state that is lost or fenced, and monitors the free space for an on-disk state.
 //!
-//! A node whose state is lost hands over its leadership, and then asks the other members in turn for a
-//! snapshot. [`repair`](super::repair) paces the attempts, and orders the entries after the snapshot again.
+//! A node whose state is lost transfers its leadership, and then asks the other members in turn for a
+//! snapshot. [`repair`](super::repair) paces the attempts, and resubmits the entries after the snapshot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,27 +18,28 @@ use crate::Fatal;
 use crate::log::fetch::NoSnapshot;
 use crate::log::reader::LogReader;
 
-/// How many bytes of entries are applied to a received snapshot at once.
+/// How many bytes of entries are applied to a received snapshot per batch.
 const REPLAY_BYTES: u64 = 8 << 20;
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Tells the engine whether the disk has room for the entries behind a snapshot that is being sent.
+    /// Tells the engine whether the disk has space to retain the entries that follow a snapshot being sent.
     pub(super) fn check_free_space(&mut self) {
         if let Some(state) = self.state_machine.durable() {
-            // The next look is at the next checkpoint, and the state grows with the log.
+            // The next check is at the next checkpoint, and the state grows along with the log.
             let growth = self.config.snapshot_every_bytes.unwrap_or(0).saturating_mul(2);
             self.engine.keep_for_transfers(state.has_room(growth));
         }
     }
 
-    /// The state has reported a fault. If `stopped_at` is set, the state machine waits before this entry.
+    /// Handles a fault reported by the state. If `stopped_at` is set, applying has stopped before that entry.
     pub(super) fn handle_state_fault(&mut self, stopped_at: Option<u64>) -> Result<(), Fatal> {
         if let Some(next) = stopped_at {
             self.handle_apply_stopped(next);
-            // A snapshot may have replaced the state by now. Only a repair orders the entries again.
-            let cause = || StorageError::message(format!("applying entry {next}"), "the state is lost");
             self.check_state()?;
-            self.awake.repair.cause.get_or_insert_with(cause);
+            // A snapshot may already have replaced the state, but only a repair resubmits the entries.
+            self.awake.repair.cause.get_or_insert_with(|| {
+                StorageError::message(format!("applying entry {next}"), "the state is lost")
+            });
             return Ok(());
         }
         self.kept.owes_checkpoint = true;
@@ -46,16 +47,22 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.check_state()
     }
 
-    /// A state that asks gets one attempt. It may have to wait for a snapshot that is being built or installed.
+    /// A state that requests a checkpoint gets one attempt, which may have to wait for a snapshot that is
+    /// being built or installed.
     pub(super) fn checkpoint_if_owed(&mut self) {
-        let is_needed = || self.state_machine.durable().is_some_and(|state| state.needs_checkpoint());
-        self.kept.owes_checkpoint =
-            self.kept.owes_checkpoint && is_needed() && !self.engine.replace_snapshot();
+        if !self.kept.owes_checkpoint {
+            return;
+        }
+        let is_needed = self.state_machine.durable().is_some_and(|state| state.needs_checkpoint());
+        if !is_needed || self.engine.replace_snapshot() {
+            self.kept.owes_checkpoint = false;
+        }
     }
 
     /// Tells the engine whether the state is lost.
     pub(super) fn check_state(&mut self) -> Result<(), Fatal> {
-        let (id, was_lost) = (self.me.node_id, self.engine.has_lost_state());
+        let id = self.me.node_id;
+        let was_lost = self.engine.has_lost_state();
         match self.state_machine.fault() {
             Some(StateFault::Lost(cause)) if !was_lost => {
                 tracing::error!(
@@ -77,7 +84,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(())
     }
 
-    /// Makes one attempt to get a state.
+    /// Makes one attempt to fetch a replacement for the lost state.
     pub(super) fn replace_state(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
         let members = &self.engine.membership().membership;
         let mut others = possible_donors::<C>(self.engine.memberships(), self.me.node_id);
@@ -88,7 +95,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if let Some(Fenced { donors, fetches, .. }) = &fenced {
             others.retain(|id| donors.iter().any(|donor| donor.node_id == *id && members.knows(donor)));
             self.engine.handle_state_holders(&others);
-            others.retain(|_| *fetches);
+            if !fetches {
+                others.clear();
+            }
         }
         if self.engine.is_leader() && !self.engine.holds_proposals() {
             if self.awake.repair.tries_to_hand_over() {
@@ -97,14 +106,17 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.engine.resign_without_state(now);
             }
         }
-        let is_free = !self.engine.is_leader() && !self.awake.repair.is_installing();
-        if is_free && self.engine.misfit().is_none() {
-            let (purged, end) = (self.engine.purged(), self.engine.applied().next_index());
-            // The log leads from any snapshot that reaches it to what was applied, unless it has damage there.
-            let is_damaged = self.engine.damaged().is_some_and(|first| first < end);
-            // The entries may be what this node gets wrong, and while a leader speaks, the donors soon have them all.
-            let wants_all = fenced.is_some() && self.engine.is_promised(now);
-            let covers = if is_damaged || wants_all { end } else { purged.next_index() };
+        let may_fetch = !self.engine.is_leader() && !self.awake.repair.is_installing();
+        if may_fetch && self.engine.misfit().is_none() {
+            let purged = self.engine.purged();
+            let end = self.engine.applied().next_index();
+            // Any snapshot that reaches the log can be replayed up to the last applied entry, unless that
+            // part of the log is corrupt.
+            let is_corrupt = self.engine.damaged().is_some_and(|first| first < end);
+            // A fenced state may have diverged by applying these very entries. While a leader is active, the
+            // donors will soon have applied them all.
+            let avoids_replay = fenced.is_some() && self.engine.is_promised(now);
+            let covers = if is_corrupt || avoids_replay { end } else { purged.next_index() };
             let access = self.state_machine.access().cloned();
             let replay = access.map(|access| Replay { access, log: self.reader.clone(), purged, end });
             self.fetch_from(&others, covers, replay);
@@ -113,7 +125,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 }
 
-/// The other nodes of `memberships`. One whose removal is not known to be committed may have the last state.
+/// The other nodes in `memberships`. A node whose removal is not known to be committed may have the only
+/// remaining state.
 pub(crate) fn possible_donors<C: RaftTypeConfig>(
     memberships: &[StoredMembershipOf<C>],
     me: C::NodeId,
@@ -122,8 +135,8 @@ pub(crate) fn possible_donors<C: RaftTypeConfig>(
     all.into_iter().copied().filter(|id| *id != me).collect()
 }
 
-/// Brings the snapshot of a member that is behind up to what this node had applied, before it is installed. So the
-/// state never goes back, and a majority that has all data needs no leader for this.
+/// Replays the log onto a lagging member's snapshot before it is installed, up to what this node had applied.
+/// The state thus never goes back, and a majority that has all the data can do this without a leader.
 pub(super) struct Replay<C: RaftTypeConfig> {
     access: Arc<dyn SnapshotAccess<C>>,
     log: Arc<LogReader<C>>,
@@ -136,7 +149,7 @@ impl<C: RaftTypeConfig> Replay<C> {
     pub(super) async fn onto(self, mut meta: SnapshotMetaOf<C>) -> Result<SnapshotMetaOf<C>, NoSnapshot> {
         while let Some(last) = meta.last_log_id.filter(|last| last.index + 1 < self.end) {
             if Some(last) != self.purged
-                && self.read(last.index, 0).await?.iter().all(|own| own.log_id != last)
+                && self.read(last.index, 0).await?.iter().all(|entry| entry.log_id != last)
             {
                 return Err(NoSnapshot::NotYet);
             }

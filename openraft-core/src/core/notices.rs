@@ -1,20 +1,20 @@
-//! `Notices`: which followers hear of what, and when.
+//! `Notices`: decides which followers are notified of what, and when.
 //!
 //! At the end of a turn, a leader gives at most one [`Notice`] to the tasks of its followers. It carries the
 //! end of the log and the commit index, whatever its reason.
 //!
-//! | news | who | when | when, on a [busy](Load::Busy) node |
+//! | event | who | when | when, on a [busy](Load::Busy) node |
 //! |---|---|---|---|
 //! | new entries | the followers that the quorum needs | in this turn | the same |
 //! | new entries | spare followers | within their [lag](crate::StartOptions::spare_follower_lag_ms) | within a heartbeat interval |
-//! | a heartbeat that the engine orders | all | in this turn | the same |
+//! | a heartbeat that the engine requests | all | in this turn | the same |
 //! | a commit | all | with the next entries or heartbeat, else after 1 ms | the same, else after a heartbeat interval |
 //! | a commit, when a follower asks for a read index | all | in this turn | the same |
 //!
-//! The engine [knows which followers are spare](openraft_engine::Engine::replicates_to_all). It leaves none
-//! out if writes are few, and includes them after 5 ms if a needed one stalls. After the notice, only the
-//! window and the pauses after failures of a follower's [`Sender`](openraft_engine::Sender) delay a message,
-//! and its gap of 1 ms between heartbeats.
+//! The engine [knows which followers are spare](openraft_engine::Engine::replicates_to_all). It skips none if
+//! there are few writes, and includes them after 5 ms if a needed follower stalls. After the notice, a
+//! message is delayed only by the follower's [`Sender`](openraft_engine::Sender): by its window, its backoff
+//! after failures, and its gap of 1 ms between heartbeats.
 
 use std::time::Duration;
 
@@ -23,20 +23,20 @@ use openraft_engine::Timestamp;
 
 use crate::host::heartbeat_limit::Load;
 
-/// How long after a commit the followers get a notice of it, unless an append tells them earlier.
+/// How long after a commit the followers get a notice of it, unless an append carries it earlier.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 
-/// Why the followers are told.
+/// Why the followers are notified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
     /// There are entries or a snapshot to send.
     Entries,
-    /// No other message has told of a commit in time.
+    /// No other message has carried a new commit index in time.
     Commit,
     Heartbeat,
 }
 
-/// What the followers are told at the end of a turn.
+/// What the followers are sent at the end of a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Notice {
     pub(super) reason: Reason,
@@ -46,13 +46,13 @@ pub(super) struct Notice {
     pub(super) spare_lag: Duration,
 }
 
-/// What the followers have not heard of yet.
+/// What the followers have not been notified of yet.
 #[derive(Debug)]
 pub(super) struct Notices {
     heartbeat_interval: Duration,
     /// Zero: no follower is ever left out.
     spare_lag: Duration,
-    /// Set if a notice leaves at the end of this turn.
+    /// Set if a notice is sent at the end of this turn.
     reason: Option<Reason>,
     position: u64,
     commit: Commit,
@@ -64,7 +64,7 @@ enum Commit {
     Announced,
     /// It happened in this turn.
     New,
-    /// They are told at this time, unless another notice leaves earlier.
+    /// They are notified at this time, unless another notice is sent earlier.
     Due(Timestamp),
 }
 
@@ -86,10 +86,11 @@ impl Notices {
         self.position = position;
     }
 
-    /// The engine orders a heartbeat.
+    /// The engine requests a heartbeat.
     #[inline]
     pub(super) fn heartbeat(&mut self, position: u64) {
-        (self.reason, self.position) = (Some(Reason::Heartbeat), position);
+        self.reason = Some(Reason::Heartbeat);
+        self.position = position;
     }
 
     /// The leader has committed entries.
@@ -122,19 +123,23 @@ impl Notices {
         }
     }
 
-    /// Whether the followers have heard of everything.
+    /// Whether the followers have been notified of everything.
     pub(super) fn is_empty(&self) -> bool {
         self.reason.is_none() && self.commit == Commit::Announced
     }
 
-    /// The notice that leaves at the end of this turn, if there is one.
+    /// The notice to send at the end of this turn, if any.
     #[inline]
     pub(super) fn take(&mut self, now: Timestamp, load: Load) -> Option<Notice> {
         if self.commit == Commit::New {
             self.commit = Commit::Due(now + self.commit_delay(load));
         }
-        let is_due = self.deadline().is_some_and(|at| at <= now);
-        let reason = self.reason.take().or(is_due.then_some(Reason::Commit))?;
+        let is_commit_due = self.deadline().is_some_and(|deadline| deadline <= now);
+        let reason = match self.reason.take() {
+            Some(reason) => reason,
+            None if is_commit_due => Reason::Commit,
+            None => return None,
+        };
         self.commit = Commit::Announced;
         let spare_lag = match reason {
             Reason::Entries => self.spare_lag(load),
@@ -143,8 +148,8 @@ impl Notices {
         Some(Notice { reason, position: std::mem::take(&mut self.position), spare_lag })
     }
 
-    /// If writes are spread over many groups, each is a batch of its own, and its notice costs nearly as much
-    /// as its append. So a busy node leaves it to the regular heartbeat. Only stale reads can see this.
+    /// If writes are spread over many groups, each write is its own batch, and its commit notice costs nearly
+    /// as much as its append. A busy node therefore waits for the regular heartbeat. Only stale reads notice.
     fn commit_delay(&self, load: Load) -> Duration {
         match load {
             Load::Normal => COMMIT_NOTICE_DELAY,

@@ -1,4 +1,5 @@
-//! What the core sends to other nodes: it has a network to each, and as the leader a task for each follower.
+//! What the core sends to other nodes. It has a network client for each node and, while it leads, a
+//! replication task for each follower.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::inbox::message::RaftMsg;
 /// The networks to the other nodes.
 pub(super) struct Networks<C: RaftTypeConfig> {
     peers: LiteMap<C::NodeId, PeerNetwork<C>>,
-    /// The version of the cluster that their factory was last told.
+    /// The cluster version that was last passed to the network factory.
     version: Option<ClusterVersion>,
 }
 
@@ -27,7 +28,7 @@ pub(super) struct Networks<C: RaftTypeConfig> {
 struct PeerNetwork<C: RaftTypeConfig> {
     node: C::Node,
     network: Arc<dyn RaftNetwork<C>>,
-    /// The newest cluster version that the node supports, as the network knew it when it was asked last.
+    /// The newest cluster version that the node supports, as of the last query to the network.
     known_version: Option<ClusterVersion>,
 }
 
@@ -38,19 +39,19 @@ impl<C: RaftTypeConfig> Default for Networks<C> {
 }
 
 impl<C: RaftTypeConfig> Networks<C> {
-    /// Asks each network for the newest version that its node has shown to know.
+    /// Queries each network for the newest cluster version that its node is known to support.
     pub(super) fn refresh_versions(&mut self) {
         for (_, peer) in self.peers.iter_mut() {
             peer.known_version = peer.network.known_version();
         }
     }
 
-    /// What [`refresh_versions`](Self::ask_versions) has found for the node `id`.
+    /// What [`refresh_versions`](Self::refresh_versions) has found for the node `id`.
     pub(super) fn known_version(&self, id: &C::NodeId) -> Option<ClusterVersion> {
         self.peers.get(id)?.known_version
     }
 
-    /// Gives back memory that is not in use.
+    /// Frees unused memory.
     pub(super) fn shrink(&mut self) {
         let mut peers = std::mem::take(&mut self.peers).into_tuple_vec();
         peers.shrink_to_fit();
@@ -58,7 +59,7 @@ impl<C: RaftTypeConfig> Networks<C> {
     }
 }
 
-/// The task of a follower, and where it leaves its reports.
+/// A follower's replication task, and the slot in which it leaves its reports.
 pub(super) struct Replication<C: RaftTypeConfig> {
     pub(super) handle: ReplicationHandle<C>,
     pub(super) outbox: Arc<Slot<ReplicationUpdate<C::NodeId>>>,
@@ -75,11 +76,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             // On the wire, it is a heartbeat.
             self.count_heartbeat(now);
         }
-        let (to_all, heartbeat) =
-            (self.engine.replicates_to_all(now, spare_lag), reason == Reason::Heartbeat);
-        for (_, replication) in
-            self.awake.replications.iter().filter(|(id, _)| to_all || !self.engine.is_spare(id))
-        {
+        let to_all = self.engine.replicates_to_all(now, spare_lag);
+        let heartbeat = reason == Reason::Heartbeat;
+        for (id, replication) in self.awake.replications.iter() {
+            if !to_all && self.engine.is_spare(id) {
+                continue;
+            }
             let update = self.leader_update(replication.handle.session());
             replication.handle.ask_promise(self.engine.heartbeat_promise());
             replication.handle.update(LeaderUpdate { position, heartbeat, ..update });
@@ -124,11 +126,14 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// The newest version that each peer has shown to know.
+    /// The newest cluster version that each peer is known to support.
     pub(super) fn known_versions(&self) -> BTreeMap<C::NodeId, ClusterVersion> {
         let mut known = BTreeMap::new();
-        let peers = self.kept.networks.peers.iter();
-        known.extend(peers.filter_map(|(id, peer)| Some((*id, peer.network.known_version()?))));
+        for (id, peer) in self.kept.networks.peers.iter() {
+            if let Some(version) = peer.network.known_version() {
+                known.insert(*id, version);
+            }
+        }
         known
     }
 
@@ -159,7 +164,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         target: &ReplicationTarget<C::NodeId, C::Node>,
         follower: Follower,
     ) -> Replication<C> {
-        let (id, session) = (target.replica.node_id, target.session);
+        let id = target.replica.node_id;
+        let session = target.session;
         let network = self.network(id, &target.node);
         let inbox = Arc::new(Slot::new());
         inbox.put(LeaderUpdate { last: target.last, ..self.leader_update(session) });
@@ -190,7 +196,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Replication { handle: start_replication(context, follower, self.group), outbox }
     }
 
-    /// All windows together have at most half of the budget.
+    /// Limits the followers' windows so that together they use at most half of the memory budget.
     fn replication_config(&self) -> ReplicationConfig {
         let followers = (self.engine.membership().membership.nodes().len() as u64).saturating_sub(1).max(1);
         let share = self.config.memory_budget_bytes / 2 / followers;
@@ -221,7 +227,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         node: &C::Node,
         request: TimeoutNowRequest<C::NodeId>,
     ) {
-        let (network, group) = (self.network(to, node), self.group);
+        let network = self.network(to, node);
+        let group = self.group;
         let timeout = Duration::from_millis(self.config.election_timeout_min_ms);
         self.env.spawn("timeout-now", async move {
             match network.timeout_now(request, timeout).await {
@@ -249,9 +256,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Sends a vote request on a task of its own, so that a slow voter does not delay the others.
     pub(super) fn send_vote(&mut self, to: C::NodeId, node: &C::Node, request: VoteRequest<C::NodeId>) {
-        let (network, group) = (self.network(to, node), self.group);
+        let network = self.network(to, node);
+        let group = self.group;
         let inbox = self.inbox.clone();
-        // The answer waits for the voter's disk. It counts for as long as a campaign can last.
+        // The reply has to wait for the voter's disk, and is useful for as long as a campaign can last.
         let timeout = Duration::from_millis(self.config.election_timeout_max_ms);
         self.env.spawn("vote", async move {
             match network.vote(request, timeout).await {

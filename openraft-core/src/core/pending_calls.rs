@@ -1,9 +1,9 @@
 //! `PendingCalls`: the calls that wait for the engine's answer. Each is found by the token that the engine
 //! got.
 
-/// A table whose slots are used again, because every message from a peer is a call. A token contains the
-/// number of the slot, and the low half of the call's serial number. So an answer that comes after its call
-/// was removed finds no other call.
+/// A table that reuses its slots, because every message from a peer is a call. A token consists of the slot
+/// number and the low half of the call's serial number, so a late answer to a removed call cannot match
+/// another call.
 pub(super) struct PendingCalls<T> {
     /// Each call with its token.
     slots: Vec<Option<(u64, T)>>,
@@ -39,7 +39,7 @@ impl<T> PendingCalls<T> {
     /// Removes and returns the call with this token, if it still waits.
     pub(super) fn take(&mut self, token: u64) -> Option<T> {
         let slot = token as u32;
-        let (_, caller) = self.slots.get_mut(slot as usize)?.take_if(|(own, _)| *own == token)?;
+        let (_, caller) = self.slots.get_mut(slot as usize)?.take_if(|(stored, _)| *stored == token)?;
         self.free.push(slot);
         Some(caller)
     }

@@ -15,8 +15,8 @@ use crate::observe::metrics::{Updated, set};
 use crate::observe::role_log::RoleLog;
 use crate::{Fatal, RaftMetrics};
 
-/// After a pause, this many further turns publish their metrics at once. They are enough for a single write,
-/// so its caller finds it in the metrics without delay.
+/// After an idle period, this many additional turns publish their metrics immediately. That covers a single
+/// write, so its caller sees it in the metrics without delay.
 const SAVED_INTERVALS: u32 = 7;
 
 /// The metrics whose changes are logged.
@@ -41,15 +41,15 @@ fn announce<C: RaftTypeConfig>(log: RoleLog<'_>, before: Announced<C>, now: &Raf
 }
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Publishes the metrics that have changed. A new leader or membership is published at once, and so is the
-    /// end of a change that a caller waits for. The other metrics are published at intervals, because a busy core in
-    /// memory would otherwise spend much of its time on them.
+    /// Publishes the metrics that have changed. A new leader or membership is published immediately, and so
+    /// is the completion of a change that a caller is waiting for. Other metrics are published at intervals,
+    /// because a busy in-memory core would otherwise spend much of its time on them.
     pub(super) fn publish_metrics(&mut self, now: Timestamp) {
         let urgent = UrgentMetrics::of(&self.engine, self.awake.leader_view);
         let interval = Duration::from_millis(self.config.metrics_interval_ms);
-        let beat = self.kept.published_at + interval;
-        if urgent == self.awake.urgent && now < beat && self.turn.changes.is_empty() {
-            self.awake.timers.set(Timer::Metrics, Some(beat));
+        let due_at = self.kept.published_at + interval;
+        if urgent == self.awake.urgent && now < due_at && self.turn.changes.is_empty() {
+            self.awake.timers.set(Timer::Metrics, Some(due_at));
             return;
         }
         let event = urgent != self.awake.urgent;
@@ -57,13 +57,14 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.requires_token.store(urgent.requires_token, Ordering::Release);
         }
         // Intervals in which nothing was published are saved for the next turns.
-        let unused = now.since(beat).saturating_sub(interval.saturating_mul(SAVED_INTERVALS));
-        self.kept.published_at = (beat + unused).min(now);
+        let unused = now.since(due_at).saturating_sub(interval.saturating_mul(SAVED_INTERVALS));
+        self.kept.published_at = (due_at + unused).min(now);
         self.awake.urgent = urgent;
         self.awake.timers.set(Timer::Metrics, None);
         // Ask the network before the metrics are locked, because an adapter may read them.
         self.kept.networks.refresh_versions();
-        let (mut revised, mut membership_changed) = (event, false);
+        let mut revised = event;
+        let mut membership_changed = false;
         self.metrics.send_if_modified(|metrics| {
             let RaftMetrics { state, current_leader, misfit, .. } = *metrics;
             membership_changed = event && self.update_membership(metrics);
@@ -91,7 +92,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// Returns whether `metrics` had another membership.
+    /// Returns whether the membership in `metrics` has changed.
     fn update_membership(&self, metrics: &mut RaftMetrics<C>) -> bool {
         let differs = *metrics.membership != *self.engine.membership();
         if differs {
@@ -100,7 +101,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         differs
     }
 
-    /// Updates all but the membership.
+    /// Updates everything except the membership.
     fn update_metrics(&self, metrics: &mut RaftMetrics<C>) -> Updated {
         let mut updated = metrics.update(&self.engine, |id| self.kept.networks.known_version(id));
         let mismatch = self.kept.state_hashes.as_ref().and_then(|hashes| hashes.mismatch());

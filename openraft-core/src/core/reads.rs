@@ -1,4 +1,4 @@
-//! Linearizable reads: those of a turn share one position; on a node that does not lead they share a question
+//! Linearizable reads. The reads of one turn share a position. On a follower, they share a read index request
 //! to the leader.
 
 use openraft_adapters::{NetworkError, RaftTypeConfig};
@@ -8,14 +8,14 @@ use super::RaftCore;
 use crate::Fatal;
 use crate::inbox::message::{RaftMsg, ReadFailure};
 
-/// Reads on a follower (thesis 6.4). The follower asks the leader for a read index, with one question at a
-/// time. The answer serves all reads that came before the question was sent. Later reads wait for the next
-/// question, because the answer may be older than they are.
+/// Reads on a follower (thesis 6.4). The follower requests a read index from the leader, with one request in
+/// flight at a time. The reply serves all reads that arrived before the request was sent. Later reads wait
+/// for the next request, because the reply may be older than they are.
 #[derive(Debug)]
 pub(super) struct FollowerReads<NID> {
-    /// Reads that no question has been sent for.
+    /// Reads for which no request has been sent yet.
     waiting: Vec<u64>,
-    /// The question under way.
+    /// The request in flight.
     asked: Option<Asked<NID>>,
 }
 
@@ -43,8 +43,8 @@ impl<NID> FollowerReads<NID> {
 }
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Asks for one position for all reads of this turn, or the leader for its read index; those that the
-    /// lease serves need neither.
+    /// Requests one position for all reads of this turn or, on a follower, the leader's read index. Reads
+    /// that the lease serves need neither.
     pub(super) fn handle_reads(&mut self, now: Timestamp) -> Result<(), Fatal> {
         if self.turn.reads.is_empty()
             && self.turn.lease_reads.is_empty()
@@ -75,8 +75,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.awake.follower_reads.waiting.push(token);
     }
 
-    /// Sends the next question, if reads wait for it and none is under way. Returns the reads that need none,
-    /// because this node leads.
+    /// Sends the next read index request, if reads are waiting and none is in flight. Returns the reads that
+    /// need no request, because this node is the leader.
     fn ask_leader(&mut self) -> Vec<u64> {
         let leader = self.engine.leader();
         let reads = &mut self.awake.follower_reads;
@@ -109,7 +109,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.awake.follower_reads.asked = Some(Asked { number, leader, tokens });
         let network = self.network(leader, node);
         let inbox = self.inbox.clone();
-        let (request, timeout) = (ReadIndexRequest { from: self.me }, self.config.election_timeout_max());
+        let request = ReadIndexRequest { from: self.me };
+        let timeout = self.config.election_timeout_max();
         self.env.spawn("read-index", async move {
             let answer = network.read_index(request, timeout).await;
             // Sending fails only if the core has ended.
@@ -124,7 +125,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         answer: Result<ReadIndexReply<C::NodeId>, NetworkError>,
     ) {
         let reads = &mut self.awake.follower_reads;
-        // Ignore the answer to a question that was given up.
+        // Ignore the reply to an abandoned request.
         let Some(Asked { leader, tokens, .. }) = reads.asked.take_if(|asked| asked.number == number) else {
             return;
         };

@@ -33,7 +33,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.awake.spans.applied(log_id.index + 1);
                 self.engine.handle_applied(now, log_id);
                 // The hooks must learn when the leader has applied its first entry, although the engine
-                // orders nothing then.
+                // issues no command then.
                 self.notify_hooks();
             }
             Notification::StateHashed { own } => {
@@ -76,7 +76,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             Notification::EntriesCorrupt { error } => self.handle_corruption(error),
             Notification::ApplyStopped { next, error } => {
-                // The repair may have ended by now. Only a repair orders the entries again.
+                // The repair may already have finished, but only a repair resubmits the entries.
                 self.handle_corruption(error);
                 self.handle_apply_stopped(next);
             }
@@ -90,7 +90,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     pub(super) fn handle_message(&mut self, now: Timestamp, message: RaftMsg<C>) -> Result<(), Fatal> {
         match message {
-            // The inbox sorts writes into this queue by itself.
+            // The inbox normally routes writes to this queue itself.
             RaftMsg::ClientWriteRequest(write) => self.awake.taken.writes.push_back(write),
             RaftMsg::AppendEntries { request, tx } => {
                 let token = self.token(Responder::Append(tx));
@@ -109,12 +109,16 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             RaftMsg::Heartbeat { request, tx } => {
                 let token = self.token(Responder::Heartbeat(tx));
-                let (vote, leader, state_hash) = (request.vote, request.from.node_id, request.state_hash);
+                let vote = request.vote;
+                let leader = request.from.node_id;
+                let state_hash = request.state_hash;
                 self.engine.handle_heartbeat(now, token, request);
                 // Compare only with the hash of the leader that this node follows.
-                if let Some(leaders) = state_hash.filter(|_| self.engine.vote() == vote) {
-                    let mismatch =
-                        self.kept.state_hashes.get_or_insert_default().record_leader_hash(leader, leaders);
+                if let Some(leader_hash) = state_hash
+                    && self.engine.vote() == vote
+                {
+                    let hashes = self.kept.state_hashes.get_or_insert_default();
+                    let mismatch = hashes.record_leader_hash(leader, leader_hash);
                     self.log_hash_mismatch(mismatch);
                 }
             }
@@ -192,24 +196,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
             }
             RaftMsg::Trigger { what, tx } => {
-                let done = match what {
-                    Triggered::Elect => self.engine.trigger_elect(now),
-                    Triggered::Heartbeat => self.engine.trigger_heartbeat(now),
-                    Triggered::RetryFollowers => self.retry_followers(now),
-                    Triggered::Snapshot => self.engine.trigger_snapshot(),
-                    Triggered::Purge => self.engine.trigger_purge(now),
-                    Triggered::ForgetLeader => self.engine.forget_leader(),
-                    Triggered::DoubtLeader => self.engine.doubt_leader(now),
-                    Triggered::Lacks(log_id) => self.engine.lacks(&log_id),
-                    Triggered::PurgeForSpace { end, spares_transfers } => {
-                        self.engine.purge_for_space(now, end, spares_transfers)
-                    }
-                    Triggered::Contradiction => {
-                        self.engine.handle_contradiction(now);
-                        true
-                    }
-                };
-                // The caller may have gone.
+                let done = self.handle_trigger(now, what);
+                // The caller may have given up.
                 let _ = tx.send(done);
             }
             RaftMsg::UpdateReplicationMatched { target, session } => self.handle_report(now, target, session),
@@ -218,7 +206,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.role_log().stopping();
                 if !self.is_stopping() {
                     self.awake.timers.set(Timer::Stop, Some(deadline));
-                    // The end of the transfer, however it ends, lets the node stop.
+                    // The node can stop once the transfer has finished, whether or not it succeeds.
                     self.transfer_leader(now, NO_CALLER, None);
                 }
             }
@@ -226,14 +214,38 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.execute(None)
     }
 
-    /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader. Only
-    /// the leader's next entries can commit or replace them, and there is no room for those. So the flushed
-    /// entries no longer count in the budget; if they are applied later, they are read from the log store.
-    /// This is not needed while the disk or the state machine has work, because its end frees memory. A lost
-    /// state does no work.
+    /// Returns whether there was anything to do.
+    fn handle_trigger(&mut self, now: Timestamp, triggered: Triggered<C>) -> bool {
+        match triggered {
+            Triggered::Elect => self.engine.trigger_elect(now),
+            Triggered::Heartbeat => self.engine.trigger_heartbeat(now),
+            Triggered::RetryFollowers => self.retry_followers(now),
+            Triggered::Snapshot => self.engine.trigger_snapshot(),
+            Triggered::Purge => self.engine.trigger_purge(now),
+            Triggered::ForgetLeader => self.engine.forget_leader(),
+            Triggered::DoubtLeader => self.engine.doubt_leader(now),
+            Triggered::Lacks(log_id) => self.engine.lacks(&log_id),
+            Triggered::PurgeForSpace { end, spares_transfers } => {
+                self.engine.purge_for_space(now, end, spares_transfers)
+            }
+            Triggered::Contradiction => {
+                self.engine.handle_contradiction(now);
+                true
+            }
+        }
+    }
+
+    /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader.
+    ///
+    /// Only the leader's next entries can commit or replace them, and those do not fit. So the flushed
+    /// entries stop counting against the budget; if they are applied later, they are read from the log store.
+    /// This is unnecessary while the disk or the state machine has work, because finishing it frees memory. A
+    /// lost state does no work.
     fn free_memory(&self) {
-        let undecided = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
-        if let Some(flushed) = self.engine.flushed().filter(|_| undecided || self.engine.has_lost_state()) {
+        let is_idle_follower = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
+        if let Some(flushed) = self.engine.flushed()
+            && (is_idle_follower || self.engine.has_lost_state())
+        {
             self.tail.settle(flushed.index + 1);
         }
     }

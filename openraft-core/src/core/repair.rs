@@ -1,17 +1,17 @@
-//! Repairs damaged entries of the log with those of other members.
+//! Repairs corrupt log entries with copies from other members.
 //!
-//! The log store knows which entries are damaged once a read has met them. The core asks one member after the
-//! other for them, the leader first, and stores them again. Two entries with the same log id are equal, so
-//! any member will do, and no leader is needed. Until then the node stays up: the state machine waits before
-//! the first damaged entry, and the engine neither campaigns nor acknowledges anything from there on.
+//! The log store learns that entries are corrupt when a read hits them. The core requests them from one
+//! member after another, the leader first, and stores them again. Two entries with the same log id are
+//! identical, so any member will do, and no leader is needed. Meanwhile the node stays up: applying stops
+//! before the first corrupt entry, and the engine neither campaigns nor acknowledges anything from there on.
 //!
-//! If no member sends the entry, a snapshot takes its place:
+//! If no member sends the entry, a snapshot replaces it:
 //!
 //! | the entry | the snapshot |
 //! |---|---|
 //! | is applied here | this node builds its own |
-//! | is purged elsewhere, and a leader speaks to this node | the leader sends it |
-//! | is purged elsewhere, and no leader does | this node fetches it from the member that has purged the entry |
+//! | is purged elsewhere, and this node is in contact with a leader | the leader sends it |
+//! | is purged elsewhere, and there is no leader | this node fetches it from a member that purged the entry |
 
 use std::ops::Range;
 use std::time::Duration;
@@ -30,12 +30,12 @@ use crate::Fatal;
 use crate::inbox::message::{Notification, RaftMsg};
 use crate::log::fetch::{Donor, NoSnapshot, REPAIR_BYTES};
 
-/// The pause after no member could send the entries.
+/// The pause before the next attempt, if no member could send the entries.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The repair that is under way.
+/// The state of the repair in progress.
 pub(super) struct Repair<C: RaftTypeConfig> {
-    /// Why an entry could not be read, or the state is lost. `None`: neither is known.
+    /// Why an entry could not be read, or why the state is lost. `None` if there is nothing to repair.
     pub(super) cause: Option<StorageError>,
     /// What is being waited for.
     step: Step<C>,
@@ -43,7 +43,7 @@ pub(super) struct Repair<C: RaftTypeConfig> {
     asked: LiteMap<C::NodeId, NoEntry>,
     /// How often a member was asked for its snapshot.
     fetches: usize,
-    /// The state machine waits before this entry.
+    /// Applying has stopped before this entry.
     stopped_at: Option<u64>,
     /// A snapshot is being installed, so nothing may be applied.
     installing: bool,
@@ -79,7 +79,7 @@ impl Drop for Fetching {
     }
 }
 
-/// Why a member has given no entry.
+/// Why a member did not send the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NoEntry {
     /// It runs an earlier release, or its network cannot do this.
@@ -105,7 +105,7 @@ impl<C: RaftTypeConfig> Default for Repair<C> {
 }
 
 impl<C: RaftTypeConfig> Repair<C> {
-    /// Everything is repaired, or cannot be.
+    /// Ends the repair, because it is complete or impossible.
     fn end(&mut self) {
         *self = Self { installing: self.installing, ..Self::default() };
     }
@@ -132,7 +132,7 @@ impl<C: RaftTypeConfig> Repair<C> {
         !std::mem::replace(&mut self.has_tried_to_hand_over, true)
     }
 
-    /// A leader's snapshot has come first.
+    /// Cancels the fetch, because a leader's snapshot has arrived first.
     pub(super) fn stop_fetching(&mut self) {
         if let Step::Fetches { .. } = self.step {
             self.step = Step::None;
@@ -153,7 +153,7 @@ impl<C: RaftTypeConfig> Repair<C> {
 }
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// A read has met a damaged entry.
+    /// Starts a repair after a read has hit a corrupt entry.
     pub(super) fn handle_corruption(&mut self, cause: StorageError) {
         if self.awake.repair.cause.is_none() {
             tracing::error!(
@@ -181,17 +181,17 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     #[cold]
     fn continue_repair(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
-        let damaged = self.report_corruption(now)?;
+        let corrupt = self.report_corruption(now)?;
         self.resume_applying();
         let is_lost = self.engine.has_lost_state();
-        match (&self.awake.repair.step, damaged) {
+        match (&self.awake.repair.step, corrupt) {
             (Step::Asked { .. } | Step::Stores { .. } | Step::Fetches { .. }, _) => {}
             (Step::Pauses(until), _) if is_lost && now < *until => {}
             (_, _) if is_lost => {
                 self.awake.repair.step = Step::Pauses(now + PAUSE);
                 return self.replace_state(now, cause);
             }
-            // A snapshot is being installed. What follows it has to be ordered again afterwards.
+            // A snapshot is being installed. The entries after it must be resubmitted afterwards.
             (_, None) if self.awake.repair.stopped_at.is_some() => {}
             (_, None) => {
                 tracing::info!(
@@ -201,37 +201,45 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.awake.repair.end();
             }
             (Step::Pauses(until), Some(_)) if now < *until => {}
-            (_, Some(damaged)) => return self.ask_for(now, damaged, cause),
+            (_, Some(corrupt)) => return self.request_entries(now, corrupt, cause),
         }
         Ok(())
     }
 
-    /// Tells the engine where the log is damaged, until it purges no more. Returns the first damaged entries
-    /// that remain.
+    /// Reports the log's corruption to the engine, repeating while the engine purges in response. Returns the
+    /// first range of corrupt entries that remains.
     fn report_corruption(&mut self, now: Timestamp) -> Result<Option<Range<u64>>, Fatal> {
         loop {
-            let log = self.engine.purged().next_index()..self.engine.last_log_id().next_index();
-            let inside = self.log.damaged().into_iter().map(|d| d.start.max(log.start)..d.end.min(log.end));
-            let damaged = inside.into_iter().find(|damaged| !damaged.is_empty());
-            // Of the entries that the snapshot covers, name the last one, so that one purge removes all of
-            // them.
+            let corrupt = self.first_corrupt_range();
+            // Of the entries that the snapshot covers, report the last one, so that one purge removes them
+            // all.
             let covered = self.engine.snapshot().min(self.engine.applied()).next_index();
-            let named = damaged.as_ref().map(|d| d.end.min(covered).saturating_sub(1).max(d.start));
-            if self.engine.damaged() == named {
-                return Ok(damaged);
+            let reported =
+                corrupt.as_ref().map(|range| range.end.min(covered).saturating_sub(1).max(range.start));
+            if self.engine.damaged() == reported {
+                return Ok(corrupt);
             }
-            self.engine.handle_damage(now, named);
+            self.engine.handle_damage(now, reported);
             self.execute(None)?;
         }
     }
 
-    /// If the entry for which the state machine waits is repaired, orders the remaining entries to be
-    /// applied.
+    /// The first range of corrupt entries that is still part of the engine's log.
+    fn first_corrupt_range(&self) -> Option<Range<u64>> {
+        let log = self.engine.purged().next_index()..self.engine.last_log_id().next_index();
+        self.log
+            .damaged()
+            .into_iter()
+            .map(|range| range.start.max(log.start)..range.end.min(log.end))
+            .find(|range| !range.is_empty())
+    }
+
+    /// Resubmits the remaining entries once the entry at which applying stopped has been repaired.
     fn resume_applying(&mut self) {
         let repair = &mut self.awake.repair;
         let Some(next) = repair.stopped_at else { return };
-        let waits = repair.installing || self.engine.has_lost_state();
-        if waits || self.engine.damaged().is_some_and(|first| first <= next) {
+        let must_wait = repair.installing || self.engine.has_lost_state();
+        if must_wait || self.engine.damaged().is_some_and(|first| first <= next) {
             return;
         }
         repair.stopped_at = None;
@@ -240,8 +248,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.apply_ordered().filter(|upto| upto.index >= next).map(|upto| (next, upto));
     }
 
-    /// Asks the next member for the damaged entries.
-    fn ask_for(&mut self, now: Timestamp, damaged: Range<u64>, cause: StorageError) -> Result<(), Fatal> {
+    /// Requests the corrupt entries from the next member.
+    fn request_entries(
+        &mut self,
+        now: Timestamp,
+        corrupt: Range<u64>,
+        cause: StorageError,
+    ) -> Result<(), Fatal> {
         if let Step::Pauses(_) = self.awake.repair.step {
             self.awake.repair.asked.clear();
             self.awake.repair.step = Step::None;
@@ -250,18 +263,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let asked = &self.awake.repair.asked;
         let members = self.engine.membership().membership.nodes();
         let others = members.iter().filter(|(id, _)| **id != self.me.node_id && !asked.contains_key(id));
-        // `false` comes before `true`.
+        // The leader sorts first, because `false` is less than `true`.
         let next = others.min_by_key(|(id, _)| (Some(**id) != leader, **id));
         let Some(donor) = next.map(|(id, _)| *id).and_then(|id| self.donor(id)) else {
-            return self.handle_no_donor(now, damaged.start, cause);
+            return self.handle_no_donor(now, corrupt.start, cause);
         };
         let request = ReadLogRequest {
             from: self.me,
-            must_apply: damaged.start >= self.engine.applied().next_index(),
-            indexes: damaged,
+            must_apply: corrupt.start >= self.engine.applied().next_index(),
+            indexes: corrupt,
             max_bytes: REPAIR_BYTES,
         };
-        let (number, inbox) = (self.kept.serial.next_number(), self.inbox.clone());
+        let number = self.kept.serial.next_number();
+        let inbox = self.inbox.clone();
         self.awake.repair.step = Step::Asked { from: donor.replica.node_id, number };
         self.env.spawn("repair", async move {
             let answer = donor.entries(request).await;
@@ -271,10 +285,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(())
     }
 
-    /// The way to the member `id`; `None` if it is no member any more.
+    /// A client for the member `id`, or `None` if it is no longer a member.
     fn donor(&mut self, id: C::NodeId) -> Option<Donor<C>> {
-        let member =
-            self.engine.memberships().iter().rev().find_map(|it| it.membership.nodes().get(&id))?.clone();
+        let mut newest_first = self.engine.memberships().iter().rev();
+        let member = newest_first.find_map(|stored| stored.membership.nodes().get(&id))?.clone();
         Some(Donor {
             me: self.me,
             replica: Replica { node_id: id, store_id: member.store_id },
@@ -283,7 +297,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         })
     }
 
-    /// No member has given the entry `first`.
+    /// Called when every member has been asked, and none has sent the entry `first`.
     fn handle_no_donor(&mut self, now: Timestamp, first: u64, cause: StorageError) -> Result<(), Fatal> {
         let is_applied = first < self.engine.applied().next_index();
         let repair = &mut self.awake.repair;
@@ -320,14 +334,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.fetch_from(&members, first + 1, None);
     }
 
-    /// Starts to receive a snapshot with the entries before `covers`, from one of `members`. They take turns,
-    /// because the snapshot of one may be damaged too.
+    /// Starts fetching a snapshot that covers the entries before `covers` from one of `members`. Successive
+    /// attempts rotate through them, because a member's snapshot may be corrupt too.
     pub(super) fn fetch_from(&mut self, members: &[C::NodeId], covers: u64, replay: Option<Replay<C>>) {
         let repair = &mut self.awake.repair;
         let Some(turn) = repair.fetches.checked_rem(members.len()) else { return };
         repair.fetches += 1;
         let Some(donor) = self.donor(members[turn]) else { return };
-        let (snapshots, inbox) = (self.state_machine.snapshots().downgrade(), self.inbox.clone());
+        let snapshots = self.state_machine.snapshots().downgrade();
+        let inbox = self.inbox.clone();
         let group = self.group;
         let task = self.env.spawn("fetch-snapshot", async move {
             let fetched = async {
@@ -351,7 +366,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.awake.repair.step = Step::Fetches { _task: Fetching(task) };
     }
 
-    /// The snapshot of a member was received, or was not.
+    /// Handles the end of a snapshot fetch. `meta` is `None` if it failed.
     pub(super) fn handle_snapshot_fetched(&mut self, now: Timestamp, meta: Option<SnapshotMetaOf<C>>) {
         self.awake.repair.step = Step::Pauses(now + PAUSE);
         if let Some(meta) = meta {
@@ -359,7 +374,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// A member has answered, or has not.
+    /// Handles the outcome of a request for entries.
     pub(super) fn handle_log_read(&mut self, number: u64, answer: Result<LogPart<C>, NetworkError>) {
         let Step::Asked { from, number: asked } = self.awake.repair.step else { return };
         if number != asked {
@@ -367,13 +382,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         let reason = match answer {
             Ok(LogPart::Entries(entries)) => {
-                let own = self.matching_prefix(entries);
-                if !own.is_empty() {
-                    let inbox = self.inbox.clone();
-                    let done = move |result| inbox.notify(Notification::EntriesRepaired { result });
-                    let entries = own.first_index().unwrap_or(0)..own.end_index().unwrap_or(0);
-                    self.awake.repair.step = Step::Stores { from, entries };
-                    return self.reader.repair(own, IoFlushed::new(done));
+                let matching = self.matching_prefix(entries);
+                if !matching.is_empty() {
+                    return self.store_repaired(from, matching);
                 }
                 NoEntry::Missing
             }
@@ -386,8 +397,17 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         repair.step = Step::None;
     }
 
-    /// The first of these entries, as long as the log store has the same ones. They may have been purged or
-    /// replaced since they were asked for.
+    /// Overwrites corrupt entries with the copies that the member `from` has sent.
+    fn store_repaired(&mut self, from: C::NodeId, entries: EntryRange<C>) {
+        let indexes = entries.first_index().unwrap_or(0)..entries.end_index().unwrap_or(0);
+        self.awake.repair.step = Step::Stores { from, entries: indexes };
+        let inbox = self.inbox.clone();
+        let flushed = IoFlushed::new(move |result| inbox.notify(Notification::EntriesRepaired { result }));
+        self.reader.repair(entries, flushed);
+    }
+
+    /// The leading entries whose log ids match this node's log, limited to those that the log store holds.
+    /// Entries may have been purged or replaced since they were requested.
     fn matching_prefix(&self, entries: EntryRange<C>) -> EntryRange<C> {
         let Some(first) = entries.first_index() else { return entries };
         let same = entries.iter().zip(first..).take_while(|(entry, index)| {
@@ -398,7 +418,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if begin < end { entries.slice(begin..end) } else { EntryRange::empty() }
     }
 
-    /// The store has the entries again, or has failed.
+    /// Handles the result of storing repaired entries.
     pub(super) fn handle_repaired(&mut self, result: Result<(), StorageError>) -> Result<(), Fatal> {
         result?;
         let step = std::mem::replace(&mut self.awake.repair.step, Step::None);

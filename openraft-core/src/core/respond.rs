@@ -26,7 +26,7 @@ pub(super) enum Responder<C: RaftTypeConfig> {
     Read(oneshot::Sender<ReadResult<C>>, Timestamp),
 }
 
-/// Why the outcome of a write is unknown that was proposed and not committed before this node ceased to lead.
+/// Why the outcome is unknown for a write that was proposed, but not committed, before leadership was lost.
 pub(super) const LEADERSHIP_LOST: &str = "the node lost leadership after proposing the write";
 
 /// Sends the answer. Does nothing if the caller no longer waits.
@@ -65,10 +65,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Call this after the metrics were published, so that a caller finds its change in them.
     pub(super) fn answer_changes(&mut self) {
-        if !self.turn.changes.is_empty() {
-            std::mem::take(&mut self.turn.changes)
-                .into_iter()
-                .for_each(|(token, reply)| self.respond(token, reply));
+        if self.turn.changes.is_empty() {
+            return;
+        }
+        for (token, reply) in std::mem::take(&mut self.turn.changes) {
+            self.respond(token, reply);
         }
     }
 
@@ -84,8 +85,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         ForwardToLeader::of(&self.engine.membership().membership, leader)
     }
 
-    /// This node no longer leads, and the next leader decides about the writes from index `since` on. They
-    /// wait for this as long as an election may take.
+    /// Called when this node has lost leadership, so that the next leader decides the fate of the writes from
+    /// index `since` on. They wait for that decision for as long as an election may take.
     pub(super) fn abandon_writes(&mut self, since: u64, now: Timestamp) {
         let deadline = now + self.config.election_timeout_max();
         if self.kept.pending.limit_from(since, deadline) {
@@ -99,15 +100,28 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if !self.awake.timers.is_due(Timer::Calls, now) {
             return;
         }
-        let (late, write) = self.kept.pending.take_late(now);
+        let next_write = self.expire_writes(now);
+        let next_read = self.expire_reads(now);
+        self.awake.timers.set(Timer::Calls, next_write.into_iter().chain(next_read).min());
+    }
+
+    /// Returns the earliest deadline of the remaining writes.
+    fn expire_writes(&mut self, now: Timestamp) -> Option<Timestamp> {
+        let (late, next_deadline) = self.kept.pending.take_late(now);
         let undecided = if self.engine.is_leader() { u64::MAX } else { self.engine.committed().next_index() };
         for write in late {
-            let reason = match write.log_id.index < undecided {
-                true => "its deadline passed after it was proposed and before it was applied",
-                false => LEADERSHIP_LOST,
+            let reason = if write.log_id.index < undecided {
+                "its deadline passed after it was proposed and before it was applied"
+            } else {
+                LEADERSHIP_LOST
             };
             write.unknown(reason);
         }
+        next_deadline
+    }
+
+    /// Returns the earliest deadline of the remaining reads.
+    fn expire_reads(&mut self, now: Timestamp) -> Option<Timestamp> {
         let late: Vec<u64> = self
             .awake
             .responders
@@ -118,11 +132,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         for token in late {
             self.fail_read(token, ReadFailure::TimedOut);
         }
-        let reads = self.awake.responders.iter().filter_map(|(_, responder)| match responder {
+        let deadlines = self.awake.responders.iter().filter_map(|(_, responder)| match responder {
             Responder::Read(_, deadline) => Some(*deadline),
             _ => None,
         });
-        self.awake.timers.set(Timer::Calls, write.into_iter().chain(reads).min());
+        deadlines.min()
     }
 
     /// Publishes why the core has ended, and answers the writes that still wait.

@@ -1,26 +1,26 @@
-//! `SessionTime`: a leader's count of the time by which client sessions expire.
+//! `SessionTime`: the leader's measure of elapsed time, by which client sessions expire.
 
 use std::time::Duration;
 
 use openraft_adapters::ClientSession;
 use openraft_engine::Timestamp;
 
-/// How often a leader tells the state machines how much time has passed, if clients write in sessions. This
-/// is how exactly they know when a session expires.
+/// How often a leader reports the elapsed time to the state machines while clients write in sessions. This is
+/// the precision of session expiry.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Every leader counts only from its first write in a session on. So the state machines never count more time
-/// than has passed, whatever the clocks of the nodes say.
+/// Each leader starts counting at its first write in a session. The state machines therefore never count more
+/// time than has really passed, whatever the nodes' clocks say.
 #[derive(Default)]
 pub(super) struct SessionTime {
-    /// The term in which this node has counted last; 0, in which nobody leads, if it never has.
+    /// The term in which this node last counted. Initially 0, a term that has no leader.
     term: u64,
     since: Timestamp,
 }
 
 impl SessionTime {
-    /// Called before each write in a session. Returns what tells the state machines how much time has passed,
-    /// if that is due.
+    /// Called before each write in a session. Returns the marker that reports the elapsed time to the state
+    /// machines, if one is due.
     pub(super) fn take_due(&mut self, term: u64, now: Timestamp) -> Option<ClientSession> {
         let passed = (term == self.term).then(|| now.since(self.since));
         if passed.is_some_and(|passed| passed < REPORT_INTERVAL) {

@@ -45,10 +45,10 @@ impl<C: RaftTypeConfig, T, A> RaftCore<C, T, A> {
 }
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Leaves the core where the next message wakes it, or the end of `pause`.
+    /// Parks the core until the next message arrives or `pause` has elapsed.
     ///
     /// # Errors
-    /// The core, if it must continue at once.
+    /// Returns the core if it must keep running.
     pub(super) fn sleep(self: Box<Self>, pause: Duration) -> Result<(), Box<Self>> {
         let Some(host) = self.host.clone() else { return Err(self) };
         let inbox = self.inbox.clone();

@@ -1,5 +1,5 @@
-//! What the core remembers beside its engine, sorted by how long it lasts: for a [`Turn`], while it is
-//! [`Awake`], or [`Kept`] until it ends.
+//! The core's state outside the engine, grouped by lifetime: for one [`Turn`], while it is [`Awake`], or
+//! [`Kept`] until it stops.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use crate::observe::write_times::{Stopwatch, WriteCounters};
 
 /// What a turn gathers. It is empty between turns.
 pub(crate) struct Turn<C: RaftTypeConfig> {
-    /// The engine's commands while they are carried out. The buffer is used again.
+    /// The engine's commands while they are executed. The buffer is reused.
     pub(super) commands: Vec<Command<C::NodeId, C::Node>>,
     /// The tokens of reads that share one position.
     pub(super) reads: Vec<u64>,
@@ -38,7 +38,8 @@ pub(crate) struct Turn<C: RaftTypeConfig> {
     pub(super) append: Option<(u64, EntryRange<C>)>,
     /// The entries to apply that are not submitted yet: the first index and the last log id.
     pub(super) apply: Option<(u64, LogIdOf<C>)>,
-    /// The answers to changes of the members or the leader, by token. They are sent when the metrics show the change.
+    /// The replies to membership changes and leadership transfers, by token. They are sent once the metrics
+    /// show the change.
     pub(super) changes: Vec<(u64, Reply<C::NodeId>)>,
     /// Whether this turn takes no further messages, because a vote, a truncation or the installation of a
     /// snapshot was submitted.
@@ -47,8 +48,15 @@ pub(crate) struct Turn<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Default for Turn<C> {
     fn default() -> Self {
-        let (commands, reads, lease_reads, changes) = Default::default();
-        Self { commands, reads, lease_reads, append: None, apply: None, changes, is_over: false }
+        Self {
+            commands: Vec::new(),
+            reads: Vec::new(),
+            lease_reads: Vec::new(),
+            append: None,
+            apply: None,
+            changes: Vec::new(),
+            is_over: false,
+        }
     }
 }
 
@@ -70,8 +78,8 @@ impl<C: RaftTypeConfig> Turn<C> {
     }
 }
 
-/// What the core has only while it has a task. It is dropped when the core falls asleep, and made anew when
-/// it wakes.
+/// The state that exists only while the core has a task. It is dropped when the core falls asleep, and
+/// rebuilt when it wakes.
 pub(crate) struct Awake<C: RaftTypeConfig> {
     /// What was taken from the inbox and is not handled yet.
     pub(super) taken: Queues<C>,
@@ -125,12 +133,12 @@ impl<C: RaftTypeConfig> Awake<C> {
             follower_reads,
             notices,
             repair,
-            // These are made again from the engine or the tail.
+            // These are rebuilt from the engine or the tail.
             replications: _,
             backlog: _,
             leader_view: _,
             urgent: _,
-            // These serve only speed and measurements.
+            // These affect only performance and measurements.
             waiter: _,
             batching: _,
             stopwatch: _,
@@ -145,8 +153,7 @@ impl<C: RaftTypeConfig> Awake<C> {
     }
 }
 
-/// What the core remembers also while it sleeps. A node may have thousands of sleeping cores, so this must
-/// stay small.
+/// The state that survives a sleep. A node may have thousands of sleeping cores, so this must stay small.
 pub(crate) struct Kept<C: RaftTypeConfig> {
     pub(super) serial: Serial,
     /// Proposed writes that wait to be applied.
@@ -161,9 +168,9 @@ pub(crate) struct Kept<C: RaftTypeConfig> {
     pub(super) state_hashes: Option<Box<StateHashes<C>>>,
     /// How many entries were repaired since the start.
     pub(super) repaired_entries: u64,
-    /// The state has asked for a checkpoint, and none could be ordered yet.
+    /// The state has requested a checkpoint, and none could be started yet.
     pub(super) owes_checkpoint: bool,
-    /// The setting, for the [`Notices`] after each sleep.
+    /// Needed to rebuild the [`Notices`] after each sleep.
     pub(super) spare_follower_lag_ms: u64,
 }
 
@@ -189,8 +196,8 @@ impl<C: RaftTypeConfig> Kept<C> {
     }
 }
 
-/// Numbers the calls that the core takes and the questions that it asks. So a late answer never matches a
-/// later one.
+/// Numbers the calls that the core receives and the requests that it sends, so that a late reply never
+/// matches a later call or request.
 #[derive(Default)]
 pub(super) struct Serial(u64);
 

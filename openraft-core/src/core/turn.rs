@@ -1,4 +1,4 @@
-//! A turn: take what is ready, then read the time, hand everything to the engine, carry out its commands.
+//! A turn: drain the inbox, read the clock, pass everything to the engine, and execute its commands.
 
 use openraft_adapters::RaftTypeConfig;
 use openraft_engine::{LogIdOptionExt, Timestamp};
@@ -41,7 +41,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(self.stop_if_drained(now)?)
     }
 
-    /// The load of this node. A core that shares it with no other groups is never busy.
+    /// The load of this node. A core without a host, which shares the node with no other group, is never
+    /// busy.
     pub(super) fn load(&self, now: Timestamp) -> Load {
         self.host.as_ref().map_or(Load::Normal, |host| host.heartbeat_limit.load(now))
     }

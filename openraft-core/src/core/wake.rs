@@ -39,7 +39,7 @@ pub(super) enum Timer {
     Calls,
     /// The followers get the notice of a commit.
     CommitNotice,
-    /// The members are asked again for damaged entries.
+    /// The members are asked again for corrupt entries.
     Repair,
     /// Metrics that have changed are published.
     Metrics,
@@ -135,7 +135,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if next.is_none_or(|next| next.since(self.awake.waiter.turned_at) >= LONG_PAUSE) {
             self.release_buffers();
         }
-        let (inbox, awake) = (&self.inbox, &mut self.awake);
+        let inbox = &self.inbox;
+        let awake = &mut self.awake;
         let mut turned_at = Some(awake.waiter.turned_at);
         poll_fn(|context| {
             // The time of the last turn is exact only at the first poll.
@@ -154,7 +155,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 
     /// Sets the alarm to the earliest timer, and returns its deadline. Three timers are copied here from the
-    /// values that compute them. The core sets the others when their reason arises.
+    /// components that compute them. The core sets the others as needed.
     fn arm_alarm(&mut self) -> Option<Timestamp> {
         let awake = &mut self.awake;
         awake.timers.set(Timer::Engine, self.engine.next_deadline());
@@ -181,11 +182,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.host.is_none() {
             return;
         }
-        // A quiescent leader tries each follower that does not answer, after the longest pause and for a whole
-        // timeout. Otherwise it would always sleep before a slow follower can answer.
+        // A quiescent leader stays awake long enough to retry each unresponsive follower: the maximum backoff
+        // plus a full timeout. Otherwise it would always fall asleep before a slow follower could reply.
         let retries = self.engine.is_resting() && self.engine.followers().any(|(_, _, answers)| !answers);
         let retried = std::mem::replace(&mut self.awake.waiter.was_retrying, retries);
-        let (timers, pace) = (&mut self.awake.timers, &self.config.replication);
+        let timers = &mut self.awake.timers;
+        let pace = &self.config.replication;
         if timers.is_due(Timer::StayAwake, now) || (retried && !retries) {
             timers.set(Timer::StayAwake, None);
         }

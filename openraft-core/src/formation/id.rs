@@ -1,11 +1,12 @@
-//! The id that a cluster gets when it forms.
+//! The id that a cluster gets at bootstrap.
 //!
-//! Before the nodes know each other's stores, they compare a hash of the name and the list. The id of the
-//! cluster has the low bits of that hash, so every member can still tell from which list it was formed. Its
-//! other bits are a hash of the ids of the stores. These are random, so no second forming repeats the id.
+//! Before the nodes know each other's stores, they compare a hash of the cluster name and the node list. The
+//! cluster id keeps the low bits of that hash, so every member can still tell which list it was bootstrapped
+//! from. Its other bits are a hash of the store ids. These are random, so a second bootstrap never yields the
+//! same id.
 //!
-//! Up to release 0.3.0, the hash of the list was the id. Such a cluster keeps it. A node of this release takes
-//! it only if it forms a cluster with a store that is not [marked](StoreId::marked).
+//! Up to release 0.3.0, the id was the hash of the list, and such a cluster keeps it. A node of this release
+//! uses that id only if it bootstraps together with a store that is not [marked](StoreId::marked).
 
 use std::collections::BTreeMap;
 
@@ -26,20 +27,21 @@ fn hash(domain: &[u8], value: &impl Serialize) -> u128 {
     u128::from_be_bytes(*first)
 }
 
-/// The hash of a cluster's name and of the list from which it is formed. It is the same on every node, and
-/// different for every other name or list. Up to release 0.3.0, it was the id of the cluster. To compare it
+/// The hash of a cluster's name and of the node list that it is bootstrapped from. It is the same on every
+/// node, and differs for any other name or list. Up to release 0.3.0, it was the cluster id. To compare it
 /// with an id, use [`is_formed_from`].
 pub fn cluster_id<NID: NodeId, N: Serialize>(name: &str, list: &BTreeMap<NID, N>) -> ClusterId {
     ClusterId(hash(LIST_DOMAIN, &(name, list)))
 }
 
-/// Whether the cluster with this `id` was formed from the name and the list whose [hash](cluster_id) is `list`.
+/// Whether the cluster with this `id` was bootstrapped from the name and the list whose [hash](cluster_id) is
+/// `list`.
 pub fn is_formed_from(id: ClusterId, list: ClusterId) -> bool {
     (id.0 ^ list.0) & OF_THE_LIST == 0
 }
 
-/// Whether `founder` has formed the cluster with this `id` alone, on an empty store. `name` is the name of the
-/// cluster and `node` the founder's address; they count only for a cluster of release 0.3.0 or earlier. This is
+/// Whether `founder` bootstrapped the cluster with this `id` alone, on an empty store. `name` is the cluster
+/// name and `node` the founder's address; they matter only for a cluster of release 0.3.0 or earlier. This is
 /// never true of a cluster that was restored or recovered.
 pub fn is_formed_alone<NID: NodeId, N: Serialize>(
     id: ClusterId,
@@ -51,7 +53,7 @@ pub fn is_formed_alone<NID: NodeId, N: Serialize>(
         || id == cluster_id(name, &BTreeMap::from([(founder.node_id, node)]))
 }
 
-/// The id of the cluster that these `stores` form from the list with the hash `list`.
+/// The id of the cluster that these `stores` bootstrap from the list with the hash `list`.
 pub(super) fn of_stores<NID: NodeId>(list: ClusterId, stores: &BTreeMap<NID, StoreId>) -> ClusterId {
     if stores.len() > 1 && !stores.values().all(|store| store.is_marked()) {
         return list;

@@ -7,12 +7,12 @@ use openraft_adapters::RaftTypeConfig;
 use openraft_adapters::engine::InitialNodes;
 
 use super::Formation;
-use crate::{Fatal, InitializeError, Raft, RaftMetrics};
+use crate::{Fatal, InitializeError, Raft};
 
 impl<C: RaftTypeConfig> Formation<C> {
     /// Writes the membership that [`form`](Self::form) returned to the node's empty log, like
-    /// [`Raft::initialize`]. It is no error if a leader, elected by the other nodes, has sent entries to this
-    /// node before: all nodes have agreed on one list.
+    /// [`Raft::initialize`]. It is not an error if a leader elected by the other nodes has already sent
+    /// entries to this node, because all nodes have agreed on the same list.
     ///
     /// # Errors
     /// Like [`Raft::initialize`], if the node then still belongs to no cluster.
@@ -48,8 +48,8 @@ impl<C: RaftTypeConfig> Formation<C> {
         let mut known = None;
         loop {
             let changed =
-                |metrics: &RaftMetrics<C>| metrics.fatal.is_none() && metrics.membership.log_id != known;
-            if let Err(fatal) = raft.wait_for_event(changed).await {
+                raft.wait_for_event(|metrics| metrics.fatal.is_none() && metrics.membership.log_id != known);
+            if let Err(fatal) = changed.await {
                 return fatal;
             }
             known = raft.metrics().borrow().membership.log_id;

@@ -1,16 +1,15 @@
-//! Forming a cluster: empty directories become one cluster exactly once, even if some are wiped or nodes
-//! restart meanwhile.
+//! Bootstrapping a cluster: empty directories become one cluster exactly once, even if some are wiped or
+//! nodes restart meanwhile.
 //!
-//! Every node is started with the same list of nodes. Each node asks every other one to record the id of its
-//! store. A record is durable and never changes: the first store that a node learns of for a peer, by asking
-//! it or by being asked, is the one that it records. The answer contains everything that the answering node
-//! has recorded. A node forms the cluster when every listed node has answered with a complete record, and all
-//! records are the same.
+//! Every node is started with the same list of nodes, and asks every other node to record its store id. A
+//! record is durable and never changes: a node records the first store that it sees for a peer, whether in a
+//! request or in a reply. The reply contains everything that the replying node has recorded. A node completes
+//! the bootstrap once every listed node has replied with a complete record, and all records are equal.
 //!
-//! Two different memberships cannot form while one store that knew the first one still exists. Before the
-//! first node formed with that membership, each of its stores had recorded all of it, and a store never
-//! changes its records. A second membership would need an answer from the store that still exists, and that
-//! answer contains the first membership. A wiped node has a new store, which the others do not confirm,
+//! A second, different membership cannot be bootstrapped while any store of the first still exists. Before
+//! the first node completed the bootstrap, each of those stores had recorded the whole membership, and a
+//! store never changes its records. A second membership would need a reply from the surviving store, and that
+//! reply contains the first membership. A wiped node has a new store, which the others do not confirm,
 //! because they have recorded the old one. It waits until it is removed from the cluster and added again.
 
 use std::collections::BTreeMap;
@@ -37,13 +36,13 @@ mod tests;
 pub use id::{cluster_id, is_formed_alone, is_formed_from};
 pub use status::{FormationStatus, PeerFormation};
 
-/// The pauses before peers that have not agreed are asked again.
+/// The backoff before retrying the peers that have not agreed yet.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// How long a peer may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a node cannot take part in forming. These errors do not go away by themselves; what a node only waits
-/// for is in [`FormationStatus`].
+/// Why a node cannot take part in the bootstrap. These errors are permanent. [`FormationStatus`] reports the
+/// conditions that a node merely waits for.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormError {
@@ -71,11 +70,11 @@ pub enum FormError {
     Storage(#[from] StorageError),
 }
 
-/// One node's part in forming a cluster: it asks the others ([`form`](Formation::form)) and answers them
-/// ([`FormationServer`]).
+/// One node's side of the cluster bootstrap: it sends requests to the other nodes
+/// ([`form`](Formation::form)) and serves theirs ([`FormationServer`]).
 ///
-/// It must answer before the node itself asks, and continue long after the node has formed the cluster, so
-/// that slower nodes can form it too.
+/// It must be serving before the node sends its own requests, and keep serving long after the node has
+/// completed the bootstrap, so that slower nodes can complete it too.
 pub struct Formation<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     list: BTreeMap<C::NodeId, C::Node>,
@@ -101,7 +100,7 @@ impl<C: RaftTypeConfig> fmt::Debug for Formation<C> {
 }
 
 impl<C: RaftTypeConfig> Formation<C> {
-    /// The part of the node with this `identity`, in a cluster of the nodes in `list`.
+    /// Prepares the node with this `identity` to bootstrap a cluster of the nodes in `list`.
     pub fn new(identity: Arc<dyn IdentityStore<C>>, list: BTreeMap<C::NodeId, C::Node>) -> Self {
         let Identity { replica: me, cluster_name, .. } = identity.identity();
         let mut peers = BTreeMap::new();
@@ -129,23 +128,23 @@ impl<C: RaftTypeConfig> Formation<C> {
         self.status.send_modify(|status| status.formed = true);
     }
 
-    /// The nodes that form the cluster, as they were given to [`new`](Self::new).
+    /// The nodes that bootstrap the cluster, as passed to [`new`](Self::new).
     pub fn list(&self) -> &BTreeMap<C::NodeId, C::Node> {
         &self.list
     }
 
-    /// The progress of forming, and every change of it.
+    /// A channel that reports the progress of the bootstrap.
     pub fn status(&self) -> watch::Receiver<FormationStatus<C::NodeId>> {
         self.status.subscribe()
     }
 
-    /// Forms the cluster: waits until all listed nodes agree, records the cluster id durably, and returns the
-    /// initial membership. It is the same on every node. The caller must write it to the empty log; see
-    /// [`initialize`](Self::initialize).
+    /// Bootstraps the cluster: waits until all listed nodes agree, records the cluster id durably, and
+    /// returns the initial membership, which is the same on every node. The caller must write it to the empty
+    /// log; see [`initialize`](Self::initialize).
     ///
     /// Call this whenever the log is empty, even if a cluster id is recorded: the node may have crashed
-    /// between recording the id and writing the log. This may take any time, and never returns if a directory
-    /// was wiped. [`status`](Self::status) says what the node waits for.
+    /// between recording the id and writing the log. This has no time limit, and never returns if a directory
+    /// was wiped. [`status`](Self::status) says what the node is waiting for.
     ///
     /// # Errors
     /// See [`FormError`].
@@ -161,9 +160,9 @@ impl<C: RaftTypeConfig> Formation<C> {
         let mut agreed = vec![me.node_id];
         let mut backoff = BACKOFF;
         loop {
-            let open = self.list.iter().filter(|(id, _)| !agreed.contains(*id));
-            let asked =
-                open.map(|(id, node)| async { (*id, self.ask(me, *id, node, network, env).await) }.boxed());
+            let remaining = self.list.iter().filter(|(id, _)| !agreed.contains(*id));
+            let asked = remaining
+                .map(|(id, node)| async { (*id, self.ask(me, *id, node, network, env).await) }.boxed());
             let answers = join_all(asked).await;
             // Compare only after all answers were taken: one answer may complete the record with which
             // another one is compared.
@@ -250,7 +249,8 @@ impl<C: RaftTypeConfig> Formation<C> {
     /// # Errors
     /// The reason to wait.
     fn compare(&self, theirs: &BTreeMap<C::NodeId, StoreId>) -> Result<(), String> {
-        let ours = &self.state.lock().known;
+        let state = self.state.lock();
+        let ours = &state.known;
         for id in self.list.keys() {
             match (ours.get(id), theirs.get(id)) {
                 (Some(our), Some(their)) if our == their => {}
@@ -276,12 +276,13 @@ impl<C: RaftTypeConfig> Formation<C> {
     /// All nodes agree: records the cluster and returns its initial membership.
     async fn finish(&self) -> Result<InitialNodes<C::NodeId, C::Node>, FormError> {
         let known = self.state.lock().known.clone();
-        let (mut nodes, mut members) = (InitialNodes::<C::NodeId, C::Node>::new(), BTreeMap::new());
+        let mut nodes = InitialNodes::<C::NodeId, C::Node>::new();
+        let mut members = BTreeMap::new();
         for (id, node) in &self.list {
             nodes.insert(*id, (known[id], node.clone()));
             members.insert(*id, known[id]);
         }
-        // Before a crash, an earlier release may have recorded the id that it computes.
+        // An earlier release, which derives the id differently, may have recorded one before a crash.
         let recorded = self.identity.identity().cluster_id;
         let cluster_id = recorded.unwrap_or_else(|| id::of_stores(self.cluster_id, &members));
         self.identity.record_cluster(cluster_id).await?;
@@ -297,12 +298,12 @@ impl<C: RaftTypeConfig> Formation<C> {
     }
 
     fn publish(&self, id: C::NodeId, agreement: &Result<(), String>) {
-        let now = match agreement {
+        let progress = match agreement {
             Ok(()) => PeerFormation::Recorded,
             Err(reason) => PeerFormation::Waiting { reason: reason.clone() },
         };
         self.status.send_if_modified(|status| {
-            let changed = status.peers.get(&id) != Some(&now);
+            let changed = status.peers.get(&id) != Some(&progress);
             if changed {
                 match agreement {
                     Ok(()) => tracing::info!(target = %id, "bootstrapping a cluster: a node is ready"),
@@ -310,13 +311,13 @@ impl<C: RaftTypeConfig> Formation<C> {
                         tracing::info!(target = %id, reason, "bootstrapping a cluster: waiting for a node")
                     }
                 }
-                status.peers.insert(id, now);
+                status.peers.insert(id, progress);
             }
             changed
         });
     }
 
-    /// The reason to refuse a request, apart from the store of the node that asks.
+    /// The reason to refuse a request, if any. This does not check the requester's store.
     fn objection(&self, me: &Identity<C::NodeId>, request: &FormRequest<C::NodeId>) -> Option<String> {
         let FormRequest { from, to, cluster_name, cluster_id } = request;
         let node_id = me.replica.node_id;
@@ -359,7 +360,7 @@ impl<C: RaftTypeConfig> Formation<C> {
     }
 }
 
-/// The answer to a node that asks with another store than the recorded one.
+/// The refusal for a node whose store differs from the recorded one.
 fn wiped<NID: NodeId>(me: NID, requester: Replica<NID>, known: StoreId) -> String {
     let id = requester.node_id;
     format!(
@@ -373,7 +374,8 @@ fn wiped<NID: NodeId>(me: NID, requester: Replica<NID>, known: StoreId) -> Strin
 impl<C: RaftTypeConfig> FormationServer<C> for Formation<C> {
     async fn form(&self, request: FormRequest<C::NodeId>) -> FormReply<C::NodeId> {
         let me = self.identity.identity();
-        let (requester, my_id) = (request.from, me.replica.node_id);
+        let requester = request.from;
+        let my_id = me.replica.node_id;
         if let Some(reason) = self.objection(&me, &request) {
             return FormReply::Refused { reason };
         }

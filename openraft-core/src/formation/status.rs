@@ -1,9 +1,9 @@
-//! The progress of forming a cluster, for an operator.
+//! The progress of a cluster bootstrap, for an operator.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The progress of forming a cluster. `Display` writes it for an operator.
+/// The progress of a cluster bootstrap. `Display` formats it for an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormationStatus<NID> {
     /// Whether the node belongs to a cluster.

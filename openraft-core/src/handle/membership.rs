@@ -1,4 +1,4 @@
-//! The methods of `Raft` that change the membership, and what it states of the cluster.
+//! The methods of `Raft` that change the membership, and the cluster-wide settings that are stored in it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use crate::inbox::message::{RaftMsg, VoterCheck};
 use crate::{ChangeMembershipError, Raft};
 
-/// Through this channel the core answers a change.
+/// The channel on which the core replies to a change.
 type ChangeCaller<C> = oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<<C as RaftTypeConfig>::NodeId>>>;
 /// The result that the caller of a change gets.
 type ChangeResult<C> = Result<LogIdOf<C>, ChangeMembershipError<C>>;
@@ -96,10 +96,10 @@ impl<C: RaftTypeConfig> Raft<C> {
         .await
     }
 
-    /// Raises the version of the cluster, which tells newer releases what all members understand. With
-    /// `None`, raises it to the newest version that this program and all members know. When this returns, the
-    /// entry with the new version is committed. From then on, no member can return to a release that does not
-    /// know this version. If the cluster already has the version, nothing is written.
+    /// Raises the cluster version, which tells newer releases what all members understand. With `None`,
+    /// raises it to the newest version that this binary and all members support. When this returns, the entry
+    /// with the new version is committed. From then on, no member can be downgraded to a release that does
+    /// not support this version. If the cluster is already at the version, nothing is written.
     ///
     /// # Errors
     /// Like [`change_membership`](Self::change_membership). Also if a member does not answer or does not know
@@ -117,10 +117,10 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.change(&|tx| RaftMsg::RaiseVersion { to, tx }).await
     }
 
-    /// For a new cluster whose [first raise](Self::raise_agreed_version) is to require the token. While `agreed`
-    /// names its version, [`raise_version`](Self::raise_version) makes that raise first. Otherwise it could
-    /// overtake it, and the token would never be required. If this is set already, changes nothing and returns
-    /// `false`.
+    /// For a new cluster whose [first raise](Self::raise_agreed_version) must also require the token. While
+    /// `agreed` returns that raise's version, [`raise_version`](Self::raise_version) performs that raise
+    /// first. Otherwise it could overtake it, and the token would never be required. If this was already set,
+    /// changes nothing and returns `false`.
     pub fn require_token_with_first_raise(
         &self,
         agreed: Box<dyn Fn() -> Option<ClusterVersion> + Send + Sync>,
@@ -128,9 +128,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.shared.token_version.set(agreed).is_ok()
     }
 
-    /// Like [`raise_version`](Self::raise_version), for a new cluster. The caller has found out, while the
-    /// cluster formed, that all its nodes know the version `to`. So those need not answer now. Members that
-    /// have joined since must. With `requires_token`, the same entry [requires the
+    /// Like [`raise_version`](Self::raise_version), for a new cluster. The caller has established during the
+    /// bootstrap that all initial nodes support version `to`, so they need not respond now. Members that have
+    /// joined since must respond. With `requires_token`, the same entry [requires the
     /// token](Self::set_token_required).
     ///
     /// # Errors
@@ -165,8 +165,8 @@ impl<C: RaftTypeConfig> Raft<C> {
             .await
     }
 
-    /// Commits that the application has the version `to`, unless it has a greater one. The caller makes sure that
-    /// all members know it, and keeps commands out that need more. `openraft-node` does both.
+    /// Raises the application version to `to`, unless it is already higher. The caller must make sure that
+    /// all members support it, and refuse commands that need a higher one. `openraft-node` does both.
     ///
     /// # Errors
     /// Like [`change_membership_if`](Self::change_membership_if). Also if the cluster's version is before
@@ -182,9 +182,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.change(&|tx| RaftMsg::RaiseAppVersion { to, preconditions: preconditions.clone(), tx }).await
     }
 
-    /// Whether this node knows of a committed entry by which it must demand the token from other nodes. It
-    /// knows what its store has as soon as it has started. A change wakes
-    /// [`wait_for_event`](Self::wait_for_event).
+    /// Whether this node knows of a committed entry that requires the token from other nodes. What is in its
+    /// store counts as soon as it has started. A change wakes [`wait_for_event`](Self::wait_for_event).
     pub fn requires_token(&self) -> bool {
         self.shared.requires_token.load(Ordering::Acquire)
     }

@@ -94,10 +94,10 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) metrics: watch::Receiver<RaftMetrics<C>>,
     /// Whether the committed membership requires the token.
     pub(crate) requires_token: Arc<AtomicBool>,
-    /// Names the version with which the token is about to be required.
+    /// Returns the cluster version whose raise is about to require the token.
     pub(crate) token_version:
         OnceLock<Box<dyn Fn() -> Option<openraft_engine::ClusterVersion> + Send + Sync>>,
-    /// Names the nodes that should not lead.
+    /// Returns the nodes that should not lead.
     pub(crate) avoided: Avoided<C::NodeId>,
     /// See [`Raft::refuse_clients`].
     pub(crate) refuses_clients: AtomicBool,
@@ -112,7 +112,7 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) hooks: Arc<Hooks<C>>,
     /// Why the core has ended; empty while it runs.
     pub(crate) fatal: Arc<OnceLock<Fatal>>,
-    /// Has a cause once this node must serve nobody, although its core still runs.
+    /// Holds a cause once this node must stop serving, although its core is still running.
     pub(crate) refusal: OnceLock<Arc<OnceLock<Fatal>>>,
     pub(crate) screen: OnceLock<screen::Screen<C>>,
     pub(crate) write_times: WriteCounters,
@@ -147,13 +147,13 @@ impl<C: RaftTypeConfig> Raft<C> {
         !self.shared.metrics.borrow().membership.membership.is_empty()
     }
 
-    /// Forms a cluster: writes the initial membership, in which every listed node is a voter, into the empty
-    /// log. Call it on every node of the list, with the same list. When it returns, the membership is durable
-    /// on this node. It returns `Ok` again for the same list, as long as the membership has not changed
-    /// since.
+    /// Bootstraps a cluster: writes the initial membership, in which every listed node is a voter, to the
+    /// empty log. Call it on every node of the list, with the same list. When it returns, the membership is
+    /// durable on this node. Calling it again with the same list returns `Ok`, as long as the membership has
+    /// not changed since.
     ///
-    /// Nodes that are given different lists form different clusters. If directories may have been wiped, use
-    /// [`formation`](crate::formation), which prevents this.
+    /// Nodes that are given different lists bootstrap different clusters. If directories may have been wiped,
+    /// use [`formation`](crate::formation), which prevents this.
     ///
     /// # Errors
     /// If the log already has entries and another membership, or if the list does not contain this node on
@@ -199,8 +199,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.outcome(rx).await
     }
 
-    /// Like [`client_write`](Self::client_write), but only while this node leads in `term`. Use it for a decision
-    /// that a leader has made from its state: after another leader's writes, it may be wrong.
+    /// Like [`client_write`](Self::client_write), but only while this node leads in `term`. Use it for a
+    /// decision that a leader has derived from its state, which another leader's writes could invalidate.
     ///
     /// # Errors
     /// Like [`client_write`](Self::client_write). It is [`WriteError::NotLeader`] in any other term.
@@ -208,7 +208,8 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// # Cancellation
     /// Like [`client_write`](Self::client_write).
     pub async fn client_write_in_term(&self, term: u64, data: C::D) -> Result<WriteReply<C>, WriteError<C>> {
-        let (weight, (tx, rx)) = (proposal_weight::<C>(&data), oneshot::channel());
+        let weight = proposal_weight::<C>(&data);
+        let (tx, rx) = oneshot::channel();
         let within = Duration::from_millis(self.shared.config.write_timeout_ms);
         self.propose(Proposals::InTerm(Box::new((term, data))), weight, within, WriteCaller::One(tx))?;
         self.outcome(rx).await
@@ -240,14 +241,13 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.outcome(rx).await
     }
 
-    /// Opens the client session `client_id`, in which a write takes effect once even if the client repeats
-    /// it: see [`client_write_in_session`](Raft::client_write_in_session). Draw the id at random, and a new
-    /// one for each call. Returns the entry that opens the session. A session expires an hour after its last
-    /// write.
+    /// Opens the client session `client_id`, in which a write takes effect once even if the client retries
+    /// it: see [`client_write_in_session`](Raft::client_write_in_session). Choose a new random id for each
+    /// call. Returns the entry that opens the session. A session expires an hour after its last write.
     ///
     /// # Errors
-    /// Like [`client_write`](Raft::client_write), and [`WriteError::NoSessions`] if the state machine keeps
-    /// no sessions or the cluster has a [version](openraft_engine::ClusterVersion::SESSIONS) that knows none.
+    /// Like [`client_write`](Raft::client_write), and [`WriteError::NoSessions`] if the state machine or the
+    /// [cluster version](openraft_engine::ClusterVersion::SESSIONS) does not support sessions.
     ///
     /// # Cancellation
     /// If the future is dropped, the session may still be opened.
@@ -263,11 +263,11 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 
     /// Like [`client_write_within`](Raft::client_write_within), in a client session. If the outcome is
-    /// unknown, write the same proposal again with the same number, on any node: it takes effect once, and
-    /// the reply is that of the first time.
+    /// unknown, retry the same proposal with the same sequence number, on any node: it takes effect once, and
+    /// the retry gets the original reply.
     ///
-    /// The writes of a session must have ascending numbers from 1 on. Only the last one can be repeated. So a
-    /// session is for one write at a time; for more, open more sessions.
+    /// The writes of a session must have ascending sequence numbers, starting at 1. Only the last one can be
+    /// retried, so a session carries one write at a time. For concurrent writes, open more sessions.
     ///
     /// # Errors
     /// Like [`open_client_session`](Raft::open_client_session), and [`WriteError::Session`] if the write was
@@ -293,13 +293,13 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.outcome(rx).await
     }
 
-    /// Writes an entry with these edits of the [plan](openraft_adapters::ClientSessions::plan), and returns it when
-    /// it is applied here. The plan then shows which edits have taken effect. An edit may be repeated.
-    /// Without edits, this writes a blank entry, in every version.
+    /// Writes an entry with these edits of the [plan](openraft_adapters::ClientSessions::plan), and returns
+    /// its log id once it is applied here. The plan then shows which edits have taken effect. An edit may be
+    /// retried. Without edits, this writes a blank entry, which works at every cluster version.
     ///
     /// # Errors
-    /// Like [`client_write`](Raft::client_write), and [`WriteError::NoSessions`] if the state machine keeps no plan
-    /// or the cluster has a [version](openraft_engine::ClusterVersion::PLAN) that knows none.
+    /// Like [`client_write`](Raft::client_write), and [`WriteError::NoSessions`] if the state machine or the
+    /// [cluster version](openraft_engine::ClusterVersion::PLAN) does not support a plan.
     ///
     /// # Cancellation
     /// If the future is dropped, the edits may still take effect.
@@ -314,9 +314,10 @@ impl<C: RaftTypeConfig> Raft<C> {
             });
         }
         let change = if edits.is_empty() { Vec::new() } else { PlanEdit::encode(edits) };
-        let weight = match change.is_empty() {
-            true => ENTRY_OVERHEAD_BYTES,
-            false => Entry::<C>::changing_plan(Default::default(), change.clone().into()).size(),
+        let weight = if change.is_empty() {
+            ENTRY_OVERHEAD_BYTES
+        } else {
+            Entry::<C>::changing_plan(Default::default(), change.clone().into()).size()
         };
         let (tx, rx) = oneshot::channel();
         self.propose(Proposals::OfPlan(change), weight, within, WriteCaller::Opens(tx))?;
@@ -350,7 +351,7 @@ impl<C: RaftTypeConfig> Raft<C> {
                 reason: "the node began shutting down after proposing the write",
             }),
             Ok(answer) => answer.map_err(|error| *error),
-            // In a box, because it is rare, and would make the future of every write larger.
+            // Boxed, because this case is rare and would enlarge the future of every write.
             Err(_) => Err(WriteError::Fatal(Box::pin(self.cause()).await)),
         }
     }
@@ -360,7 +361,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// the write, because the write reserves its own.
     ///
     /// # Errors
-    /// [`WriteError::Overloaded`] if the budget has too little room now.
+    /// [`WriteError::Overloaded`] if too little of the budget is free at the moment.
     pub fn reserve(&self, bytes: u64) -> Result<Reservation, WriteError<C>> {
         let budget = &self.shared.budget;
         match budget.try_hold(bytes) {
@@ -425,7 +426,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             Ok(Err(ReadFailure::Refused(ReadRefused::NotLeader { leader }))) => {
                 Err(ReadIndexError::NotLeader(self.forward_to(leader)))
             }
-            // Any other refusal: not served now, and asking again does no harm.
+            // Any other refusal is temporary, and the read can safely be retried.
             Ok(Err(ReadFailure::Refused(_))) => Err(ReadIndexError::Overloaded),
             Err(_) => Err(ReadIndexError::Fatal(self.cause().await)),
         }
@@ -459,9 +460,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// Sets who names the nodes that should not lead, for example because nobody can connect to them. This
-    /// node does not hand over to them for their priority, and where it chooses a successor itself, it takes
-    /// one of them only if no other voter answers.
+    /// Sets a callback that returns the nodes that should not lead, for example because nobody can connect to
+    /// them. This node does not transfer leadership to them because of their priority. When it chooses a
+    /// successor itself, it picks one of them only if no other voter responds.
     ///
     /// The core calls `nodes` just before such a choice, so it must not block. If one is set already, changes
     /// nothing and returns `false`.
@@ -469,8 +470,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.shared.avoided.set(nodes).is_ok()
     }
 
-    /// From now on, every handle of this node refuses writes and linearizable reads, as if it knew no leader. Calls that
-    /// are under way go on. This is for a node that must serve no more, and has to save its state before it stops.
+    /// Makes every handle of this node refuse writes and linearizable reads, as if it knew no leader. Calls
+    /// in progress continue. This is for a node that must stop serving, but has to save its state before it
+    /// stops.
     pub fn refuse_clients(&self) {
         self.shared.refuses_clients.store(true, Ordering::Release);
     }
@@ -492,14 +494,14 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// Whether the state machine has a [`DurableState`](openraft_adapters::DurableState). Then a snapshot that
-    /// is triggered copies nothing, and [`current_snapshot`](Self::current_snapshot) makes one of the present
+    /// Whether the state machine has a [`DurableState`](openraft_adapters::DurableState). If so, triggering a
+    /// snapshot copies nothing, and [`current_snapshot`](Self::current_snapshot) makes one from the current
     /// state. `false` if the node has stopped.
     pub fn has_state_on_disk(&self) -> bool {
         self.shared.snapshots.upgrade().is_some_and(|snapshots| snapshots.are_made_on_demand())
     }
 
-    /// Why the state is lost or [fenced](Self::state_fence), while the node waits for that of another member.
+    /// Why the state is lost or [fenced](Self::state_fence), while the node waits for another member's copy.
     pub fn state_loss(&self) -> Option<StorageError> {
         self.shared.snapshots.upgrade()?.state_loss()
     }
@@ -510,15 +512,16 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.shared.fence.clone()
     }
 
-    /// Returns the last [hashes](RaftStateMachine::state_hash) of the state. Call this on all replicas with the same pause,
-    /// and compare hashes of the same index: the replicas then hash at about the same indexes, up to four times in each
-    /// pause. A state that does not change is hashed once. A quiescent group is not woken.
+    /// Returns the most recent [hashes](RaftStateMachine::state_hash) of the state. Call this on all replicas
+    /// at the same interval, and compare hashes with the same index: the replicas then hash at about the same
+    /// indexes, up to four times per interval. An unchanged state is hashed only once, and a quiescent group
+    /// is not woken.
     ///
     /// # Errors
     /// If the node has stopped.
     ///
     /// # Cancellation
-    /// The future may be dropped at any time. A hash that has begun goes on, for a later call.
+    /// The future may be dropped at any time. A hash that has been started continues, for a later call.
     #[doc(alias = "consistency check")]
     pub async fn hash_state(&self) -> Result<RecentHashes<C>, StorageError> {
         match self.shared.snapshots.upgrade() {
@@ -527,8 +530,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// Whether the state machine would execute a write in this session, after all that it has applied. It would not if
-    /// the write is a repetition, or if its session is over. `None` if it
+    /// Whether the state machine would execute a write in this session, given everything it has applied. It
+    /// would not if the write is a duplicate, or if its session has ended. `None` if the state machine
     /// [does not say](RaftStateMachine::would_execute), if its state is lost, or if the node has stopped.
     ///
     /// # Cancellation
@@ -537,8 +540,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.shared.snapshots.upgrade()?.would_execute(write).await
     }
 
-    /// Whether `holds` for a proposal that this node has in its log and has not applied. After a crash, these include what a
-    /// state on disk has forgotten, until a leader says what is committed. `None` if the log cannot be read.
+    /// Whether `holds` is true for any proposal that is in this node's log but not yet applied. After a
+    /// crash, these include the entries that an on-disk state has lost, until a leader reports what is
+    /// committed. `None` if the log cannot be read.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -562,17 +566,17 @@ impl<C: RaftTypeConfig> Raft<C> {
         Some(false)
     }
 
-    /// The metrics of this node. A new leader or membership is published at once. Values that change with
-    /// every write are published at intervals: see [`Config::metrics_interval_ms`]. When a change of the members or
-    /// a transfer has succeeded on this node, they show that.
+    /// The metrics of this node. A new leader or membership is published immediately. Values that change with
+    /// every write are published at intervals: see [`Config::metrics_interval_ms`]. By the time a membership
+    /// change or a transfer has succeeded on this node, the metrics reflect it.
     pub fn metrics(&self) -> watch::Receiver<RaftMetrics<C>> {
         self.shared.metrics.clone()
     }
 
-    /// Waits until `condition` is true for the metrics. It looks when the leader, this node's role or the
-    /// membership has changed, and when this node learns that it was removed. A receiver of
-    /// [`metrics`](Self::metrics) wakes its task a thousand times a second while the node writes, because the
-    /// indexes change; this does not.
+    /// Waits until `condition` is true for the metrics. It is checked when the leader, this node's role or
+    /// the membership changes, and when this node learns that it was removed. Unlike a receiver of
+    /// [`metrics`](Self::metrics), this does not wake its task a thousand times a second while writes change
+    /// the indexes.
     ///
     /// # Errors
     /// If the node has ended, and `condition` is false for its last metrics: the cause.
@@ -644,9 +648,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// From the moment at which `cause` is set, this node acknowledges no write and confirms no read, and helps no
-    /// other node to do so. Replicas that share the cell stop serving together, however long their shutdown takes. Only
-    /// the first call counts.
+    /// Once `cause` is set, this node acknowledges no write and confirms no read, and does not help any other
+    /// node to do so. Replicas that share the cell stop serving together, however long their shutdown takes.
+    /// Only the first call has an effect.
     #[doc(hidden)]
     pub fn refuse_once_set(&self, cause: Arc<OnceLock<Fatal>>) {
         self.shared.refusal.get_or_init(|| cause);
@@ -686,7 +690,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 
     /// Waits until the metrics meet `condition`, which must be true at the latest when the core ends. Callers
     /// wait one after the other, in the order of their calls. A `watch` alone would wake them in a random
-    /// order, and a simulation could not repeat it.
+    /// order, which a simulation could not reproduce.
     ///
     /// # Errors
     /// If the core's task was aborted and published no end.

@@ -36,7 +36,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// `reserved` is what the message holds of the budget.
+    /// `reserved` is the number of bytes that the message holds in the budget.
     fn ask_from<T: Send + 'static>(
         &self,
         permit: GatePermit,
@@ -72,7 +72,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
             return ready(Err(ServerError::Overloaded)).boxed();
         };
         let weight = request.entries.weight();
-        let state = self.shared.durable.as_ref().filter(|_| weight > 0).and_then(Weak::upgrade);
+        let state = if weight > 0 { self.shared.durable.as_ref().and_then(Weak::upgrade) } else { None };
         let is_backlogged =
             state.is_some_and(|state| self.shared.budget.holds_more_than(state.backlog_limit()));
         if is_backlogged || self.shared.budget.try_hold(weight).is_err() {
@@ -118,7 +118,8 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         };
         let ReadLogRequest { from, indexes, max_bytes, must_apply } = request;
         let end = self.shared.metrics.borrow().last_log.next_index().min(indexes.end);
-        let (log, shared) = (self.shared.log.upgrade(), Arc::downgrade(&self.shared));
+        let log = self.shared.log.upgrade();
+        let shared = Arc::downgrade(&self.shared);
         let group = self.group();
         async move {
             let _permit = permit;
@@ -130,13 +131,15 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
                 Ok(Intact::Entries(entries)) => Ok(LogPart::Entries(entries)),
                 Ok(Intact::Corrupt(_)) => Ok(LogPart::Missing),
                 Err(ReadError::Compacted { .. }) => {
-                    if let Some(shared) = shared.upgrade().filter(|_| must_apply) {
+                    if let Some(shared) = shared.upgrade()
+                        && must_apply
+                    {
                         // If this node does not lead, the core does nothing.
                         let _ = shared.inbox.send(RaftMsg::SnapshotWanted { by: from });
                     }
                     Ok(LogPart::Purged)
                 }
-                // Not a refusal: the asker would take that for one that lasts, and might stop.
+                // Not a refusal, which the requester would consider permanent, and which might stop it.
                 Err(error) => {
                     tracing::warn!(
                         to = %from.node_id, %error, group,
@@ -156,11 +159,12 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         let Some(permit) = self.shared.peer_messages.enter() else {
             return ready(Err(ServerError::Overloaded)).boxed();
         };
-        // The state of this node differs from that of the others.
+        // This node's history conflicts with the others', so its state must not spread.
         if self.shared.metrics.borrow().misfit == Some(Misfit::Contradicted) {
             return ready(Ok(None)).boxed();
         }
-        let (snapshots, shared) = (self.shared.snapshots.upgrade(), Arc::downgrade(&self.shared));
+        let snapshots = self.shared.snapshots.upgrade();
+        let shared = Arc::downgrade(&self.shared);
         async move {
             let _permit = permit;
             let Some(snapshots) = snapshots else { return Err(stopped(shared.upgrade())) };
@@ -174,22 +178,26 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
             let Some(lent) = current.ok().flatten().filter(|lent| covers(lent)) else {
                 snapshots.end_loan(request.from.node_id);
                 if let Some(shared) = shared.upgrade() {
-                    // The peer asks again, and gets the new one.
+                    // The peer will retry, and get the new snapshot.
                     let _ = shared.inbox.send(rebuild);
                 }
                 return Ok(None);
             };
             let Snapshot { meta, source } = &*lent;
-            let (length, max_bytes) = (source.len(), request.max_bytes.min(REPAIR_BYTES) as usize);
-            let content = match request.offset < length {
-                true => source.read_at(request.offset, max_bytes).await,
-                false => Ok(Bytes::new()),
+            let length = source.len();
+            let max_bytes = request.max_bytes.min(REPAIR_BYTES) as usize;
+            let content = if request.offset < length {
+                source.read_at(request.offset, max_bytes).await
+            } else {
+                Ok(Bytes::new())
             };
-            let goes_on = |part: &Bytes| !part.is_empty() && request.offset + (part.len() as u64) < length;
-            if !content.as_ref().is_ok_and(goes_on) {
+            let has_more = content
+                .as_ref()
+                .is_ok_and(|part| !part.is_empty() && request.offset + (part.len() as u64) < length);
+            if !has_more {
                 snapshots.end_loan(request.from.node_id);
             }
-            // If the content is damaged, the source has told the core.
+            // If the content is corrupt, the source has already notified the core.
             Ok(content.ok().map(|content| SnapshotPart { meta: meta.clone(), length, content }))
         }
         .boxed()

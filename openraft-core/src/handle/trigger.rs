@@ -1,4 +1,4 @@
-//! `Trigger`: does on request what a node otherwise does when a timer or a limit says so.
+//! `Trigger`: performs on request what a node otherwise does when a timer fires or a limit is reached.
 
 use std::fmt;
 
@@ -29,7 +29,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 
 impl<C: RaftTypeConfig> Trigger<'_, C> {
     /// Starts an election, as if the election timeout had passed. The other rules still apply: pre-vote,
-    /// promises, and the completeness of the log. So this does not replace a leader that works; use
+    /// promises, and the completeness of the log. So this does not replace a healthy leader; use
     /// [`transfer_leader`](Raft::transfer_leader) for that. If this node has promised its leader not to
     /// campaign, it campaigns when the promise ends, unless the leader sends a message before. Returns
     /// `false` if this node leads or is not a voter.
@@ -49,10 +49,10 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::Heartbeat).await
     }
 
-    /// Like [`heartbeat`](Self::heartbeat), and shortens the backoff for the followers that do not answer. So
-    /// the leader soon notices one that has just come back. The [shortest
-    /// pause](crate::ReplicationConfig::backoff_min) between two attempts stays, however often this is called.
-    /// It does not wait for answers.
+    /// Like [`heartbeat`](Self::heartbeat), and shortens the backoff for unresponsive followers, so that the
+    /// leader soon notices one that has just come back. The [minimum
+    /// backoff](crate::ReplicationConfig::backoff_min) between two attempts still applies, however often this
+    /// is called. It does not wait for replies.
     ///
     /// # Errors
     /// If the node has stopped.
@@ -101,9 +101,9 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::DoubtLeader).await
     }
 
-    /// Tells the node that its log may be corrupt: a read has failed with `error`. It then repairs the
-    /// entries that the log [knows to be damaged](openraft_adapters::RaftLogStorage::damaged), as if it had
-    /// read them itself.
+    /// Tells the node that its log may be corrupt, because a read has failed with `error`. It then repairs
+    /// the entries that the log [knows to be corrupt](openraft_adapters::RaftLogStorage::damaged), as if it
+    /// had read them itself.
     #[doc(alias("corrupt", "corruption"))]
     pub fn repair(&self, error: StorageError) {
         self.raft.shared.inbox.notify(Notification::EntriesCorrupt { error });

@@ -1,16 +1,16 @@
 //! `HeartbeatLimit`: counts the heartbeats of all groups that a node leads. Above a limit the node is busy,
-//! and its groups leave out the messages that they do not need:
+//! and its groups skip the messages that they can do without:
 //!
-//! - Their followers hear later of commits, and spare followers of entries: `core/notices.rs` says when.
-//! - Idle leaders [quiesce early](openraft_engine::Engine::rest_early). Otherwise, thirty heartbeats follow each
-//!   write to a group that slept.
+//! - Followers learn of commits later, and spare followers get entries later: `core/notices.rs` says when.
+//! - Idle leaders [quiesce early](openraft_engine::Engine::rest_early). Otherwise, thirty heartbeats follow
+//!   each write to a sleeping group.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use openraft_adapters::Tuning;
 use openraft_engine::Timestamp;
 
-/// After a pause, the heartbeats of this time may be sent at once.
+/// After an idle period, this much time's worth of heartbeats may be sent in one burst.
 const BURST_NS: u64 = 64_000_000;
 
 /// Whether a node is above its limit. A core reads this once a turn.
@@ -23,7 +23,7 @@ pub(crate) enum Load {
 pub(crate) struct HeartbeatLimit {
     /// The average time between two heartbeats of a node that is at its limit.
     interval_ns: u64,
-    /// The time at which the last heartbeat would have left if all had kept the interval.
+    /// When the last heartbeat would have been sent, had all of them been spaced by the interval.
     last_ns: AtomicU64,
 }
 

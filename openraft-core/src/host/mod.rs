@@ -34,7 +34,7 @@ impl Host {
         self.revision.fetch_add(1, Ordering::Release);
     }
 
-    /// Groups with the same configuration have it only once in memory.
+    /// Lets groups with equal configurations share one copy in memory.
     pub(crate) fn share(&self, config: Config) -> Arc<Config> {
         let mut last = self.config.lock();
         match &*last {
@@ -46,7 +46,7 @@ impl Host {
 
 /// What the groups of one node share. It keeps those that hibernate, so that they need no task, and
 /// limits the campaigns and heartbeats of all of them. Pass it to
-/// [`Raft::start_group`](crate::Raft::start_group). Clones are the same.
+/// [`Raft::start_group`](crate::Raft::start_group). Clones share the same state.
 #[doc(alias = "hibernate")]
 #[derive(Clone)]
 pub struct Sleepers(pub(crate) Arc<Host>);
@@ -60,7 +60,7 @@ impl std::fmt::Debug for Sleepers {
 impl Sleepers {
     /// By default, this many groups of a node campaign at the same time.
     pub const CAMPAIGNS_AT_ONCE: usize = 64;
-    /// By default, the groups of a node send this many heartbeats in a second before they leave out some.
+    /// By default, the groups of a node send this many heartbeats per second before they start skipping some.
     pub const HEARTBEATS_PER_SECOND: u32 = 1_000;
 
     /// For the groups of one node. `env` has the node's clock and starts its tasks. At most 64 of these
@@ -70,14 +70,13 @@ impl Sleepers {
     }
 
     /// Like [`new`](Self::new), with another limit on campaigns at the same time.
-    pub fn with_campaigns(env: Env, concurrency: usize) -> Self {
-        Self::with_limits(env, concurrency, Self::HEARTBEATS_PER_SECOND)
+    pub fn with_campaigns(env: Env, at_once: usize) -> Self {
+        Self::with_limits(env, at_once, Self::HEARTBEATS_PER_SECOND)
     }
 
-    /// Like [`with_campaigns`](Self::with_campaigns), with another limit on heartbeats than 1,000 a second.
-    /// If the groups send more together, they leave out notices of commits, idle ones quiesce early, and
-    /// followers that a quorum does not need get fewer appends. They still send every heartbeat that a leader
-    /// needs.
+    /// Like [`with_campaigns`](Self::with_campaigns), with a heartbeat limit other than 1,000 per second.
+    /// Above the limit, the groups skip commit notices, idle ones quiesce early, and followers that the
+    /// quorum does not need get fewer appends. They still send every heartbeat that a leader needs.
     pub fn with_limits(env: Env, campaigns_at_once: usize, heartbeats_per_second: u32) -> Self {
         Self(Arc::new(Host {
             sleeping: SleepingCores::new(env),
@@ -88,15 +87,15 @@ impl Sleepers {
         }))
     }
 
-    /// How many groups sleep now.
+    /// How many groups are currently sleeping.
     pub fn count(&self) -> usize {
         self.0.sleeping.count()
     }
 
-    /// A number that grows after the [metrics](crate::RaftMetrics) of any of these groups have shown another
-    /// leader, role or membership, a removal, the end of the replica, or a follower that has begun or ceased
-    /// to answer. Writes do not change it. Read it before you look at all groups: while it stays the same,
-    /// you need not look again.
+    /// A counter that increases after the [metrics](crate::RaftMetrics) of any of these groups show a new
+    /// leader, role or membership, a removal, a stopped replica, or a follower that has become reachable or
+    /// unreachable. Writes do not change it. Read it before you scan all groups: while it stays the same, you
+    /// need not scan them again.
     pub fn revision(&self) -> u64 {
         self.0.revision.load(Ordering::Acquire)
     }

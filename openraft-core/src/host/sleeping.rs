@@ -15,8 +15,8 @@ use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system
-/// calls.
+/// Sleeps of at least this length end on whole seconds, so that the rare heartbeats of many groups are sent
+/// together and share system calls.
 const LONG_SLEEP: Duration = Duration::from_secs(60);
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -26,7 +26,7 @@ pub(crate) trait Sleeper: Send {
     fn wake(self: Box<Self>);
 }
 
-/// The sleeping cores of one node. Clones are the same.
+/// The sleeping cores of one node. Clones share the same table.
 #[derive(Clone)]
 pub(crate) struct SleepingCores(Arc<TableAndTimer>);
 
@@ -40,15 +40,15 @@ struct TableAndTimer {
 #[derive(Default)]
 struct SleepTable {
     sleeping: BTreeMap<(Timestamp, u64), Box<dyn Sleeper>>,
-    /// How many sleepers were added. It tells apart those with the same deadline.
+    /// How many sleepers were ever added. It distinguishes those with the same deadline.
     count: u64,
-    /// Whether there is a task that wakes those whose deadline comes. There is one while anybody sleeps.
+    /// Whether the timer task is running. It runs while any core sleeps.
     watched: bool,
-    /// The runtime has ended, and that task with it.
+    /// The runtime has shut down, and the timer task with it.
     closed: bool,
 }
 
-/// Where a sleeper is found.
+/// A sleeper's place in the table.
 pub(crate) struct SleepSlot {
     sleepers: SleepingCores,
     key: (Timestamp, u64),
@@ -57,12 +57,11 @@ pub(crate) struct SleepSlot {
 impl SleepSlot {
     /// Wakes the sleeper, unless it was woken already.
     pub(crate) fn wake(self) {
-        let (woken, last) = {
-            let mut table = self.sleepers.0.table.lock();
-            let woken = table.sleeping.remove(&self.key);
-            (woken, table.sleeping.is_empty())
-        };
-        if last {
+        let mut table = self.sleepers.0.table.lock();
+        let woken = table.sleeping.remove(&self.key);
+        let is_empty = table.sleeping.is_empty();
+        drop(table);
+        if is_empty {
             self.sleepers.0.changed.notify_one();
         }
         if let Some(woken) = woken {
@@ -109,9 +108,9 @@ impl SleepingCores {
         Ok(SleepSlot { sleepers: self.clone(), key })
     }
 
-    /// Starts the task that wakes sleepers at their deadlines, unless there is one. Locks that a sleeper
-    /// needs to be dropped must be free: in a runtime that has ended, the task is dropped at once, and all
-    /// sleepers with it.
+    /// Spawns the task that wakes sleepers at their deadlines, unless it is running. The caller must not hold
+    /// any lock that dropping a sleeper takes: if the runtime has shut down, the task is dropped immediately,
+    /// and all sleepers with it.
     pub(crate) fn watch(&self) {
         let mut table = self.0.table.lock();
         if table.sleeping.is_empty() || std::mem::replace(&mut table.watched, true) {
@@ -127,7 +126,7 @@ impl SleepingCores {
 /// the tasks of the groups that are awake.
 struct TimerTask {
     sleepers: SleepingCores,
-    /// Nobody sleeps any more.
+    /// The task has finished normally, because no sleepers are left.
     done: bool,
 }
 
@@ -163,7 +162,8 @@ impl TimerTask {
     fn next(&mut self) -> Option<Timestamp> {
         let mut table = self.sleepers.0.table.lock();
         let next = table.sleeping.first_key_value().map(|((until, _), _)| *until);
-        (table.watched, self.done) = (next.is_some(), next.is_none());
+        table.watched = next.is_some();
+        self.done = next.is_none();
         next
     }
 

@@ -18,13 +18,13 @@ pub(crate) trait Candidate: Send + Sync {
     fn invite(&self, ticket: Ticket) -> Result<(), Ticket>;
 }
 
-/// The tickets of one node. Clones are the same.
+/// The tickets of one node. Clones share the same pool.
 #[derive(Clone)]
 pub(crate) struct Tickets(Arc<Mutex<TicketQueue>>);
 
 struct TicketQueue {
     free: usize,
-    /// In the order in which they came.
+    /// In order of arrival.
     waiting: VecDeque<Weak<dyn Candidate>>,
 }
 
@@ -51,12 +51,12 @@ impl Tickets {
         Some(Ticket(Some(self.clone())))
     }
 
-    /// Invites `candidate` when a ticket is free and all who came before have had theirs.
+    /// Queues `candidate`. It is invited when a ticket is free and all earlier candidates have had theirs.
     pub(crate) fn wait(&self, candidate: Weak<dyn Candidate>) {
         self.0.lock().waiting.push_back(candidate);
     }
 
-    /// Gives a ticket to the next who waits.
+    /// Passes a ticket to the next waiting candidate.
     fn pass_on(self) {
         loop {
             let mut state = self.0.lock();
@@ -68,7 +68,8 @@ impl Tickets {
             let Some(next) = next.upgrade() else { continue };
             match next.invite(Ticket(Some(self.clone()))) {
                 Ok(()) => return,
-                // The next one gets it here, and not when it is dropped: thousands may have ended.
+                // Pass it on in this loop, not recursively in its `Drop`: thousands of cores may have
+                // stopped.
                 Err(mut ticket) => ticket.0 = None,
             }
         }

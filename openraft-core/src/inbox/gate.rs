@@ -1,7 +1,7 @@
 //! `Gate`: limits how many messages from peers may wait for the core.
 //!
-//! A `Semaphore` of tokio would do the same, but takes a lock whenever a permit is given back, which is for
-//! every append.
+//! Tokio's `Semaphore` would do the same, but it takes a lock whenever a permit is released, which happens
+//! for every append.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -20,13 +20,13 @@ use crate::inbox::write_caller::WriteCaller;
 /// A write, or several, on the way to the core.
 pub(crate) struct ClientWriteRequest<C: RaftTypeConfig> {
     pub(crate) proposals: Proposals<C>,
-    /// What their entries will weigh; held in the budget.
+    /// The weight of their entries, which is reserved in the budget.
     pub(crate) weight: u64,
     pub(crate) deadline: Timestamp,
     pub(crate) caller: WriteCaller<C>,
 }
 
-/// What a caller proposes at once.
+/// What a caller proposes in one call.
 pub(crate) enum Proposals<C: RaftTypeConfig> {
     One(C::D),
     /// They follow one another in the log.
@@ -79,19 +79,19 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     ClientWriteRequest(ClientWriteRequest<C>),
     /// A peer's append; the entries' weight is held in the budget.
     AppendEntries { request: AppendEntriesRequest<C>, tx: PeerCall<AppendReply<C::NodeId>> },
-    /// A peer's append for whose entries there is no memory.
+    /// A peer's append whose entries do not fit in the memory budget.
     AppendOverBudget { header: AppendHeader<C::NodeId>, tx: PeerCall<AppendReply<C::NodeId>> },
     /// A peer's heartbeat.
     Heartbeat { request: HeartbeatRequest<C::NodeId>, tx: PeerCall<HeartbeatReply<C::NodeId>> },
-    /// A leader's order to campaign at once.
+    /// A leader's request to campaign immediately.
     TimeoutNow { request: TimeoutNowRequest<C::NodeId>, tx: PeerCall<TimeoutNowReply<C::NodeId>> },
-    /// A follower's question for the read index.
+    /// A follower's request for the read index.
     ReadIndex { request: ReadIndexRequest<C::NodeId>, tx: PeerCall<ReadIndexReply<C::NodeId>> },
     /// A peer's vote request.
     Vote { request: VoteRequest<C::NodeId>, tx: PeerCall<VoteReply<C::NodeId>> },
     /// A peer's snapshot, received and durable.
     InstallSnapshot { header: SnapshotHeaderOf<C>, tx: PeerCall<SnapshotReplyOf<C>> },
-    /// A caller forms a cluster.
+    /// A caller bootstraps a cluster.
     Initialize {
         nodes: InitialNodes<C::NodeId, C::Node>,
         tx: oneshot::Sender<Result<(), InitializeError<C::NodeId>>>,
@@ -136,12 +136,12 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     UpdateReplicationMatched { target: C::NodeId, session: u64 },
     /// A peer has answered a vote request.
     VoteReplied { asked: VoteOf<C>, reply: VoteReply<C::NodeId> },
-    /// The leader has answered this node's question `number` for the read index, or has not.
+    /// The outcome of this node's read index request `number`.
     ReadIndexAnswered { number: u64, answer: Result<ReadIndexReply<C::NodeId>, NetworkError> },
-    /// A member has answered this node's question `number` for entries, or has not.
+    /// The outcome of this node's request `number` for a member's log entries.
     LogRead { number: u64, answer: Result<LogPart<C>, NetworkError> },
-    /// The snapshot that this node has asked a member for was received and is durable. `None`: none was
-    /// received.
+    /// The snapshot that this node requested from a member has been received and is durable. `None` if the
+    /// fetch failed.
     SnapshotFetched { meta: Option<SnapshotMetaOf<C>> },
     /// A follower lacks an entry that is purged here.
     SnapshotWanted { by: ReplicaOf<C> },
@@ -192,8 +192,8 @@ pub enum ReadPolicy {
     /// same rate and none of them stops: see [`Config::lease_reads`](crate::Config::lease_reads).
     Lease,
     /// A node that does not lead asks the leader for its read index, and then waits until it has applied that
-    /// much itself (thesis 6.4). So learners and followers can serve reads too. Each node asks one question
-    /// at a time; reads that arrive meanwhile share the next question. On the leader this is the same as
+    /// much itself (thesis 6.4). So learners and followers can serve reads too. Each node has one request in
+    /// flight at a time; reads that arrive meanwhile share the next one. On the leader this is the same as
     /// [`ReadIndex`](ReadPolicy::ReadIndex).
     Follower,
 }
@@ -213,7 +213,7 @@ pub(crate) enum ReadFailure<NID: openraft_engine::NodeId> {
     TimedOut,
 }
 
-/// What the core's own I/O tells it.
+/// The results of the core's own I/O.
 pub(crate) enum Notification<C: RaftTypeConfig> {
     /// The log lane is durable through write `io`, or failed.
     LogFlushed { io: u64, result: Result<(), StorageError> },
@@ -221,21 +221,21 @@ pub(crate) enum Notification<C: RaftTypeConfig> {
     Applied { log_id: LogIdOf<C> },
     /// The state machine has hashed itself.
     StateHashed { own: StateHash },
-    /// A snapshot was built, or not.
+    /// Building a snapshot has succeeded or failed.
     SnapshotBuilt { result: Result<SnapshotMetaOf<C>, StorageError>, took: std::time::Duration },
-    /// A received snapshot was installed, or not.
+    /// Installing a received snapshot has succeeded or failed.
     SnapshotInstalled { result: Result<(), StorageError> },
-    /// A read has met a damaged entry.
+    /// A read has hit a corrupt entry.
     EntriesCorrupt { error: StorageError },
-    /// The state machine has applied everything before the entry `next`, whose stored copy is damaged.
+    /// The state machine has applied everything before the entry `next`, whose stored copy is corrupt.
     ApplyStopped { next: u64, error: StorageError },
-    /// The state on disk has a fault. If `stopped_at` is set, the state machine waits before this entry.
+    /// The state has a fault. If `stopped_at` is set, applying has stopped before that entry.
     StateFault { stopped_at: Option<u64> },
-    /// The log store has stored damaged entries again, or failed.
+    /// The log store has overwritten corrupt entries with good copies, or failed to.
     EntriesRepaired { result: Result<(), StorageError> },
     /// This group may campaign now.
     MayCampaign { ticket: Ticket },
-    /// The state machine cannot go on.
+    /// The state machine cannot continue.
     StateMachineFailed { fatal: Fatal },
 }
 

@@ -1,4 +1,4 @@
-//! `Inbox`: the queues in which everything for the core waits. The core empties them all at once.
+//! `Inbox`: the queues for everything that is sent to the core. The core drains them all in one step.
 //!
 //! Callers, peers, replication and I/O put their messages here, and wake the core if it sleeps. The core
 //! exchanges its own empty queues for the full ones. So a message costs one short lock and no allocation.
@@ -31,9 +31,9 @@ use crate::inbox::message::{ClientWriteRequest, Notification, RaftMsg};
 /// What waits for the core: one queue for each kind, in the order of arrival.
 pub(crate) struct Queues<C: RaftTypeConfig> {
     pub(crate) notifications: VecDeque<Notification<C>>,
-    /// All but writes.
+    /// Every message except writes.
     pub(crate) messages: VecDeque<RaftMsg<C>>,
-    /// They take less room than a message, and may wait while later messages are handled.
+    /// Writes are smaller than a message, and may stay queued while later messages are handled.
     pub(crate) writes: VecDeque<ClientWriteRequest<C>>,
 }
 
@@ -130,7 +130,9 @@ impl<C: RaftTypeConfig> Candidate for Inbox<C> {
     fn invite(&self, ticket: Ticket) -> Result<(), Ticket> {
         let mut ticket = Some(ticket);
         let put = self.put(|waiting| {
-            waiting.notifications.extend(ticket.take().map(|ticket| Notification::MayCampaign { ticket }));
+            if let Some(ticket) = ticket.take() {
+                waiting.notifications.push_back(Notification::MayCampaign { ticket });
+            }
         });
         match (put, ticket) {
             (Err(Closed), Some(ticket)) => Err(ticket),
@@ -160,7 +162,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
         Ok(())
     }
 
-    /// Tells the core the result of its own I/O. If the core has ended, the result is dropped.
+    /// Sends the core a result of its own I/O. If the core has stopped, the result is dropped.
     pub(crate) fn notify(&self, notification: Notification<C>) {
         let _ = self.put(|waiting| waiting.notifications.push_back(notification));
     }
@@ -202,7 +204,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
         Ok(())
     }
 
-    /// Gives back the memory of the queues, if nothing waits.
+    /// Frees the memory of the queues, if they are empty.
     pub(crate) fn shrink(&self) {
         let mut inner = self.inner.lock();
         if inner.waiting.is_empty() {
@@ -221,9 +223,9 @@ impl<C: RaftTypeConfig> Inbox<C> {
     /// If the node was abandoned and nothing waits.
     pub(crate) fn take_any(&self, taken: &mut Queues<C>) -> Result<bool, Closed> {
         let mut inner = self.inner.lock();
-        let waits = !inner.waiting.is_empty();
+        let has_any = !inner.waiting.is_empty();
         taken.refill(&mut inner.waiting);
-        if waits || !inner.abandoned { Ok(waits) } else { Err(Closed) }
+        if has_any || !inner.abandoned { Ok(has_any) } else { Err(Closed) }
     }
 
     /// Moves everything that waits to `taken`. If nothing waits, the task of `context` is woken when
@@ -259,7 +261,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
         self.events.notify_waiters();
     }
 
-    /// Returns when `seen`, which is called at first and after every event, returns something.
+    /// Calls `seen` now and after every event, until it returns a value.
     ///
     /// # Errors
     /// If the core has ended, and `seen` returned nothing.

@@ -12,7 +12,7 @@ use crate::{ForwardToLeader, WriteError};
 /// The reply to a write that was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteReply<C: RaftTypeConfig> {
-    /// Where the write stands.
+    /// The write's position in the log.
     pub log_id: LogIdOf<C>,
     /// What the state machine answered.
     pub reply: C::R,
@@ -21,7 +21,7 @@ pub struct WriteReply<C: RaftTypeConfig> {
 pub(crate) type WriteResult<C> = Result<WriteReply<C>, WriteError<C>>;
 
 /// The answer to a write, as it is sent to the caller. An error is boxed, because it is large and rare, and
-/// each write allocates room for its answer.
+/// each write allocates space for its answer.
 pub(crate) type WriteAnswer<C, T> = Result<T, Box<WriteError<C>>>;
 
 /// The channel to the caller of a write. If it is dropped without an answer, the caller learns that the core

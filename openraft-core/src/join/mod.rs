@@ -1,8 +1,8 @@
 //! Joining a cluster that already runs: an empty node asks any member, the leader adds it with an entry of
 //! the log, and the node records the cluster id durably before it takes part.
 //!
-//! Every step may be repeated. If the node is already a member with this store, it is admitted again at once.
-//! So a node that was killed at any point makes the same call again, until its log contains a membership. A
+//! Every step can be retried. A node that is already a member with this store is readmitted immediately, so a
+//! node that was killed at any point simply makes the same call again, until its log contains a membership. A
 //! node id that belongs to another store is refused: the new store does not know the promises that the old
 //! one made.
 //!
@@ -29,7 +29,7 @@ use crate::observe::role_log::is_secondary_group;
 use crate::{ChangeMembershipError, Raft};
 use reach::{Objection, Prober};
 
-/// The pauses before the next member is asked.
+/// The backoff before the next member is asked.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// How long a member may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ type Condition<C> = Box<
     dyn Fn(&<C as RaftTypeConfig>::NodeId, &<C as RaftTypeConfig>::Node) -> Result<(), String> + Send + Sync,
 >;
 
-/// A member's part in joining: it answers the nodes that ask, and admits them if it leads.
+/// A member's side of joining: it serves join requests, and admits the nodes if it is the leader.
 pub struct Admission<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     raft: Raft<C>,
@@ -55,8 +55,8 @@ impl<C: RaftTypeConfig> fmt::Debug for Admission<C> {
 }
 
 impl<C: RaftTypeConfig> Admission<C> {
-    /// The part of the node that has this `identity` and runs as `raft`. It need not belong to a cluster yet.
-    /// This owns a handle of the node, so the node does not stop by itself before this is dropped.
+    /// Serves join requests on the node that has this `identity` and runs as `raft`. The node need not belong
+    /// to a cluster yet. This owns a handle, so it keeps the node running until it is dropped.
     pub fn new(identity: Arc<dyn IdentityStore<C>>, raft: Raft<C>) -> Self {
         Self { identity, raft, condition: None, prober: None, keeps_removed_out: false }
     }
@@ -86,23 +86,27 @@ impl<C: RaftTypeConfig> Admission<C> {
         self
     }
 
-    /// Admits no node that has a log and is no member. Otherwise a node that does not know of its removal, and tells
-    /// its new address, is added again. This needs [`verify_by`](Self::verify_by), and a network on which a node takes
-    /// no entries before it knows that it is admitted.
+    /// Refuses any non-member that already has a log. Otherwise a node that has missed its own removal would
+    /// be added again when it announces a new address. This needs [`verify_by`](Self::verify_by), and a
+    /// transport on which a node accepts no entries until it knows that it was admitted.
     #[doc(hidden)]
     pub fn keep_removed_out(mut self, keeps_removed_out: bool) -> Self {
         self.keeps_removed_out = keeps_removed_out;
         self
     }
 
-    /// What must still hold when the address of `requester` is changed: a removal in between must not be undone.
+    /// The precondition for changing the address of `requester`, so that a concurrent removal is not undone.
     fn membership_precondition(&self, requester: ReplicaOf<C>) -> Vec<ChangePrecondition<C::NodeId>> {
         let stored = self.raft.metrics().borrow().membership.clone();
-        let log_id = stored.log_id.filter(|_| self.keeps_removed_out && stored.membership.knows(&requester));
-        log_id.map(ChangePrecondition::Membership).into_iter().collect()
+        match stored.log_id {
+            Some(log_id) if self.keeps_removed_out && stored.membership.knows(&requester) => {
+                vec![ChangePrecondition::Membership(log_id)]
+            }
+            _ => Vec::new(),
+        }
     }
 
-    /// The reason to refuse a request permanently, as any member can see it.
+    /// The reason to refuse a request permanently, as far as any member can tell.
     fn objection(
         &self,
         me: &Identity<C::NodeId>,
@@ -138,18 +142,21 @@ impl<C: RaftTypeConfig> Admission<C> {
         ))
     }
 
-    /// Whether a committed membership has this node as it asks for. Then any member may say so. The leader
-    /// cannot: perhaps the asker itself leads, and has not received the answer to an earlier request.
+    /// Whether a committed membership already contains this node as requested. If so, any member may confirm
+    /// it. Referring to the leader would not work: the requester itself may be the leader, having missed the
+    /// reply to an earlier request.
     fn has_admitted(&self, requester: ReplicaOf<C>, node: &C::Node, promote: bool) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let membership = &metrics.membership.membership;
-        let member = membership.nodes().get(&requester.node_id).filter(|_| membership.knows(&requester));
-        let as_asked = member.is_some_and(|member| {
+        if !membership.knows(&requester) {
+            return false;
+        }
+        let is_as_requested = membership.nodes().get(&requester.node_id).is_some_and(|member| {
             member.node == *node
                 && (!promote || member.promote || membership.voter_ids().contains(&requester.node_id))
         });
-        as_asked && metrics.membership.log_id <= metrics.committed
+        is_as_requested && metrics.membership.log_id <= metrics.committed
     }
 
     /// Whether this node leads, and the membership in force requires the token.
@@ -159,7 +166,7 @@ impl<C: RaftTypeConfig> Admission<C> {
         metrics.current_leader == Some(metrics.id) && metrics.membership.membership.requires_token()
     }
 
-    /// Checks the asker's address, if this node leads.
+    /// Checks the requester's address, if this node is the leader.
     async fn verify(&self, requester: ReplicaOf<C>, node: &C::Node) -> Result<(), Objection> {
         let Some(prober) = &self.prober else { return Ok(()) };
         let known = {
@@ -179,7 +186,7 @@ impl<C: RaftTypeConfig> Admission<C> {
     }
 }
 
-/// The answer to a node that has the id of the node that it asks.
+/// The refusal for a requester that has the same node id as this node.
 fn own_id_refusal<NID: NodeId>(me: &Replica<NID>, requester: &Replica<NID>) -> String {
     let id = me.node_id;
     if me == requester {
@@ -192,15 +199,18 @@ fn own_id_refusal<NID: NodeId>(me: &Replica<NID>, requester: &Replica<NID>) -> S
 #[async_trait]
 impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
     async fn join(&self, request: JoinRequest<C::NodeId, C::Node>) -> JoinReply<C::Node> {
-        let (me, required_token) = (self.identity.identity(), self.raft.requires_token());
+        let me = self.identity.identity();
+        let required_token = self.raft.requires_token();
         if request.from.node_id == me.replica.node_id {
             return JoinReply::Refused { reason: own_id_refusal(&me.replica, &request.from) };
         }
-        let Some(cluster_id) = me.cluster_id.filter(|_| self.raft.is_initialized()) else {
-            return JoinReply::NotNow {
-                reason: "it is not in a cluster yet; bootstrap a cluster first, then have more nodes join"
-                    .to_owned(),
-            };
+        let cluster_id = match me.cluster_id {
+            Some(cluster_id) if self.raft.is_initialized() => cluster_id,
+            _ => {
+                let reason =
+                    "it is not in a cluster yet; bootstrap a cluster first, then have more nodes join";
+                return JoinReply::NotNow { reason: reason.to_owned() };
+            }
         };
         if let Some(reason) = self.objection(&me, cluster_id, &request) {
             return JoinReply::Refused { reason };
@@ -218,7 +228,7 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
             Err(Objection::Temporary(reason)) => return JoinReply::NotNow { reason },
             Err(Objection::Permanent(reason)) => return JoinReply::Refused { reason },
         }
-        // The server has let the request in without a look at its token. It checks the next one.
+        // The server accepted this request without checking its token. It will check the retry.
         if !required_token && self.leads_and_requires_token() {
             return JoinReply::NotNow {
                 reason: "the cluster has just started requiring its token".to_owned(),
@@ -229,9 +239,9 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
         match self.raft.change_membership_if(change, unchanged).await {
             Ok(log_id) => {
                 let group = self.raft.group();
-                let words =
+                let message =
                     if is_secondary_group(group) { "a replica has joined" } else { "a node has joined" };
-                tracing::info!(node = %from, %log_id, promote, group, "{words}");
+                tracing::info!(node = %from, %log_id, promote, group, "{message}");
                 JoinReply::Admitted { cluster_id }
             }
             Err(ChangeMembershipError::NotLeader(forward)) => match forward.leader {
@@ -246,8 +256,8 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
     }
 }
 
-/// Why a node cannot join. These errors do not go away by themselves; [`Joining::waiting`] has the reasons to
-/// wait.
+/// Why a node cannot join. These errors are permanent. [`Joining::waiting`] reports the conditions that a
+/// node merely waits for.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
@@ -262,7 +272,7 @@ pub enum JoinError {
     Storage(#[from] StorageError),
 }
 
-/// The part of an empty node in joining: it asks until it is admitted.
+/// A new node's side of joining: it sends requests until it is admitted.
 pub struct Joining<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     node: C::Node,
@@ -279,8 +289,8 @@ impl<C: RaftTypeConfig> fmt::Debug for Joining<C> {
 }
 
 impl<C: RaftTypeConfig> Joining<C> {
-    /// The part of the node with this `identity`. The other nodes reach it at `node`. It needs an answer from
-    /// only one of `members`. With `promote`, it becomes a voter as soon as it has caught up.
+    /// Prepares the node with this `identity` to join. The other nodes reach it at `node`. It needs a reply
+    /// from only one of `members`. With `promote`, it becomes a voter as soon as it has caught up.
     ///
     /// # Panics
     /// If `members` is empty.
@@ -295,13 +305,13 @@ impl<C: RaftTypeConfig> Joining<C> {
         Self { identity, node, members, promote, group: None, waiting }
     }
 
-    /// Names the group in what this logs, as [`StartOptions::group`](crate::StartOptions::group) does.
+    /// Adds the group to log events, as [`StartOptions::group`](crate::StartOptions::group) does.
     #[must_use]
     pub fn group(self, group: u64) -> Self {
         Self { group: Some(group), ..self }
     }
 
-    /// What the node waits for, as a text for an operator, and every change of it.
+    /// A channel that reports what the node is waiting for, as text for an operator.
     pub fn waiting(&self) -> watch::Receiver<String> {
         self.waiting.subscribe()
     }
@@ -310,8 +320,8 @@ impl<C: RaftTypeConfig> Joining<C> {
     /// Then records the cluster id durably and returns it. From then on, the leader sends the log.
     ///
     /// Call this whenever the log contains no membership, even if a cluster id is recorded: the node may have
-    /// crashed before the log arrived. This may take any time. [`waiting`](Self::waiting) says what the node
-    /// waits for.
+    /// crashed before the log arrived. This has no time limit. [`waiting`](Self::waiting) says what the node
+    /// is waiting for.
     ///
     /// # Errors
     /// See [`JoinError`].
@@ -325,19 +335,22 @@ impl<C: RaftTypeConfig> Joining<C> {
         let mut leader: Option<C::Node> = None;
         let mut backoff = BACKOFF;
         loop {
-            let named = leader.is_some();
-            let asked = leader.take().map(|node| (self.members.len(), node));
-            let asked = asked.or_else(|| members.next().map(|(i, node)| (i, node.clone())));
-            let (i, asked) = asked.expect("the list of members is repeated for ever");
+            let is_redirected = leader.is_some();
+            let (slot, asked) = match leader.take() {
+                Some(leader) => (self.members.len(), leader),
+                None => {
+                    let (slot, member) = members.next().expect("the list of members is repeated for ever");
+                    (slot, member.clone())
+                }
+            };
             let reason = match env.timeout(ANSWER_TIMEOUT, network.join(&asked, self.request())).await {
                 Ok(Ok(JoinReply::Admitted { cluster_id })) => {
                     self.identity.record_cluster(cluster_id).await?;
                     let group = self.group;
-                    match is_secondary_group(group) {
-                        true => {
-                            tracing::info!(group_id = %cluster_id, group, "the group has admitted this replica")
-                        }
-                        false => tracing::info!(%cluster_id, group, "the cluster has admitted this node"),
+                    if is_secondary_group(group) {
+                        tracing::info!(group_id = %cluster_id, group, "the group has admitted this replica");
+                    } else {
+                        tracing::info!(%cluster_id, group, "the cluster has admitted this node");
                     }
                     self.waiting.send_replace("for the log, which the leader will send".to_owned());
                     return Ok(cluster_id);
@@ -350,18 +363,18 @@ impl<C: RaftTypeConfig> Joining<C> {
                 }
                 Ok(Ok(JoinReply::AskLeader { node })) => {
                     leader = Some(node);
-                    if !named {
-                        reasons.forget(i);
+                    if !is_redirected {
+                        reasons.forget(slot);
                         continue;
                     }
-                    // Two members that name each other are not asked without a pause.
+                    // Back off, in case two members keep redirecting to each other.
                     "the leader is changing".to_owned()
                 }
                 Ok(Ok(JoinReply::NotNow { reason })) => format!("a member replied: {reason}"),
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => format!("a member did not answer within {ANSWER_TIMEOUT:?}"),
             };
-            reasons.publish(i, reason, &self.waiting, self.group);
+            reasons.publish(slot, reason, &self.waiting, self.group);
             env.sleep(backoff.next_pause()).await;
         }
     }
@@ -378,8 +391,8 @@ impl<C: RaftTypeConfig> Joining<C> {
     }
 }
 
-/// Why the last answer of each member has not admitted this node. One more slot is for the leader that a
-/// member has named.
+/// For each member, why its last reply did not admit this node. An extra slot is for the leader that a member
+/// has redirected to.
 struct Reasons(Vec<Option<String>>);
 
 impl Reasons {
@@ -391,7 +404,7 @@ impl Reasons {
         self.0[member] = None;
     }
 
-    /// Notes the `reason` of one member, and sends those of all to `waiting` if they have changed.
+    /// Records the `reason` of one member, and publishes all reasons to `waiting` if they have changed.
     fn publish(
         &mut self,
         member: usize,

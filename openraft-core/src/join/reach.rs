@@ -16,9 +16,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason to refuse an address.
 pub(super) enum Objection {
-    /// The reason may go away by itself.
+    /// A retry may succeed.
     Temporary(String),
-    /// The reason does not go away by itself.
+    /// Retrying will not help.
     Permanent(String),
 }
 
@@ -28,8 +28,8 @@ pub(super) struct Prober<C: RaftTypeConfig> {
     pub(super) show: fn(&C::Node) -> String,
 }
 
-/// Checks that `requester`, which is not a member yet, answers at `node`. It refuses appends until it knows that
-/// it was admitted, but a refusal is an answer too.
+/// Checks that `requester`, which is not a member yet, answers at `node`. It refuses appends until it knows
+/// that it was admitted, but a refusal is an answer too.
 ///
 /// # Errors
 /// If there is no connection.
@@ -45,7 +45,7 @@ pub(super) async fn answers<C: RaftTypeConfig>(
     }
 }
 
-/// Like [`answers`], and also checks that `requester` has no log. One that has was a member, and has been removed.
+/// Like [`answers`], and also checks that `requester` has no log. If it has one, it is a removed member.
 ///
 /// # Errors
 /// If there is no connection, or it does not show that its log is empty.
@@ -59,7 +59,7 @@ pub(super) async fn is_new<C: RaftTypeConfig>(
     match ask_after(raft, prober, requester, node, last).await {
         Ok((_, AppendResult::Conflict { hint: None })) | Err(NetworkError::Refused { .. }) => Ok(()),
         Ok((from, _)) if from != requester => Ok(()),
-        // Not a lasting one: an earlier request may have admitted it just now.
+        // Not permanent: an earlier request may have admitted it just now.
         Ok((_, AppendResult::Matched(_) | AppendResult::Conflict { .. })) => {
             Err(Objection::Temporary(format!(
                 "node {0} was removed from the cluster: to use it again, run `raftctl member replace {0}` with \
@@ -94,20 +94,22 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
     node: &C::Node,
 ) -> Result<(), Objection> {
     let id = requester.node_id;
-    let (was, is) = ((prober.show)(&member.node), (prober.show)(node));
+    let old_address = (prober.show)(&member.node);
+    let new_address = (prober.show)(node);
     let (old, new) =
         futures::join!(ask(raft, prober, requester, &member.node), ask(raft, prober, requester, node));
     match old {
         Ok((from, _)) if from == requester => {
             return Err(Objection::Permanent(format!(
-                "node {id} still answers at {was}, but you claim that it is at {is}: if both are running, \
-                 stop one, because two nodes must never run on copies of the same directory"
+                "node {id} still answers at {old_address}, but you claim that it is at {new_address}: if \
+                 both are running, stop one, because two nodes must never run on copies of the same \
+                 directory"
             )));
         }
         Err(error @ NetworkError::Timeout { .. }) => {
             return Err(Objection::Temporary(format!(
-                "a process accepts connections at {was}, the old address of node {id}, but does not respond \
-                 ({error}): it must exit before the new address {is} can be used"
+                "a process accepts connections at {old_address}, the old address of node {id}, but does not \
+                 respond ({error}): it must exit before the new address {new_address} can be used"
             )));
         }
         _ => {}
@@ -123,13 +125,15 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
         Ok((from, _)) if from == requester => {
             Err(Objection::Temporary("you cannot accept entries right now".to_owned()))
         }
-        Ok((from, _)) => Err(Objection::Permanent(format!("{from} answered at {is} instead of {requester}"))),
+        Ok((from, _)) => {
+            Err(Objection::Permanent(format!("{from} answered at {new_address} instead of {requester}")))
+        }
         Err(error) => Err(unreachable(&error)),
     }
 }
 
-/// Sends an append without entries. It names the last entry that the asker's store has acknowledged to this
-/// leader as the previous one.
+/// Sends an empty append whose previous entry is the last one that the requester's store has acknowledged to
+/// this leader.
 async fn ask<C: RaftTypeConfig>(
     raft: &Raft<C>,
     prober: &Prober<C>,
@@ -141,7 +145,7 @@ async fn ask<C: RaftTypeConfig>(
     ask_after(raft, prober, requester, node, matched).await
 }
 
-/// The same with `prev_log_id`, which must be in this leader's log.
+/// Sends an empty append after `prev_log_id`, which must be in this leader's log.
 async fn ask_after<C: RaftTypeConfig>(
     raft: &Raft<C>,
     prober: &Prober<C>,

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// How much memory the tail of a group may always take, even if there is none left for all groups.
 const MIN_SHARE: u64 = 8 * 1024;
 
-/// The memory for the entries of several groups of one node. Each group also has a limit of its own. A group
-/// that holds nothing may always hold one entry, so a busy group cannot stop the others. Clones are the same
+/// The memory for the entries of several groups of one node. Each group also has its own limit. A group that
+/// holds nothing may always hold one entry, so a busy group cannot starve the others. Clones share the same
 /// budget.
 #[derive(Clone, Debug)]
 pub struct SharedBudget(Arc<SharedCounts>);
@@ -26,8 +26,12 @@ impl SharedBudget {
     /// [`Config::memory_budget_bytes`](crate::Config::memory_budget_bytes), half of it is for entries on
     /// their way to followers.
     pub fn new(bytes: u64) -> Self {
-        let (held, kept, groups) = Default::default();
-        Self(Arc::new(SharedCounts { limit: bytes / 2, held, kept, groups }))
+        Self(Arc::new(SharedCounts {
+            limit: bytes / 2,
+            held: AtomicU64::new(0),
+            kept: AtomicU64::new(0),
+            groups: AtomicU64::new(0),
+        }))
     }
 
     /// How many bytes are in use.
@@ -41,7 +45,7 @@ impl SharedBudget {
 /// It counts writes that wait for the core, entries from peers that wait for the core, and entries in the
 /// tail that are not yet both flushed and applied. The limit is half of the configured budget; the other half
 /// is for entries on their way to followers. The tail may keep more entries for followers, but drops them
-/// when it needs room.
+/// when it needs the memory.
 #[derive(Debug)]
 pub(crate) struct Budget {
     limit: u64,
@@ -50,7 +54,7 @@ pub(crate) struct Budget {
     shared: Option<SharedBudget>,
 }
 
-/// There is no room for more bytes.
+/// A reservation would exceed the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OverBudget {
     pub(crate) held: u64,
@@ -75,7 +79,8 @@ impl Budget {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Whether this group holds anything, and all groups that share its memory together hold more than `bytes`.
+    /// Whether this group holds anything, and all groups that share its memory together hold more than
+    /// `bytes`.
     pub(crate) fn holds_more_than(&self, bytes: u64) -> bool {
         self.held() > 0 && self.shared.as_ref().map_or(self.held(), SharedBudget::held) > bytes
     }
@@ -83,11 +88,10 @@ impl Budget {
     /// Reserves `bytes` if the limits allow it. If nothing else is in use, any number is allowed. Zero bytes
     /// are always allowed.
     pub(crate) fn try_hold(&self, bytes: u64) -> Result<(), OverBudget> {
-        let take = |held: u64| {
+        let before = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
             (bytes == 0 || held == 0 || held.saturating_add(bytes) <= self.limit)
                 .then(|| held.saturating_add(bytes))
-        };
-        let before = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        });
         let before = before.map_err(|held| OverBudget { held, limit: self.limit })?;
         if let Some(SharedBudget(common)) = &self.shared {
             let all = common.held.fetch_add(bytes, Ordering::Relaxed);
@@ -107,7 +111,7 @@ impl Budget {
         }
     }
 
-    /// Gives back `bytes` that were reserved.
+    /// Releases `bytes` that were reserved.
     pub(crate) fn release(&self, bytes: u64) {
         let before = self.held.fetch_sub(bytes, Ordering::Relaxed);
         debug_assert!(before >= bytes, "{bytes} bytes given back of {before} held");
@@ -121,7 +125,7 @@ impl Budget {
         if before != after
             && let Some(SharedBudget(common)) = &self.shared
         {
-            // Wraps around if it became less, which is a subtraction.
+            // If the weight has decreased, the addition wraps around, which subtracts the difference.
             common.kept.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
         }
     }
@@ -143,7 +147,7 @@ impl Drop for Budget {
     fn drop(&mut self) {
         if let Some(SharedBudget(common)) = &self.shared {
             common.groups.fetch_sub(1, Ordering::Relaxed);
-            // What still waited when the core ended.
+            // Release whatever was still reserved when the core stopped.
             common.held.fetch_sub(self.held(), Ordering::Relaxed);
         }
     }

@@ -1,11 +1,11 @@
 //! `Donor`: another member, from which this node fetches entries or a snapshot because its own copies are
-//! damaged.
+//! corrupt.
 //!
-//! What comes counts only if it is from a replica of this group. The address may lead to another group with
-//! the same number, and all groups that one node creates begin with the same log ids. The answers do not name
-//! the replica that gives them, and nodes of earlier releases do not check who asks. So this node asks
-//! afterwards which replica is there. A store id is never used again: if the replica that the membership
-//! names is still there, it was there when the answer was given.
+//! Fetched data is valid only if it comes from a replica of this group. The address may lead to another group
+//! with the same number, and all groups that one node creates start with the same log ids. Replies do not
+//! identify their sender, and nodes of earlier releases do not check who is asking. So this node checks
+//! afterwards which replica is at the address. A store id is never reused: if the replica that the membership
+//! names is still there, it was also there when the reply was sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use openraft_adapters::{
 };
 use openraft_engine::{LogIdOptionExt, Vote, VoteRequest};
 
-/// How many bytes of entries or of a snapshot are asked for at once.
+/// How many bytes of entries or of a snapshot are fetched per request.
 pub(crate) const REPAIR_BYTES: u64 = 1 << 20;
 
-/// A member, and the way to it.
+/// A member, and the network client for it.
 pub(crate) struct Donor<C: RaftTypeConfig> {
     /// This node.
     pub(crate) me: ReplicaOf<C>,
@@ -30,7 +30,7 @@ pub(crate) struct Donor<C: RaftTypeConfig> {
     pub(crate) timeout: Duration,
 }
 
-/// Why a member has given no snapshot.
+/// Why no snapshot was received from a member.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoSnapshot {
     #[error(transparent)]
@@ -60,15 +60,14 @@ impl<C: RaftTypeConfig> Donor<C> {
     /// Asks for the first part of a snapshot that covers the entries before the index `covers`.
     pub(crate) async fn begin_snapshot(&self, covers: u64) -> Result<SnapshotPart<C>, NoSnapshot> {
         let first = self.snapshot_part(covers, 0).await?;
-        // A snapshot that names this node's store is of this group, whoever has it.
+        // A snapshot whose membership includes this node's store belongs to this group, whoever sends it.
         if !first.meta.members().knows(&self.me) {
             self.identify().await?;
         }
         Ok(first)
     }
 
-    /// Writes the snapshot that begins with `first` into `sink`. It is durable when this returns its
-    /// description.
+    /// Writes the snapshot that begins with `first` to `sink`, and returns its metadata once it is durable.
     pub(crate) async fn receive_snapshot(
         &self,
         first: SnapshotPart<C>,
@@ -111,8 +110,8 @@ impl<C: RaftTypeConfig> Donor<C> {
         self.network.read_snapshot(request, self.timeout).await?.ok_or(NoSnapshot::NotYet)
     }
 
-    /// Checks that the member answers at its address. The question is a pre-vote for the term 0: every
-    /// release refuses it at once, changes nothing, and names its replica in the answer.
+    /// Checks that the expected replica is at the member's address, by sending a pre-vote for term 0. Every
+    /// release rejects that immediately, changes nothing, and identifies its replica in the reply.
     async fn identify(&self) -> Result<(), NetworkError> {
         let request = VoteRequest {
             from: self.me,

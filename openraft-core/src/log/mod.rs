@@ -1,5 +1,5 @@
 //! The entries of the log on this node: the newest in memory (`tail`), within a limit in bytes (`budget`);
-//! the others from the log store (`reader`); and damaged ones from another member (`fetch`).
+//! the others from the log store (`reader`); and corrupt ones from another member (`fetch`).
 
 pub(crate) mod budget;
 pub(crate) mod fetch;

@@ -1,9 +1,9 @@
-//! `LogReader`: reads the log, and tells the core when it meets damaged entries.
+//! `LogReader`: reads the log, and notifies the core when it hits corrupt entries.
 //!
-//! A store's error does not say whether it is damage: [`RaftLogStorage::damaged`] does. But a read ends on another
-//! thread, and a repair may take the entry off that list before the error is looked at. So an error counts as a
-//! failure of the disk only if no repair can have overlapped the read. Otherwise the entries are read again. This
-//! needs nothing of the store, and so holds for those of applications too.
+//! A store's error does not say whether corruption caused it: [`RaftLogStorage::damaged`] does. But a read
+//! completes on another thread, and a repair may remove the entry from that list before the error is
+//! examined. So an error counts as a disk failure only if no repair can have overlapped the read. Otherwise
+//! the read is retried. This needs no support from the store, so it also works for custom stores.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,13 +30,13 @@ pub(crate) struct LogReader<C: RaftTypeConfig> {
 pub(crate) enum Intact<C: RaftTypeConfig> {
     /// Entries from the first index on.
     Entries(EntryRange<C>),
-    /// The stored copy of the first entry is damaged, or was when it was read.
+    /// The stored copy of the first entry is corrupt, or was when it was read.
     Corrupt(StorageError),
 }
 
 /// Why a read has returned no entries.
 enum Failure {
-    /// `first` is the first damaged entry of those that were asked for.
+    /// `first` is the first corrupt entry in the requested range.
     Corruption {
         first: u64,
         error: StorageError,
@@ -49,13 +49,13 @@ impl<C: RaftTypeConfig> LogReader<C> {
         Self { reader: log.reader(), log, inbox, repairs: AtomicU64::new(0) }
     }
 
-    /// Submits a repair. Every repair must go through this call, so that reads can tell that they have met one.
+    /// Submits a repair. Every repair must go through this call, so that reads can detect an overlapping one.
     pub(crate) fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
         self.repairs.fetch_add(1, Ordering::SeqCst);
         self.log.repair(entries, flushed);
     }
 
-    /// Reads the entries before the first damaged one.
+    /// Reads the entries before the first corrupt one.
     pub(crate) async fn read_intact(
         &self,
         mut indexes: Range<u64>,
@@ -82,10 +82,9 @@ impl<C: RaftTypeConfig> LogReader<C> {
                 Err(ReadError::Storage(error)) => error,
                 read => return read.map_err(Failure::Other),
             };
-            let damaged = self.log.damaged();
-            let met =
-                damaged.iter().find(|damaged| damaged.end > indexes.start && damaged.start < indexes.end);
-            if let Some(first) = met.map(|damaged| damaged.start.max(indexes.start)) {
+            let corrupt = self.log.damaged();
+            let hit = corrupt.iter().find(|range| range.end > indexes.start && range.start < indexes.end);
+            if let Some(first) = hit.map(|range| range.start.max(indexes.start)) {
                 self.inbox.notify(Notification::EntriesCorrupt { error: error.clone() });
                 return Err(Failure::Corruption { first, error });
             }
@@ -95,8 +94,8 @@ impl<C: RaftTypeConfig> LogReader<C> {
         }
     }
 
-    /// If this is the same before and after a read, no repair has ended in between: one that was submitted earlier
-    /// would have shortened the list, and a later one would have raised the count.
+    /// If this is the same before and after a read, no repair has completed in between: one that was
+    /// submitted earlier would have shortened the list, and a later one would have raised the count.
     fn repair_state(&self) -> (u64, Vec<Range<u64>>) {
         (self.repairs.load(Ordering::SeqCst), self.log.damaged())
     }

@@ -13,10 +13,9 @@ use crate::log::budget::Budget;
 
 /// The newest entries of the log.
 ///
-/// Entries that are not flushed stay here. Entries that are flushed but not applied stay too, and count in
-/// the budget, unless the core must make room. Entries that are both flushed and applied stay while a
-/// follower lacks them and there is room, so that followers which are a little behind need no read from the
-/// disk.
+/// Entries that are not flushed stay here. Entries that are flushed but not applied stay too, and count
+/// against the budget, unless the core must free memory. Entries that are both flushed and applied stay while
+/// a follower lacks them and memory allows, so that slightly lagging followers cause no disk reads.
 pub(crate) struct Tail<C: RaftTypeConfig> {
     budget: Arc<Budget>,
     inner: Mutex<TailState<C>>,
@@ -50,12 +49,11 @@ impl<C: RaftTypeConfig> Drop for Tail<C> {
 /// kept for followers have mostly been written and sent, so there is also an encoded copy.
 const COPIES: u64 = 2;
 
-/// The weight of the newest entries that stay although no follower lacks them, for the case that this node
-/// becomes the leader. If the tail kept more, new entries would get memory that is no longer in the
-/// processor's caches.
+/// The weight of the newest entries that are kept although no follower lacks them, in case this node becomes
+/// the leader. If the tail kept more, new entries would get memory that is no longer in the CPU caches.
 const KEPT_BYTES: u64 = 128 << 10;
-/// The same in batches. A batch of one small entry takes several times its weight, and a node may have
-/// thousands of busy groups.
+/// The same limit as a number of batches. A batch of one small entry takes several times its weight, and a
+/// node may have thousands of busy groups.
 const KEPT_PARTS: usize = 16;
 
 /// How many parts at the end are searched one by one, before a binary search.
@@ -74,17 +72,22 @@ pub(crate) struct LogProgress {
 /// The weight of the entries in memory that are not applied yet.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Backlog {
-    /// Of those that are not committed.
+    /// The weight of the uncommitted entries.
     pub(crate) uncommitted: u64,
-    /// Of those that are committed.
+    /// The weight of the committed entries.
     pub(crate) unapplied: u64,
 }
 
-/// An index, and the weight of the entries in memory from this index on (`suffix_weight`).
+/// An index, and the weight of the entries in memory from that index on.
 #[derive(Clone, Copy)]
 struct Mark {
     index: u64,
     suffix_weight: u64,
+}
+
+/// Whether all entries of `part` come before `index`.
+fn ends_before<C: RaftTypeConfig>(part: &EntryRange<C>, index: u64) -> bool {
+    part.end_index().unwrap_or(0) <= index
 }
 
 /// The weight of those entries of `part` that are in `indexes`.
@@ -136,14 +139,13 @@ impl<C: RaftTypeConfig> TailState<C> {
     /// The position of the part that contains `index`, or of the first one after it. It is nearly always
     /// close to the end, and a binary search would read memory that is no longer in the processor's caches.
     fn position(&self, index: u64) -> usize {
-        let before = |part: &EntryRange<C>| part.end_index().unwrap_or(0) <= index;
         let len = self.parts.len();
-        for at in (len.saturating_sub(LINEAR_SEARCH_PARTS)..len).rev() {
-            if before(&self.parts[at]) {
-                return at + 1;
+        for position in (len.saturating_sub(LINEAR_SEARCH_PARTS)..len).rev() {
+            if ends_before(&self.parts[position], index) {
+                return position + 1;
             }
         }
-        self.parts.partition_point(before)
+        self.parts.partition_point(|part| ends_before(part, index))
     }
 
     /// The parts that overlap `indexes`.
@@ -170,20 +172,20 @@ impl<C: RaftTypeConfig> TailState<C> {
         self.evict_before(self.settled.index, limit, usize::MAX);
     }
 
-    /// Like [`evict`](Self::evict), but only parts that end at `end` or earlier, which is not behind the
-    /// settled mark. Also drops them while there are more than `max_parts`.
+    /// Like [`evict`](Self::evict), but only for parts that end at or before `end`, which must not be past
+    /// the settled mark. Also drops them while there are more than `max_parts`.
     fn evict_before(&mut self, end: u64, limit: u64, max_parts: usize) {
         while self.weight > limit || self.parts.len() > max_parts {
             let Some(oldest) = self.parts.front() else { return };
             if oldest.end_index().is_none_or(|oldest| oldest > end) {
                 return;
             }
-            let Some(gone) = self.parts.pop_front() else { return };
-            self.weight -= gone.weight();
-            // If the core made room, these entries may not be committed or applied yet. Their weight no
-            // longer counts.
+            let Some(evicted) = self.parts.pop_front() else { return };
+            self.weight -= evicted.weight();
+            // If the core had to free memory, these entries may not be committed or applied yet. Their weight
+            // no longer counts.
             for mark in [&mut self.committed, &mut self.applied] {
-                mark.suffix_weight -= weight_of(&gone, mark.index..u64::MAX);
+                mark.suffix_weight -= weight_of(&evicted, mark.index..u64::MAX);
             }
         }
     }
@@ -194,8 +196,14 @@ impl<C: RaftTypeConfig> Tail<C> {
     pub(crate) fn new(budget: Arc<Budget>, end: u64, purged: Option<LogIdOf<C>>) -> Self {
         let settled = Mark { index: end, suffix_weight: 0 };
         let undecided = Mark { index: 0, suffix_weight: 0 };
-        let (parts, weight) = (VecDeque::new(), 0);
-        let inner = TailState { parts, weight, settled, committed: undecided, applied: undecided, purged };
+        let inner = TailState {
+            parts: VecDeque::new(),
+            weight: 0,
+            settled,
+            committed: undecided,
+            applied: undecided,
+            purged,
+        };
         Self { budget, inner: Mutex::new(inner) }
     }
 
@@ -206,7 +214,8 @@ impl<C: RaftTypeConfig> Tail<C> {
             inner.end().is_none_or(|end| entries.first_index() == Some(end)),
             "entries must follow the tail without a gap"
         );
-        let (before, weight) = (inner.weight, entries.weight());
+        let before = inner.weight;
+        let weight = entries.weight();
         inner.weight += weight;
         for mark in inner.marks() {
             mark.suffix_weight += weight;
@@ -253,24 +262,24 @@ impl<C: RaftTypeConfig> Tail<C> {
     /// Removes the entries from `since` on, because the log was truncated there.
     pub(crate) fn truncate(&self, since: u64) {
         let mut inner = self.inner.lock();
-        let mut gone = 0;
-        let (end, released) = (inner.end().unwrap_or(since), inner.settled.suffix_weight);
+        let end = inner.end().unwrap_or(since);
+        let held_before = inner.settled.suffix_weight;
         let lost =
             inner.marks().map(|mark| mark.index.max(since)).map(|from| inner.weight_between(from, end));
         for (mark, lost) in inner.marks().into_iter().zip(lost) {
             mark.suffix_weight -= lost;
         }
-        let released = released - inner.settled.suffix_weight;
-        while inner.parts.back().is_some_and(|last| last.end_index() > Some(since)) {
-            let last = inner.parts.pop_back().expect("just seen");
-            let stays = last.slice(0..since);
-            gone += last.weight() - stays.weight();
-            if !stays.is_empty() {
-                inner.parts.push_back(stays);
+        let released = held_before - inner.settled.suffix_weight;
+        let mut removed = 0;
+        while let Some(last) = inner.parts.pop_back_if(|last| last.end_index() > Some(since)) {
+            let remainder = last.slice(0..since);
+            removed += last.weight() - remainder.weight();
+            if !remainder.is_empty() {
+                inner.parts.push_back(remainder);
             }
         }
-        self.budget.tail_changed(gone, 0);
-        inner.weight -= gone;
+        self.budget.tail_changed(removed, 0);
+        inner.weight -= removed;
         // Entries before the settled mark have already given their bytes back.
         self.budget.release(released);
         inner.settled.index = inner.settled.index.min(since);

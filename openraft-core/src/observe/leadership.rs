@@ -21,8 +21,8 @@ use tokio::sync::{mpsc, oneshot};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeadershipChange<C: RaftTypeConfig> {
     /// The leader that this node knows has changed, or the same node leads under a new vote, or no leader is
-    /// known. This is reported at once, also if this node itself becomes the leader. It may then not have
-    /// applied yet what earlier leaders committed.
+    /// known. This is reported immediately, even if this node itself becomes the leader. In that case it may
+    /// not yet have applied what earlier leaders committed.
     Changed {
         /// The new leader.
         leader: Option<C::NodeId>,
@@ -73,9 +73,9 @@ impl<C: RaftTypeConfig> LeaderView<C> {
         let lost = self.gained && !(now.gained && same_vote);
         let changed = self.leader != now.leader || (now.leader.is_some() && !same_vote);
         let gained = now.gained && !(self.gained && same_vote);
-        let (before, vote, leader) = (self.vote, now.vote, now.leader);
+        let Self { leader, vote, .. } = *now;
         [
-            lost.then_some(LeadershipChange::Lost { vote: before }),
+            lost.then_some(LeadershipChange::Lost { vote: self.vote }),
             changed.then_some(LeadershipChange::Changed { leader, vote }),
             gained.then_some(LeadershipChange::Gained { vote }),
         ]
@@ -111,16 +111,21 @@ impl<C: RaftTypeConfig> Default for UrgentMetrics<C> {
 impl<C: RaftTypeConfig> UrgentMetrics<C> {
     pub(crate) fn of(engine: &Engine<C::NodeId, C::Node>, view: LeaderView<C>) -> Self {
         let state = view.leader.is_none().then(|| engine.role());
-        let (membership, is_removed) = (engine.membership().log_id, engine.is_removed());
-        Self { view, state, membership, is_removed, requires_token: engine.requires_token() }
+        Self {
+            view,
+            state,
+            membership: engine.membership().log_id,
+            is_removed: engine.is_removed(),
+            requires_token: engine.requires_token(),
+        }
     }
 }
 
 /// The hooks of a node. Each hook has a task of its own, so that a slow one delays neither the core nor other
 /// hooks.
 ///
-/// The lock is the standard one, because [`LeadershipGuard`] would not be `UnwindSafe` with that of
-/// `parking_lot`.
+/// This uses the standard library's mutex, because with `parking_lot`'s, [`LeadershipGuard`] would not be
+/// `UnwindSafe`.
 pub(crate) struct Hooks<C: RaftTypeConfig>(Mutex<HooksState<C>>);
 
 struct HooksState<C: RaftTypeConfig> {
@@ -128,15 +133,19 @@ struct HooksState<C: RaftTypeConfig> {
     /// The changes that wait for each hook. The queues have no limit, because leadership changes seldom.
     queues: LiteMap<u64, mpsc::UnboundedSender<LeadershipChange<C>>>,
     last_id: u64,
-    /// Each hook's task has a clone of this sender. At its end, the core waits until all clones are dropped.
-    /// `None`: the core has ended.
+    /// Each hook's task holds a clone of this sender. When the core stops, it waits until all clones are
+    /// dropped. `None` once the core has stopped.
     task_guard: Option<Arc<oneshot::Sender<Infallible>>>,
 }
 
 impl<C: RaftTypeConfig> Hooks<C> {
     pub(crate) fn new(task_guard: Arc<oneshot::Sender<Infallible>>) -> Arc<Self> {
-        let (view, queues) = (LeaderView::default(), LiteMap::new());
-        Arc::new(Self(Mutex::new(HooksState { view, queues, last_id: 0, task_guard: Some(task_guard) })))
+        Arc::new(Self(Mutex::new(HooksState {
+            view: LeaderView::default(),
+            queues: LiteMap::new(),
+            last_id: 0,
+            task_guard: Some(task_guard),
+        })))
     }
 
     fn lock(&self) -> MutexGuard<'_, HooksState<C>> {

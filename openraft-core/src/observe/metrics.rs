@@ -41,18 +41,18 @@ pub struct RaftMetrics<C: RaftTypeConfig> {
     pub snapshot: Option<LogIdOf<C>>,
     /// The last entry that was purged from the log.
     pub purged: Option<LogIdOf<C>>,
-    /// The first entry of the log whose stored copy is known to be damaged. The node gets it from the other
-    /// members, and applies nothing from there on before. Check its disk.
+    /// The first log entry whose stored copy is known to be corrupt. The node fetches it from the other
+    /// members, and applies nothing from there on until it has. Check the node's disk.
     pub damaged: Option<u64>,
-    /// How many damaged entries of the log were repaired since the node was started.
+    /// How many corrupt log entries have been repaired since the node started.
     pub repaired_entries: u64,
     /// The membership in force.
     pub membership: Arc<StoredMembershipOf<C>>,
     /// Whether this node knows that it was removed from its cluster: a committed membership does not contain
-    /// it, or a member told it so. It no longer takes part in anything, and its process may end.
+    /// it, or a member told it so. It no longer participates in the cluster, and its process may exit.
     pub removed: bool,
-    /// If this node is a member but is quarantined: the reason. The content of its directory is
-    /// not what the other nodes expect. [`Misfit`] says what to do.
+    /// Why this node is quarantined, if it is: it is a member, but its directory does not contain what the
+    /// other nodes expect. [`Misfit`] says what to do.
     #[doc(alias = "quarantine")]
     pub misfit: Option<Misfit>,
     /// On the leader: the state of each follower.
@@ -65,8 +65,9 @@ pub struct RaftMetrics<C: RaftTypeConfig> {
     pub uncommitted_bytes: u64,
     /// Bytes of entries in memory that are committed and not yet applied.
     pub unapplied_bytes: u64,
-    /// The first time that the state of this node differed from the leader's. Then the state machine is not
-    /// deterministic, or was damaged. See [`Config::state_hash_every`](crate::Config::state_hash_every).
+    /// The first time that this node's state differed from the leader's. It means that the state machine is
+    /// not deterministic, or that a state is corrupt. See
+    /// [`Config::state_hash_every`](crate::Config::state_hash_every).
     pub state_hash_mismatch: Option<StateHashMismatch<C>>,
     /// Why the node has stopped, if it has.
     pub fatal: Option<Fatal>,
@@ -117,13 +118,16 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
         engine: &Engine<C::NodeId, C::Node>,
         known_version: impl Fn(&C::NodeId) -> Option<ClusterVersion>,
     ) -> Updated {
-        let followers = || engine.followers().map(|(id, _, reachable)| (id, reachable));
-        let (mut changed, mut revised) = (false, set(&mut self.removed, engine.is_removed()));
-        if !self.followers.iter().map(|(id, follower)| (*id, follower.reachable)).eq(followers()) {
-            let unreachable = followers().filter(|(_, reachable)| !reachable).map(|(id, _)| id);
-            (changed, revised) = (true, revised || !self.unreachable().eq(unreachable));
+        let mut changed = false;
+        let mut revised = set(&mut self.removed, engine.is_removed());
+        let published = self.followers.iter().map(|(id, follower)| (*id, follower.reachable));
+        let current = engine.followers().map(|(id, _, reachable)| (id, reachable));
+        if !published.eq(current) {
+            let unreachable = engine.followers().filter(|(_, _, reachable)| !reachable).map(|(id, _, _)| id);
+            changed = true;
+            revised = revised || !self.unreachable().eq(unreachable);
             self.followers.clear();
-            for (id, reachable) in followers() {
+            for (id, _, reachable) in engine.followers() {
                 self.followers.insert(id, FollowerMetrics { matched: None, reachable, known_version: None });
             }
         }
@@ -151,12 +155,12 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
 pub(crate) struct Updated {
     /// Whether any value has changed.
     pub(crate) changed: bool,
-    /// Whether the node was removed or is quarantined, or which followers do not answer: see
+    /// Whether the node's removal, its quarantine or the set of unreachable followers has changed: see
     /// [`Sleepers::revision`](crate::Sleepers::revision).
     pub(crate) revised: bool,
 }
 
-/// Sets `field`, and returns whether it had another value.
+/// Sets `field`, and returns whether its value has changed.
 pub(crate) fn set<T: PartialEq>(field: &mut T, value: T) -> bool {
     std::mem::replace(field, value) != *field
 }
@@ -183,14 +187,14 @@ pub struct Wait<C: RaftTypeConfig> {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError<C: RaftTypeConfig> {
-    /// The time is over.
+    /// The timeout has expired.
     #[error("timed out after {} waiting for {what}; the last metrics were {last:?}", HumanTime(*timeout))]
     Timeout {
         /// What was waited for.
         what: String,
         /// The time limit.
         timeout: Duration,
-        /// The metrics when the time was over.
+        /// The metrics at the timeout.
         last: Box<RaftMetrics<C>>,
     },
     /// The node stopped first.

@@ -1,5 +1,5 @@
-//! What a node shows of itself to applications and operators: its `metrics`, changes of `leadership`, the
-//! `role_log`, `write_spans` and `write_times`, a differing `state_hash`, and its `snapshots`.
+//! What a node exposes to applications and operators: its `metrics`, changes of `leadership`, the `role_log`,
+//! `write_spans` and `write_times`, `state_hash` mismatches, and statistics on its `snapshots`.
 
 pub(crate) mod leadership;
 pub(crate) mod metrics;

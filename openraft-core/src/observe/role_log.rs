@@ -1,4 +1,4 @@
-//! `RoleLog`: logs the changes of a replica's role, and its end. Nothing here is generic, so it is compiled once
+//! `RoleLog`: logs a replica's role changes and its shutdown. Nothing here is generic, so it is compiled once
 //! and not for each application.
 
 use std::fmt::Display;
@@ -7,15 +7,15 @@ use openraft_engine::{Misfit, ServerState, StepDown};
 
 use crate::Fatal;
 
-/// Whether `group` is one that a node joins and leaves while it goes on running: any but its own, the group 0.
+/// Whether a node can join and leave `group` while it keeps running. That is any group but its own, group 0.
 pub(crate) fn is_secondary_group(group: Option<u64>) -> bool {
     group.is_some_and(|group| group != 0)
 }
 
-/// Writes the lines of one replica, each with its node and its group.
+/// Writes the log events of one replica, each with its node id and group.
 ///
-/// The group is a field of each line, and not a span: a span would be entered at every poll of the core, would take
-/// memory for each idle group, and would be lost to a filter that names only some targets.
+/// The group is a field of each event, not a span. A span would be entered on every poll of the core, would
+/// take memory for each idle group, and would be dropped by a filter that names only some targets.
 #[derive(Clone, Copy)]
 pub(crate) struct RoleLog<'a> {
     pub(crate) id: &'a dyn Display,
@@ -42,7 +42,7 @@ impl RoleLog<'_> {
         }
     }
 
-    /// The replica has ceased to lead. `why` is set if it has decided so itself.
+    /// The replica is no longer the leader. `why` is set if it stepped down of its own accord.
     pub(crate) fn leadership_ended(self, vote: &dyn Display, why: Option<StepDown>) {
         let Self { id, group } = self;
         match why {
@@ -51,7 +51,7 @@ impl RoleLog<'_> {
         }
     }
 
-    /// The replica has begun to hand over because of its disk.
+    /// The replica has started a leadership transfer because its disk is slow or full.
     pub(crate) fn transferring_for_slow_disk(self) {
         let Self { id, group } = self;
         tracing::warn!(
@@ -61,7 +61,7 @@ impl RoleLog<'_> {
         );
     }
 
-    /// The replica has another role or another leader.
+    /// The replica's role or leader has changed.
     pub(crate) fn role_changed(self, vote: &dyn Display, role: ServerState, leader: Option<&dyn Display>) {
         let Self { id, group } = self;
         match (role, leader) {
@@ -78,9 +78,10 @@ impl RoleLog<'_> {
     /// The replica was told to stop.
     pub(crate) fn stopping(self) {
         let Self { id, group } = self;
-        match is_secondary_group(group) {
-            true => tracing::debug!(%id, group, "the replica is told to close"),
-            false => tracing::info!(%id, group, "shutting down"),
+        if is_secondary_group(group) {
+            tracing::debug!(%id, group, "the replica is told to close");
+        } else {
+            tracing::info!(%id, group, "shutting down");
         }
     }
 

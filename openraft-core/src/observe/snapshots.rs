@@ -1,4 +1,4 @@
-//! How many snapshots a node has built, and why it has no newer one.
+//! Snapshot statistics: how many a node has built, and why its last attempt failed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft_adapters::StorageError;
 use parking_lot::Mutex;
 
-/// The last snapshot that a node began to build or to install has failed. The node goes on without it, and
+/// The node's last attempt to build or install a snapshot has failed. It continues without that snapshot, and
 /// cannot purge its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -27,29 +27,37 @@ pub struct SnapshotBuilds {
     pub time: Duration,
 }
 
-/// Shared by the core and its handles. The failure is in a box, because a node may have thousands of groups
-/// without one.
+/// Shared by the core and its handles.
 #[derive(Clone, Default)]
-pub(crate) struct LastSnapshot(Arc<Mutex<(Option<Box<SnapshotFailure>>, SnapshotBuilds)>>);
+pub(crate) struct LastSnapshot(Arc<Mutex<SnapshotStats>>);
+
+#[derive(Default)]
+struct SnapshotStats {
+    /// Boxed, because a node may have thousands of groups without a failure.
+    failure: Option<Box<SnapshotFailure>>,
+    builds: SnapshotBuilds,
+}
 
 impl LastSnapshot {
     pub(crate) fn failure(&self) -> Option<SnapshotFailure> {
-        self.0.lock().0.as_deref().cloned()
+        self.0.lock().failure.as_deref().cloned()
     }
 
     pub(crate) fn builds(&self) -> SnapshotBuilds {
-        self.0.lock().1
+        self.0.lock().builds
     }
 
     pub(crate) fn record_built(&self, took: Duration) {
-        let (failure, builds) = &mut *self.0.lock();
-        (*failure, builds.count, builds.time) = (None, builds.count + 1, builds.time + took);
+        let mut stats = self.0.lock();
+        stats.failure = None;
+        stats.builds.count += 1;
+        stats.builds.time += took;
     }
 
-    /// A snapshot was installed, or one has failed with this `error`.
+    /// Records a successful installation, or the `error` of a failed build or installation.
     pub(crate) fn record_outcome(&self, error: Option<&StorageError>) {
-        let (last, _) = &mut *self.0.lock();
-        let in_a_row = last.as_ref().map_or(0, |failure| failure.in_a_row) + 1;
-        *last = error.map(|error| Box::new(SnapshotFailure { in_a_row, cause: error.to_string() }));
+        let mut stats = self.0.lock();
+        let in_a_row = stats.failure.as_ref().map_or(0, |failure| failure.in_a_row) + 1;
+        stats.failure = error.map(|error| Box::new(SnapshotFailure { in_a_row, cause: error.to_string() }));
     }
 }

@@ -1,9 +1,9 @@
 //! State hashes: detect a state machine whose `apply` is not deterministic.
 //!
 //! Every node hashes its state at the same indexes. The leader sends its latest hash with its heartbeats. A
-//! follower keeps its own last few hashes and the leader's, and compares those of the same index. A
-//! difference stops no node, because the leader's state may be the wrong one. For a majority to decide, a node compares
-//! the [`RecentHashes`](crate::RecentHashes) of all voters.
+//! follower keeps its own last few hashes and the leader's, and compares those with the same index. A
+//! mismatch stops no node, because the leader's state may be the wrong one. To let the majority decide, a
+//! node compares the [`RecentHashes`](crate::RecentHashes) of all voters.
 
 use std::collections::VecDeque;
 
@@ -51,14 +51,14 @@ impl<C: RaftTypeConfig> StateHashes<C> {
         self.mismatch
     }
 
-    /// Takes a new hash of this node's state. Returns the first mismatch, once.
+    /// Records a new hash of this node's state. Returns a mismatch only if it is the first.
     pub(crate) fn record_own(&mut self, own: StateHash) -> Option<StateHashMismatch<C>> {
         let leaders = self.leaders.iter().find(|(_, hash)| hash.index == own.index).copied();
         keep(&mut self.own, own);
         leaders.and_then(|(leader, leaders)| self.compare(own, leader, leaders))
     }
 
-    /// Takes the leader's hash from a heartbeat. Returns the first mismatch, once.
+    /// Records the leader's hash from a heartbeat. Returns a mismatch only if it is the first.
     pub(crate) fn record_leader_hash(
         &mut self,
         leader: C::NodeId,

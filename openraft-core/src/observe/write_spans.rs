@@ -1,8 +1,7 @@
-//! `WriteSpans`: a span for each write on its way through this node, with which one can follow the write over
-//! all nodes by its log id. `docs/monitoring.md` shows how.
+//! `WriteSpans`: a tracing span for each write on this node, so that a write can be followed across all nodes
+//! by its log id. `docs/monitoring.md` shows how.
 //!
-//! The spans have a target of their own. While nobody wants them, they cost one comparison for each batch of
-//! entries.
+//! The spans have their own target. While it is disabled, they cost one comparison per batch of entries.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,14 +18,13 @@ pub(crate) struct WriteSpans(Option<Box<Spans>>);
 struct Spans {
     /// By index.
     open: BTreeMap<u64, Span>,
-    /// Before these indexes, it was already reported that the writes are durable, and that they are
-    /// committed.
+    /// The writes before these indexes have already been reported as durable and as committed, respectively.
     durable: u64,
     committed: u64,
 }
 
 impl WriteSpans {
-    /// Node `id` has these entries in its log of `group`.
+    /// Opens a span for each of the entries that node `id` has appended to the log of `group`.
     pub(crate) fn begin<C: RaftTypeConfig>(
         &mut self,
         id: impl Display,
@@ -66,7 +64,10 @@ impl WriteSpans {
     pub(crate) fn applied(&mut self, end: u64) {
         if let Some(spans) = &mut self.0 {
             let later = spans.open.split_off(&end);
-            std::mem::replace(&mut spans.open, later).values().for_each(|span| report(span, "applied"));
+            let applied = std::mem::replace(&mut spans.open, later);
+            for span in applied.values() {
+                report(span, "applied");
+            }
             if spans.open.is_empty() {
                 self.0 = None;
             }

@@ -17,13 +17,13 @@ pub struct WriteTimes {
     pub apply: TimeCounts,
 }
 
-/// Writes, counted by how long something took.
+/// A histogram of write latencies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeCounts {
-    /// How many took up to this time, and longer than the time before it. The last limit is
-    /// [`Duration::MAX`].
+    /// For each bucket, its upper limit and the number of writes above the previous limit and up to this one.
+    /// The last limit is [`Duration::MAX`].
     pub counts: Vec<(Duration, u64)>,
-    /// All these times together.
+    /// The sum of all latencies.
     pub sum: Duration,
 }
 
@@ -33,7 +33,7 @@ impl From<&Durations> for TimeCounts {
     }
 }
 
-/// What was counted so far. Most groups of a node are idle, and have nothing here.
+/// The commit and apply histograms. They are allocated lazily, because most groups of a node are idle.
 #[derive(Clone, Default)]
 pub(crate) struct WriteCounters(Arc<OnceLock<Box<[Durations; 2]>>>);
 
@@ -44,7 +44,7 @@ impl WriteCounters {
     }
 }
 
-/// Batches of writes that are on their way.
+/// Times the batches of writes that are in flight.
 #[derive(Default)]
 pub(crate) struct Stopwatch {
     proposed: VecDeque<Batch>,
@@ -80,10 +80,11 @@ impl Stopwatch {
         }
     }
 
-    /// This node no longer leads, so that others may replace its entries; or it is idle, and gives back the
-    /// memory.
+    /// Forgets all batches and frees their memory. Called when this node is idle, or no longer leads, so that
+    /// its entries may be replaced.
     pub(crate) fn stop(&mut self) {
-        (self.proposed, self.committed) = (VecDeque::new(), VecDeque::new());
+        self.proposed = VecDeque::new();
+        self.committed = VecDeque::new();
     }
 }
 

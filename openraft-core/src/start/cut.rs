@@ -1,12 +1,14 @@
-//! The first start after a restore or a recovery: the log index follows the term that the command has taken from the
-//! wall clock.
+//! The first start after a restore or a recovery: the log index jumps to match the term that the restore or
+//! recovery derived from the wall clock.
 //!
-//! A log has no gaps. So the only member applies all that it has, and makes a snapshot of it with the later index. To
-//! the engine that is an installed snapshot, for which it purges the log. Every other member begins with that snapshot,
-//! whatever release it runs. No clock is read here: a start that is repeated comes to the same index.
+//! A log has no gaps, so the only member applies all its entries, and takes a snapshot that carries the
+//! higher index. The engine treats that as an installed snapshot, and purges the log. Every other member
+//! starts from that snapshot, whatever release it runs. No clock is read here, so a retried start arrives at
+//! the same index.
 //!
-//! The cut begins after the last entry that the survivor knew to be committed, because the old cluster may have committed
-//! other entries in place of its later ones. Those are applied too, and the snapshot's index leaves a new number for each.
+//! The cut begins after the last entry that the survivor knew to be committed, because the old cluster may
+//! have committed different entries in place of its later ones. Those are applied too, and the snapshot's
+//! index leaves a new number for each of them.
 
 use std::panic::AssertUnwindSafe;
 
@@ -19,13 +21,14 @@ use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, LogIds, RestartStat
 
 use crate::StartError;
 
-/// What has failed. An operator must not take it for damage: this replica may be the only copy.
+/// The action named in the error. An operator must not mistake the failure for corruption: this replica may
+/// be the only copy.
 const PASSING: &str = "saving the state after a restore or recovery (the log is intact, so do not discard \
                        it: if the disk is full, free some space and restart the node)";
 
 type Found<C> = RestartState<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
 
-/// Lets `machine` pass the cut at the end of `log`, if there is one, and notes in `found` how far it is then.
+/// Takes `machine` across the history cut at the end of `log`, if there is one, and updates `found` to match.
 pub(super) async fn pass<C: RaftTypeConfig>(
     me: ReplicaOf<C>,
     group: Option<u64>,
@@ -34,15 +37,16 @@ pub(super) async fn pass<C: RaftTypeConfig>(
     machine: &mut dyn RaftStateMachine<C>,
     max_apply_bytes: u64,
 ) -> Result<(), StartError<C>> {
-    let Some((last, membership)) = founding::<C>(me, found) else { return Ok(()) };
+    let Some((last, membership)) = founding_entry::<C>(me, found) else { return Ok(()) };
     let last_kept = last_certain_index::<C>(found, last, membership.membership.version());
     // The recovery has made this replica the only member, so its whole log is committed.
     found.committed_hint = Some(last);
     if !machine.passes_cuts() || log.is_set_back() {
         return Ok(());
     }
-    // A program that is too old must not go on either: its first election would hide the cut from the right one.
-    let (cluster, known) = (membership.membership.app_version(), machine.known_app_version());
+    // A binary that is too old must not start either: its first election would hide the cut from a newer one.
+    let cluster = membership.membership.app_version();
+    let known = machine.known_app_version();
     if cluster > known {
         return Err(StorageError::message("applying the log", Fatal::NewerApp { cluster, known }).into());
     }
@@ -58,23 +62,28 @@ pub(super) async fn pass<C: RaftTypeConfig>(
         apply(found.applied.next_index(), last.index + 1, log, machine, max_apply_bytes).await?;
         machine.pass_cut(cut, &meta).await.map_err(|error| StorageError::new(PASSING, &error))
     };
-    let panicked = |panic: Box<_>| Err(StorageError::message("applying the log", panic_text(&*panic)));
-    AssertUnwindSafe(passing).catch_unwind().await.unwrap_or_else(panicked)?;
+    match AssertUnwindSafe(passing).catch_unwind().await {
+        Ok(result) => result?,
+        Err(panic) => return Err(StorageError::message("applying the log", panic_text(&*panic)).into()),
+    }
     tracing::info!(id = %me.node_id, group, "{cut}");
-    (found.applied, found.snapshot) = (Some(resumed), Some(meta));
+    found.applied = Some(resumed);
+    found.snapshot = Some(meta);
     Ok(())
 }
 
 /// The last entry before `founding` that the old cluster is known to have committed.
 ///
-/// Only the log is consulted. The state may already have applied later entries, in a start that was interrupted.
+/// Only the log is consulted. The state may already have applied later entries, in a start that was
+/// interrupted.
 fn last_certain_index<C: RaftTypeConfig>(
     found: &Found<C>,
     founding: LogId<C::NodeId>,
     version: ClusterVersion,
 ) -> u64 {
     let last_old_index = founding.index.saturating_sub(1);
-    // Such a cluster cannot record the cut. Consumers that were not told would see renumbered events a second time.
+    // Such a cluster cannot record the cut. Consumers that were not told would see renumbered events a second
+    // time.
     if version < ClusterVersion::SESSIONS {
         return last_old_index;
     }
@@ -84,19 +93,22 @@ fn last_certain_index<C: RaftTypeConfig>(
     committed.min(last_old_index)
 }
 
-/// The last entry, if a restore or a recovery has written it for this replica and nothing has happened since. Only such
-/// an entry admits its own leader.
-fn founding<C: RaftTypeConfig>(
+/// The last entry, if a restore or a recovery wrote it for this replica and nothing has happened since. Only
+/// such an entry admits its own leader as a member.
+fn founding_entry<C: RaftTypeConfig>(
     me: ReplicaOf<C>,
     found: &Found<C>,
 ) -> Option<(LogId<C::NodeId>, StoredMembershipOf<C>)> {
-    let (last, stored) = (found.last_log_id?, found.memberships.last()?);
+    let last = found.last_log_id?;
+    let stored = found.memberships.last()?;
     let members = stored.membership.nodes();
     let is_founding = stored.log_id == Some(last)
         && last.leader_id.term > 0
         && last.leader_id.node_id == me.node_id
         && members.len() == 1
-        && members.get(&me.node_id).is_some_and(|own| (own.store_id, own.admitted) == (me.store_id, last));
+        && members
+            .get(&me.node_id)
+            .is_some_and(|member| member.store_id == me.store_id && member.admitted == last);
     // After any other vote the node may have led, and have lost the end of its log.
     let vote = SavedVote { vote: found.vote, promise_cap: found.promise_cap };
     let is_untouched = vote.vote == Vote::new_committed(last.leader_id.term, me.node_id)
@@ -118,11 +130,14 @@ async fn apply<C: RaftTypeConfig>(
         let entries =
             reader.read(next..end, max_bytes).await.map_err(|error| StorageError::new(&action, &error))?;
         let entries = entries.slice(next..next + machine.entries_with_room(&entries).max(1) as u64);
-        let read = entries.end_index().filter(|read| *read > next);
-        next = read.ok_or_else(|| StorageError::message(action, "the log store returned no entries"))?;
-        match machine.keeps_sessions() {
-            true => drop(machine.apply_in_sessions(entries).await?),
-            false => drop(machine.apply(entries).await?),
+        let Some(read_end) = entries.end_index().filter(|read_end| *read_end > next) else {
+            return Err(StorageError::message(action, "the log store returned no entries"));
+        };
+        next = read_end;
+        if machine.keeps_sessions() {
+            machine.apply_in_sessions(entries).await?;
+        } else {
+            machine.apply(entries).await?;
         }
     }
     Ok(())

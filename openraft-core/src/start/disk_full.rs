@@ -1,4 +1,4 @@
-//! The start of a node whose disk has no room for what its state must write first.
+//! Starting a node whose disk has no free space for what its state must write first.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use openraft_engine::Backoff;
 use super::restore::Ask;
 use crate::{FOR_ROOM, StartError};
 
-/// The pauses between two attempts.
+/// The backoff between attempts.
 pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
-/// Says that an attempt has failed with `cause`, and that the start waits.
+/// Reports that an attempt has failed with `cause`, and that the start is waiting for free space.
 ///
 /// # Errors
-/// If the caller tries again itself.
+/// [`StartError::NoRoomYet`] with [`Ask::Once`], where the caller does the retrying.
 pub(super) fn report<C: RaftTypeConfig>(
     group: Option<u64>,
     ask: &Ask,

@@ -1,6 +1,7 @@
-//! Starts a node, as its `options` say. `recover` reads and checks its stores, and `restore` gets the state
-//! from another member if the own snapshot is damaged. `cut` follows a restore or a recovery. If
-//! these lack `disk_full`, they are tried again. Then the core and its handle are put together.
+//! Starts a node according to its `options`. `recover` reads and checks its stores, `restore` fetches the
+//! state from another member if the node's own snapshot is corrupt, and `cut` completes a restore or a
+//! recovery. While the disk is full, these steps are retried (`disk_full`). Then the core and its handle are
+//! assembled.
 
 mod cut;
 mod disk_full;
@@ -14,7 +15,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use openraft_adapters::{DurableState, RaftLogStorage, RaftStateMachine, RaftTypeConfig};
+use openraft_adapters::{DurableState, RaftLogStorage, RaftStateMachine, RaftTypeConfig, ReplicaOf};
 use openraft_engine::{ClusterVersion, Engine, LogIdOptionExt, RestartState};
 use tokio::sync::{Mutex, oneshot, watch};
 
@@ -44,22 +45,22 @@ use restore::{Restoring, lacks_its_state};
 impl<C: RaftTypeConfig> Raft<C> {
     /// Starts a node with what its log store and state machine contain. If they are empty, the node belongs
     /// to no cluster yet: it waits until it is [initialised](Raft::initialize) or until a leader sends it a
-    /// message. If its snapshot is damaged or missing, this returns only when another member has sent one.
+    /// message. If its snapshot is corrupt or missing, this returns only when another member has sent one.
     ///
     /// # Errors
-    /// If the configuration is not valid, if the log store or the state machine cannot be read, or if the two
-    /// do not fit together. Then nothing was written.
+    /// If the configuration is invalid, if the log store or the state machine cannot be read, or if the two
+    /// do not match. Nothing has been written in that case.
     pub async fn start(parts: RaftParts<C>) -> Result<Raft<C>, StartError<C>> {
         Self::start_with(parts, StartOptions::default()).await
     }
 
-    /// Like [`start`](Raft::start). If the node must wait for the snapshot of another member, this first
-    /// sends to `waiting` why the node's own state cannot be restored. If it must wait for room on
-    /// its disk, it sends a text that begins with [`FOR_ROOM`](crate::FOR_ROOM). Nothing is sent in other starts.
+    /// Like [`start`](Raft::start). If the node must wait for another member's snapshot, this first sends to
+    /// `waiting` why the node's own state cannot be restored. If it must wait for free disk space, it sends a
+    /// text that begins with [`FOR_ROOM`](crate::FOR_ROOM). Otherwise nothing is sent.
     ///
     /// # Errors
-    /// Like [`start`](Raft::start). If all members refuse to send a snapshot, `waiting` has the text of the
-    /// error, followed by why.
+    /// Like [`start`](Raft::start). If all members refuse to send a snapshot, `waiting` holds the text of the
+    /// error, followed by the reason for a refusal.
     pub async fn start_reporting(
         parts: RaftParts<C>,
         waiting: watch::Sender<String>,
@@ -105,7 +106,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         Self::start_with(parts, options).await
     }
 
-    /// Like [`start`](Raft::start), with `options`. The other ways to start are short for this one.
+    /// Like [`start`](Raft::start), with `options`. The other start functions are shorthands for this one.
     ///
     /// # Errors
     /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`] or [`StartError::NoRoomYet`] with
@@ -113,7 +114,9 @@ impl<C: RaftTypeConfig> Raft<C> {
     pub async fn start_with(parts: RaftParts<C>, options: StartOptions) -> Result<Raft<C>, StartError<C>> {
         let durable = parts.state_machine.durable_state();
         let started = Self::start_on(parts, options, durable.clone()).await;
-        if let (Err(_), Some(state)) = (&started, durable) {
+        if let Some(state) = durable
+            && started.is_err()
+        {
             state.close().await;
         }
         started
@@ -124,12 +127,10 @@ impl<C: RaftTypeConfig> Raft<C> {
         options: StartOptions,
         durable: Option<Arc<dyn DurableState>>,
     ) -> Result<Raft<C>, StartError<C>> {
-        let loss = || durable.as_ref()?.loss();
         let StartOptions { budget: shared, sleepers, ask, spare_follower_lag_ms, group } = options;
         let RaftParts { config, replica: me, env, network, log, mut state_machine } = parts;
         config.validate()?;
         let fence = state_machine.fence(me);
-        let donors = || fence.as_ref().and_then(|fence| fence.fenced()).map(|fenced| fenced.donors);
         let mut backoff = disk_full::BACKOFF;
         let found = loop {
             let restoring = Restoring {
@@ -139,7 +140,7 @@ impl<C: RaftTypeConfig> Raft<C> {
                 network: &*network,
                 config: &config.replication,
                 ask: &ask,
-                donors: donors(),
+                donors: fence.as_ref().and_then(|fence| fence.fenced()).map(|fenced| fenced.donors),
             };
             match Box::pin(prepare(restoring, &*log, &mut *state_machine, config.max_apply_bytes)).await {
                 Err(StartError::Storage(cause))
@@ -167,27 +168,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
         openraft_adapters::system::show(group.unwrap_or(0), &me, &engine);
         engine.allow_rest(config.rest_ms.map(Duration::from_millis));
-        // The engine takes the membership from the log or the snapshot: a purged log may contain none.
-        let membership = &engine.membership().membership;
-        if membership.version() > ClusterVersion::NEWEST {
-            return Err(StartError::NewerVersion { cluster: membership.version() });
-        }
-        if let Some(cause) =
-            loss().filter(|_| possible_donors::<C>(engine.memberships(), me.node_id).is_empty())
-        {
-            return Err(cause.into());
-        }
-        if membership.nodes().contains_key(&me.node_id) && !membership.knows(&me) {
-            if was_a_member {
-                return Err(StartError::OtherStore { me });
-            }
-            // This node was removed and added again with a new store, but its log does not yet reach the
-            // entry that adds it.
-            tracing::info!(
-                id = %me.node_id, group,
-                "the log refers to an earlier store of this node; waiting for newer entries"
-            );
-        }
+        check_membership::<C>(&engine, me, group, durable.as_deref(), was_a_member)?;
 
         let host = sleepers.map(|sleepers| sleepers.0);
         let config = match &host {
@@ -241,10 +222,11 @@ impl<C: RaftTypeConfig> Raft<C> {
         let avoided = Arc::new(OnceLock::new());
         let weak_reader = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
-        let (write_times, last_snapshot) = (WriteCounters::default(), LastSnapshot::default());
+        let write_times = WriteCounters::default();
+        let last_snapshot = LastSnapshot::default();
         let spare_follower_lag_ms =
             spare_follower_lag_ms.unwrap_or(if log.is_on_disk() { 0 } else { SPARE_FOLLOWER_LAG_MS });
-        // In a box, because the task's future would hold the whole value several times.
+        // Boxed, because the task's future would otherwise hold several copies of the whole value.
         let core = Box::new(RaftCore {
             config: config.clone(),
             me,
@@ -302,7 +284,39 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 }
 
-/// Reads the stores, and does what the state needs before the core can run. It may be repeated after an error.
+/// Checks that this node can run with the membership that `engine` has taken from the log or the snapshot.
+/// The log alone would not do: once purged, it may contain no membership.
+fn check_membership<C: RaftTypeConfig>(
+    engine: &Engine<C::NodeId, C::Node>,
+    me: ReplicaOf<C>,
+    group: Option<u64>,
+    durable: Option<&dyn DurableState>,
+    was_a_member: bool,
+) -> Result<(), StartError<C>> {
+    let membership = &engine.membership().membership;
+    if membership.version() > ClusterVersion::NEWEST {
+        return Err(StartError::NewerVersion { cluster: membership.version() });
+    }
+    if let Some(cause) = durable.and_then(|state| state.loss())
+        && possible_donors::<C>(engine.memberships(), me.node_id).is_empty()
+    {
+        return Err(cause.into());
+    }
+    if membership.nodes().contains_key(&me.node_id) && !membership.knows(&me) {
+        if was_a_member {
+            return Err(StartError::OtherStore { me });
+        }
+        // This node was removed and added again with a new store, but its log does not yet reach the entry
+        // that adds it.
+        tracing::info!(
+            id = %me.node_id, group,
+            "the log refers to an earlier store of this node; waiting for newer entries"
+        );
+    }
+    Ok(())
+}
+
+/// Reads the stores, and prepares the state so that the core can run. It may be retried after an error.
 async fn prepare<C: RaftTypeConfig>(
     restoring: Restoring<'_, C>,
     log: &dyn RaftLogStorage<C>,
@@ -310,18 +324,21 @@ async fn prepare<C: RaftTypeConfig>(
     max_apply_bytes: u64,
 ) -> Result<RestartState<C::NodeId, C::Node>, StartError<C>> {
     let durable = machine.durable_state();
-    let is_lost = || durable.as_ref().is_some_and(|state| state.loss().is_some());
-    // A state that could not be made again from the log is lost too, but needs no other member.
-    let lacked_room = || durable.as_ref().is_some_and(|state| state.has_lacked_room());
     let mut found = match recover(log, machine).await {
-        Err(error) if lacks_its_state(&error) && (durable.is_none() || is_lost()) && !lacked_room() => {
+        Err(error) if lacks_its_state(&error) && needs_other_member(durable.as_deref()) => {
             restoring.install_from_any_member(log, machine, error).await?;
             recover(log, machine).await?
         }
         found => found?,
     };
-    if !is_lost() {
+    if durable.as_ref().is_none_or(|state| state.loss().is_none()) {
         cut::pass(restoring.me, restoring.group, &mut found, log, machine, max_apply_bytes).await?;
     }
     Ok(found)
+}
+
+/// Whether a state that could not be restored must come from another member. An on-disk state that could not
+/// be rebuilt from the log because the disk was full counts as lost too, but needs only free space.
+fn needs_other_member(durable: Option<&dyn DurableState>) -> bool {
+    durable.is_none_or(|state| state.loss().is_some() && !state.has_lacked_room())
 }

@@ -1,4 +1,4 @@
-//! `StartOptions`: what the start of a node can be told beside its parts.
+//! `StartOptions`: optional settings for starting a node, in addition to its parts.
 
 use tokio::sync::watch;
 
@@ -8,8 +8,8 @@ use crate::{SharedBudget, Sleepers};
 /// The default lag of spare followers if the log is in memory.
 pub(super) const SPARE_FOLLOWER_LAG_MS: u64 = 10;
 
-/// How a node is [started](crate::Raft::start_with). Begin with the default, which is that of
-/// [`Raft::start`](crate::Raft::start), and change what must be different.
+/// How a node is [started](crate::Raft::start_with). Begin with the default, which is what
+/// [`Raft::start`](crate::Raft::start) uses, and change what you need.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[must_use]
@@ -62,7 +62,7 @@ impl StartOptions {
 
     /// How long a busy leader may keep entries from the followers that its quorum does not need, in
     /// milliseconds. They then get several batches in one append, which saves messages and syncs. But until
-    /// then, acknowledged writes are on a bare majority. With 0, every follower gets every batch at once.
+    /// then, acknowledged writes are on a bare majority. With 0, every follower gets every batch immediately.
     ///
     /// Default 0 if the log [is on a disk](openraft_adapters::RaftLogStorage::is_on_disk), else 10. The lag
     /// is never more than `heartbeat_interval_ms`. On a node above its [limit on
@@ -71,8 +71,8 @@ impl StartOptions {
         Self { spare_follower_lag_ms: Some(lag_ms), ..self }
     }
 
-    /// The number of the replica's group. Each line that the replica logs then has it in the field `group`. The
-    /// group 0 is the node's own, so only its end is logged as the end of the node.
+    /// The number of the replica's group. Every event that the replica logs then has it in the field `group`.
+    /// Group 0 is the node's own, so only its shutdown is logged as the shutdown of the node.
     #[doc(alias = "shard")]
     pub fn group(self, group: u64) -> Self {
         Self { group: Some(group), ..self }

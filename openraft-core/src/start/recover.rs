@@ -7,7 +7,7 @@ use openraft_engine::{LogIdOptionExt, LogIds, RaftEntry as _, RestartState};
 
 use crate::StartError;
 
-/// Reads what the log store and the state machine contain, and checks that they fit together.
+/// Reads what the log store and the state machine contain, and checks that they match.
 pub(super) async fn recover<C: RaftTypeConfig>(
     log: &dyn RaftLogStorage<C>,
     state_machine: &mut dyn RaftStateMachine<C>,
@@ -53,19 +53,21 @@ pub(super) async fn recover<C: RaftTypeConfig>(
     })
 }
 
-/// The last entry that only a snapshot can have, because the log has given it up.
+/// The last entry that the log has discarded, so that only a snapshot can contain it.
 ///
-/// A log that does not lead to an installed snapshot is truncated, and then purged. A crash in between leaves it
-/// empty, although the node has acknowledged its entries. Then the committed log id is the snapshot's last one.
-/// Otherwise that id is saved only for durable entries, so it is beyond the log only in a store that is
-/// rolled back.
+/// A log that does not lead up to an installed snapshot is truncated and then purged. A crash in between
+/// leaves it empty, although the node has acknowledged its entries. In that case the committed log id is the
+/// snapshot's last one. Otherwise that id is saved only for durable entries, so it lies beyond the log only
+/// in a store that was rolled back.
 pub(super) fn last_discarded<C: RaftTypeConfig>(
     log: &dyn RaftLogStorage<C>,
     found: &LogState<C>,
 ) -> Option<LogIdOf<C>> {
     let is_dropped = found.last_log_id == found.purged && !log.is_set_back() && !found.vote.is_set_back();
-    let beyond = found.committed.filter(|committed| committed.index >= found.purged.next_index());
-    beyond.filter(|_| is_dropped).or(found.purged)
+    match found.committed {
+        Some(committed) if is_dropped && committed.index >= found.purged.next_index() => Some(committed),
+        _ => found.purged,
+    }
 }
 
 /// The log id of each entry, as the engine will see them.
@@ -73,15 +75,20 @@ pub(super) fn log_ids<C: RaftTypeConfig>(log: &LogState<C>) -> LogIds<C::NodeId>
     LogIds::new(log.purged, log.leader_starts.clone(), log.last_log_id)
 }
 
-/// How many bytes of entries [`membership_at`] reads at once.
+/// Whether `stored` took effect before the index `end`.
+fn precedes<C: RaftTypeConfig>(stored: &StoredMembershipOf<C>, end: u64) -> bool {
+    stored.log_id.next_index() <= end
+}
+
+/// How many bytes of entries [`membership_at`] reads per call.
 const SCAN_BYTES: u64 = 1 << 20;
 
 /// The membership in force at the last applied entry.
 ///
 /// The log store knows its last two memberships without a search. If both came after the last applied entry,
 /// an earlier one may be in force there. To find it, this reads the entries between the snapshot and the last
-/// applied one. `None`: one of those is damaged. The earlier of the last two memberships is committed, so it
-/// will be applied soon.
+/// applied one. Returns `None` if one of those is corrupt. The earlier of the last two memberships is
+/// committed, so it will be applied soon.
 pub(super) async fn membership_at<C: RaftTypeConfig>(
     found: &RestartState<C::NodeId, C::Node>,
     log: &dyn RaftLogStorage<C>,
@@ -89,27 +96,26 @@ pub(super) async fn membership_at<C: RaftTypeConfig>(
     let snapshot = found.snapshot.as_ref();
     let covered = snapshot.and_then(|meta| meta.last_log_id).next_index();
     let end = found.applied.next_index();
-    let is_applied = |stored: &StoredMembershipOf<C>| stored.log_id.next_index() <= end;
-    // The log counts only behind the snapshot. An installed snapshot may have replaced it, and the engine has
-    // not dropped it yet: then it may state a membership that was never committed.
-    let logged = found.memberships.iter().rfind(|stored| is_applied(stored));
+    // Only the log after the snapshot counts. An installed snapshot may have replaced a log that the engine
+    // has not dropped yet, and that log may contain a membership that was never committed.
+    let logged = found.memberships.iter().rfind(|stored| precedes::<C>(stored, end));
     let logged = logged.filter(|stored| stored.log_id.next_index() > covered);
     let mut membership = logged.or(snapshot.map(|meta| &meta.membership)).cloned().unwrap_or_default();
-    if found.memberships.len() < 2 || is_applied(&found.memberships[0]) {
+    if found.memberships.len() < 2 || precedes::<C>(&found.memberships[0], end) {
         return Ok(Some(membership));
     }
     let mut next = covered.max(found.purged.next_index());
     while next < end {
         let read = log.reader().read(next..end, SCAN_BYTES).await;
-        if read.is_err() && log.damaged().iter().any(|damaged| damaged.start < end && next < damaged.end) {
+        if read.is_err() && log.damaged().iter().any(|corrupt| corrupt.start < end && next < corrupt.end) {
             return Ok(None);
         }
         let entries = read.map_err(|error| {
             StorageError::new(format!("reading entries {next}..{end} to find the membership"), &error)
         })?;
-        let stated = entries.iter().filter_map(|entry| Some((entry.log_id, entry.membership()?))).last();
-        if let Some((log_id, stated)) = stated {
-            membership = StoredMembershipOf::<C>::new(log_id, stated.clone());
+        let latest = entries.iter().filter_map(|entry| Some((entry.log_id, entry.membership()?))).last();
+        if let Some((log_id, latest)) = latest {
+            membership = StoredMembershipOf::<C>::new(log_id, latest.clone());
         }
         next = entries.end_index().filter(|read| *read > next).ok_or_else(|| {
             StorageError::message(

@@ -1,9 +1,10 @@
-//! The start of a node whose state cannot be restored, because its snapshot is damaged or missing: it takes
-//! over the snapshot of another member.
+//! Starts a node whose state cannot be restored, because its snapshot is corrupt or missing, by installing
+//! another member's snapshot.
 //!
-//! A snapshot has only committed entries, so it does not matter which member gives it, or whether there is a
-//! leader. Until the node has one, it neither votes nor acknowledges entries. But after a rollback the members may lack
-//! entries that are committed here. Their snapshot would replace the only copy, so the node is quarantined instead.
+//! A snapshot contains only committed entries, so it does not matter which member sends it, or whether there
+//! is a leader. Until the node has one, it neither votes nor acknowledges entries. After a rollback, however,
+//! the members may lack entries that are committed here. Their snapshot would replace the only copy, so the
+//! node is quarantined instead.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use super::recover::{last_discarded, log_ids};
 use crate::StartError;
 use crate::log::fetch::{Donor, NoSnapshot};
 
-/// The pauses after no member has sent a snapshot.
+/// The backoff after a round in which no member has sent a snapshot.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
 /// Whether a start has failed because the node lacks a state that other members have.
@@ -71,39 +72,31 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         if found.vote.is_contradicted() {
             return Err(contradicted().into());
         }
-        // The advice of this error is to replace the node, which is needless while a member may repair it.
-        let reason = match &cause {
-            StartError::Gap { .. } => "the snapshot is corrupt or missing".to_owned(),
-            cause => cause.to_string(),
-        };
-        let mut reason = match &self.donors {
-            Some(donors) => {
-                let nodes: Vec<_> = donors.iter().map(|donor| donor.node_id.to_string()).collect();
-                format!("{reason}; the state is fenced, so only these nodes are asked: {}", nodes.join(", "))
-            }
-            None => reason,
-        };
+        let mut reason = self.reason_for_waiting(&cause);
         self.report(&reason);
-        let described = state_machine.current_snapshot().await.ok().flatten();
-        let described = described.map(|snapshot| snapshot.meta);
-        // The last entry of the lost snapshot, if that was installed and the log was not purged yet.
-        let installed = described
-            .as_ref()
-            .and_then(|meta| meta.last_log_id)
-            .filter(|last| last.index >= found.purged.next_index() && !log_ids(&found).holds(last));
-        // If the log was dropped for it, the snapshot was this node's only copy of entries that it has
-        // acknowledged.
-        let is_dropped = found.last_log_id == found.purged;
-        let covers =
-            installed.filter(|_| is_dropped).next_index().max(last_discarded(log, &found).next_index());
-        let covered = [last_discarded(log, &found), described.as_ref().and_then(|meta| meta.last_log_id)];
-        let is_foreign = |meta: &SnapshotMetaOf<C>| is_of_another_history(meta, &found, covered);
-        // A log that was replaced may state memberships that were never committed.
-        let logged =
-            found.memberships.iter().cloned().chain(log.last_membership()).filter(|_| installed.is_none());
-        let stated = logged.chain(described.map(|meta| meta.membership)).max_by_key(|stated| stated.log_id);
-        let members = stated.unwrap_or_else(StoredMembershipOf::<C>::default).membership;
-        // A leader's snapshot may have replaced every entry that stated the members.
+        let lost_snapshot =
+            state_machine.current_snapshot().await.ok().flatten().map(|snapshot| snapshot.meta);
+        let lost_last = lost_snapshot.as_ref().and_then(|meta| meta.last_log_id);
+        // The last entry of the lost snapshot, if it was installed and the log has not been purged yet.
+        let installed =
+            lost_last.filter(|last| last.index >= found.purged.next_index() && !log_ids(&found).holds(last));
+        let mut covers = last_discarded(log, &found).next_index();
+        if found.last_log_id == found.purged {
+            // If the log was dropped for that snapshot, it was this node's only copy of entries that it has
+            // acknowledged.
+            covers = covers.max(installed.next_index());
+        }
+        let covered = [last_discarded(log, &found), lost_last];
+        let logged = found.memberships.iter().cloned().chain(log.last_membership());
+        let mut memberships = Vec::new();
+        // A log that was replaced may contain memberships that were never committed.
+        if installed.is_none() {
+            memberships.extend(logged);
+        }
+        memberships.extend(lost_snapshot.map(|meta| meta.membership));
+        let latest = memberships.into_iter().max_by_key(|stored| stored.log_id);
+        let members = latest.unwrap_or_else(StoredMembershipOf::<C>::default).membership;
+        // A leader's snapshot may have replaced every entry that contained a membership.
         if let StartError::Storage(error) = &cause
             && members.is_empty()
             && found.purged.is_some()
@@ -112,12 +105,13 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                           use `raftctl member replace`";
             return Err(StorageError::message("restoring the state", format!("{error}. {advice}")).into());
         }
-        let may_send = |node_id, store_id| {
-            let is_donor = |donors: &Vec<_>| donors.contains(&Replica { node_id, store_id });
-            node_id != self.me.node_id && self.donors.as_ref().is_none_or(is_donor)
-        };
-        let others: Vec<_> = members.nodes().iter().filter(|(id, it)| may_send(**id, it.store_id)).collect();
-        let (mut refusals, mut backoff) = (LiteMap::<C::NodeId, String>::new(), BACKOFF);
+        let others: Vec<_> = members
+            .nodes()
+            .iter()
+            .filter(|(id, member)| self.may_fetch_from(Replica { node_id: **id, store_id: member.store_id }))
+            .collect();
+        let mut refusals = LiteMap::<C::NodeId, String>::new();
+        let mut backoff = BACKOFF;
         let mut foreign = LiteMap::<C::NodeId, ()>::new();
         while refusals.len() < others.len() {
             for (id, member) in &others {
@@ -127,7 +121,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                     network: self.network.network(**id, &member.node),
                     timeout: self.config.rpc_timeout,
                 };
-                match install_from(&donor, covers, is_foreign, state_machine).await {
+                match install_from(&donor, covers, &found, covered, state_machine).await {
                     Ok(()) => {
                         tracing::warn!(
                             id = %self.me.node_id, from = %id, group = self.group,
@@ -159,7 +153,8 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                     }
                 }
             }
-            // While a quorum may still have this node's history, the conflict may come from a rolled-back minority.
+            // As long as a quorum may share this node's history, the conflict may come from a rolled-back
+            // minority.
             if vote_result(members.voters(), |id| foreign.contains_key(id).then_some(false))
                 == VoteResult::Lost
             {
@@ -178,7 +173,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                 self.env.sleep(backoff.next_pause()).await;
             }
         }
-        // The remedy may be as small as the right token.
+        // The fix may be as simple as configuring the right token.
         if let Some(refusal) = refusals.values().next() {
             self.report(&format!(
                 "{cause}. But first check why no other member is sending its snapshot, which would repair \
@@ -186,6 +181,23 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             ));
         }
         Err(cause)
+    }
+
+    /// Describes for an operator why the start is waiting for a snapshot.
+    fn reason_for_waiting(&self, cause: &StartError<C>) -> String {
+        let reason = match cause {
+            // This error advises replacing the node, which is unnecessary while a member may still repair it.
+            StartError::Gap { .. } => "the snapshot is corrupt or missing".to_owned(),
+            cause => cause.to_string(),
+        };
+        let Some(donors) = &self.donors else { return reason };
+        let nodes: Vec<_> = donors.iter().map(|donor| donor.node_id.to_string()).collect();
+        format!("{reason}; the state is fenced, so only these nodes are asked: {}", nodes.join(", "))
+    }
+
+    fn may_fetch_from(&self, member: ReplicaOf<C>) -> bool {
+        member.node_id != self.me.node_id
+            && self.donors.as_ref().is_none_or(|donors| donors.contains(&member))
     }
 
     fn report(&self, reason: &str) {
@@ -204,26 +216,30 @@ fn contradicted() -> StorageError {
     )
 }
 
-/// Whether `snapshot` conflicts with the committed part of `log`, or with entries that the lost snapshot `covered`.
+/// Whether `snapshot` conflicts with the committed part of `log`, or with entries that the lost snapshot
+/// `covered`.
 fn is_of_another_history<C: RaftTypeConfig>(
     snapshot: &SnapshotMetaOf<C>,
     log: &LogState<C>,
     covered: [Option<LogIdOf<C>>; 2],
 ) -> bool {
-    let (lineage, ids) = (Lineage::of(snapshot), log_ids(log));
+    let lineage = Lineage::of(snapshot);
+    let ids = log_ids(log);
     lineage.contradicts(&ids, log.committed.filter(|hint| ids.holds(hint)))
         || covered.into_iter().any(|last| lineage.contradicts(&LogIds::new(last, Vec::new(), last), last))
 }
 
-/// Receives the snapshot of one member, and installs it.
+/// Receives the snapshot of one member and installs it, unless it [conflicts](is_of_another_history) with
+/// `log` or `covered`.
 async fn install_from<C: RaftTypeConfig>(
     donor: &Donor<C>,
     covers: u64,
-    is_foreign: impl Fn(&SnapshotMetaOf<C>) -> bool,
+    log: &LogState<C>,
+    covered: [Option<LogIdOf<C>>; 2],
     state_machine: &mut dyn RaftStateMachine<C>,
 ) -> Result<(), NoSnapshot> {
     let first = donor.begin_snapshot(covers).await?;
-    if is_foreign(&first.meta) {
+    if is_of_another_history(&first.meta, log, covered) {
         return Err(NoSnapshot::OtherHistory);
     }
     let sink = state_machine.snapshot_sink(&first.meta).await?;
