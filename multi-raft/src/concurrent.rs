@@ -1,4 +1,4 @@
-//! Runs the same work for many groups or nodes at a time.
+//! Runs the same work for many groups or nodes concurrently.
 //!
 //! The futures are boxed, so that the code which drives them is compiled once here, and not for each kind of
 //! work in each application.
@@ -9,10 +9,10 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use crate::error::GroupError;
 
-/// How many replicas are started, stopped or handed over at the same time.
+/// How many replicas are started, stopped or transferred concurrently.
 pub(crate) const MAX_CONCURRENCY: usize = 64;
 
-/// Does `work` for each item, for [`MAX_CONCURRENCY`] of them at the same time.
+/// Runs `work` for each item, for up to [`MAX_CONCURRENCY`] items at a time.
 pub(crate) fn for_each<'a, T, F: Future<Output = ()> + Send + 'a>(
     items: impl IntoIterator<Item = T, IntoIter: Send + 'a>,
     mut work: impl FnMut(T) -> F + Send + 'a,
@@ -24,7 +24,7 @@ fn run_limited<'a>(work: Box<dyn Iterator<Item = BoxFuture<'a, ()>> + Send + 'a>
     stream::iter(work).buffer_unordered(MAX_CONCURRENCY).collect().boxed()
 }
 
-/// Waits for all `attempts`, and returns whether one has succeeded.
+/// Waits for all `attempts`, and returns whether any has succeeded.
 pub(crate) fn any_succeeds(attempts: Vec<BoxFuture<'_, bool>>) -> BoxFuture<'_, bool> {
     join_all(attempts).map(|results| results.contains(&true)).boxed()
 }

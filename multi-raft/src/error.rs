@@ -6,10 +6,10 @@ use openraft_adapters::StorageError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MultiError {
-    /// The store cannot say which groups there are.
+    /// The store cannot list its groups.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The network carries only one group.
+    /// The transport supports only one group.
     #[error("this transport supports only one group: its `for_group` returns `None`")]
     Network,
 }
@@ -18,7 +18,7 @@ pub enum MultiError {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// The group 0 belongs to the node itself.
+    /// Group 0 belongs to the node itself.
     #[error("group 0 is reserved for the node itself: use another group number")]
     Reserved,
     /// This node has no replica of the group.
@@ -27,19 +27,19 @@ pub enum GroupError {
         /// The group.
         group: u64,
     },
-    /// Another call for this group is not finished.
+    /// Another call for this group is still in progress.
     #[error("another call is already creating, leaving or destroying group {group}")]
     Busy {
         /// The group.
         group: u64,
     },
-    /// The group has ended, and its number is not used again.
+    /// The group was destroyed, and its number cannot be reused.
     #[error("group {group} was destroyed: use another number")]
     Destroyed {
         /// The group.
         group: u64,
     },
-    /// The group does not do this. Asking again does not help.
+    /// The group has refused the request. Retrying does not help.
     #[error("group {group} refused the request: {reason}")]
     Refused {
         /// The group.
@@ -47,12 +47,12 @@ pub enum GroupError {
         /// Why, and what to do.
         reason: String,
     },
-    /// The time limit is over. The group may still do it; it is safe to call again.
+    /// The request has timed out. It may still take effect, and it is safe to retry.
     #[error("the request to group {group} timed out: {reason}")]
     Timeout {
         /// The group.
         group: u64,
-        /// What was missing.
+        /// What the call was waiting for.
         reason: String,
     },
     /// The replica cannot be started, or its data cannot be changed.
@@ -63,7 +63,7 @@ pub enum GroupError {
         /// The cause.
         reason: String,
     },
-    /// The node has ended.
+    /// The node has stopped.
     #[error("the node has stopped")]
     Stopped,
     /// The group is not created, because other nodes have one with this number.

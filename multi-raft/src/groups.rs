@@ -1,4 +1,4 @@
-//! `Groups`: what is behind a `MultiRaft`.
+//! `Groups`: the implementation behind a `MultiRaft`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ use crate::upkeep::survey::SurveyCache;
 
 type Started<C> = Result<Arc<dyn AnyRaft<C>>, GroupError>;
 
-/// The calls of [`MultiRaft`](crate::MultiRaft), which documents them. They are in a trait so that applications reach
-/// them through the precompiled [`start`].
+/// The calls of [`MultiRaft`](crate::MultiRaft), which documents them. They are in a trait so that
+/// applications reach them through the precompiled [`start`].
 #[async_trait]
 pub(crate) trait Groups<C: RaftTypeConfig>: Send + Sync {
     fn replicas(&self) -> &Replicas<C>;
@@ -70,18 +70,20 @@ pub(crate) trait Groups<C: RaftTypeConfig>: Send + Sync {
 
 openraft_adapters::precompile!(start::<DefaultIds>);
 
-/// Restarts the replicas that the store has, and begins the upkeep.
+/// Restarts the replicas in the store, and spawns the upkeep tasks.
 #[inline(never)]
 pub(crate) fn start<C: RaftTypeConfig>(
     parts: Parts<C>,
 ) -> BoxFuture<'static, Result<Arc<dyn Groups<C>>, MultiError>> {
     Box::pin(async move {
-        let (records, logged) = (parts.store.records()?, parts.store.logged_groups()?);
+        let records = parts.store.records()?;
+        let logged = parts.store.logged_groups()?;
         let process = parts.store.draw()?;
         let inner = Arc::new(Replicas::new(parts));
         let founder = Arc::new(Founder::new(inner.parts.env.now()));
         inner.restart_all(records, logged).await;
-        let (surveys, disk_is_stuck) = (Arc::new(SurveyCache::new()), Arc::new(AtomicBool::new(false)));
+        let surveys = Arc::new(SurveyCache::new());
+        let disk_is_stuck = Arc::new(AtomicBool::new(false));
         inner.parts.cores.answer_by(Arc::new(GroupRequestHandler {
             replicas: Arc::downgrade(&inner),
             surveys: surveys.clone(),

@@ -1,8 +1,8 @@
 //! `GroupRequestHandler`: answers the requests of other nodes about this node's groups.
 //!
-//! Two groups may have the same number. So an answer speaks only of the group whose id the question names.
-//! And "you are no member" makes the other node delete its data, so only a leader says it, after a quorum has
-//! confirmed that it leads.
+//! Two groups may have the same number, so a reply refers only to the group whose id the request names. The
+//! reply "you are not a member" makes the other node delete its data, so only a leader sends it, and only
+//! after a quorum has confirmed its leadership.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -26,7 +26,7 @@ use crate::upkeep::survey::SurveyCache;
 pub(crate) struct GroupRequestHandler<C: RaftTypeConfig> {
     pub(crate) replicas: Weak<Replicas<C>>,
     pub(crate) surveys: Arc<SurveyCache<C>>,
-    /// A random number, by which other nodes notice that this process has started again.
+    /// A random number, by which other nodes detect that this process has restarted.
     pub(crate) process: u128,
     /// Whether a write of the store has taken longer than the stall timeout, and is still not finished.
     pub(crate) disk_is_stuck: Arc<AtomicBool>,
@@ -48,7 +48,8 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
         replicas: &Arc<Replicas<C>>,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> GroupReply<C::Node> {
-        let (group, me) = (request.group, replicas.parts.node_id);
+        let group = request.group;
+        let me = replicas.parts.node_id;
         if request.cluster_name != replicas.parts.cluster_name {
             return refused(format!(
                 "this node belongs to cluster {:?}, but you belong to {:?}",
@@ -72,8 +73,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             return refused(format!("this is node {me} itself: give the address of another member"));
         }
         if request.question == GroupQuestion::Destroyed {
-            // A message without an id is ignored. It is answered with `Done`, so that the sender does not
-            // repeat it.
+            // A message without an id is ignored. It still gets `Done`, so that the sender stops retrying.
             let Some(group_id) = request.group_id else {
                 return GroupReply::Done { group_id: ClusterId::default() };
             };
@@ -99,12 +99,15 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
         Self::answer_as_member(replicas, running, group_id, request).await
     }
 
-    /// The running replica of the group with the number in `request`, or the answer if there is none.
+    /// The running replica of the group that `request` names by number, or the reply to send if there is
+    /// none.
     fn find_replica(
         replicas: &Replicas<C>,
         request: &GroupRequest<C::NodeId, C::Node>,
     ) -> Result<Arc<Running<C>>, GroupReply<C::Node>> {
-        let (group, me, groups) = (request.group, replicas.parts.node_id, replicas.lock());
+        let group = request.group;
+        let me = replicas.parts.node_id;
+        let groups = replicas.lock();
         if let Some(running) = groups.running(group) {
             return Ok(running.clone());
         }
@@ -129,13 +132,14 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
         group_id: ClusterId,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> GroupReply<C::Node> {
-        let GroupRequest { group, group_id: named, from, cluster_name, question } = request;
+        let GroupRequest { group, group_id: named_id, from, cluster_name, question } = request;
         let done = GroupReply::Done { group_id };
         match question {
             GroupQuestion::Join { node, promote } => {
-                // A member asks too, when it has another address.
-                if let (false, Err(reason)) =
-                    (running.knows(&from), (replicas.parts.admits)(group, group_id, from))
+                // Existing members also send this request, when their address has changed.
+                let is_member = running.knows(&from);
+                if let Err(reason) = (replicas.parts.admits)(group, group_id, from)
+                    && !is_member
                 {
                     return not_now(reason);
                 }
@@ -155,7 +159,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             {
                 redirect_to_leader(&running)
             }
-            // The node may have another replica by now. That one stays.
+            // The node may have a newer replica by now, which must stay.
             GroupQuestion::Leave => {
                 running.remove_members(|member| member == from).await.err().unwrap_or(done)
             }
@@ -169,11 +173,12 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
                 Ok(_) => answer_non_member(&running, &committed).await,
                 Err(reply) => reply,
             },
-            GroupQuestion::Destroy if named.is_none() && !running.knows(&from) => {
+            GroupQuestion::Destroy if named_id.is_none() && !running.knows(&from) => {
                 not_now("only a member may destroy the group, and this replica is still joining it")
             }
             GroupQuestion::Destroy => {
-                let (owned, replica) = (replicas.clone(), Arc::downgrade(&running));
+                let owned = replicas.clone();
+                let replica = Arc::downgrade(&running);
                 let work = async move { destroy_led(&owned, &running).await };
                 replicas.change_replica(group, replica, Box::pin(work)).await.map_or_else(not_now, |()| done)
             }
@@ -182,8 +187,8 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
     }
 }
 
-/// A confirmed leader's answer to a replica outside its membership. That leader has every committed entry, unless a
-/// voter was rolled back.
+/// A confirmed leader's answer to a replica outside its membership. That leader has every committed entry,
+/// unless a voter was rolled back.
 async fn answer_non_member<C: RaftTypeConfig>(
     running: &Running<C>,
     committed: &EncodedLogId,
@@ -198,7 +203,7 @@ async fn answer_non_member<C: RaftTypeConfig>(
     }
 }
 
-/// The answer of a replica that has not recorded the id of its group yet.
+/// The reply of a replica that has not recorded its group's id yet.
 fn answer_while_joining<C: RaftTypeConfig>(
     running: &Running<C>,
     request: &GroupRequest<C::NodeId, C::Node>,
@@ -208,7 +213,8 @@ fn answer_while_joining<C: RaftTypeConfig>(
         group_id if is_inquiry(request) && running.raft.is_initialized() => {
             group_id.map_or(GroupReply::NoMember, |group_id| GroupReply::Done { group_id })
         }
-        // It will record this id. After `Joining`, a leader that lacks the id would draw another one.
+        // It is going to record this id. If it replied `Joining`, a leader that lacks the id would generate
+        // a new one.
         Some(_) => not_now("it has not been confirmed as a member itself yet"),
         None => GroupReply::Joining,
     }

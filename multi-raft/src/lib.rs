@@ -41,7 +41,7 @@
 //!         );
 //!         nodes.insert(id, MultiRaft::start(parts).await?);
 //!     }
-//!     // Node 1 creates the group 7, and the others join it.
+//!     // Node 1 creates group 7, and the others join it.
 //!     let seven = nodes[&1].lead(7).await?;
 //!     nodes[&2].join(7, vec![BasicNode::new("node 1")]).await?;
 //!     nodes[&3].join(7, vec![BasicNode::new("node 2")]).await?;
@@ -54,66 +54,67 @@
 //!
 //! # Rules
 //!
-//! - **A replica is created only by a call on its own node,** never by a message. So a message that comes
-//!   late cannot bring back what was removed.
-//! - **Each replica has a store id of its own,** drawn when it is created. Votes and acknowledgements count
-//!   only from the store that the group's membership names. So a replica that was removed and created again
-//!   is not taken for the old one.
-//! - **A group is known by its random id.** Two groups may have the same number, although [`MultiRaft::lead`]
-//!   tries to prevent it. Their replicas refuse each other, and what is said of one changes nothing in the
-//!   other.
-//! - **A replica that learns of its removal is removed with its data.** It believes this only from a
-//!   committed entry, or from a leader that a quorum has confirmed. It may join again, as a new replica.
-//! - The number of a group that was destroyed is refused from then on by all nodes that had a replica. They
-//!   believe in the end only if the message names the id of the group. The answers of release 0.2.0 do not.
-//! - **A group is created only by a call,** never by a start. If its log is gone, or the record that belongs
-//!   to a log, the replica is listed as failed, and nothing is overwritten.
-//! - A node whose store [was rolled back](openraft_adapters::GroupStore::is_set_back) creates and removes no
-//!   replica, and answers no question about groups.
+//! - **A replica is created only by a call on its own node,** never by a message. So a late message cannot
+//!   resurrect a replica that was removed.
+//! - **Each replica has its own store id,** chosen at random when it is created. Votes and acknowledgements
+//!   count only if they come from the store that the group's membership names. So a replica that was removed
+//!   and recreated is never mistaken for the old one.
+//! - **A group is identified by its random id.** Two groups may have the same number, although
+//!   [`MultiRaft::lead`] tries to prevent it. Their replicas refuse each other, and a message about one has
+//!   no effect on the other.
+//! - **A replica that learns of its removal is deleted with its data.** It accepts this only from a committed
+//!   entry, or from a leader that a quorum has confirmed. It may join again, as a new replica.
+//! - Once a group is destroyed, all nodes that had a replica refuse its number. They accept that it was
+//!   destroyed only if the message names the group's id, which the replies of release 0.2.0 do not.
+//! - **A group is created only by a call,** never by a restart. If its log is gone, or the record that
+//!   belongs to a log, the replica is listed as failed, and nothing is overwritten.
+//! - A node whose store [was rolled back](openraft_adapters::GroupStore::is_set_back) neither creates nor
+//!   removes replicas, and serves no requests about groups.
 //!
 //! # Idle groups
 //!
-//! The leader of a group that has nothing to do asks the others to quiesce ("rest"), and then sends a
-//! heartbeat every two minutes. Meanwhile, the nodes watch each other: each asks the nodes that lead its
-//! groups once a second whether they run. If one does not answer, was started again, or does not lead a group
-//! any more, the replicas that followed it there campaign as usual. An idle group has no task and no open
-//! stream to other replicas. Any call or message for it wakes it. A leader sleeps too while the node of a
-//! follower is down, and is woken when that node answers again. If the disk of a node finishes no write
-//! within the stall timeout, the node hands over the groups that it leads.
+//! The leader of an idle group asks the others to quiesce ("rest"), and then sends a heartbeat every two
+//! minutes. Meanwhile, the nodes monitor each other: once a second, each probes the nodes that lead its
+//! groups. If such a node does not respond, has restarted, or no longer leads a group, the replicas that
+//! followed it campaign as usual. An idle group has no task and no open stream to other replicas. Any call or
+//! message for it wakes it. A leader also sleeps while a follower's node is down, and is woken when that node
+//! responds again. If a node's disk completes no write within the stall timeout, the node transfers the
+//! leadership of its groups.
 //!
 //! # Layout
 //!
 //! Each module uses only those before it.
 //!
 //! - `error`, `parts`: the errors, and [`MultiParts`]. `concurrent`: the same work for many groups.
-//! - `erased`: the application's store, network and cores behind traits that do not name its commands. So most of
-//!   this crate is compiled once for all applications.
+//! - `erased`: the application's store, network and cores behind traits that do not name its commands. So
+//!   most of this crate is compiled once for all applications.
 //! - `placement`: which nodes should have and lead which groups: [`place`], [`preferred_leader`].
-//! - `peers`: how a node asks others about a group.
+//! - `peers`: requests to other nodes about a group.
 //! - `running`: one replica.
-//!   - `identity`: what is stored of it. `join_requests`, `arrival`: how it becomes a member.
-//!   - `replica`: what is known of it. `start`: how it starts. `address`: how it tells a new address.
+//!   - `identity`: its stored record. `join_requests`, `arrival`: how it becomes a member.
+//!   - `replica`: what is known about it. `start`: how it starts. `address`: how it announces a new address.
 //!     `status`: what callers see.
-//! - `table`: what the node has of each group, in one enum.
+//! - `table`: the phase of each group on this node, as one enum.
 //! - `lifecycle`: what the node does on request.
-//!   - `changes`: one change of a group at a time.
-//!   - `replicas`: creates, starts and removes replicas, and keeps their records in step with their data.
-//!   - `destroying`: the end of a group. `excluded`: replicas that are no members.
+//!   - `changes`: allows one change per group at a time.
+//!   - `replicas`: creates, starts and removes replicas, and keeps their records consistent with their data.
+//!   - `destroying`: the end of a group. `excluded`: replicas that are not members.
 //!   - `founding`: a new group, if no other node has it. `joining`: a new replica. `creation`: both, from a
 //!     list of nodes.
 //!   - `leaving`: gives up a replica with the leader's consent. `discarding`: without it.
-//!   - `assigned`: replicas whose ids a plan has recorded before.
-//!   - `checking`: how much of a replica can be read. `halting`: the steps in the recovery of a group.
-//! - `upkeep`: what the node does by itself.
+//!   - `assigned`: replicas whose ids a plan has recorded in advance.
+//!   - `checking`: how much of a replica is readable. `halting`: the steps in the recovery of a group.
+//! - `upkeep`: what the node does automatically.
 //!   - `round`: one pass of a task. `survey`: which groups need which upkeep.
-//!   - `removed`: deletes replicas that were removed. `lost_groups`: finds those that were not told.
-//!     `destroyed`: tells the former members of a group.
-//!   - `watch`: notices that the leaders of idle groups have failed, and that their followers are back.
-//!   - `leaders`: spreads the leaders over the nodes. `stuck_disk`: hands them over when the disk is stuck.
+//!   - `removed`: deletes replicas that were removed. `lost_groups`: finds those that missed their removal.
+//!     `destroyed`: notifies the former members of a destroyed group.
+//!   - `watch`: detects that the leaders of idle groups have failed, or that their followers are back.
+//!   - `leaders`: spreads the leaders over the nodes. `stuck_disk`: transfers them when the disk is stuck.
 //!   - `idle_logs`: lets idle groups purge their logs. `restoring`: starts replicas that have lost their
-//!     snapshot. `versions`: raises groups to the version of the cluster.
-//! - `handler`: answers the requests of other nodes.
-//! - `groups`: starts all of this, and has the calls. `multi`: [`MultiRaft`], the typed handle around it.
+//!     snapshot. `versions`: raises groups to the cluster version.
+//! - `handler`: serves the requests of other nodes.
+//! - `groups`: starts all of this, and implements the calls. `multi`: [`MultiRaft`], the typed handle around
+//!   it.
 
 mod concurrent;
 mod erased;

@@ -17,8 +17,8 @@ use crate::lifecycle::joining::JoinAs;
 use crate::parts::{MultiParts, OWN_GROUP};
 use crate::running::status::{GroupReplica, GroupStatus};
 
-/// The Raft groups (shards) of one node. Cheap to clone; all clones are the same. When the last clone is
-/// dropped, all replicas stop.
+/// The Raft groups (shards) of one node. Cheap to clone; all clones share the same groups. When the last
+/// clone is dropped, all replicas stop.
 #[doc(alias("shard", "partition"))]
 pub struct MultiRaft<C: RaftTypeConfig> {
     groups: Arc<dyn Groups<IdsOf<C>>>,
@@ -39,13 +39,13 @@ impl<C: RaftTypeConfig> fmt::Debug for MultiRaft<C> {
 }
 
 impl<C: RaftTypeConfig> MultiRaft<C> {
-    /// Starts the groups of which the store has a replica. A replica that cannot be started does not prevent
+    /// Starts every group that has a replica in the store. A replica that cannot be started does not prevent
     /// the others from starting; see [`groups`](Self::groups). One that has lost its snapshot starts later,
     /// when another member has sent one. [`lead`](Self::lead), [`join`](Self::join) and
     /// [`create`](Self::create) wait for that.
     ///
     /// # Errors
-    /// If the store cannot say which groups there are, or the network carries only one.
+    /// If the store cannot list its groups, or the transport supports only one group.
     pub async fn start(parts: MultiParts<C>) -> Result<Self, MultiError> {
         if parts.network.for_group(OWN_GROUP + 1).is_none() {
             return Err(MultiError::Network);
@@ -55,13 +55,13 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     }
 
     /// Creates the group `group` with this node as its only member, and waits until it leads. If this node
-    /// has a replica of the group already, returns that one. So a program may call this at every start.
+    /// already has a replica of the group, returns that one, so an application may call this at every start.
     ///
     /// Before it creates the group, the node asks the other [members of its cluster](MultiParts::members)
-    /// whether they have one with this number. It waits at most a second for those that do not answer. If
-    /// only they have the group, this creates a duplicate: an empty group with the same number and another id. A
-    /// duplicate does no harm to the first group. [`destroy`](Self::destroy) it, and [`join`](Self::join) the
-    /// first.
+    /// whether they have one with this number. It waits at most a second for those that do not respond. If
+    /// only they have the group, this creates a duplicate: an empty group with the same number and a
+    /// different id. A duplicate does not harm the original group. [`destroy`](Self::destroy) it, and
+    /// [`join`](Self::join) the original.
     ///
     /// # Errors
     /// [`GroupError::Exists`] if another member has the group or is creating it, or if this node has left it
@@ -75,9 +75,9 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     }
 
     /// Creates the group `group` with these voters. Call it on each of them, with the same list, in any
-    /// order. It returns when the group has as many voters as the list. This may take any time, because all
-    /// listed nodes must run: use a timeout of your own. If this node has a replica of the group already, it
-    /// returns that one at once. So a program may call this at every start.
+    /// order. It returns when the group has as many voters as the list. There is no time limit, and all
+    /// listed nodes must be running, so apply your own timeout. If this node already has a replica of the
+    /// group, it returns that one immediately, so an application may call this at every start.
     ///
     /// The [`preferred_leader`](crate::preferred_leader) [leads](Self::lead) the new group, and the others
     /// [join](Self::join) it. It does so only after all others have answered that they have no replica. So a
@@ -87,7 +87,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// See [`GroupError`].
     ///
     /// # Cancellation
-    /// If the future is dropped, a replica that was created stays, and goes on joining.
+    /// If the future is dropped, a replica that was created stays, and continues to join.
     pub async fn create(
         &self,
         group: u64,
@@ -96,12 +96,12 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         Ok(self.groups.create(group, voters).await?.typed().clone())
     }
 
-    /// Creates a replica of the group `group`, and asks `members` to admit it. One that answers is enough.
-    /// Returns when the replica has received the membership; it becomes a voter by itself as soon as it has
-    /// caught up. This may take any time, for example while no member runs: use a timeout of your own.
-    /// [`groups`](Self::groups) says what the replica waits for. If this node has a replica of the group
-    /// already, returns that one. But if that one knows none of `members`, and they say that it is no member
-    /// any more, a new replica takes its place.
+    /// Creates a replica of the group `group`, and asks `members` to admit it. One responsive member is
+    /// enough. Returns when the replica has received the membership; it is promoted to voter automatically
+    /// once it has caught up. There is no time limit, even while no member is running, so apply your own
+    /// timeout. [`groups`](Self::groups) says what the replica is waiting for. If this node already has a
+    /// replica of the group, returns that one. But if that replica knows none of `members`, and they report
+    /// that it is no longer a member, a new replica replaces it.
     ///
     /// # Errors
     /// See [`GroupError`].
@@ -127,9 +127,9 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// Removes this node from the group, and then its replica with all data. It may join again, as a new
     /// replica. The last voter cannot leave: [`destroy`](Self::destroy) the group instead.
     ///
-    /// If the replica had asked to join shortly before, such a request may arrive late. The node sees to it
-    /// for half a minute that the group does not keep it for that. If the node dies meanwhile, it may stay in
-    /// the membership as a learner: remove it there.
+    /// If the replica asked to join shortly before, such a request may arrive late and add it again. For half
+    /// a minute, the node keeps making sure that the group has removed it. If the node dies meanwhile, it may
+    /// stay in the membership as a learner: remove it there.
     ///
     /// # Errors
     /// See [`GroupError`]. After [`GroupError::Timeout`], the replica still runs, and may have been removed
@@ -141,13 +141,13 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.leave(group).await
     }
 
-    /// Ends the whole group and removes its data on all nodes. Its number is refused from then on. Nodes that
-    /// do not run now remove their replica when they run again. Another group with the same number is not
+    /// Destroys the whole group and removes its data on all nodes. Its number is refused from then on. Nodes
+    /// that are down remove their replica when they come back. Another group with the same number is not
     /// affected, and they may still join it.
     ///
-    /// A node that has missed its own removal from the group learns of the end from the members that it knows. If those
-    /// have all left too, it needs [`MultiParts::members`] to find another node. Without that, it keeps its replica until
-    /// you [`discard`](Self::discard) it.
+    /// A node that has missed its own removal from the group learns of the destruction from the members that
+    /// it knows. If those have all left too, it needs [`MultiParts::members`] to find another node. Without
+    /// that, it keeps its replica until you [`discard`](Self::discard) it.
     ///
     /// # Errors
     /// See [`GroupError`]. After [`GroupError::Timeout`], the group may have ended.
@@ -182,7 +182,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         T: Send + 'static,
         F: Future<Output = Result<T, String>> + Send,
     {
-        let (store, (tx, rx)) = (self.store.clone(), oneshot::channel());
+        let store = self.store.clone();
+        let (tx, rx) = oneshot::channel();
         let keep = async move {
             let kept = keep(store.log(group), store.snapshots(group)).await?;
             // The caller may have given up.
@@ -193,12 +194,13 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         Ok(rx.await.expect("a replica is discarded only after `keep` has succeeded"))
     }
 
-    /// Creates a replica with the store `store_id`, in the group with the id `group_id`. It asks `members` to admit
-    /// it as a voter, and this does not wait for that. Without members, it is the first one of a new group, and
-    /// nobody is asked whether that exists.
+    /// Creates a replica with the store id `store_id`, in the group with the id `group_id`. The replica asks
+    /// `members` to admit it as a voter, but this call does not wait for that. If `members` is empty, it is
+    /// the first replica of a new group, and no other node is asked whether that group exists.
     ///
-    /// This is for a caller that records both ids elsewhere first. **Draw each store id at random, and the id of a
-    /// new group too, and never use one in a second call:** the second replica would not know the votes of the first.
+    /// This is for a caller that records both ids elsewhere first. **Choose each store id at random, and the
+    /// id of a new group too, and never reuse one in a second call:** the second replica would not know the
+    /// votes of the first.
     ///
     /// # Errors
     /// [`GroupError::Exists`] if this node has a replica. For the others, see [`GroupError`].
@@ -215,8 +217,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.create_assigned(group, group_id, store_id, members, JoinAs::Voter).await
     }
 
-    /// Like [`create_assigned`](Self::create_assigned), but a replica that joins stays a learner until the caller makes it
-    /// a voter.
+    /// Like [`create_assigned`](Self::create_assigned), but a replica that joins stays a learner until the
+    /// caller promotes it.
     ///
     /// # Errors
     /// Those of `create_assigned`.
@@ -233,8 +235,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.create_assigned(group, group_id, store_id, members, JoinAs::Learner).await
     }
 
-    /// **Deletes this node's replica** if its group has the id `group_id`, without asking anybody. The number stays
-    /// free. This is for a group that was given up before it took data.
+    /// **Deletes this node's replica** if its group has the id `group_id`, without asking any other node. The
+    /// group number stays available. This is for a group that was abandoned before it received any data.
     ///
     /// # Errors
     /// [`GroupError::NoReplica`] if no such replica runs. For the others, see [`GroupError`].
@@ -245,8 +247,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.drop_abandoned(group, group_id).await
     }
 
-    /// Deletes this node's replica if it has neither entries nor a snapshot, without asking anybody. The group may
-    /// have admitted it as a learner: remove it there.
+    /// Deletes this node's replica if it has neither entries nor a snapshot, without asking anybody. The
+    /// group may have admitted it as a learner: remove it there.
     ///
     /// # Errors
     /// [`GroupError::Refused`] if it has data. For the others, see [`GroupError`].
@@ -257,8 +259,9 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.drop_empty(group).await
     }
 
-    /// Asks the group whether this node's replica is still a member, and deletes it if a leader confirms that it is
-    /// not. A replica that has joined asks by itself. One that is still joining does not: it asks to be admitted.
+    /// Asks the group whether this node's replica is still a member, and deletes it if a leader confirms that
+    /// it is not. A replica that has joined checks this automatically. One that is still joining does not: it
+    /// only asks to be admitted.
     ///
     /// # Cancellation
     /// If the future is dropped, the replica may still be deleted.
@@ -266,37 +269,40 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.drop_if_removed(group).await;
     }
 
-    /// Reads the log, the snapshot and the state on disk of this node's replica, and says how much of it a recovery can
-    /// keep. The replica may run or be halted. One that runs repairs the damage that this finds, as after any read: from
-    /// other members, or with a snapshot of its state. This waits up to ten seconds for that. If its snapshot or its state
-    /// on disk is of no use, and its log is whole from the first entry on, it makes its state again from that log. It is
-    /// started again for this, also if it has waited for a snapshot.
+    /// Reads the log, the snapshot and the on-disk state of this node's replica, and reports how much of it a
+    /// recovery can keep. The replica may be running or halted.
+    ///
+    /// A running replica repairs any corruption that this finds, as after any read: from other members, or
+    /// with a snapshot of its state. This waits up to ten seconds for that. If its snapshot or its on-disk
+    /// state is unusable, and its log is intact from the first entry on, the replica rebuilds its state from
+    /// that log. It is restarted for this, even if it was waiting for a snapshot.
     ///
     /// # Errors
     /// [`GroupError::NoReplica`] if no replica runs or is halted. For the others, see [`GroupError`].
     ///
     /// # Cancellation
-    /// If the future is dropped, a repair goes on.
+    /// If the future is dropped, a repair continues.
     pub async fn check(&self, group: u64) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
         self.groups.check(group).await
     }
 
-    /// From now on, this node's replica of the group with the id `group_id` [refuses clients](Raft::refuse_clients), and
-    /// takes no messages from other members. It keeps its state, until it is [halted](Self::halt) or the node ends. This
-    /// does not wait for anything, and does nothing if no such replica runs.
+    /// Makes this node's replica of the group with the id `group_id` [refuse clients](Raft::refuse_clients),
+    /// and stop accepting messages from other members. It keeps its state until it is [halted](Self::halt) or
+    /// the node stops. This does not wait for anything, and does nothing if no such replica is running.
     pub fn close(&self, group: u64, group_id: ClusterId) {
         halting::close(self.groups.replicas(), group, group_id);
     }
 
-    /// [Checks](Self::check) this node's replica of the group with the id `group_id`, and then stops it **for good**, also
-    /// over restarts. It is listed as failed from then on. [`refound`](Self::refound) or [`discard`](Self::discard) it.
-    /// This is the first step in the recovery of a group, and may be repeated. From the first call on, the replica is
-    /// [closed](Self::close), also if it goes on running.
+    /// [Checks](Self::check) this node's replica of the group with the id `group_id`, and then stops it
+    /// **permanently**, even across restarts. It is listed as failed from then on. [`refound`](Self::refound)
+    /// or [`discard`](Self::discard) it. This is the first step in the recovery of a group, and may be
+    /// retried. From the first call on, the replica is [closed](Self::close), even if it keeps running.
     ///
     /// # Errors
-    /// [`GroupError::NoReplica`] if no such replica runs or is halted. [`GroupError::Timeout`] if it goes on running,
-    /// because a stop would [lose entries](ReplicaCheck::is_unsaved). [`GroupError::Failed`] if the stop is not durable,
-    /// or the data cannot be read: [`halted`](Self::halted) then says how much of it can.
+    /// [`GroupError::NoReplica`] if no such replica is running or halted. [`GroupError::Timeout`] if it keeps
+    /// running, because stopping it would [lose entries](ReplicaCheck::is_unsaved). [`GroupError::Failed`] if
+    /// the halt could not be made durable, or the data cannot be read: [`halted`](Self::halted) then says how
+    /// much of it can.
     ///
     /// # Cancellation
     /// If the future is dropped, the replica is halted anyway.
@@ -316,10 +322,10 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     }
 
     /// Disaster recovery after the loss of a quorum: makes the halted replica of the group with the id `old`
-    /// the only member of a new group with the same number. Its whole log counts as committed. **What only
-    /// other replicas have is lost**, and so is all that follows the [last entry](HaltedReplica::last_log_id)
-    /// that could be read. Draw both new ids at random, and record them elsewhere first: after a crash,
-    /// repeat the call with the same ones.
+    /// the only member of a new group with the same number. Its whole log counts as committed. **Entries that
+    /// only other replicas have are lost**, and so is everything after the [last readable
+    /// entry](HaltedReplica::last_log_id). Choose both new ids at random, and record them elsewhere first:
+    /// after a crash, retry the call with the same ones.
     ///
     /// # Errors
     /// [`GroupError::NoReplica`] if no such replica is halted. For the others, see [`GroupError`].
@@ -337,10 +343,12 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.refound(group, old, group_id, store_id, None).await
     }
 
-    /// Like [`refound`](Self::refound), but cuts a damaged log off only after `keep` has succeeded. That may copy the entries.
+    /// Like [`refound`](Self::refound), but truncates a corrupt log only after `keep` has succeeded, which
+    /// can use the chance to copy the entries.
     ///
     /// # Errors
-    /// [`GroupError::Failed`] with the error of `keep`: then the replica stays halted. For the others, see `refound`.
+    /// [`GroupError::Failed`] with the error of `keep`: then the replica stays halted. For the others, see
+    /// `refound`.
     ///
     /// # Cancellation
     /// If the future is dropped, the group is founded anyway.
@@ -366,25 +374,25 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.replicas().lock().running(group).map(|running| GroupReplica::of(running))
     }
 
-    /// All groups of which this node has a replica or had one when the group was destroyed. A replica is listed from
-    /// before its first record is written until its data is gone.
+    /// All groups of which this node has a replica, or had one when the group was destroyed. A replica is
+    /// listed from before its first record is written until its data is gone.
     pub fn groups(&self) -> BTreeMap<u64, GroupStatus<C>> {
         self.groups.replicas().lock().statuses()
     }
 
-    /// A number that grows when a replica of this node starts or stops, when it learns of another leader or
-    /// membership, and when one of its followers begins or ceases to answer. Writes do not change it. If your
-    /// program looks at all groups regularly, read this first: while it stays the same, you need not look
-    /// again.
+    /// A counter that increases when a replica of this node starts or stops, when it learns of a new leader
+    /// or membership, and when one of its followers becomes reachable or unreachable. Writes do not change
+    /// it. If your application scans all groups regularly, read this first: while it stays the same, you need
+    /// not scan them again.
     pub fn revision(&self) -> u64 {
         let replicas = self.groups.replicas();
         replicas.revision(&replicas.lock())
     }
 
-    /// Rebalances leaders: hands over the groups that this node leads and another one [should
-    /// lead](crate::preferred_leader), if that one answers, has the whole log and is not
-    /// [undialled](MultiParts::undialled). Returns how many groups have another leader now. With
-    /// [`MultiParts::spread_leaders`], nodes do this by themselves.
+    /// Rebalances leaders: transfers each group that this node leads but another node [should
+    /// lead](crate::preferred_leader), if that node responds, has caught up and is not
+    /// [undialled](MultiParts::undialled). Returns how many groups have a new leader. With
+    /// [`MultiParts::spread_leaders`], nodes do this automatically.
     ///
     /// # Cancellation
     /// If the future is dropped, some groups may still get another leader.
@@ -393,13 +401,14 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.spread_leaders().await
     }
 
-    /// Tells all groups the present address of this node, if they know another one. Call this after a start
-    /// at a new address, once other nodes reach this one there.
+    /// Announces this node's current address to all groups that have a different one. Call this after
+    /// starting at a new address, once other nodes can reach this one there.
     pub async fn tell_address(&self) {
         self.groups.announce_address().await;
     }
 
-    /// Stops all replicas. Those that lead hand over first. When this returns, the store may be closed.
+    /// Stops all replicas. Leaders transfer their leadership first. When this returns, the store may be
+    /// closed.
     pub async fn shutdown(&self) {
         self.groups.shutdown().await;
     }

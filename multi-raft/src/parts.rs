@@ -1,4 +1,4 @@
-//! `MultiParts`: what an application gives to the groups of a node.
+//! `MultiParts`: what an application provides to the groups of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,14 +11,14 @@ use openraft_adapters::{
 use openraft_core::{Config, Raft, SharedBudget, Sleepers};
 use openraft_engine::{ClusterId, ClusterVersion, StoreId};
 
-/// The group that a node has without this crate.
+/// The node's own group, which this crate does not manage.
 pub(crate) const OWN_GROUP: u64 = 0;
 /// How long an idle group is quiescent, in milliseconds.
 #[doc(alias("quiesce", "hibernate"))]
 pub const REST_MS: u64 = 240_000;
 
-/// Makes the state machine of a group. It is given the group and the place for its snapshots. Snapshots must
-/// be as durable as the log: the node also lets idle groups take one, and then purges their logs.
+/// Creates the state machine of a group, from the group number and the store for its snapshots. Snapshots
+/// must be as durable as the log: the node also has idle groups take one, and then purges their logs.
 pub type StateMachines<C> =
     Box<dyn Fn(u64, Arc<dyn SnapshotStore<C>>) -> Box<dyn RaftStateMachine<C>> + Send + Sync>;
 
@@ -34,8 +34,7 @@ pub trait MultiNetwork<C: RaftTypeConfig>: RaftNetworkFactory<C> + GroupNetwork<
 
 impl<C: RaftTypeConfig, T: RaftNetworkFactory<C> + GroupNetwork<C>> MultiNetwork<C> for T {}
 
-/// The parts that all groups of a node share. Begin with [`new`](MultiParts::new), and change what must be
-/// different.
+/// The parts that all groups of a node share. Begin with [`new`](MultiParts::new), and change what you need.
 #[non_exhaustive]
 pub struct MultiParts<C: RaftTypeConfig> {
     /// The id of this node.
@@ -44,7 +43,7 @@ pub struct MultiParts<C: RaftTypeConfig> {
     pub address: C::Node,
     /// Keeps logs, snapshots and records of all groups.
     pub store: Arc<dyn GroupStore<C>>,
-    /// Sends messages to other nodes. It must carry several groups.
+    /// Sends messages to other nodes. It must support multiple groups.
     pub network: Arc<dyn MultiNetwork<C>>,
     /// Where the network's server finds the replicas.
     pub mailboxes: Arc<dyn MailboxMap<C>>,
@@ -52,14 +51,14 @@ pub struct MultiParts<C: RaftTypeConfig> {
     pub state_machine: StateMachines<C>,
     /// The name of the cluster of nodes. Nodes with different names refuse each other. Default "openraft".
     pub cluster_name: String,
-    /// The configuration of every group. By default, idle groups quiesce for four minutes ([`Config::rest_ms`]):
-    /// they exchange next to nothing. The nodes watch each other instead.
+    /// The configuration of every group. By default, idle groups quiesce for four minutes
+    /// ([`Config::rest_ms`]), and exchange almost no messages. The nodes monitor each other instead.
     pub config: Config,
-    /// How many groups of this node campaign at the same time. Default 64. After a restart, the others wait:
-    /// their messages would delay each other until no leader could stay.
+    /// How many groups of this node may campaign at the same time. Default 64. After a restart, the others
+    /// wait, or their messages would delay each other so much that no leader could keep its leadership.
     pub campaigns_at_once: usize,
-    /// How many heartbeats the groups that this node leads may send in a second, before they leave out
-    /// notices of commits and idle ones quiesce early. Default 1,000.
+    /// How many heartbeats per second the groups that this node leads may send before they skip commit
+    /// notices and idle ones quiesce early. Default 1,000.
     pub heartbeats_per_second: u32,
     /// The memory for the entries of all groups together. Default 64 MiB. Each group also has the limit in
     /// `config`.
@@ -68,33 +67,34 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// has led them for five minutes. Set it on all nodes. Default: no. See also
     /// [`MultiRaft::spread_leaders`](crate::MultiRaft::spread_leaders).
     pub spread_leaders: bool,
-    /// Returns the node that should lead a group when leaders are spread. With `None`, or a node that is no voter, that is
-    /// the [preferred one](crate::preferred_leader). It must not block. Default: `None`.
+    /// Returns the node that should lead a group when leaders are spread. If it returns `None`, or a node
+    /// that is not a voter, the [preferred leader](crate::preferred_leader) is used. It must not block.
+    /// Default: `None`.
     pub chosen_leader: Arc<dyn Fn(u64) -> Option<C::NodeId> + Send + Sync>,
     /// Returns the nodes to which others cannot connect. When leaders are spread, these get no group, and all
     /// replicas [avoid them](openraft_core::Raft::avoid_as_leaders). It must not block. Default: none.
     pub undialled: Arc<dyn Fn() -> BTreeSet<C::NodeId> + Send + Sync>,
-    /// Returns the version that the cluster of nodes has now. A new group begins with it, and the others
-    /// follow it some seconds later. So one order of an operator raises all. Default: always the first
-    /// version.
+    /// Returns the current cluster version. A new group starts at it, and existing groups follow a few
+    /// seconds later, so a single admin request raises them all. Default: always the first version.
     pub version: Arc<dyn Fn() -> ClusterVersion + Send + Sync>,
     /// Returns the nodes of the cluster, or `None` while this node does not know them yet.
     /// [`MultiRaft::lead`](crate::MultiRaft::lead) asks them before it creates a group, and so does a replica
-    /// that has lost touch with all members of its group. Default: no nodes, so that `lead` treats every group
-    /// as new of which this node has no replica.
+    /// that has lost contact with all members of its group. Default: no nodes, so that `lead` treats a group
+    /// as new whenever this node has no replica of it.
     #[allow(clippy::type_complexity)]
     pub members: Arc<dyn Fn() -> Option<BTreeMap<C::NodeId, C::Node>> + Send + Sync>,
-    /// Is called when a replica has started, with its group and the id of that, if it knows one. What it returns is
-    /// dropped with the replica. It must not block. Default: none.
+    /// Called when a replica has started, with its group number and, if known, the group's id. The returned
+    /// value is dropped with the replica. It must not block. Default: none.
     pub on_start: Option<OnStart<C>>,
-    /// Says whether the group with this number and this id may admit a new replica. After an error, that waits and
-    /// asks again. It must not block. Default: all may join.
+    /// Decides whether the group with this number and id may admit a new replica. After an error, the replica
+    /// waits and retries. It must not block. Default: every replica may join.
     pub admits: Admits<C>,
-    /// Says whether the replica with this group number, store and next log index may delete its data, now that its group has
-    /// removed it. If not, it asks again later. It must not block. Default: always.
+    /// Decides whether a replica that its group has removed may delete its data, given its group number,
+    /// store id and next log index. If not, it is asked again later. It must not block. Default: always.
     pub may_delete_removed: Arc<dyn Fn(u64, StoreId, u64) -> bool + Send + Sync>,
-    /// Says whether a group that this node creates may have had an earlier history, which a restore or a recovery has
-    /// lost. Then it begins after a [cut](openraft_adapters::HistoryCut). It must not block. Default: no group has.
+    /// Says whether a group that this node creates may have had an earlier history, which was lost in a
+    /// restore or a recovery. If so, it begins after a [cut](openraft_adapters::HistoryCut). It must not
+    /// block. Default: no group has.
     pub may_have_history: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     /// The clock, and the way to start tasks. Default: tokio's.
     pub env: Env,

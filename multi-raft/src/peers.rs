@@ -1,4 +1,4 @@
-//! `Peers`: how a node asks other nodes about a group, and what their answers mean.
+//! `Peers`: sends requests about a group to other nodes, and interprets their replies.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use openraft_engine::{ClusterId, Node, NodeId, Replica, StoreId};
 
 use crate::erased::parts::Parts;
 
-/// How long a node may take to answer a question.
+/// How long a node may take to reply.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const STILL_JOINING: &str = "it is still joining the group itself";
 pub(crate) const STILL_CREATING: &str = "it is still creating the group";
-/// Why [`GroupReply::Destroyed`] is not believed.
+/// Why a [`GroupReply::Destroyed`] is not trusted.
 pub(crate) const ENDED_WITHOUT_ID: &str =
     "it reports that a group with this number was destroyed, but not which one: upgrade that node";
 
@@ -25,7 +25,7 @@ pub(crate) type Addressee<C> = (Option<<C as RaftTypeConfig>::NodeId>, <C as Raf
 pub(crate) type AddressedRequest<C> =
     (Addressee<C>, GroupRequest<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>);
 
-/// These addresses in ascending order, each once.
+/// These addresses, sorted and deduplicated.
 pub(crate) fn distinct<N: Node>(nodes: impl Iterator<Item = N>) -> Vec<N> {
     let mut sorted: Vec<N> = Vec::new();
     for node in nodes {
@@ -36,14 +36,20 @@ pub(crate) fn distinct<N: Node>(nodes: impl Iterator<Item = N>) -> Vec<N> {
     sorted
 }
 
-/// The question whether a node has a group with this number, and which one. It comes from no replica.
+/// A request that asks whether a node has a group with this number, and which one. Its sender is a node, not
+/// a replica, so it has no store id.
 pub(crate) fn inquiry<NID: NodeId, N: Node>(
     group: u64,
     from: NID,
     cluster_name: &str,
 ) -> GroupRequest<NID, N> {
-    let (from, cluster_name) = (Replica { node_id: from, store_id: StoreId(0) }, cluster_name.to_owned());
-    GroupRequest { group, group_id: None, from, cluster_name, question: GroupQuestion::StillMember }
+    GroupRequest {
+        group,
+        group_id: None,
+        from: Replica { node_id: from, store_id: StoreId(0) },
+        cluster_name: cluster_name.to_owned(),
+        question: GroupQuestion::StillMember,
+    }
 }
 
 pub(crate) fn is_inquiry<NID: NodeId, N: Node>(request: &GroupRequest<NID, N>) -> bool {
@@ -102,9 +108,13 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
 
     /// The other nodes of the cluster that are not among `known`. A group may have moved to them.
     pub(crate) fn rest_of_cluster(self, known: &[Addressee<C>]) -> Vec<Addressee<C>> {
-        let nodes = (self.parts.members)().unwrap_or_default().into_iter();
-        let is_new = |id, node: &_| id != self.parts.node_id && known.iter().all(|(_, other)| other != node);
-        nodes.filter(|(id, node)| is_new(*id, node)).map(|(id, node)| (Some(id), node)).collect()
+        let mut rest = Vec::new();
+        for (id, node) in (self.parts.members)().unwrap_or_default() {
+            if id != self.parts.node_id && known.iter().all(|(_, address)| *address != node) {
+                rest.push((Some(id), node));
+            }
+        }
+        rest
     }
 
     /// Asks one node. The error says why there is no answer.
@@ -131,8 +141,10 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
         requests: Vec<AddressedRequest<C>>,
         timeout: Duration,
     ) -> Vec<Option<GroupReply<C::Node>>> {
-        let ask = |(to, request)| async move { self.ask(&to, request, timeout).await.ok() }.boxed();
-        let asked: Vec<_> = requests.into_iter().map(ask).collect();
+        let asked: Vec<_> = requests
+            .into_iter()
+            .map(|(to, request)| async move { self.ask(&to, request, timeout).await.ok() }.boxed())
+            .collect();
         join_all(asked).await
     }
 
@@ -150,22 +162,22 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
     /// Asks one node whether it has a group with this number. `None` if it does not answer.
     pub(crate) async fn inquire(
         self,
-        of: &Addressee<C>,
+        node: &Addressee<C>,
         group: u64,
         timeout: Duration,
     ) -> Option<GroupReply<C::Node>> {
-        self.ask(of, inquiry(group, self.parts.node_id, &self.parts.cluster_name), timeout).await.ok()
+        self.ask(node, inquiry(group, self.parts.node_id, &self.parts.cluster_name), timeout).await.ok()
     }
 
-    /// Returns the answer of the leader, or of a node that knows the end of the group. A refusal is none:
-    /// that node may have another group with this number. If none of `members` gives such an answer, asks the
-    /// rest of the cluster.
+    /// Returns the reply of the leader, or of a node that knows that the group was destroyed. A refusal does
+    /// not count, because that node may have another group with this number. If none of `members` gives such
+    /// a reply, asks the rest of the cluster.
     pub(crate) async fn ask_members(
         self,
         mut members: Vec<Addressee<C>>,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Option<GroupReply<C::Node>> {
-        // Without the id of the group, a duplicate group's answer would count.
+        // Without the group's id, a duplicate group's reply could be mistaken for this group's.
         let mut may_have_moved = request.group_id.is_some();
         for position in 0.. {
             if position == members.len() && std::mem::take(&mut may_have_moved) {

@@ -78,7 +78,8 @@ fn uneven<NID: Ord + Copy>(counts: &BTreeMap<NID, usize>) -> Option<(NID, NID)> 
     (*high > low + 1).then_some((*fullest, *emptiest))
 }
 
-/// Puts another member first where its node leads fewer groups.
+/// Moves another member to the front of a group's list wherever that evens out the number of groups that each
+/// node leads.
 fn spread_leaders<NID: Ord + Copy>(placed: &mut Placement<NID>, nodes: &BTreeSet<NID>) {
     let mut leads: BTreeMap<NID, usize> = nodes.iter().map(|node| (*node, 0)).collect();
     for members in placed.values() {
@@ -91,11 +92,11 @@ fn spread_leaders<NID: Ord + Copy>(placed: &mut Placement<NID>, nodes: &BTreeSet
     while changed {
         changed = false;
         for members in placed.values_mut() {
-            let count = |node: &NID| leads.get(node).copied().unwrap_or(0);
-            let Some(best) = (0..members.len()).min_by_key(|position| count(&members[*position])) else {
+            let Some(best) = (0..members.len()).min_by_key(|position| count_of(&leads, &members[*position]))
+            else {
                 continue;
             };
-            if count(&members[best]) + 1 < count(&members[0]) {
+            if count_of(&leads, &members[best]) + 1 < count_of(&leads, &members[0]) {
                 *leads.entry(members[0]).or_default() -= 1;
                 *leads.entry(members[best]).or_default() += 1;
                 members.swap(0, best);
@@ -103,6 +104,10 @@ fn spread_leaders<NID: Ord + Copy>(placed: &mut Placement<NID>, nodes: &BTreeSet
             }
         }
     }
+}
+
+fn count_of<NID: Ord>(counts: &BTreeMap<NID, usize>, node: &NID) -> usize {
+    counts.get(node).copied().unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! `GroupTable`: what a node has of each group. It is plain data, which the node keeps behind one lock.
+//! `GroupTable`: the phase of each group on this node. It is plain data, which the node keeps behind one
+//! lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,21 +14,22 @@ use crate::parts::OWN_GROUP;
 use crate::running::replica::{LeftReplica, Running};
 use crate::running::status::{GroupReplica, GroupStatus};
 
-/// Where this node's replica of a group is in its life. A group that has no `Phase` has no data on this node.
+/// The lifecycle phase of this node's replica of a group. A group that has no `Phase` has no data on this
+/// node.
 ///
 /// The rare variants are boxed, because a node may have thousands of groups.
 pub(crate) enum Phase<C: RaftTypeConfig> {
     Running(Arc<Running<C>>),
-    /// It does not run, and the change that is under way has not yet started it, halted it or removed its data.
+    /// It is not running, and the change in progress has not yet started it, halted it or removed its data.
     Changing {
         /// Whether it was listed as failed before.
         had_failed: bool,
     },
-    /// It starts when another member has sent a snapshot, or when the disk has room.
+    /// It starts when another member has sent a snapshot, or when the disk has free space.
     Restoring {
         record: Box<GroupRecord<C::Node>>,
         reason: String,
-        /// Its state may be whole then.
+        /// Whether it is waiting for free space. Its state may be intact in that case.
         waits_for_space: bool,
     },
     /// It was stopped for a recovery.
@@ -103,18 +105,25 @@ pub(crate) struct GroupTable<C: RaftTypeConfig> {
     /// How often `phases` has changed.
     revision: u64,
     contradicted: BTreeSet<u64>,
-    /// The groups that a call is about to create. It still asks the other nodes whether they have one.
+    /// The groups that a call is about to create, while it still asks the other nodes whether they have one.
     pub(crate) founding: BTreeSet<u64>,
-    /// The groups, with their ids, that are about to be halted. Their replicas serve nobody, also if they start again.
+    /// The groups, with their ids, that are about to be halted. Their replicas serve nobody, even if
+    /// restarted.
     pub(crate) closed: BTreeSet<(u64, ClusterId)>,
-    /// The requests to leave that are still repeated.
+    /// The leave requests that are still being resent.
     pub(crate) left: Vec<LeftReplica<C>>,
 }
 
 impl<C: RaftTypeConfig> GroupTable<C> {
     pub(crate) fn new() -> Self {
-        let (contradicted, founding, closed) = Default::default();
-        Self { phases: LiteMap::new(), revision: 0, contradicted, founding, closed, left: Vec::new() }
+        Self {
+            phases: LiteMap::new(),
+            revision: 0,
+            contradicted: BTreeSet::new(),
+            founding: BTreeSet::new(),
+            closed: BTreeSet::new(),
+            left: Vec::new(),
+        }
     }
 
     /// Only `Replicas::advance` calls this.
@@ -141,7 +150,10 @@ impl<C: RaftTypeConfig> GroupTable<C> {
     }
 
     pub(crate) fn all_running(&self) -> impl Iterator<Item = &Arc<Running<C>>> {
-        self.phases.values().filter_map(|phase| if let Phase::Running(it) = phase { Some(it) } else { None })
+        self.phases.values().filter_map(|phase| match phase {
+            Phase::Running(running) => Some(running),
+            _ => None,
+        })
     }
 
     pub(crate) fn has_failed(&self, group: u64) -> bool {
@@ -152,9 +164,12 @@ impl<C: RaftTypeConfig> GroupTable<C> {
         self.contradicted.contains(&group)
     }
 
-    /// Notes that a failed replica may have the only copy of acknowledged writes, until it starts or is removed.
+    /// Records that a failed replica may have the only copy of acknowledged writes, until it starts or is
+    /// removed.
     pub(crate) fn mark_contradicted(&mut self, group: u64) {
-        self.contradicted.extend(self.has_failed(group).then_some(group));
+        if self.has_failed(group) {
+            self.contradicted.insert(group);
+        }
     }
 
     pub(crate) fn halted(&self, group: u64) -> Option<&Halted<LogIdOf<C>>> {
@@ -163,21 +178,25 @@ impl<C: RaftTypeConfig> GroupTable<C> {
 
     /// The record of a replica that has lost its state, and waits for a snapshot.
     pub(crate) fn restoring(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
-        self.waiting(group)
-            .filter(|_| matches!(self.phase(group), Some(Phase::Restoring { waits_for_space: false, .. })))
+        match self.phase(group)? {
+            Phase::Restoring { record, waits_for_space: false, .. } => Some(record),
+            _ => None,
+        }
     }
 
-    /// The same, or of one that waits for room.
+    /// The record of a replica that is waiting for a snapshot or for free space.
     pub(crate) fn waiting(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
         if let Phase::Restoring { record, .. } = self.phase(group)? { Some(record) } else { None }
     }
 
     pub(crate) fn all_restoring(&self) -> Vec<(u64, GroupRecord<C::Node>)> {
-        let record = |(group, phase): (&u64, &Phase<C>)| match phase {
-            Phase::Restoring { record, .. } => Some((*group, (**record).clone())),
-            _ => None,
-        };
-        self.phases.iter().filter_map(record).collect()
+        self.phases
+            .iter()
+            .filter_map(|(group, phase)| match phase {
+                Phase::Restoring { record, .. } => Some((*group, (**record).clone())),
+                _ => None,
+            })
+            .collect()
     }
 
     pub(crate) fn destroyed(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
@@ -206,15 +225,22 @@ impl<C: RaftTypeConfig> GroupTable<C> {
     }
 
     pub(crate) fn all_leftovers(&self) -> Vec<u64> {
-        let is_left = |phase: &Phase<C>| matches!(phase, Phase::Ended { data: Remains::Unknown, .. });
-        self.phases.iter().filter(|(_, phase)| is_left(phase)).map(|(group, _)| *group).collect()
+        self.phases
+            .iter()
+            .filter(|(_, phase)| matches!(phase, Phase::Ended { data: Remains::Unknown, .. }))
+            .map(|(group, _)| *group)
+            .collect()
     }
 
-    /// Fails if this number can have no running replica here.
+    /// Fails if this node cannot run a replica under this group number.
     pub(crate) fn check_available(&self, group: u64) -> Result<(), GroupError> {
+        if group == OWN_GROUP {
+            return Err(GroupError::Reserved);
+        }
+        if self.destroyed(group).is_some() {
+            return Err(GroupError::Destroyed { group });
+        }
         match self.phase(group).and_then(Phase::failure) {
-            _ if group == OWN_GROUP => Err(GroupError::Reserved),
-            _ if self.destroyed(group).is_some() => Err(GroupError::Destroyed { group }),
             Some(reason) => Err(GroupError::failed(group, reason)),
             None => Ok(()),
         }

@@ -28,7 +28,7 @@ pub(crate) enum NotStarted {
     Failed(GroupError),
 }
 
-/// What a node does with the parts that have the application's types.
+/// The operations that need the application's types.
 #[async_trait]
 pub(crate) trait AnyCores<C: RaftTypeConfig>: Send + Sync {
     async fn start(
@@ -38,7 +38,7 @@ pub(crate) trait AnyCores<C: RaftTypeConfig>: Send + Sync {
         options: StartOptions,
     ) -> Result<Arc<dyn AnyRaft<C>>, NotStarted>;
 
-    /// What admits other replicas to the group while `raft` leads it.
+    /// Creates the server that admits other replicas to the group while `raft` leads it.
     fn admission(
         &self,
         group: u64,
@@ -64,7 +64,7 @@ pub(crate) trait AnyCores<C: RaftTypeConfig>: Send + Sync {
     /// [`recovery::begin_after_cut`], with the log of `group`.
     async fn begin_after_cut(&self, group: u64, me: ReplicaOf<C>) -> Result<(), StorageError>;
 
-    /// Makes a halted replica the only member of a new group with these ids. Returns the record that it has stored.
+    /// Makes a halted replica the only member of a new group with these ids. Returns the stored record.
     async fn refound(
         &self,
         group: u64,
@@ -150,8 +150,10 @@ impl<C: RaftTypeConfig> AnyCores<IdsOf<C>> for MultiParts<C> {
         group_id: ClusterId,
         store_id: StoreId,
     ) -> Result<GroupRecord<C::Node>, GroupError> {
-        let (parts, failed) = (self, |error: StorageError| GroupError::failed(group, error));
-        let (log, me) = (parts.store.log(group), Replica { node_id: parts.node_id, store_id });
+        let parts = self;
+        let failed = |error: StorageError| GroupError::failed(group, error);
+        let log = parts.store.log(group);
+        let me = Replica { node_id: parts.node_id, store_id };
         let snapshot = parts.store.snapshots(group).current().map(|snapshot| snapshot.meta);
         recovery::leave_others(&*log, snapshot, me, parts.address.clone(), false).await.map_err(failed)?;
         drop(log);

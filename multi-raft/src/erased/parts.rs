@@ -1,4 +1,4 @@
-//! `Parts`: what is left of `MultiParts` without the types of commands and replies.
+//! `Parts`: `MultiParts` with the types of commands and replies erased.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -30,7 +30,7 @@ pub(crate) enum CallErrorKind<N> {
     Other,
 }
 
-/// A [`Raft`] and its [`Trigger`](openraft_core::Trigger), which document the methods that have the same name there.
+/// A type-erased [`Raft`] with its [`Trigger`](openraft_core::Trigger). See their methods of the same names.
 #[async_trait]
 pub(crate) trait AnyRaft<C: RaftTypeConfig>: Any + Send + Sync {
     fn replica(&self) -> ReplicaOf<C>;
@@ -47,7 +47,7 @@ pub(crate) trait AnyRaft<C: RaftTypeConfig>: Any + Send + Sync {
 
     fn current_metrics(&self) -> Metrics<C>;
 
-    /// Returns the first metrics that meet `condition`. The error says that the core stopped before `what` happened.
+    /// Returns the first metrics that meet `condition`. Fails if the core stops before `what` happens.
     async fn wait_for(&self, condition: Condition<'_, C>, what: &str) -> Result<Metrics<C>, String>;
     async fn wait_for_event(&self, condition: Condition<'_, C>) -> Result<(), Fatal>;
 
@@ -82,7 +82,7 @@ pub(crate) enum Action {
 pub(crate) struct MetricsReader<'a, C: RaftTypeConfig>(&'a dyn AnyRaft<C>);
 
 impl<C: RaftTypeConfig> MetricsReader<'_, C> {
-    /// The latest metrics. Unlike a borrow of the receiver, this does not hold up the core.
+    /// The latest metrics. Unlike a borrow of the receiver, this does not block the core.
     pub(crate) fn borrow(&self) -> Metrics<C> {
         self.0.current_metrics()
     }
@@ -160,7 +160,7 @@ impl<C: RaftTypeConfig> AnyRaft<IdsOf<C>> for TypedRaft<C> {
         what: &str,
     ) -> Result<Metrics<IdsOf<C>>, String> {
         let met = self.raft.wait(None).metrics(|now| condition(&metrics::copy_of(now)), what).await;
-        met.map(|met| metrics::copy_of(&met)).map_err(|error| error.to_string())
+        met.map(|metrics| metrics::copy_of(&metrics)).map_err(|error| error.to_string())
     }
 
     async fn wait_for_event(&self, condition: Condition<'_, IdsOf<C>>) -> Result<(), Fatal> {

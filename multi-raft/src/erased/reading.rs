@@ -1,12 +1,14 @@
-//! Reads the stored log, snapshot and state of one replica, to find out how far they are intact.
+//! Reads the stored log, snapshot and state of one replica, to find out how much of them is intact.
+
+use std::ops::Range;
 
 use openraft_adapters::{
-    LogIdOf, RaftLogStorage, RaftStateMachine, RaftTypeConfig, ReplicaOf, SnapshotSource, SnapshotStore,
-    StateFault, StorageError, UNKNOWN_LENGTH, recovery,
+    LogIdOf, LogState, RaftLogStorage, RaftStateMachine, RaftTypeConfig, ReplicaOf, SnapshotMetaOf,
+    SnapshotSource, SnapshotStore, StateFault, StorageError, UNKNOWN_LENGTH, recovery,
 };
 use openraft_engine::{Lineage, LogIdOptionExt, LogIds, StoreId};
 
-/// How much is read at once, in bytes.
+/// How many bytes are read per call.
 const READ_BYTES: usize = 1 << 20;
 
 /// What a recovery can keep of a replica. From [`MultiRaft::check`](crate::MultiRaft::check).
@@ -15,15 +17,18 @@ const READ_BYTES: usize = 1 << 20;
 pub struct ReplicaCheck<L> {
     /// The id of its store.
     pub store_id: StoreId,
-    /// The last entry up to which all can be read. `None` if it has no entry, or nothing of it can be used.
+    /// The last entry up to which everything is readable. `None` if the replica has no entries, or none of
+    /// its data is usable.
     pub last_log_id: Option<L>,
-    /// Its last entry, whether that can be read or not.
+    /// Its last entry, whether or not that is readable.
     pub reaches: Option<L>,
-    /// What cannot be read, if that makes the two differ.
+    /// What is corrupt or unreadable, if that makes `last_log_id` and `reaches` differ.
     pub damage: Option<String>,
-    /// Whether its last membership names it. One that is still catching up has only the beginning of the log.
+    /// Whether its last membership includes it. A replica that is still catching up has only a prefix of the
+    /// log.
     pub is_member: bool,
-    /// Whether its state has entries behind the damage, and no snapshot has them yet. A stop would lose them.
+    /// Whether its state has applied entries past the corruption that no snapshot covers yet. Stopping the
+    /// replica would lose them.
     pub is_unsaved: bool,
     /// The [`Lineage`] of the entries that it knows to be committed.
     pub lineage: Vec<L>,
@@ -31,11 +36,11 @@ pub struct ReplicaCheck<L> {
 
 /// The state to which the entries of a log are applied.
 pub(crate) enum Base<L> {
-    /// That in the stored snapshot, which has yet to be read.
+    /// The state in the stored snapshot, which has yet to be read.
     Snapshot,
-    /// One that is sound, and has applied up to this entry.
+    /// An intact state that has applied the log up to this entry.
     State(Option<L>),
-    /// It is of no use, for this reason.
+    /// The state is unusable, for this reason.
     Lost(StorageError),
 }
 
@@ -54,7 +59,7 @@ pub(crate) async fn read_snapshot(source: &dyn SnapshotSource) -> Result<(), Sto
 /// The action in the error of [`read_state`] if the disk was full. A later call may succeed.
 pub(crate) const DISK_FULL_ACTION: &str = "reading its state for group recovery";
 
-/// Reads the state on disk of a replica that does not run, if it has one. It is opened as a start would open it.
+/// Reads the on-disk state of a stopped replica, if it has one. The state is opened just as a start would.
 pub(super) async fn read_state<C: RaftTypeConfig>(
     mut machine: Box<dyn RaftStateMachine<C>>,
     me: ReplicaOf<C>,
@@ -88,58 +93,99 @@ pub(super) async fn read_stored<C: RaftTypeConfig>(
     me: ReplicaOf<C>,
     base: Base<LogIdOf<C>>,
 ) -> Result<ReplicaCheck<LogIdOf<C>>, StorageError> {
-    // In this order, because a purge follows the snapshot that allows it.
-    let (state, snapshot) = (log.log_state().await?, snapshots.current());
+    // The log is read first, because a purge happens only after the snapshot that allows it.
+    let state = log.log_state().await?;
+    let snapshot = snapshots.current();
     let meta = snapshot.as_ref().map(|snapshot| snapshot.meta.clone());
-    let covered = meta.as_ref().and_then(|meta| meta.last_log_id);
-    let reaches = recovery::last_entry(&state, covered);
+    let snapshot_last = meta.as_ref().and_then(|meta| meta.last_log_id);
+    let reaches = recovery::last_entry(&state, snapshot_last);
     let ids = LogIds::new(state.purged, state.leader_starts.clone(), state.last_log_id);
-    let mut lineage = meta.as_ref().map(Lineage::of).unwrap_or_default();
-    state.purged.into_iter().chain(state.committed).for_each(|committed| lineage.record_log(&ids, committed));
+    let lineage = committed_lineage::<C>(&state, &ids, meta.as_ref());
     let is_member = recovery::last_membership(log, &state, meta).membership.knows(&me);
-    let up_to = |last_log_id, damage| {
-        Ok(ReplicaCheck {
-            store_id: me.store_id,
-            last_log_id,
-            reaches,
-            damage,
-            is_member,
-            is_unsaved: false,
-            lineage: lineage.log_ids().to_vec(),
-        })
+    let intact = ReplicaCheck {
+        store_id: me.store_id,
+        last_log_id: reaches,
+        reaches,
+        damage: None,
+        is_member,
+        is_unsaved: false,
+        lineage,
     };
-    let stored_end = covered.next_index();
-    let covered = match (base, &snapshot) {
-        (Base::Snapshot, Some(snapshot)) => read_snapshot(&*snapshot.source).await.map(|()| covered),
+
+    let base_last = match (base, &snapshot) {
+        (Base::Snapshot, Some(snapshot)) => read_snapshot(&*snapshot.source).await.map(|()| snapshot_last),
         (Base::Snapshot, None) => Ok(None),
         (Base::State(applied), _) => Ok(applied),
         (Base::Lost(cause), _) => Err(cause),
     };
-    let covered = match covered {
-        Ok(covered) if covered >= state.purged => covered,
-        Ok(_) => return up_to(None, Some("its snapshot is corrupt or missing".to_owned())),
-        Err(error) => return up_to(None, Some(error.to_string())),
+    let base_last = match base_last {
+        Ok(base_last) if base_last >= state.purged => base_last,
+        Ok(_) => {
+            let damage = Some("its snapshot is corrupt or missing".to_owned());
+            return Ok(ReplicaCheck { last_log_id: None, damage, ..intact });
+        }
+        Err(error) => {
+            return Ok(ReplicaCheck { last_log_id: None, damage: Some(error.to_string()), ..intact });
+        }
     };
-    let (reader, end) = (log.reader(), reaches.next_index());
-    let (mut next, mut one_by_one) = (covered.next_index(), false);
-    while next < end {
-        let read = reader.read(next..if one_by_one { next + 1 } else { end }, READ_BYTES as u64).await;
+
+    let Some((index, cause)) = first_unreadable(log, base_last.next_index()..reaches.next_index()).await?
+    else {
+        return Ok(intact);
+    };
+    let last_log_id = if index < snapshot_last.next_index() {
+        // A log that is truncated before its checkpoint would look like one that a snapshot has replaced.
+        None
+    } else if index == base_last.next_index() {
+        base_last
+    } else {
+        ids.get(index - 1)
+    };
+    Ok(ReplicaCheck {
+        last_log_id,
+        damage: Some(format!("entry {index} cannot be read ({cause})")),
+        ..intact
+    })
+}
+
+/// The [`Lineage`] of the entries that the snapshot and the log show to be committed.
+fn committed_lineage<C: RaftTypeConfig>(
+    state: &LogState<C>,
+    ids: &LogIds<C::NodeId>,
+    snapshot: Option<&SnapshotMetaOf<C>>,
+) -> Vec<LogIdOf<C>> {
+    let mut lineage = snapshot.map(Lineage::of).unwrap_or_default();
+    for committed in state.purged.into_iter().chain(state.committed) {
+        lineage.record_log(ids, committed);
+    }
+    lineage.log_ids().to_vec()
+}
+
+/// Reads `indexes`, and returns the first entry that is corrupt or missing, with the cause.
+///
+/// # Errors
+/// If a read fails although the store does not consider the entry corrupt.
+async fn first_unreadable<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    indexes: Range<u64>,
+) -> Result<Option<(u64, String)>, StorageError> {
+    let reader = log.reader();
+    let mut next = indexes.start;
+    let mut one_by_one = false;
+    while next < indexes.end {
+        let end = if one_by_one { next + 1 } else { indexes.end };
+        let read = reader.read(next..end, READ_BYTES as u64).await;
         match read.map(|entries| entries.end_index()) {
             Ok(Some(after)) => next = after,
+            Ok(None) => return Ok(Some((next, "it is missing".to_owned()))),
             // The fault may be in a later entry.
             Err(_) if !one_by_one => one_by_one = true,
-            // A read may also fail for a passing reason, and then nothing must be cut off.
-            Err(error) if !log.damaged().iter().any(|damaged| damaged.contains(&next)) => {
-                return Err(StorageError::new("reading its log", &error));
+            Err(error) if log.damaged().iter().any(|corrupt| corrupt.contains(&next)) => {
+                return Ok(Some((next, error.to_string())));
             }
-            failed => {
-                let cause = failed.map_or_else(|error| error.to_string(), |_| "it is missing".to_owned());
-                let last = if next == covered.next_index() { covered } else { ids.get(next - 1) };
-                // A log that is cut off before its checkpoint would pass for one that a snapshot has replaced.
-                let last = last.filter(|_| next >= stored_end);
-                return up_to(last, Some(format!("entry {next} cannot be read ({cause})")));
-            }
+            // The failure may be transient, and then nothing must be truncated.
+            Err(error) => return Err(StorageError::new("reading its log", &error)),
         }
     }
-    up_to(reaches, None)
+    Ok(None)
 }

@@ -13,7 +13,7 @@ use openraft_adapters::{
 
 use super::reading::{Base, ReplicaCheck, read_stored};
 
-/// A [`GroupStore`], which documents the methods that have the same name there.
+/// A type-erased [`GroupStore`]. See its methods of the same names.
 pub(crate) trait AnyStore<C: RaftTypeConfig>: Send + Sync {
     fn records(&self) -> Result<BTreeMap<u64, GroupRecord<C::Node>>, StorageError>;
     fn record(&self, group: u64, record: Option<GroupRecord<C::Node>>) -> Write<'_>;
@@ -78,7 +78,7 @@ impl<C: RaftTypeConfig> AnyStore<IdsOf<C>> for TypedStore<C> {
     }
 }
 
-/// A [`RaftLogStorage`], which documents the methods that have the same name there.
+/// A type-erased [`RaftLogStorage`]. See its methods of the same names.
 #[async_trait]
 pub(crate) trait AnyLog<C: RaftTypeConfig>: Any + Send + Sync {
     async fn log_state(&self) -> Result<LogState<C>, StorageError>;

@@ -1,4 +1,4 @@
-//! Replicas whose ids the caller has chosen and recorded elsewhere before, as a plan does.
+//! Replicas whose ids the caller has chosen and recorded elsewhere in advance, as a plan does.
 
 use std::sync::Arc;
 
@@ -17,11 +17,10 @@ pub(crate) async fn create<C: RaftTypeConfig>(
     members: Vec<C::Node>,
     promote: bool,
 ) -> Result<(), GroupError> {
-    let record = match members.is_empty() {
-        true => GroupRecord { store_id, group_id: Some(group_id), stage: GroupStage::Led },
-        false => {
-            GroupRecord { store_id, group_id: None, stage: GroupStage::Asking { members, promote, group_id } }
-        }
+    let record = if members.is_empty() {
+        GroupRecord { store_id, group_id: Some(group_id), stage: GroupStage::Led }
+    } else {
+        GroupRecord { store_id, group_id: None, stage: GroupStage::Asking { members, promote, group_id } }
     };
     let owned = replicas.clone();
     let work = async move {
@@ -42,7 +41,8 @@ pub(crate) async fn drop_abandoned<C: RaftTypeConfig>(
 ) -> Result<(), GroupError> {
     let running = replicas.running(group).filter(|running| running.identity.group_id() == Some(group_id));
     let running = running.ok_or(GroupError::NoReplica { group })?;
-    let (owned, replica) = (replicas.clone(), Arc::downgrade(&running));
+    let owned = replicas.clone();
+    let replica = Arc::downgrade(&running);
     let work = async move {
         owned.stop(&running).await;
         let store_id = running.raft.replica().store_id;
@@ -57,9 +57,10 @@ pub(crate) async fn drop_empty<C: RaftTypeConfig>(
     group: u64,
 ) -> Result<(), GroupError> {
     let running = replicas.running(group).ok_or(GroupError::NoReplica { group })?;
-    let (owned, replica) = (replicas.clone(), Arc::downgrade(&running));
+    let owned = replicas.clone();
+    let replica = Arc::downgrade(&running);
     let work = async move {
-        // Until it has stopped, it may get the log and acknowledge it.
+        // Stop it before the check: while it runs, it may still receive entries and acknowledge them.
         owned.stop(&running).await;
         let record = running.identity.record();
         if owned.has_data(group).await.unwrap_or(true) {

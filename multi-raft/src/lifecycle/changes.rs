@@ -1,4 +1,4 @@
-//! The changes of groups that are under way: a group that is created, left or destroyed.
+//! Tracks the changes in progress: groups that are being created, left or destroyed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,20 +16,20 @@ pub(crate) struct Changes(Arc<SharedChanges>);
 #[derive(Default)]
 struct SharedChanges {
     state: Mutex<ChangesState>,
-    /// Wakes waiters in the order in which they came. Tokio's `watch` uses a random order, so a simulation
-    /// could not be repeated.
+    /// Wakes waiters in order of arrival. Tokio's `watch` uses a random order, which would make simulations
+    /// irreproducible.
     changed: Notify,
 }
 
 #[derive(Default)]
 struct ChangesState {
     groups: BTreeSet<u64>,
-    /// How many rounds of upkeep are under way.
+    /// How many upkeep rounds are in progress.
     rounds: usize,
     stopped: bool,
 }
 
-/// A change under way. It ends when this is dropped.
+/// A change in progress. It ends when this is dropped.
 pub(crate) struct Change {
     changes: Changes,
     /// `None`: a round of upkeep.
@@ -74,7 +74,7 @@ impl Changes {
         Some(Change { changes: self.clone(), group: None })
     }
 
-    /// From now on, no change begins.
+    /// Refuses all further changes.
     pub(crate) fn stop(&self) {
         self.state().stopped = true;
         self.0.changed.notify_waiters();
@@ -109,7 +109,7 @@ impl Changes {
         Box::pin(self.wait_until(|state| state.stopped))
     }
 
-    /// Carries out `work`, but drops it as soon as the changes are stopped.
+    /// Runs `work`, but cancels it as soon as the changes are stopped.
     pub(crate) fn until_stopped<'a, T: Send + 'a>(
         &'a self,
         work: impl Future<Output = T> + Send + 'a,

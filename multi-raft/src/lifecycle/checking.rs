@@ -1,8 +1,9 @@
 //! Reads all data of a replica, to find out how much of it a recovery can keep.
 //!
-//! A state is a snapshot and the entries after it, without a gap. So a replica counts up to the entry before its first
-//! damaged one. A replica that runs gets the chance to repair itself first: from other members, or with a snapshot of
-//! the state that it still has. A log that is whole from its first entry on needs no snapshot.
+//! A state consists of a snapshot and the entries after it, without a gap. So a replica is usable up to the
+//! entry before its first corrupt one. A running replica first gets the chance to repair itself: from other
+//! members, or with a snapshot of the state that it still has. A log that is intact from its first entry
+//! needs no snapshot.
 
 use std::time::Duration;
 
@@ -16,23 +17,27 @@ use crate::error::GroupError;
 use crate::lifecycle::replicas::Replicas;
 use crate::running::replica::Running;
 
-/// How long other members may take to repair damage, and how long the replica may take to write a snapshot.
+/// How long other members may take to repair the corruption.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the replica may take to write a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause before a damaged replica is read again.
+/// The pause before a corrupt replica is read again.
 const PAUSE: Duration = Duration::from_millis(250);
 
 type Check<C> = ReplicaCheck<LogIdOf<C>>;
 
-/// Reads a replica that runs, and lets it repair what is damaged.
+/// Reads a running replica, and lets it repair any corruption.
 pub(crate) async fn check_running<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     running: &Running<C>,
 ) -> Result<Check<C>, GroupError> {
-    let (group, raft, env) = (running.group, &*running.raft, &replicas.parts.env);
+    let group = running.group;
+    let raft = &*running.raft;
+    let env = &replicas.parts.env;
     let log = raft.log().ok_or_else(|| GroupError::failed(group, "it has stopped"))?;
     if raft.has_state_on_disk() {
-        // Its stored snapshot is only a checkpoint. A state that meets damage counts as lost from then on.
+        // Its stored snapshot is only a checkpoint, so read the state itself. If that hits corruption, the
+        // state counts as lost from then on.
         if let Err(error) = read_own_snapshot(raft).await
             && raft.state_loss().is_none()
         {
@@ -46,7 +51,8 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
         let mut check = match read {
             Ok(check) => check,
             Err(error) if waited >= SNAPSHOT_TIMEOUT => return Err(GroupError::failed(group, error)),
-            // The store does not call this damage, so nothing is cut off. A snapshot makes the applied entries needless.
+            // The store does not consider this corruption, so nothing may be truncated. A snapshot makes the
+            // applied entries unnecessary.
             Err(_) => {
                 let _ = raft.trigger(Action::Snapshot).await;
                 replicas.changes.until_stopped(env.sleep(PAUSE)).await?;
@@ -54,17 +60,21 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
             }
         };
         match (raft.state_loss(), &check.damage) {
-            (Some(loss), _) => (check.last_log_id, check.damage) = (None, Some(loss.to_string())),
+            (Some(loss), _) => {
+                check.last_log_id = None;
+                check.damage = Some(loss.to_string());
+            }
             (None, None) => return Ok(check),
             (None, Some(damage)) => {
-                // After the read, which may have taken long: the state may have passed the damage meanwhile.
+                // Checked after the read, which may have been slow: the state may have advanced past the
+                // corruption meanwhile.
                 let applied = raft.metrics().borrow().applied;
                 check.is_unsaved = check.last_log_id.next_index() < applied.next_index();
                 repair(raft, &*log, damage, check.is_unsaved).await;
             }
         }
         let timeout = if check.is_unsaved { SNAPSHOT_TIMEOUT } else { REPAIR_TIMEOUT };
-        // A replica that is closed applies nothing new, and its core has published how far it is by then.
+        // A closed replica applies nothing new, and after one more interval its metrics are up to date.
         if waited >= timeout + Duration::from_millis(replicas.parts.config.metrics_interval_ms) {
             return Ok(check);
         }
@@ -72,20 +82,21 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
     }
 }
 
-/// Lets the replica do what it does when a read of its own meets damage. The next read shows what has come of it.
+/// Triggers what the replica does when one of its own reads hits corruption. The next read shows the result.
 async fn repair<C: RaftTypeConfig>(raft: &dyn AnyRaft<C>, log: &dyn AnyLog<C>, damage: &str, save: bool) {
-    if !log.has_corrupt_entries() {
+    if log.has_corrupt_entries() {
+        raft.repair(StorageError::message("checking the replica", damage));
+    } else {
         // The replica builds another snapshot if this read fails.
         let _ = read_own_snapshot(raft).await;
-    } else {
-        raft.repair(StorageError::message("checking the replica", damage));
     }
     if save {
         let _ = raft.trigger(Action::Snapshot).await;
     }
 }
 
-/// Gives a state on disk a checkpoint, which shows how far it is without opening it. Returns whether it has one now.
+/// Checkpoints an on-disk state, so that its progress is known without opening it. Returns whether it now has
+/// an up-to-date checkpoint.
 pub(crate) async fn checkpoint<C: RaftTypeConfig>(raft: &dyn AnyRaft<C>, env: &Env) -> bool {
     if !raft.has_state_on_disk()
         || raft.state_loss().is_some()
@@ -93,8 +104,8 @@ pub(crate) async fn checkpoint<C: RaftTypeConfig>(raft: &dyn AnyRaft<C>, env: &E
     {
         return false;
     }
-    let saved =
-        env.timeout(SNAPSHOT_TIMEOUT, raft.wait_for(&|it| it.snapshot >= it.applied, "a checkpoint")).await;
+    let checkpointed = raft.wait_for(&|metrics| metrics.snapshot >= metrics.applied, "a checkpoint");
+    let saved = env.timeout(SNAPSHOT_TIMEOUT, checkpointed).await;
     matches!(saved, Ok(Ok(_))) && raft.state_loss().is_none()
 }
 
@@ -105,7 +116,8 @@ async fn read_own_snapshot<C: RaftTypeConfig>(raft: &dyn AnyRaft<C>) -> Result<(
     }
 }
 
-/// Whether the log has all that the replica `me` has, from the first entry on, and all of it can be read.
+/// Whether the log alone can rebuild the replica `me`: it has every entry from the first on, and all are
+/// readable.
 pub(crate) async fn can_rebuild_state<C: RaftTypeConfig>(
     log: &dyn AnyLog<C>,
     me: ReplicaOf<C>,

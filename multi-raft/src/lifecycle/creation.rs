@@ -30,7 +30,8 @@ pub(crate) async fn create<C: RaftTypeConfig>(
     if let Some(running) = replicas.running(group) {
         return Ok(running.raft.clone());
     }
-    let (me, count) = (replicas.parts.node_id, voters.len());
+    let me = replicas.parts.node_id;
+    let voter_count = voters.len();
     let is_first = preferred_leader(group, &voters.keys().copied().collect()) == Some(me);
     if voters.remove(&me).is_none() {
         let reason = format!("node {me} is not in the list: add it, or have it join the group");
@@ -44,19 +45,25 @@ pub(crate) async fn create<C: RaftTypeConfig>(
             _ => replicas.parts.env.sleep(PAUSE).await,
         }
     };
-    let is_complete = |metrics: &Metrics<C>| matches!(metrics.membership.membership.voters(), [voters] if voters.len() >= count);
-    raft.wait_for_event(&is_complete).await.map_err(|fatal| GroupError::failed(group, fatal))?;
+    raft.wait_for_event(&|metrics| has_all_voters(metrics, voter_count))
+        .await
+        .map_err(|fatal| GroupError::failed(group, fatal))?;
     Ok(raft)
 }
 
-/// Whether one of these nodes has the group. `None` if that is not certain.
+/// Whether the membership has at least `count` voters, and is not joint.
+fn has_all_voters<C: RaftTypeConfig>(metrics: &Metrics<C>, count: usize) -> bool {
+    matches!(metrics.membership.membership.voters(), [voters] if voters.len() >= count)
+}
+
+/// Whether any of these nodes has the group. `None` if that is uncertain.
 async fn exists<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     nodes: &[Addressee<C>],
 ) -> Result<Option<bool>, GroupError> {
     let answers = replicas.peers().inquire_all(nodes.to_vec(), group).await;
-    // Another node may have destroyed a duplicate group.
+    // A replica outweighs a report that the group was destroyed, which may refer to a duplicate group.
     if answers.iter().flatten().any(has_replica) {
         return Ok(Some(true));
     }

@@ -1,4 +1,4 @@
-//! The end of a group: its leader destroys it, and the former members note this.
+//! The end of a group: its leader destroys it, and the former members record that.
 
 use std::sync::Arc;
 
@@ -10,12 +10,13 @@ use crate::lifecycle::replicas::Replicas;
 use crate::peers::distinct;
 use crate::running::replica::Running;
 
-/// Ends a group that this node leads.
+/// Destroys a group that this node leads.
 pub(crate) async fn destroy_led<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     running: &Running<C>,
 ) -> Result<(), GroupError> {
-    let (group, me) = (running.group, running.raft.replica());
+    let group = running.group;
+    let me = running.raft.replica();
     // With this node as the only member, nobody can continue the group.
     let removed = match running.remove_members(|member| member != me).await {
         Ok(removed) => removed,
@@ -25,7 +26,7 @@ pub(crate) async fn destroy_led<C: RaftTypeConfig>(
         Err(_) => return Err(GroupError::Timeout { group, reason: "the leader is changing".to_owned() }),
     };
     replicas.stop(running).await;
-    // Somebody may have joined meanwhile.
+    // Another replica may have joined meanwhile.
     let untold =
         distinct(removed.into_iter().chain(running.other_members().into_iter().map(|(_, node)| node)));
     tracing::info!(group, "the group was destroyed");
@@ -33,9 +34,9 @@ pub(crate) async fn destroy_led<C: RaftTypeConfig>(
     replicas.clear(group, GroupRecord { stage, ..running.identity.record() }).await
 }
 
-/// Notes that the group with the id `ended` has ended, and removes this node's replica of it. Changes nothing
-/// unless this node has or had a replica of that very group. `last_leader` is the replica that has destroyed
-/// it, if that one tells.
+/// Records that the group with the id `ended` was destroyed, and removes this node's replica of it. Changes
+/// nothing unless this node has or had a replica of that exact group. `last_leader` is the replica that
+/// destroyed it, if the report comes from there.
 pub(crate) async fn record_destroyed<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     group: u64,
@@ -52,9 +53,11 @@ pub(crate) async fn record_destroyed<C: RaftTypeConfig>(
             let groups = owned.lock();
             (groups.former(group), groups.has_failed(group))
         };
-        let own = match &running {
-            // If it lacks the id, its log may show that it is of that group.
-            Some(running) => running.group_id().or(last_leader.filter(|it| running.knows(it)).map(|_| ended)),
+        let local_id = match &running {
+            // If it lacks the id, a membership that includes the last leader shows that it is of that group.
+            Some(running) => {
+                running.group_id().or(last_leader.filter(|leader| running.knows(leader)).map(|_| ended))
+            }
             None if has_failed => {
                 let records =
                     owned.parts.store.records().map_err(|error| GroupError::failed(group, error))?;
@@ -63,7 +66,7 @@ pub(crate) async fn record_destroyed<C: RaftTypeConfig>(
             None if former.is_some() => former,
             None => return Ok(()),
         };
-        let Some(own) = own else {
+        let Some(own) = local_id else {
             let reason = "this node does not know the id of its group yet".to_owned();
             return Err(GroupError::Timeout { group, reason });
         };

@@ -1,4 +1,4 @@
-//! Removes a replica that its group has refused, or does not count as a member any more.
+//! Removes a replica that its group has refused, or no longer counts as a member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +13,21 @@ use crate::lifecycle::replicas::Replicas;
 use crate::peers::Addressee;
 use crate::running::replica::Running;
 
-/// The leader of the other history may be a rolled-back minority. A leader on this side would quarantine that instead.
+/// How many election timeouts a replica waits before it is quarantined for a conflicting history. The other
+/// history's leader may belong to a rolled-back minority, which a leader on this side would quarantine
+/// instead.
 const ELECTIONS_AWAITED: u32 = 10;
 
-/// Asks `members` whether this replica is still one, and removes it if not.
+/// Asks `members` whether this replica is still a member, and removes it if not.
 pub(crate) async fn check_member<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     running: &Arc<Running<C>>,
     members: Vec<Addressee<C>>,
 ) {
-    let (group, group_id) = (running.group, running.identity.group_id());
-    let (admitted, committed) = (running.admitted(), running.comparable_commit());
+    let group = running.group;
+    let group_id = running.identity.group_id();
+    let admitted = running.admitted();
+    let committed = running.comparable_commit();
     let request =
         replicas.peers().question(group, group_id, running.raft.replica(), still_member::<C>(committed));
     match replicas.peers().ask_members(members, request).await {
@@ -40,7 +44,7 @@ pub(crate) async fn check_member<C: RaftTypeConfig>(
     }
 }
 
-/// Asks whether a replica is still a member, and whether the leader has the entry that it knows to be `committed`.
+/// The question whether a replica is still a member, and whether the leader has its last `committed` entry.
 pub(crate) fn still_member<C: RaftTypeConfig>(committed: Option<LogIdOf<C>>) -> GroupQuestion<C::Node> {
     match committed.as_ref().and_then(EncodedLogId::new) {
         Some(committed) => GroupQuestion::StillMemberAfter { committed },
@@ -48,7 +52,7 @@ pub(crate) fn still_member<C: RaftTypeConfig>(committed: Option<LogIdOf<C>>) -> 
     }
 }
 
-/// Quarantines a replica once its own side has had the time to elect a leader, and has committed nothing.
+/// Quarantines a replica once its own side has had time to elect a leader, and has still committed nothing.
 async fn handle_other_history<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     running: &Running<C>,
@@ -73,7 +77,7 @@ pub(crate) fn may_delete<C: RaftTypeConfig>(replicas: &Replicas<C>, running: &Ru
     (replicas.parts.may_delete_removed)(running.group, running.raft.replica().store_id, log_end)
 }
 
-/// Removes a replica that was refused before any member had admitted it. So the caller may try something
+/// Removes a replica that was refused before any member had admitted it, so that the caller can try something
 /// else.
 pub(crate) async fn forget_if_never_admitted<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
@@ -86,7 +90,7 @@ pub(crate) async fn forget_if_never_admitted<C: RaftTypeConfig>(
     remove_excluded(replicas, running, stage, None).await;
 }
 
-/// Removes a replica that is no member, unless its group has admitted it after the entry `admitted`.
+/// Removes a replica that is not a member, unless its group has readmitted it after the entry `admitted`.
 async fn remove_excluded<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     running: &Arc<Running<C>>,
@@ -96,7 +100,9 @@ async fn remove_excluded<C: RaftTypeConfig>(
     if running.may_be_last_copy() {
         return;
     }
-    let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(running));
+    let owned = replicas.clone();
+    let group = running.group;
+    let replica = Arc::downgrade(running);
     let running = running.clone();
     let work = async move { owned.remove_unless_admitted(&running, stage, admitted).await.map(drop) };
     match replicas.change_replica(group, replica, Box::pin(work)).await {

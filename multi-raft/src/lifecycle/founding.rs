@@ -1,9 +1,10 @@
 //! `Founder`: creates a group, after it has asked the other members of the cluster whether the group is new.
 //!
-//! This prevents the usual mistake, a program that calls `lead` at every start on a node that has left the
-//! group or has lost its disk. It proves nothing, because members that do not answer are passed over. What
-//! protects the first group from a duplicate group is its id.
+//! This prevents the usual mistake: an application that calls `lead` at every start, on a node that has left
+//! the group or has lost its disk. It is not a guarantee, because members that do not respond are skipped.
+//! What protects the original group from a duplicate is its id.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,19 +22,18 @@ use crate::peers::has_replica;
 
 /// How long a member may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for a member that has not answered lately. So a dead node does not cost a second for each of
-/// thousands of groups.
+/// The timeout for a member that has not responded recently, so that a dead node does not cost a second for
+/// each of thousands of groups.
 const SILENT_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a member counts as silent.
 const SILENT_FOR: Duration = Duration::from_secs(10);
-/// The pause before something is asked again.
+/// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Founder<C: RaftTypeConfig> {
     /// When the groups of this node were started.
     started: Timestamp,
-    /// The nodes that have lately not said whether they have a new group, and until when they count as
-    /// silent.
+    /// The nodes that recently failed to answer an inquiry, and until when they count as silent.
     silent: Mutex<LiteMap<C::NodeId, Timestamp>>,
 }
 
@@ -53,12 +53,13 @@ impl<C: RaftTypeConfig> Founder<C> {
         if let Some(running) = replicas.running(group) {
             return Ok(running.raft.clone());
         }
-        let (founder, owned) = (self.clone(), replicas.clone());
+        let founder = self.clone();
+        let owned = replicas.clone();
         replicas.run_change(group, Box::pin(async move { founder.found(&owned, group).await })).await
     }
 
-    /// Creates the group with this node as its only member, and waits until it leads. Call this in a change
-    /// of the group.
+    /// Creates the group with this node as its only member, and waits until it leads. The caller must hold
+    /// the group's change.
     async fn found(&self, replicas: &Replicas<C>, group: u64) -> Result<Arc<dyn AnyRaft<C>>, GroupError> {
         replicas.check_available(group)?;
         if let Some(running) = replicas.running(group) {
@@ -83,13 +84,13 @@ impl<C: RaftTypeConfig> Founder<C> {
         let mut others = loop {
             match (replicas.parts.members)() {
                 Some(members) => break members,
-                // A node with a new directory learns who the members are some moments after its start.
+                // A node with a new directory learns the members only shortly after it starts.
                 None if env.now() < self.started + replicas.parts.call_timeout() => env.sleep(PAUSE).await,
                 None => break Default::default(),
             }
         };
         others.remove(&replicas.parts.node_id);
-        // A node that is alone in its cluster, as after a recovery, has nobody whom it could join.
+        // A node that is alone in its cluster, as after a recovery, has nobody to join.
         if !others.is_empty() && replicas.lock().former(group).is_some() {
             return Err(GroupError::Exists { group, reason: "this node has left it".to_owned() });
         }
@@ -97,8 +98,8 @@ impl<C: RaftTypeConfig> Founder<C> {
         all_pass(asked.collect()).await
     }
 
-    /// Fails if the node `id` has a group with this number. If it is creating one too, the node with the
-    /// lower id goes on.
+    /// Fails if the node `id` has a group with this number. If both nodes are creating one, the node with the
+    /// lower id wins.
     async fn check_with(
         &self,
         replicas: &Replicas<C>,
@@ -106,15 +107,15 @@ impl<C: RaftTypeConfig> Founder<C> {
         id: C::NodeId,
         node: C::Node,
     ) -> Result<(), GroupError> {
-        let (env, member) = (&replicas.parts.env, (Some(id), node));
-        let end = env.now() + replicas.parts.call_timeout();
-        let exists = |what: &str| Err(GroupError::Exists { group, reason: format!("node {id} {what}") });
+        let env = &replicas.parts.env;
+        let member = (Some(id), node);
+        let deadline = env.now() + replicas.parts.call_timeout();
         loop {
             let is_silent = self.silent.lock().get(&id).is_some_and(|until| env.now() < *until);
-            let (timeout, begun) =
-                (if is_silent { SILENT_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT }, env.now());
+            let timeout = if is_silent { SILENT_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
+            let begun = env.now();
             let Some(reply) = replicas.peers().inquire(&member, group, timeout).await else {
-                // A node that refuses the connection costs no time, and may be back at the next question.
+                // A node that refuses the connection costs no time, and may be back for the next inquiry.
                 if env.now().since(begun) >= ANSWER_TIMEOUT {
                     self.silent.lock().insert(id, env.now() + SILENT_FOR);
                 }
@@ -122,12 +123,12 @@ impl<C: RaftTypeConfig> Founder<C> {
             };
             self.silent.lock().remove(&id);
             match reply {
-                reply if has_replica(&reply) => return exists("has a replica"),
+                reply if has_replica(&reply) => return Err(exists_on(group, id, "has a replica")),
                 GroupReply::Ended { .. } | GroupReply::Destroyed => {
                     return Err(GroupError::Destroyed { group });
                 }
-                GroupReply::Creating if id < replicas.parts.node_id || env.now() >= end => {
-                    return exists("is creating it");
+                GroupReply::Creating if id < replicas.parts.node_id || env.now() >= deadline => {
+                    return Err(exists_on(group, id, "is creating it"));
                 }
                 // The other node has the higher id and will give up, unless it asked this node before this
                 // call began.
@@ -136,4 +137,8 @@ impl<C: RaftTypeConfig> Founder<C> {
             }
         }
     }
+}
+
+fn exists_on(group: u64, id: impl Display, what: &str) -> GroupError {
+    GroupError::Exists { group, reason: format!("node {id} {what}") }
 }

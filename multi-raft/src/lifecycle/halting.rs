@@ -1,5 +1,5 @@
-//! The steps of one node in the recovery of a group: it halts its replica for good, and may then found another
-//! group on that data.
+//! One node's steps in the recovery of a group: it halts its replica permanently, and may then found a new
+//! group from that data.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use crate::erased::store::AnyLog;
 use crate::error::GroupError;
 use crate::lifecycle::checking::{can_rebuild_state, check_running, checkpoint};
 use crate::lifecycle::replicas::Replicas;
+use crate::running::replica::Running;
 use crate::table::{HALTED, Phase};
 
 /// A replica that was [halted](crate::MultiRaft::halt).
@@ -26,9 +27,9 @@ pub struct HaltedReplica<L> {
     pub store_id: StoreId,
     /// Whether `halt` has read its log and its state since the node has started.
     pub is_read: bool,
-    /// Then the last entry up to which all can be read. It is durable.
+    /// If `is_read`: the last entry up to which everything is readable. It is durable.
     pub last_log_id: Option<L>,
-    /// And its last entry, whether that can be read or not.
+    /// If `is_read`: its last entry, whether or not that is readable.
     pub reaches: Option<L>,
 }
 
@@ -43,9 +44,14 @@ pub(crate) struct Halted<L> {
 
 impl<L: Copy> Halted<L> {
     pub(crate) fn to_public(&self) -> HaltedReplica<L> {
-        let (&Self { group_id, store_id, .. }, check) = (self, self.check.as_ref());
-        let (last_log_id, reaches) = check.map_or((None, None), |check| (check.last_log_id, check.reaches));
-        HaltedReplica { group_id, store_id, is_read: check.is_some(), last_log_id, reaches }
+        let check = self.check.as_ref();
+        HaltedReplica {
+            group_id: self.group_id,
+            store_id: self.store_id,
+            is_read: check.is_some(),
+            last_log_id: check.and_then(|check| check.last_log_id),
+            reaches: check.and_then(|check| check.reaches),
+        }
     }
 }
 
@@ -70,7 +76,7 @@ pub(crate) async fn check<C: RaftTypeConfig>(
             if running.raft.state_loss().is_none() {
                 return Ok(check);
             }
-            // The halt then clears its state.
+            // If the log can rebuild the lost state, `halt` will clear that state, and nothing is lost.
             let log = running.raft.log().ok_or(GroupError::Busy { group })?;
             match can_rebuild_state(&*log, running.raft.replica()).await {
                 Ok(true) => Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check }),
@@ -93,7 +99,8 @@ pub(crate) async fn check<C: RaftTypeConfig>(
     }
 }
 
-/// Starts a replica that waits for a snapshot with an empty state, and checks it, if its log makes up for its own snapshot.
+/// For a replica that is waiting for a snapshot: if its log can rebuild its state, starts it with an empty
+/// state and checks it.
 async fn start_from_log<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     group: u64,
@@ -102,10 +109,10 @@ async fn start_from_log<C: RaftTypeConfig>(
     let work = Box::pin(async move {
         let record = owned.lock().restoring(group).cloned().ok_or(GroupError::Busy { group })?;
         let me = Replica { node_id: owned.parts.node_id, store_id: record.store_id };
-        match clear_state(&owned, group, me).await.map_err(|error| GroupError::failed(group, error))? {
-            true => owned.run(group, record).await.map(Some),
-            false => Ok(None),
+        if !clear_state(&owned, group, me).await.map_err(|error| GroupError::failed(group, error))? {
+            return Ok(None);
         }
+        owned.run(group, record).await.map(Some)
     });
     match replicas.run_change(group, work).await? {
         Some(running) => check_running(replicas, &running).await.map(Some),
@@ -113,8 +120,9 @@ async fn start_from_log<C: RaftTypeConfig>(
     }
 }
 
-/// Clears the state of a replica that does not run, if its log makes up for that. Returns whether it has. If the store
-/// cannot do it, the replica counts as one without a state, so that the recovery can go on from another.
+/// Clears the state of a stopped replica, if its log can rebuild it. Returns whether it was cleared. If the
+/// store fails to clear it, the replica counts as having no state, so that the recovery can continue from
+/// another.
 async fn clear_state<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
@@ -136,9 +144,11 @@ async fn clear_state<C: RaftTypeConfig>(
 
 /// See [`MultiRaft::close`](crate::MultiRaft::close).
 pub(crate) fn close<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64, group_id: ClusterId) {
-    // With the lock, no replica of another id takes the mailbox meanwhile.
+    // Holding the lock keeps a replica with another id from taking over the mailbox meanwhile.
     let mut groups = replicas.lock();
-    if let Some(running) = groups.running(group).filter(|it| it.identity.group_id() == Some(group_id)) {
+    if let Some(running) =
+        groups.running(group).filter(|running| running.identity.group_id() == Some(group_id))
+    {
         running.raft.refuse_clients();
         replicas.parts.cores.close_mailbox(group);
         groups.closed.insert((group, group_id));
@@ -157,45 +167,61 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
         if let Some(running) =
             owned.running(group).filter(|running| running.identity.group_id() == Some(group_id))
         {
-            // The check may take long, and the old group must not go on meanwhile.
-            close(&owned, group, group_id);
-            // A replica that has failed has nothing in memory any more.
-            if running.raft.metrics().borrow().fatal.is_none() {
-                let check = check_running(&owned, &running).await?;
-                if let Some(damage) = check.damage.filter(|_| check.is_unsaved) {
-                    let reason = format!(
-                        "the data after the corruption exists only in its state, and it could not write a \
-                         snapshot: {damage}"
-                    );
-                    tracing::warn!(group, reason, "could not stop the replica for group recovery");
-                    return Err(GroupError::Timeout { group, reason });
-                }
-                base = checkpoint(&*running.raft, &owned.parts.env).await.then_some(Base::Snapshot);
-            }
-            owned.stop(&running).await;
-            let before = running.identity.record();
-            drop(running);
-            let halted = GroupRecord {
-                store_id: before.store_id,
-                group_id: Some(group_id),
-                stage: GroupStage::Halted,
-            };
-            if let Err(error) = owned.parts.store.record(group, Some(halted.clone())).await {
-                // The caller tries again. It counts on nothing before it has succeeded.
-                owned.run(group, before).await?;
-                return Err(GroupError::failed(group, error));
-            }
-            owned.advance(group, |_| Some(Phase::halted(&halted)));
-            owned.lock().closed.remove(&(group, group_id));
-            tracing::warn!(group, "stopped the replica for group recovery; its files are kept");
+            base = halt_running(&owned, running, group_id).await?;
         }
         match read_halted(&owned, group, group_id, base).await?.damage {
             None => Ok(()),
-            Some(damage) => Err(owned
-                .mark_failed(group, format!("it was stopped for group recovery and is corrupt: {damage}"))),
+            Some(damage) => {
+                let reason = format!("it was stopped for group recovery and is corrupt: {damage}");
+                Err(owned.mark_failed(group, reason))
+            }
         }
     };
     replicas.run_change(group, Box::pin(work)).await
+}
+
+/// Checks a running replica, stops it, and records that it is halted. Returns its [`Base`] if a checkpoint
+/// makes it unnecessary to read the on-disk state again.
+async fn halt_running<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    running: Arc<Running<C>>,
+    group_id: ClusterId,
+) -> Result<Option<Base<LogIdOf<C>>>, GroupError> {
+    let group = running.group;
+    // The check may be slow, and the old group must not make progress meanwhile.
+    close(replicas, group, group_id);
+    let mut base = None;
+    // A replica that has failed has nothing left in memory.
+    if running.raft.metrics().borrow().fatal.is_none() {
+        let check = check_running(replicas, &running).await?;
+        if let Some(damage) = check.damage
+            && check.is_unsaved
+        {
+            let reason = format!(
+                "the data after the corruption exists only in its state, and it could not write a snapshot: \
+                 {damage}"
+            );
+            tracing::warn!(group, reason, "could not stop the replica for group recovery");
+            return Err(GroupError::Timeout { group, reason });
+        }
+        if checkpoint(&*running.raft, &replicas.parts.env).await {
+            base = Some(Base::Snapshot);
+        }
+    }
+    replicas.stop(&running).await;
+    let before = running.identity.record();
+    drop(running);
+    let halted =
+        GroupRecord { store_id: before.store_id, group_id: Some(group_id), stage: GroupStage::Halted };
+    if let Err(error) = replicas.parts.store.record(group, Some(halted.clone())).await {
+        // The caller will retry, and relies on nothing until it has succeeded.
+        replicas.run(group, before).await?;
+        return Err(GroupError::failed(group, error));
+    }
+    replicas.advance(group, |_| Some(Phase::halted(&halted)));
+    replicas.lock().closed.remove(&(group, group_id));
+    tracing::warn!(group, "stopped the replica for group recovery; its files are kept");
+    Ok(base)
 }
 
 fn find<C: RaftTypeConfig>(
@@ -207,8 +233,8 @@ fn find<C: RaftTypeConfig>(
     halted.filter(|halted| halted.group_id == group_id).ok_or(GroupError::NoReplica { group })
 }
 
-/// Reads a halted replica, unless that was done since the node has started. Its state on disk is read too,
-/// unless the caller knows the `base`.
+/// Reads a halted replica, unless that was already done since the node started. Its on-disk state is read
+/// too, unless the caller knows the `base`.
 async fn read_halted<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
@@ -219,11 +245,12 @@ async fn read_halted<C: RaftTypeConfig>(
     if let Some(check) = check {
         return Ok(check);
     }
-    let (store, me) = (&replicas.parts.store, Replica { node_id: replicas.parts.node_id, store_id });
+    let store = &replicas.parts.store;
+    let me = Replica { node_id: replicas.parts.node_id, store_id };
     let read = async {
         let log = store.log(group);
         let vote = log.log_state().await?.vote;
-        // Completions are positions, so this makes all earlier entries durable.
+        // Writes complete in order, so once this one is durable, so are all earlier entries.
         flushed(|io| log.save_vote(vote, io)).await?;
         drop(log);
         let base = match base {
@@ -250,7 +277,7 @@ async fn read_halted<C: RaftTypeConfig>(
     Ok(check)
 }
 
-/// Is given the log of a halted replica, and the index from which it is about to be cut off.
+/// Receives the log of a halted replica, and the index from which it is about to be truncated.
 pub type KeepCut<C> =
     Box<dyn FnOnce(Arc<dyn RaftLogStorage<C>>, u64) -> BoxFuture<'static, Result<(), String>> + Send>;
 
@@ -258,7 +285,8 @@ pub type KeepCut<C> =
 pub(crate) type KeepAnyCut<C> =
     Box<dyn FnOnce(&dyn AnyLog<C>, u64) -> BoxFuture<'static, Result<(), String>> + Send>;
 
-/// Cuts the log of a halted replica off at its damage, if another read finds that too. It keeps all up to `kept`.
+/// Truncates the log of a halted replica at its first corrupt entry, if a second read confirms the
+/// corruption. Fails if that would lose any entry up to `kept`.
 async fn truncate_at_corruption<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
@@ -307,8 +335,7 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
     let owned = replicas.clone();
     let work = async move {
         let reported = find(&owned, group, old)?.check;
-        let damaged = reported.filter(|check| check.damage.is_some());
-        if let Some(ReplicaCheck { last_log_id, damage: Some(damage), .. }) = damaged {
+        if let Some(ReplicaCheck { last_log_id, damage: Some(damage), .. }) = reported {
             let Some(last) = last_log_id else { return Err(GroupError::failed(group, damage)) };
             truncate_at_corruption(&owned, group, old, last, keep).await?;
         }

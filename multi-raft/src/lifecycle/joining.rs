@@ -35,10 +35,12 @@ pub(crate) async fn join<C: RaftTypeConfig>(
         return Err(GroupError::Refused { group, reason });
     }
     if let Some(present) = replicas.running(group) {
-        // If the caller knows only other members than the replica, the group may have gone on without it.
+        // If the replica knows none of the caller's members, the group may have moved on without it.
         let known = present.others();
-        let is_new = |node: &C::Node| *node != replicas.parts.address && known.iter().all(|it| it.1 != *node);
-        if present.identity.record().group_id.is_some() && !present.leads() && members.iter().all(is_new) {
+        let are_all_new = members
+            .iter()
+            .all(|node| *node != replicas.parts.address && known.iter().all(|(_, address)| address != node));
+        if present.identity.record().group_id.is_some() && !present.leads() && are_all_new {
             let members = members.iter().map(|node| (None, node.clone())).collect();
             replicas.changes.until_stopped(check_member(replicas, &present, members)).await?;
             replicas.check_available(group)?;
@@ -66,8 +68,9 @@ pub(crate) async fn join<C: RaftTypeConfig>(
     }
 }
 
-/// Fails unless a node at one of these addresses has another group than the one with this number that this
-/// node knows to have ended. That one was a duplicate group then, and the node may join the other.
+/// This node knows that a group with this number was destroyed. Succeeds only if one of `members` has a
+/// different group with that number: the destroyed one was then a duplicate, and this node may join the
+/// other.
 async fn check_that_duplicate_ended<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
@@ -80,14 +83,16 @@ async fn check_that_duplicate_ended<C: RaftTypeConfig>(
     };
     let members: Vec<_> = members.iter().map(|node| (None, node.clone())).collect();
     let answers = replicas.peers().inquire_all(members, group).await;
-    let is_other = |answer: &_| matches!(answer, Some(GroupReply::Done { group_id }) if *group_id != ended);
-    if !answers.iter().any(is_other) {
+    let has_other_group = answers
+        .iter()
+        .any(|answer| matches!(answer, Some(GroupReply::Done { group_id }) if *group_id != ended));
+    if !has_other_group {
         return Err(GroupError::Destroyed { group });
     }
     if untold.is_empty() {
         return Ok(());
     }
-    // The record is needed until all former members are told.
+    // The record is needed until all former members have been notified.
     let reason = format!(
         "this node destroyed another group with this number and has not notified {untold:?} yet. Try again \
          once they have responded or been removed from the cluster"

@@ -1,11 +1,12 @@
-//! `Replicas`: creates, starts, stops and removes replicas, and keeps their records in step with their data.
+//! `Replicas`: creates, starts, stops and removes replicas, and keeps their records consistent with their
+//! data.
 //!
-//! A record is written before the data that it describes, and says that the data must go before that is
-//! removed. So after a crash the record tells a start what to do. Data without a record means that the store
-//! has lost the record: it is never touched.
+//! A record is written before the data that it describes, and is marked for deletion before that data is
+//! removed. After a crash, the record therefore tells the next start what to do. Data without a record means
+//! that the store has lost the record, and such data is never touched.
 //!
-//! Only the task that holds the change of a group moves its replica from one `Phase` to the next. So a replica that
-//! this task has stopped stays listed until the task has decided what becomes of it.
+//! Only the task that holds a group's change moves its replica from one `Phase` to the next. So a replica
+//! that this task has stopped stays listed until the task has decided what becomes of it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -42,7 +43,7 @@ enum Awaited {
     FreeSpace,
 }
 
-/// How often a caller checks whether its replica, which lacked its snapshot, has started.
+/// How often a waiting caller checks whether a replica that lacked its snapshot has started.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The replicas of this node. Handles keep this alive; tasks hold it only while they work.
@@ -78,7 +79,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.groups.lock()
     }
 
-    /// Gives the replica of `group` its next life. The caller holds the change of the group, or shuts the node down.
+    /// Moves the replica of `group` to its next phase. The caller must hold the group's change, or be
+    /// shutting the node down.
     pub(crate) fn advance(&self, group: u64, next: impl FnOnce(Option<Phase<C>>) -> Option<Phase<C>>) {
         assert!(
             self.changes.is_under_way(group) || self.changes.are_stopped(),
@@ -87,7 +89,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.lock().advance(group, next);
     }
 
-    /// Lists a replica that does not run as being changed.
+    /// Lists a stopped replica as changing.
     fn mark_changing(&self, group: u64) {
         let had_failed = self.lock().has_failed(group);
         self.advance(group, |_| Some(Phase::Changing { had_failed }));
@@ -113,7 +115,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         numbers.iter().filter_map(|group| groups.running(*group).cloned()).collect()
     }
 
-    /// Fails if this number can have no running replica here.
+    /// Fails if this node cannot run a replica under this group number.
     pub(crate) fn check_available(&self, group: u64) -> Result<(), GroupError> {
         self.lock().check_available(group)
     }
@@ -126,22 +128,22 @@ impl<C: RaftTypeConfig> Replicas<C> {
     /// Waits while this node's replica of the group lacks its snapshot, and while one that has failed is
     /// being removed.
     pub(crate) async fn wait_until_restored(&self, group: u64) -> Result<(), GroupError> {
-        let is_undecided = || {
-            let is_changed = self.changes.is_under_way(group);
-            let groups = self.lock();
-            matches!(
-                groups.phase(group),
-                Some(Phase::Restoring { .. } | Phase::Changing { had_failed: true })
-            ) || (is_changed && groups.has_failed(group))
-        };
-        while is_undecided() {
+        while self.is_unsettled(group) {
             self.changes.until_stopped(self.parts.env.sleep(CHECK_EVERY)).await?;
         }
         Ok(())
     }
 
-    /// Carries out `work` on a task of its own, so that it is finished even if the caller gives up. No other
-    /// call changes the group meanwhile.
+    /// Whether the replica is waiting to start, or has failed and is being changed.
+    fn is_unsettled(&self, group: u64) -> bool {
+        let is_changing = self.changes.is_under_way(group);
+        let groups = self.lock();
+        matches!(groups.phase(group), Some(Phase::Restoring { .. } | Phase::Changing { had_failed: true }))
+            || (is_changing && groups.has_failed(group))
+    }
+
+    /// Runs `work` on its own task, so that it completes even if the caller gives up. No other call can
+    /// change the group meanwhile.
     pub(crate) async fn run_change<T: Send + 'static>(
         &self,
         group: u64,
@@ -159,8 +161,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         rx.await.unwrap_or(Err(GroupError::Stopped))
     }
 
-    /// Like [`run_change`](Self::carry_out), for a change of a replica that the caller has found before.
-    /// Changes nothing if that one was removed since: another replica of the group may be in its place.
+    /// Like [`run_change`](Self::run_change), for a specific replica that the caller has looked up earlier.
+    /// Does nothing if that replica has been removed since, because another one may have taken its place.
     pub(crate) async fn change_replica<T: Send + 'static>(
         self: &Arc<Self>,
         group: u64,
@@ -178,7 +180,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.run_change(group, Box::pin(work)).await
     }
 
-    /// Starts a replica of a group that exists, and remembers it, or the reason why it did not start.
+    /// Starts a replica of an existing group. Records it in the table, or the reason why it did not start.
     pub(crate) async fn run(
         &self,
         group: u64,
@@ -196,7 +198,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         if self.changes.are_stopped() {
             return Err(GroupError::Stopped);
         }
-        // One that waits for its snapshot is listed so during each attempt.
+        // A replica that is waiting for a snapshot or for free space stays listed that way during each
+        // attempt.
         if self.lock().waiting(group).is_none() {
             self.mark_changing(group);
         }
@@ -206,27 +209,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
             Ok(running) => Phase::Running(running.clone()),
             Err(error) => {
                 self.parts.cores.close_mailbox(group);
-                let reason = match error {
-                    GroupError::Failed { reason, .. } => log_failure(group, reason),
-                    other => log_failure(group, other),
-                };
-                match awaited {
-                    // A later start would not write the first membership. Nobody has heard of it, so it is created anew.
-                    Some(Awaited::FreeSpace) if start == Start::Founding => Phase::Ended {
-                        record: Box::new(GroupRecord {
-                            group_id: None,
-                            stage: GroupStage::Removed,
-                            ..record
-                        }),
-                        data: Remains::Unknown,
-                    },
-                    Some(awaited) => Phase::Restoring {
-                        record: Box::new(record),
-                        reason,
-                        waits_for_space: awaited == Awaited::FreeSpace,
-                    },
-                    None => Phase::Failed { reason },
-                }
+                phase_after_failed_start(group, record, start, awaited, error)
             }
         };
         let is_contradicted = matches!(phase, Phase::Failed { .. })
@@ -238,7 +221,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         started
     }
 
-    /// Starts the replica that `record` describes, and says in `awaited` what it must wait for.
+    /// Starts the replica that `record` describes. If it has to wait for something, sets `awaited`.
     async fn start_replica(
         &self,
         group: u64,
@@ -247,7 +230,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         awaited: &mut Option<Awaited>,
     ) -> Result<Arc<Running<C>>, GroupError> {
         let parts = &self.parts;
-        let (name, store) = (parts.cluster_name.clone(), parts.store.clone());
+        let name = parts.cluster_name.clone();
+        let store = parts.store.clone();
         let identity = Arc::new(GroupIdentity::new(group, parts.node_id, name, store, record));
         crate::running::start::begin_after_cut(parts, group, identity.replica(), start).await?;
         let options = StartOptions::default().group(group).budget(&parts.budget).sleepers(&self.sleepers);
@@ -279,12 +263,13 @@ impl<C: RaftTypeConfig> Replicas<C> {
         if let Some(running) = self.running(group) {
             return Ok(running);
         }
-        let (store, failed) = (&self.parts.store, |error: StorageError| GroupError::failed(group, error));
+        let store = &self.parts.store;
+        let failed = |error: StorageError| GroupError::failed(group, error);
         let store_id = StoreId(store.draw().map_err(failed)?);
         self.create_recorded(group, GroupRecord { store_id, group_id, stage }).await
     }
 
-    /// Like [`create`](Self::create), for a group of which no replica runs. No replica has had this store id.
+    /// Like [`create`](Self::create), for a group that has no running replica. The store id must be unused.
     pub(crate) async fn create_recorded(
         &self,
         group: u64,
@@ -309,9 +294,10 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.run_as(group, record, start).await
     }
 
-    /// Whether the store has entries or a snapshot of a group of which no replica runs.
+    /// Whether the store has entries or a snapshot for `group`, which must have no running replica.
     pub(crate) async fn has_data(&self, group: u64) -> Result<bool, StorageError> {
-        let (store, log) = (&self.parts.store, self.parts.store.log(group));
+        let store = &self.parts.store;
+        let log = store.log(group);
         Ok(log.log_state().await?.last_log_id.is_some() || store.has_snapshot(group))
     }
 
@@ -324,7 +310,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         running.joining_has_ended().await;
         self.parts.cores.close_mailbox(running.group);
         self.advance(running.group, |phase| match phase {
-            Some(Phase::Running(it)) if std::ptr::eq(&*it, running) => {
+            Some(Phase::Running(listed)) if std::ptr::eq(&*listed, running) => {
                 Some(Phase::Changing { had_failed: false })
             }
             // A shutdown and a change may both stop it.
@@ -333,8 +319,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 
     /// Like [`remove`](Self::remove), but if the group has admitted the replica after the entry `admitted`,
-    /// starts it again and returns it. One of its requests to join may have arrived late. Then it may have a
-    /// vote, which the group needs.
+    /// restarts it and returns it. One of its join requests may have arrived late, and it may then be a voter
+    /// that the group depends on.
     pub(crate) async fn remove_unless_admitted(
         &self,
         running: &Running<C>,
@@ -357,7 +343,10 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.stop(running).await;
         let mut record = running.identity.record();
         if stage == GroupStage::Removed {
-            self.lock().left.extend(LeftReplica::of(running));
+            let mut groups = self.lock();
+            if let Some(left) = LeftReplica::of(running) {
+                groups.left.push(left);
+            }
         } else {
             record.group_id = running.group_id();
         }
@@ -369,14 +358,14 @@ impl<C: RaftTypeConfig> Replicas<C> {
         // The store may have been rolled back since the change began.
         self.check_not_rolled_back(group).inspect_err(|error| drop(self.mark_failed(group, error)))?;
         self.mark_changing(group);
-        // A crash may come at any time. With this record, the next start removes what is left.
+        // If the node crashes after this write, the next start removes what is left.
         match self.parts.store.record(group, Some(record.clone())).await {
             Ok(()) => self.clear_recorded(group, record).await,
             Err(error) => Err(self.mark_failed(group, error)),
         }
     }
 
-    /// Like [`clear`](Self::clear), for a record that the store has already.
+    /// Like [`clear`](Self::clear), for a record that is already stored.
     async fn clear_recorded(&self, group: u64, record: GroupRecord<C::Node>) -> Result<(), GroupError> {
         let store = &self.parts.store;
         let mut cleared = store.clear(group).await;
@@ -396,7 +385,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         stays
     }
 
-    /// Lists a replica that does not run as failed.
+    /// Lists a stopped replica as failed, and returns the corresponding error.
     pub(crate) fn mark_failed(&self, group: u64, cause: impl ToString) -> GroupError {
         let reason = log_failure(group, cause);
         let error = GroupError::failed(group, &reason);
@@ -410,7 +399,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         error
     }
 
-    /// What a start does with the `records` of the store, and with the groups of which it has a log.
+    /// Restarts the replicas in `records` when the node starts. A group in `logged` that has data but no
+    /// record is listed as failed.
     pub(crate) async fn restart_all(
         &self,
         records: BTreeMap<u64, GroupRecord<C::Node>>,
@@ -447,7 +437,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
                     group,
                     "the node stopped while creating this group: `lead` will create it again"
                 );
-                (record.group_id, record.stage) = (None, GroupStage::Removed);
+                record.group_id = None;
+                record.stage = GroupStage::Removed;
             }
             // An error is logged, and stays in the list of groups.
             _ if record.stage.has_replica() => return drop(self.run(group, record).await),
@@ -473,7 +464,35 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 }
 
-/// Returns the cause as a text.
+/// Logs the `error` of a failed start, and returns the phase that the replica enters.
+fn phase_after_failed_start<C: RaftTypeConfig>(
+    group: u64,
+    record: GroupRecord<C::Node>,
+    start: Start,
+    awaited: Option<Awaited>,
+    error: &GroupError,
+) -> Phase<C> {
+    let reason = match error {
+        GroupError::Failed { reason, .. } => log_failure(group, reason),
+        other => log_failure(group, other),
+    };
+    match awaited {
+        // A later start would not write the first membership. No other node knows of the group yet, so it can
+        // be created from scratch.
+        Some(Awaited::FreeSpace) if start == Start::Founding => Phase::Ended {
+            record: Box::new(GroupRecord { group_id: None, stage: GroupStage::Removed, ..record }),
+            data: Remains::Unknown,
+        },
+        Some(awaited) => Phase::Restoring {
+            record: Box::new(record),
+            reason,
+            waits_for_space: awaited == Awaited::FreeSpace,
+        },
+        None => Phase::Failed { reason },
+    }
+}
+
+/// Logs that a replica has failed, and returns the cause as text.
 fn log_failure(group: u64, cause: impl ToString) -> String {
     let reason = cause.to_string();
     tracing::error!(group, reason, "a replica has failed; the other replicas are not affected");

@@ -1,4 +1,4 @@
-//! Tells a group that this node has another address.
+//! Announces this node's new address to a group.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::erased::parts::Parts;
 use crate::running::join_requests::JoinRequester;
 use crate::running::replica::Running;
 
-/// Tells a group the present address of this node, if the membership has another one. Gives up after an
+/// Announces this node's current address to a group whose membership has a different one. Gives up after an
 /// error; the next call tries again.
 pub(crate) async fn announce_address<C: RaftTypeConfig>(parts: &Parts<C>, running: &Running<C>) {
     let me = running.identity.replica();
@@ -18,8 +18,10 @@ pub(crate) async fn announce_address<C: RaftTypeConfig>(parts: &Parts<C>, runnin
         let metrics = running.raft.metrics();
         let metrics = metrics.borrow();
         let membership = &metrics.membership.membership;
-        let known = membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me));
-        known.filter(|member| member.node != parts.address).cloned()
+        if !membership.knows(&me) {
+            return;
+        }
+        membership.nodes().get(&me.node_id).filter(|member| member.node != parts.address).cloned()
     };
     let Some(known) = known else { return };
     let group = running.group;

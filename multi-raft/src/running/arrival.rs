@@ -1,9 +1,10 @@
 //! `Arrival`: how a replica becomes a member of its group, and learns the group's id.
 //!
-//! It asks the members until one answers that it was admitted. The log may come before that answer, and
-//! everybody who could give it may leave the group. Then a committed entry that admits the replica takes the
-//! place of the answer, if its requests have named the group. If they have not, and the replica comes to
-//! lead, it asks the members that there are now. If none of them knows the id either, it draws another one.
+//! The replica asks the members until one replies that it was admitted. The log may arrive before that reply,
+//! and every member that could send the reply may leave the group. In that case a committed entry that admits
+//! the replica stands in for the reply, provided that its requests named the group. If they did not, and the
+//! replica becomes the leader, it asks the current members. If none of them knows the id either, it generates
+//! a new one.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{join_all, select};
 use openraft_adapters::{
-    GroupQuestion, GroupReply, GroupRequest, IdentityStore, RaftTypeConfig, StorageError, TaskHandle,
+    GroupQuestion, GroupReply, GroupRequest, IdentityStore, RaftTypeConfig, ReplicaOf, StorageError,
+    TaskHandle,
 };
 use openraft_core::join::Joining;
 use openraft_engine::ClusterId;
@@ -24,7 +26,7 @@ use crate::running::join_requests::JoinRequester;
 /// Whether a replica is joining its group, is a member, or was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It asks to be admitted, or waits for the log.
+    /// It is asking to be admitted, or waiting for the log.
     Arriving,
     /// It is a member.
     Member,
@@ -32,7 +34,7 @@ pub enum Standing {
     Excluded(String),
 }
 
-/// How far a replica is in becoming a member.
+/// A replica's progress in becoming a member.
 pub(crate) struct Arriving {
     pub(crate) standing: watch::Receiver<Standing>,
     /// What the replica waits for.
@@ -44,7 +46,8 @@ pub(crate) struct Arriving {
 impl Arriving {
     /// For replicas that are members. They share this value, because its channels take most of a kilobyte.
     pub(crate) fn done() -> Arc<Self> {
-        let (standing, waiting) = (watch::channel(Standing::Member).1, watch::channel(String::new()).1);
+        let standing = watch::channel(Standing::Member).1;
+        let waiting = watch::channel(String::new()).1;
         Arc::new(Self { standing, waiting, task: None })
     }
 }
@@ -57,7 +60,12 @@ pub(super) struct Arrival<C: RaftTypeConfig> {
     pub(super) address: C::Node,
 }
 
-/// Whether this replica leads, and no change of the members is under way.
+/// Whether a committed membership includes `me`.
+fn is_admitted<C: RaftTypeConfig>(metrics: &Metrics<C>, me: &ReplicaOf<C>) -> bool {
+    metrics.membership.membership.knows(me) && metrics.membership.log_id <= metrics.committed
+}
+
+/// Whether this replica leads, and no membership change is in progress.
 fn leads<C: RaftTypeConfig>(metrics: &Metrics<C>) -> bool {
     metrics.current_leader == Some(metrics.id) && metrics.membership.log_id <= metrics.committed
 }
@@ -73,32 +81,24 @@ impl<C: RaftTypeConfig> Arrival<C> {
         match select(pin!(joined), pin!(settled)).await.factor_first().0 {
             Ok(()) => {
                 // The membership arrives with the leader's log. An error means that the replica has stopped.
-                let has_members = |metrics: &Metrics<C>| !metrics.membership.membership.is_empty();
-                let _ = self.requester.raft.wait_for(&has_members, "the membership").await;
+                let raft = &self.requester.raft;
+                let _ = raft
+                    .wait_for(&|metrics| !metrics.membership.membership.is_empty(), "the membership")
+                    .await;
                 Standing::Member
             }
             Err(reason) => Standing::Excluded(reason),
         }
     }
 
-    /// Records the id of the group without an answer to the requests.
+    /// Determines and records the group's id if no reply to the join requests arrives.
     async fn settle_by_log(&self) -> Result<(), StorageError> {
-        let (me, named) = (self.requester.identity.replica(), || self.requester.identity.group_id());
-        let is_admitted = |metrics: &Metrics<C>| {
-            metrics.membership.membership.knows(&me) && metrics.membership.log_id <= metrics.committed
-        };
-        let can_settle = |metrics: &Metrics<C>| leads(metrics) || named().is_some() && is_admitted(metrics);
-        let raft = &self.requester.raft;
         loop {
-            let Ok(others) = raft.wait_for(&can_settle, "admission").await.map(|metrics| {
-                let nodes = metrics.membership.membership.nodes().iter();
-                let others = nodes.filter(|(id, _)| **id != metrics.id);
-                others.map(|(id, member)| (*id, member.node.clone())).collect::<Vec<_>>()
-            }) else {
+            let Some(others) = self.wait_until_admitted().await else {
                 // The replica has stopped, and `Replicas::stop` aborts this task.
                 return std::future::pending().await;
             };
-            if let Some(named) = named() {
+            if let Some(named) = self.requester.identity.group_id() {
                 return self.requester.identity.record_cluster(named).await;
             }
             let answers = join_all(others.iter().map(|(id, other)| self.ask(*id, other).boxed())).await;
@@ -109,12 +109,25 @@ impl<C: RaftTypeConfig> Arrival<C> {
             if let Some(known) = known {
                 return self.requester.identity.record_cluster(known).await;
             }
-            let unknown = answers.iter().all(|answer| matches!(answer, Some(GroupReply::Joining)));
-            if unknown && leads(&raft.metrics().borrow()) {
+            let nobody_knows = answers.iter().all(|answer| matches!(answer, Some(GroupReply::Joining)));
+            if nobody_knows && leads(&self.requester.raft.metrics().borrow()) {
                 return self.requester.identity.record_cluster(ClusterId(self.requester.store.draw()?)).await;
             }
             self.requester.env.sleep(ANSWER_TIMEOUT).await;
         }
+    }
+
+    /// Waits until the replica leads, or the log shows that the group it has named has admitted it. Returns
+    /// the other members, or `None` if the replica has stopped.
+    async fn wait_until_admitted(&self) -> Option<Vec<(C::NodeId, C::Node)>> {
+        let identity = &self.requester.identity;
+        let me = identity.replica();
+        let can_settle = |metrics: &Metrics<C>| {
+            leads(metrics) || (identity.group_id().is_some() && is_admitted(metrics, &me))
+        };
+        let metrics = self.requester.raft.wait_for(&can_settle, "admission").await.ok()?;
+        let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
+        Some(others.map(|(id, member)| (*id, member.node.clone())).collect())
     }
 
     async fn ask(&self, id: C::NodeId, member: &C::Node) -> Option<GroupReply<C::Node>> {

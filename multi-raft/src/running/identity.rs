@@ -1,5 +1,5 @@
-//! `GroupIdentity`: the identity of one replica, as `openraft-core` asks for it when the replica joins its
-//! group.
+//! `GroupIdentity`: the identity of one replica, in the form that `openraft-core` needs when the replica
+//! joins its group.
 
 use std::sync::Arc;
 
@@ -36,12 +36,12 @@ impl<C: RaftTypeConfig> GroupIdentity<C> {
         self.record.lock().clone()
     }
 
-    /// The id of the group that has admitted the replica, or that it asks to.
+    /// The id of the group that has admitted the replica, or that the replica is asking to join.
     pub(crate) fn group_id(&self) -> Option<ClusterId> {
         self.record.lock().named_group()
     }
 
-    /// Records which group the replica asks to admit it. This must be durable before the first request.
+    /// Records which group the replica is asking to join. This must be durable before the first request.
     pub(crate) async fn record_asking(&self, group_id: ClusterId) -> Result<(), StorageError> {
         let record = self.record();
         let GroupStage::Joined { members, promote } = record.stage else {
@@ -52,7 +52,7 @@ impl<C: RaftTypeConfig> GroupIdentity<C> {
         self.replace(GroupRecord { stage: GroupStage::Asking { members, promote, group_id }, ..record }).await
     }
 
-    /// Records that the replica has created its group, so that an empty log is a loss from now on.
+    /// Records that the replica has created its group. From then on, an empty log means that data was lost.
     pub(crate) async fn record_founded(&self) -> Result<(), StorageError> {
         let stage = GroupStage::Joined { members: Vec::new(), promote: true };
         self.replace(GroupRecord { stage, ..self.record() }).await

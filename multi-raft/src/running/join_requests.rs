@@ -1,9 +1,9 @@
-//! `JoinRequester`: sends the requests of a replica that wants to be admitted, and judges the answers.
+//! `JoinRequester`: sends a replica's join requests, and interprets the replies.
 //!
-//! The nodes that it asks may have different groups with the same number. If two of these admitted the
-//! replica, both would count on it. So it first asks for the id of the group, records it, and names it in
-//! every request, also after a restart. Only members of release 0.2.0 do not say the id: requests that have
-//! begun with one of those name none.
+//! The nodes that it contacts may have different groups with the same number. If two of these admitted the
+//! replica, both would depend on it. So it first asks for the group's id, records it, and includes it in
+//! every request, even after a restart. Only members of release 0.2.0 do not report the id: if the first
+//! request went to one of those, the requests carry none.
 
 use std::sync::{Arc, OnceLock};
 
@@ -39,12 +39,12 @@ pub(crate) struct JoinRequester<C: RaftTypeConfig> {
     pub(crate) asked: Arc<JoinAttempts>,
 }
 
-/// What is known of a replica's requests to be admitted, since it was started.
+/// What is known about a replica's join requests since it started.
 #[derive(Default)]
 pub(crate) struct JoinAttempts {
-    /// The group, if a node has answered that it was destroyed.
+    /// The group's id, if a node has replied that it was destroyed.
     pub(crate) ended: OnceLock<ClusterId>,
-    /// When the last one was sent.
+    /// When the last request was sent.
     pub(crate) last_sent_at: Mutex<Option<Timestamp>>,
 }
 
@@ -68,8 +68,8 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for JoinRequester<C> {
         let mut request = GroupRequest { group: self.group, group_id, from, cluster_name, question };
         let is_first = self.asked.last_sent_at.lock().is_none() && !self.raft.is_initialized();
         if is_first && group_id.is_none() {
-            let which = inquiry(self.group, from.node_id, &request.cluster_name);
-            match self.network.ask_about_group(member, which).await? {
+            let inquiry = inquiry(self.group, from.node_id, &request.cluster_name);
+            match self.network.ask_about_group(member, inquiry).await? {
                 GroupReply::Done { group_id } => match self.identity.record_asking(group_id).await {
                     Ok(()) => request.group_id = Some(group_id),
                     Err(error) => return Ok(retry_later(error)),
@@ -106,8 +106,8 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
         }
     }
 
-    /// What the answer of `member` means for the replica. A refusal ends its requests, and may end the
-    /// replica.
+    /// Translates the reply of `member` into a join reply. A refusal ends the replica's requests, and may get
+    /// the replica removed.
     async fn interpret(
         &self,
         member: &C::Node,
@@ -115,24 +115,16 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
         reply: GroupReply<C::Node>,
     ) -> JoinReply<C::Node> {
         let mine = request.group_id;
-        let destroyed =
-            || JoinReply::Refused { reason: GroupError::Destroyed { group: self.group }.to_string() };
         match reply {
             GroupReply::Done { group_id } => JoinReply::Admitted { cluster_id: group_id },
             GroupReply::AskLeader { node } => JoinReply::AskLeader { node },
             GroupReply::NotNow { reason } | GroupReply::NoReplica { reason } => retry_later(reason),
             GroupReply::Joining => retry_later(STILL_JOINING),
             GroupReply::Creating => retry_later(STILL_CREATING),
-            GroupReply::Refused { reason } => {
-                let is_duplicate = |id| mine.is_some_and(|mine| mine != id);
-                let found = if mine.is_some() { self.inquire(member, request).await } else { None };
-                let has_duplicate =
-                    matches!(found, Some(GroupReply::Done { group_id }) if is_duplicate(group_id));
-                match has_duplicate && self.may_live(request, is_duplicate).await {
-                    true => retry_later(reason),
-                    false => JoinReply::Refused { reason },
-                }
+            GroupReply::Refused { reason } if self.is_refused_by_duplicate(member, request).await => {
+                retry_later(reason)
             }
+            GroupReply::Refused { reason } => JoinReply::Refused { reason },
             GroupReply::Ended { group_id } => {
                 if mine != Some(group_id) && self.may_live(request, |id| id == group_id).await {
                     return retry_later(
@@ -140,23 +132,39 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
                     );
                 }
                 self.asked.ended.get_or_init(|| group_id);
-                destroyed()
+                self.refusal_as_destroyed()
             }
-            // The number is not noted, and only a replica without data gives up.
+            // This reply carries no id, so nothing is recorded, and only a replica without data gives up.
             GroupReply::Destroyed => {
-                match mine.is_some() || self.raft.is_initialized() || self.may_live(request, |_| false).await
-                {
-                    true => retry_later(ENDED_WITHOUT_ID),
-                    false => destroyed(),
+                if mine.is_some() || self.raft.is_initialized() || self.may_live(request, |_| false).await {
+                    retry_later(ENDED_WITHOUT_ID)
+                } else {
+                    self.refusal_as_destroyed()
                 }
             }
             other => retry_later(format!("its reply is from a newer release: {other:?}")),
         }
     }
 
-    /// Whether a node that this replica knows has a group with this number, other than those that are
-    /// `ruled_out`. If the replica has a log or has named its group, a node that does not say counts as
-    /// having one.
+    fn refusal_as_destroyed(&self) -> JoinReply<C::Node> {
+        JoinReply::Refused { reason: GroupError::Destroyed { group: self.group }.to_string() }
+    }
+
+    /// Whether `member` has a different group with this number, while the requested group may still exist
+    /// elsewhere.
+    async fn is_refused_by_duplicate(
+        &self,
+        member: &C::Node,
+        request: &GroupRequest<C::NodeId, C::Node>,
+    ) -> bool {
+        let Some(requested) = request.group_id else { return false };
+        let Some(GroupReply::Done { group_id }) = self.inquire(member, request).await else { return false };
+        group_id != requested && self.may_live(request, |id| id != requested).await
+    }
+
+    /// Whether any node that this replica knows has a group with this number, other than those that are
+    /// `ruled_out`. If the replica has a log or has named its group, a node that gives no clear reply counts
+    /// as having one.
     async fn may_live(
         &self,
         request: &GroupRequest<C::NodeId, C::Node>,
@@ -186,7 +194,7 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
         node: &C::Node,
         request: &GroupRequest<C::NodeId, C::Node>,
     ) -> Option<GroupReply<C::Node>> {
-        let which = inquiry(self.group, request.from.node_id, &request.cluster_name);
-        self.env.timeout(ANSWER_TIMEOUT, self.network.ask_about_group(node, which)).await.ok()?.ok()
+        let inquiry = inquiry(self.group, request.from.node_id, &request.cluster_name);
+        self.env.timeout(ANSWER_TIMEOUT, self.network.ask_about_group(node, inquiry)).await.ok()?.ok()
     }
 }

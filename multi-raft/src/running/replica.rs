@@ -13,7 +13,6 @@ use openraft_engine::{
 };
 use parking_lot::Mutex;
 
-use crate::erased::metrics::Metrics;
 use crate::erased::raft::{AnyRaft, CallError, CallErrorKind};
 use crate::peers::{Addressee, not_now, redirect, refused};
 use crate::running::arrival::{Arriving, Standing};
@@ -26,9 +25,10 @@ pub(crate) struct Running<C: RaftTypeConfig> {
     pub(crate) identity: Arc<GroupIdentity<C>>,
     /// Admits other replicas while this one leads.
     pub(crate) admission: Box<dyn JoinServer<C>>,
-    /// Whether the log has said that this replica has failed.
+    /// Whether this replica's failure has been logged.
     pub(crate) failure_is_logged: AtomicBool,
-    /// When a leader first answered that it lacks this replica's last committed entry, and that entry's index.
+    /// When a leader first replied that it lacks this replica's last committed entry, and the index after
+    /// that entry.
     pub(crate) contradicted: Mutex<Option<(Timestamp, u64)>>,
     pub(super) asked: Arc<JoinAttempts>,
     pub(super) arriving: Mutex<Arc<Arriving>>,
@@ -51,7 +51,7 @@ impl<C: RaftTypeConfig> Running<C> {
         self.arriving().standing.borrow().clone()
     }
 
-    /// If this replica has become a member, it shares `done` with the others from now on.
+    /// Once this replica is a member, replaces its own progress channels with the shared `done`.
     pub(crate) fn end_arrival(&self, done: &Arc<Arriving>) {
         if self.standing() == Standing::Member {
             *self.arriving.lock() = done.clone();
@@ -65,12 +65,13 @@ impl<C: RaftTypeConfig> Running<C> {
         metrics.current_leader == Some(metrics.id)
     }
 
-    /// The id of the group: the recorded one, or that of the group which the replica asks to admit it.
+    /// The group's id: the recorded one, that of the group which the replica is asking to join, or that of a
+    /// group which was reported as destroyed.
     pub(crate) fn group_id(&self) -> Option<ClusterId> {
         self.identity.group_id().or(self.asked.ended.get().copied())
     }
 
-    /// Whether the membership of this replica names that one.
+    /// Whether this replica's membership includes `replica`.
     pub(crate) fn knows(&self, replica: &ReplicaOf<C>) -> bool {
         self.raft.metrics().borrow().membership.membership.knows(replica)
     }
@@ -80,16 +81,17 @@ impl<C: RaftTypeConfig> Running<C> {
         self.raft.metrics().borrow().removed
     }
 
-    /// The last committed entry, if this replica can ask a leader whether it has that. Every member must understand the
-    /// question, and the answer must come from this very group.
+    /// The last committed entry, if this replica can ask a leader whether it has that entry. Every member
+    /// must support the request, and the reply must come from this exact group.
     pub(crate) fn comparable_commit(&self) -> Option<LogIdOf<C>> {
         let metrics = self.raft.metrics().borrow();
         let is_understood = metrics.membership.membership.version() >= ClusterVersion::SAFE_RECOVERY;
-        metrics.committed.filter(|_| is_understood && self.identity.group_id().is_some())
+        if is_understood && self.identity.group_id().is_some() { metrics.committed } else { None }
     }
 
-    /// Whether this replica knows of its removal only from a voter's answer, and a leader should first compare histories.
-    /// A rolled-back majority may have replaced the only replica with some acknowledged writes.
+    /// Whether this replica knows of its removal only from a voter's reply, so that a leader should first
+    /// compare histories. A rolled-back majority may have replaced the only replica that has some
+    /// acknowledged writes.
     pub(crate) fn awaits_leader_confirmation(&self) -> bool {
         let metrics = self.raft.metrics().borrow();
         let is_in_own_log = metrics.membership.log_id <= metrics.committed
@@ -104,7 +106,7 @@ impl<C: RaftTypeConfig> Running<C> {
         matches!(misfit, Some(Misfit::SetBack | Misfit::LostVote | Misfit::Contradicted))
     }
 
-    /// If the group refuses this replica permanently and has never admitted it: what remains of its record.
+    /// If the group has permanently refused this replica without ever admitting it: the stage to record.
     pub(crate) fn refused(&self) -> Option<GroupStage<C::Node>> {
         let destroyed = self.asked.ended.get().is_some();
         let refused = matches!(self.standing(), Standing::Excluded(_))
@@ -115,15 +117,15 @@ impl<C: RaftTypeConfig> Running<C> {
         })
     }
 
-    /// Ends the requests to be admitted.
+    /// Stops sending join requests.
     pub(crate) fn stop_joining(&self) {
         if let Some(task) = &self.arriving().task {
             task.abort();
         }
     }
 
-    /// Waits until the task that asks for admission is gone. After [`stop_joining`](Self::stop_joining), it
-    /// may still run on another thread until its next await, and submit a record.
+    /// Waits until the task that sends join requests has ended. After [`stop_joining`](Self::stop_joining),
+    /// it may still run on another thread until its next await, and submit a record.
     pub(crate) async fn joining_has_ended(&self) {
         let mut standing = self.arriving().standing.clone();
         // The task has the sender.
@@ -132,14 +134,17 @@ impl<C: RaftTypeConfig> Running<C> {
 
     /// The entry that has admitted this replica, as far as it knows.
     pub(crate) fn admitted(&self) -> Option<LogIdOf<C>> {
-        let (me, metrics) = (self.raft.replica(), self.raft.metrics());
-        let metrics = metrics.borrow();
+        let me = self.raft.replica();
+        let metrics = self.raft.metrics().borrow();
         let membership = &metrics.membership.membership;
-        membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me)).map(|member| member.admitted)
+        if !membership.knows(&me) {
+            return None;
+        }
+        membership.nodes().get(&me.node_id).map(|member| member.admitted)
     }
 
-    /// Whether neither an answer nor its log has told this replica that it was admitted. Either may come
-    /// without the other.
+    /// Whether neither a reply nor its log shows that this replica was admitted. Either may arrive without
+    /// the other.
     pub(crate) fn was_never_admitted(&self) -> bool {
         self.identity.record().group_id.is_none() && self.admitted().is_none()
     }
@@ -185,29 +190,37 @@ impl<C: RaftTypeConfig> Running<C> {
             Err(error) => return Err(reply_for(error)),
         };
         // The metrics are published a little later.
-        let is_applied = |metrics: &Metrics<C>| metrics.applied >= Some(confirmed);
-        let metrics = self.raft.wait_for(&is_applied, "the confirmed entry").await.map_err(not_now)?;
-        match metrics.membership.log_id <= metrics.committed {
-            true => Ok(metrics.membership),
-            false => Err(not_now("a membership change is in progress")),
+        let metrics = self
+            .raft
+            .wait_for(&|metrics| metrics.applied >= Some(confirmed), "the confirmed entry")
+            .await
+            .map_err(not_now)?;
+        if metrics.membership.log_id > metrics.committed {
+            return Err(not_now("a membership change is in progress"));
         }
+        Ok(metrics.membership)
     }
 
-    /// Removes the members that are `gone`, if this replica leads the group. Returns their addresses, or the
-    /// answer that says why they may still be members.
+    /// Removes the members for which `should_remove` is true, if this replica leads the group. Returns their
+    /// addresses, or a reply that says why they may still be members.
     pub(crate) async fn remove_members(
         &self,
-        gone: impl Fn(ReplicaOf<C>) -> bool,
+        should_remove: impl Fn(ReplicaOf<C>) -> bool,
     ) -> Result<Vec<C::Node>, GroupReply<C::Node>> {
         let stored = self.confirmed_membership().await?;
-        let (ids, nodes): (Vec<_>, Vec<_>) = (stored.membership.nodes().iter())
-            .filter(|(id, member)| gone(Replica { node_id: **id, store_id: member.store_id }))
-            .map(|(id, member)| (*id, member.node.clone()))
-            .unzip();
+        let mut ids = Vec::new();
+        let mut nodes = Vec::new();
+        for (id, member) in stored.membership.nodes() {
+            if should_remove(Replica { node_id: *id, store_id: member.store_id }) {
+                ids.push(*id);
+                nodes.push(member.node.clone());
+            }
+        }
         if ids.is_empty() {
             return Ok(nodes);
         }
-        // The change names only nodes. In another membership, one of them may have another replica.
+        // The change names only node ids. In a later membership, one of them may stand for a different
+        // replica.
         let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
         let change = MembershipChange::RemoveNodes(ids.into_iter().collect());
         self.raft.change_membership_if(change, unchanged).await.map(|()| nodes).map_err(reply_for)
@@ -225,9 +238,9 @@ fn reply_for<N: Node>(error: CallError<N>) -> GroupReply<N> {
     }
 }
 
-/// A replica that has left. Its request to leave is repeated for a while: one of its requests to join may
+/// A replica that has left. Its leave request is resent for a while, because one of its join requests may
 /// arrive late and make it a member again, although its data is gone. The group would then keep a member that
-/// never answers.
+/// never responds.
 pub(crate) struct LeftReplica<C: RaftTypeConfig> {
     pub(crate) group: u64,
     pub(crate) group_id: Option<ClusterId>,
@@ -241,7 +254,12 @@ pub(crate) struct LeftReplica<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> LeftReplica<C> {
     /// `None` if the replica has never asked to join since this process was started.
     pub(crate) fn of(running: &Running<C>) -> Option<Self> {
-        let (group, replica, members) = (running.group, running.raft.replica(), running.others());
-        Some(Self { group, group_id: running.group_id(), replica, members, asked_at: running.asked_at()? })
+        Some(Self {
+            group: running.group,
+            replica: running.raft.replica(),
+            members: running.others(),
+            group_id: running.group_id(),
+            asked_at: running.asked_at()?,
+        })
     }
 }

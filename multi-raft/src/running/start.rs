@@ -1,4 +1,4 @@
-//! The steps around the start of one replica's core: it founds the group, or begins to ask for admission.
+//! The steps around starting one replica's core: it either founds the group, or starts asking for admission.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -25,13 +25,14 @@ const LOG_IS_GONE: &str = "this node created the group, but its log is missing. 
 /// Why a replica is started.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// A call creates the group now. Only then the replica writes the first membership.
+    /// A call is creating the group. Only in this case does the replica write the first membership.
     Founding,
     /// The group exists.
     Existing,
 }
 
-/// Writes the first membership before the core starts, if the terms of a new group must be above those of a lost one.
+/// Writes the first membership before the core starts, if a new group's terms must exceed those of a lost
+/// one.
 pub(crate) async fn begin_after_cut<C: RaftTypeConfig>(
     parts: &Parts<C>,
     group: u64,
@@ -44,8 +45,8 @@ pub(crate) async fn begin_after_cut<C: RaftTypeConfig>(
     parts.cores.begin_after_cut(group, replica).await.map_err(|error| GroupError::failed(group, error))
 }
 
-/// Makes a running replica of the core `raft`, which has just started. If it is no member yet, it begins to
-/// ask for admission. Otherwise it shares `arrived` with the other members.
+/// Turns the core `raft`, which has just started, into a running replica. If it is not a member yet, it
+/// starts asking for admission. Otherwise it shares `arrived` with the other members.
 pub(crate) async fn finish_start<C: RaftTypeConfig>(
     parts: &Parts<C>,
     group: u64,
@@ -54,31 +55,28 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
     start: Start,
     arrived: &Arc<Arriving>,
 ) -> Result<Arc<Running<C>>, GroupError> {
-    let failed = |cause: String| GroupError::Failed { group, reason: cause };
     let stage = identity.record().stage.without_asked_group();
     raft.avoid_as_leaders(parts.undialled.clone());
     let joins = matches!(&stage, GroupStage::Joined { members, .. } if !members.is_empty());
     if start == Start::Founding {
-        if !raft.is_initialized() {
-            raft.initialize_alone(parts.address.clone()).await.map_err(failed)?;
-        }
-        identity.record_founded().await.map_err(|error| failed(error.to_string()))?;
-        set_initial_version(group, (parts.version)(), &*raft).await.map_err(failed)?;
+        found_group(parts, group, &*raft, &identity)
+            .await
+            .map_err(|reason| GroupError::Failed { group, reason })?;
     } else if !joins && !raft.is_initialized() {
         // An error means that it has stopped already.
         let _ = raft.shutdown().await;
-        return Err(failed(LOG_IS_GONE.to_owned()));
+        return Err(GroupError::failed(group, LOG_IS_GONE));
     }
     let admission = parts.cores.admission(group, &*raft, identity.clone())?;
-    // Before it asks anyone: the leader calls back.
+    // The mailbox must be open before the first join request, because the leader calls back.
     if !raft.refuses_clients() {
         parts.cores.open_mailbox(group, &*raft);
     }
 
     let asked = Arc::<JoinAttempts>::default();
     let arrival = match stage {
-        // The log may have arrived before the answer. Until that one is recorded, the entry that admits this
-        // replica may not be committed, and may be lost with the leader.
+        // The log may have arrived before the reply. Until the reply is recorded, the entry that admits this
+        // replica may be uncommitted, and may be lost with the leader.
         GroupStage::Joined { members, promote }
             if joins && (!raft.is_initialized() || identity.record().group_id.is_none()) =>
         {
@@ -92,8 +90,8 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
     let arriving = Mutex::new(match arrival {
         None => arrived.clone(),
         Some(arrival) => {
-            let ((standing_tx, standing), waiting) =
-                (watch::channel(Standing::Arriving), arrival.joining.waiting());
+            let (standing_tx, standing) = watch::channel(Standing::Arriving);
+            let waiting = arrival.joining.waiting();
             let asking = async move { drop(standing_tx.send_replace(arrival.run().await)) };
             Arc::new(Arriving { standing, waiting, task: Some(parts.env.spawn("group-arrival", asking)) })
         }
@@ -111,7 +109,21 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
     }))
 }
 
-/// Gives a new group its version while it has one member. Later, every member would have to answer.
+/// Makes `raft` the only member of a new group, at the current cluster version.
+async fn found_group<C: RaftTypeConfig>(
+    parts: &Parts<C>,
+    group: u64,
+    raft: &dyn AnyRaft<C>,
+    identity: &GroupIdentity<C>,
+) -> Result<(), String> {
+    if !raft.is_initialized() {
+        raft.initialize_alone(parts.address.clone()).await?;
+    }
+    identity.record_founded().await.map_err(|error| error.to_string())?;
+    set_initial_version(group, (parts.version)(), raft).await
+}
+
+/// Sets a new group's version while it has only one member. Later, every member would have to respond.
 async fn set_initial_version<C: RaftTypeConfig>(
     group: u64,
     version: ClusterVersion,

@@ -17,11 +17,11 @@ pub struct GroupReplica<C: RaftTypeConfig> {
     pub raft: Raft<C>,
     /// The random id of the group. `None` until the group has admitted the replica.
     pub group_id: Option<ClusterId>,
-    /// The same, or else the id of the group that it asks to admit it.
+    /// Like `group_id`, but before admission, the id of the group that the replica is asking to join.
     pub named_group: Option<ClusterId>,
     /// Whether the replica is joining, a member, or refused. The channel reports every change.
     pub standing: watch::Receiver<Standing>,
-    /// While the replica arrives: what it waits for, as a text for an operator.
+    /// While the replica is joining: what it is waiting for, as text for an operator.
     pub waiting: watch::Receiver<String>,
 }
 
@@ -37,8 +37,8 @@ pub(crate) fn failure(fatal: Option<Fatal>) -> Option<Fatal> {
 }
 
 impl<C: RaftTypeConfig> GroupReplica<C> {
-    /// Why the replica has stopped by itself, if it has. For example, its state machine has panicked. The
-    /// next start of the node starts it again.
+    /// Why the replica has stopped unexpectedly, if it has. For example, its state machine may have panicked.
+    /// It is started again when the node restarts.
     pub fn failure(&self) -> Option<Fatal> {
         failure(self.raft.metrics().borrow().fatal.clone())
     }
@@ -68,8 +68,8 @@ pub enum GroupStatus<C: RaftTypeConfig> {
     },
     /// Nothing: the group was destroyed.
     Destroyed,
-    /// A replica that does not run at this moment, because it is being created, started, halted or removed, or the
-    /// node shuts down. It may have data.
+    /// A replica that is not running at the moment, because it is being created, started, halted or removed,
+    /// or the node is shutting down. It may have data.
     Changing,
 }
 

@@ -1,4 +1,6 @@
-//! Tells the former members of groups that this node has destroyed, until each has noted it.
+//! Notifies the former members of groups that this node has destroyed, until each has recorded it.
+
+use std::collections::BTreeMap;
 
 use openraft_adapters::{GroupQuestion, GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
 use openraft_engine::Replica;
@@ -7,12 +9,11 @@ use crate::lifecycle::replicas::Replicas;
 use crate::peers::ANSWER_TIMEOUT;
 use crate::table::Phase;
 
-/// Tells the nodes that may still have a replica of a destroyed group. A node that does not answer is asked
-/// once in a call, and not again if it has left the cluster.
+/// Notifies the nodes that may still have a replica of a destroyed group. An unresponsive node is tried only
+/// once per call, and never again if it has left the cluster.
 pub(super) async fn notify_former_members<C: RaftTypeConfig>(replicas: &Replicas<C>) {
     let destroyed = replicas.lock().all_destroyed();
     let cluster = (replicas.parts.members)().unwrap_or_default();
-    let has_left = |node: &C::Node| !cluster.is_empty() && cluster.values().all(|member| member != node);
     let mut silent: Vec<C::Node> = Vec::new();
     for (group, record) in destroyed {
         let GroupStage::Destroyed { untold } = &record.stage else { continue };
@@ -24,25 +25,25 @@ pub(super) async fn notify_former_members<C: RaftTypeConfig>(replicas: &Replicas
         let asked: Vec<_> = untold.iter().filter(|node| !silent.contains(*node)).collect();
         let requests = asked.iter().map(|node| ((None, C::Node::clone(node)), request.clone())).collect();
         let answers = replicas.peers().ask_all(requests, ANSWER_TIMEOUT).await;
-        let mut left = untold.clone();
+        let mut remaining = untold.clone();
         for (node, answer) in asked.into_iter().zip(answers) {
             match answer {
-                Some(GroupReply::Done { .. }) => left.retain(|other| other != node),
+                Some(GroupReply::Done { .. }) => remaining.retain(|other| other != node),
                 Some(_) => {}
                 None => silent.push(node.clone()),
             }
         }
-        left.retain(|node| !(silent.contains(node) && has_left(node)));
-        if left.len() == untold.len() {
+        remaining.retain(|node| !(silent.contains(node) && has_left::<C>(&cluster, node)));
+        if remaining.len() == untold.len() {
             continue;
         }
-        // If the group is busy, they are told once more.
+        // If the group is busy, they are simply notified again.
         let Ok(_change) = replicas.changes.begin(group) else { continue };
         if replicas.lock().destroyed(group) != Some(&record) {
             continue;
         }
-        let record = GroupRecord { stage: GroupStage::Destroyed { untold: left }, ..record };
-        // If this fails, they are told once more after a restart.
+        let record = GroupRecord { stage: GroupStage::Destroyed { untold: remaining }, ..record };
+        // If this fails, they are notified again after a restart.
         if let Err(error) = replicas.parts.store.record(group, Some(record.clone())).await {
             tracing::warn!(group, %error, "could not record which nodes know that the group was destroyed");
         }
@@ -51,4 +52,9 @@ pub(super) async fn notify_former_members<C: RaftTypeConfig>(replicas: &Replicas
             other => other,
         });
     }
+}
+
+/// Whether `node` is known not to be in `cluster`, which is empty if its members are unknown.
+fn has_left<C: RaftTypeConfig>(cluster: &BTreeMap<C::NodeId, C::Node>, node: &C::Node) -> bool {
+    !cluster.is_empty() && cluster.values().all(|member| member != node)
 }

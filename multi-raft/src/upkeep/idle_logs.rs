@@ -10,30 +10,31 @@ use openraft_adapters::{LogIdOf, RaftTypeConfig};
 
 use crate::erased::raft::Action;
 use crate::lifecycle::replicas::Replicas;
+use crate::running::replica::Running;
 
-/// How often the store is asked for old logs, in rounds of upkeep. A group is idle if it has had no entry
-/// since the last time.
+/// How often the store is checked for old logs, in upkeep rounds. A group is idle if it has had no new entry
+/// since the previous check.
 const CHECK_EVERY: u64 = 30;
-/// After how many checks it is tried again, if the log is still old: a follower may have needed it, or the
-/// snapshot has failed.
+/// After how many checks a group is tried again if its log is still old: a follower may have needed the log,
+/// or the snapshot may have failed.
 const RETRY_AFTER: u64 = 120;
 /// How many groups build such a snapshot at the same time.
 const MAX_CONCURRENT_SNAPSHOTS: usize = 16;
-/// For how many rounds a snapshot is waited for.
+/// How many rounds to wait for a snapshot.
 const SNAPSHOT_TIMEOUT_ROUNDS: u64 = 60;
-/// How long a state machine may take to show its snapshot. The other work of upkeep waits meanwhile.
+/// How long a state machine may take to return its current snapshot. Other upkeep work waits meanwhile.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The groups with old logs, and what is done about them.
 pub(super) struct IdleLogs<C: RaftTypeConfig> {
-    /// The last entry of each at the last check, and at how many checks before it was the same.
+    /// Each group's last entry at the latest check, and for how many earlier checks it has been unchanged.
     seen: LiteMap<u64, (LogIdOf<C>, u64)>,
     /// The idle ones that wait for their turn, with the bytes of their logs.
     waiting: BTreeMap<u64, u64>,
     building: Vec<Building<C>>,
 }
 
-/// A group whose log is purged when its snapshot covers this entry, or in this round at the latest.
+/// A group whose log is purged once its snapshot covers the entry `covers`, or in `last_round` at the latest.
 struct Building<C: RaftTypeConfig> {
     group: u64,
     covers: Option<LogIdOf<C>>,
@@ -85,16 +86,10 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
         {
             let Some(running) = replicas.running(group) else { continue };
             let applied = running.raft.metrics().borrow().applied;
-            // A snapshot that is larger than the log costs more than it frees (thesis 5.1.3). Then only what
-            // the present one covers is purged.
-            let pays = running.raft.has_state_on_disk()
-                || {
-                    let present =
-                        replicas.parts.env.timeout(ANSWER_TIMEOUT, running.raft.current_snapshot()).await;
-                    matches!(present, Ok(Ok(present)) if present.as_ref().is_none_or(|it| it.source.len() <= log_bytes))
-                };
-            let begun = pays && running.raft.trigger(Action::Snapshot).await == Ok(true);
-            let covers = applied.filter(|_| begun);
+            let is_building = snapshot_pays_off(replicas, &running, log_bytes).await
+                && running.raft.trigger(Action::Snapshot).await == Ok(true);
+            // Without a new snapshot, only what the current one covers is purged.
+            let covers = if is_building { applied } else { None };
             self.building.push(Building { group, covers, last_round: round + SNAPSHOT_TIMEOUT_ROUNDS });
         }
     }
@@ -108,5 +103,21 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
                 tracing::debug!(group = building.group, "the log of an idle group is purged");
             }
         }
+    }
+}
+
+/// Whether a new snapshot is worth building. One that is larger than the log costs more than it frees (thesis
+/// 5.1.3).
+async fn snapshot_pays_off<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    running: &Running<C>,
+    log_bytes: u64,
+) -> bool {
+    if running.raft.has_state_on_disk() {
+        return true;
+    }
+    match replicas.parts.env.timeout(ANSWER_TIMEOUT, running.raft.current_snapshot()).await {
+        Ok(Ok(current)) => current.is_none_or(|snapshot| snapshot.source.len() <= log_bytes),
+        _ => false,
     }
 }

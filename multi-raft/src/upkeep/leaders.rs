@@ -1,5 +1,5 @@
-//! Spreads the leaders of the groups over the nodes. After a node was restarted, the others lead its groups;
-//! without this, they would go on doing so.
+//! Spreads the leaders of the groups over the nodes. After a node restarts, the others lead its groups, and
+//! without this they would keep doing so.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,8 +14,8 @@ use crate::erased::raft::AnyRaft;
 use crate::lifecycle::replicas::Replicas;
 use crate::placement::preferred_leader;
 
-/// How long a node leads a group before it hands over by itself. This keeps a node that fails repeatedly from
-/// getting its groups back each time.
+/// How long a node leads a group before it transfers it automatically. This keeps a node that fails
+/// repeatedly from getting its groups back each time.
 const MIN_TENURE: Duration = Duration::from_secs(300);
 
 /// Since when this node leads a group, and under which vote.
@@ -38,7 +38,8 @@ impl<C: RaftTypeConfig> Leading<C> {
             let known = self.0.get(group).filter(|(led, _)| *led == vote);
             let begun = known.map_or(now, |(_, begun)| *begun);
             let is_due = now.since(begun) >= MIN_TENURE;
-            // Writes wait during an attempt, and a replica without a state refuses each. So a failure costs another wait.
+            // Writes wait during a transfer, and a replica without a state refuses every one. So after an
+            // attempt, the tenure starts over.
             since.insert(*group, (vote, if is_due { now } else { begun }));
             is_due
         });
@@ -50,29 +51,29 @@ impl<C: RaftTypeConfig> Leading<C> {
 /// A group that this node leads, and the node that should lead it.
 type Misplaced<C> = (u64, Arc<dyn AnyRaft<C>>, <C as RaftTypeConfig>::NodeId);
 
-/// The groups that this node leads although another voter should, which answers, can be dialled and has the
-/// whole log.
+/// The groups that this node leads although another voter should, provided that this voter responds, accepts
+/// connections and has every committed entry.
 fn find_misplaced<C: RaftTypeConfig>(replicas: &Replicas<C>) -> Vec<Misplaced<C>> {
     let undialled = (replicas.parts.undialled)();
     let groups = replicas.lock();
     let found = groups.all_running().filter_map(|running| {
-        let (group, metrics) = (&running.group, running.raft.metrics());
-        let metrics = metrics.borrow();
+        let group = running.group;
+        let metrics = running.raft.metrics().borrow();
         let membership = &metrics.membership.membership;
-        let ([voters], true) = (membership.voters(), metrics.current_leader == Some(metrics.id)) else {
+        let [voters] = membership.voters() else { return None };
+        if metrics.current_leader != Some(metrics.id) {
             return None;
-        };
-        let chosen = (replicas.parts.chosen_leader)(*group).filter(|to| voters.contains(to));
-        let to = chosen.or_else(|| preferred_leader(*group, voters)).filter(|to| !undialled.contains(to))?;
-        let ready = |follower: &openraft_core::FollowerMetrics<C>| {
-            follower.reachable && follower.matched >= metrics.committed
-        };
-        metrics.followers.get(&to).is_some_and(ready).then(|| (*group, running.raft.clone(), to))
+        }
+        let chosen = (replicas.parts.chosen_leader)(group).filter(|to| voters.contains(to));
+        let to = chosen.or_else(|| preferred_leader(group, voters)).filter(|to| !undialled.contains(to))?;
+        let follower = metrics.followers.get(&to)?;
+        let is_ready = follower.reachable && follower.matched >= metrics.committed;
+        is_ready.then(|| (group, running.raft.clone(), to))
     });
     found.collect()
 }
 
-/// Hands over these groups, and returns how many have another leader now.
+/// Transfers the leadership of these groups, and returns how many transfers succeeded.
 async fn hand_over<C: RaftTypeConfig>(misplaced: Vec<Misplaced<C>>) -> usize {
     let moved = &AtomicUsize::new(0);
     for_each(misplaced, |(group, raft, to)| async move {

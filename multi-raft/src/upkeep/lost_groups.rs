@@ -1,18 +1,19 @@
-//! `LostGroups`: asks the members of groups with which this node has lost touch.
+//! `LostGroups`: queries the members of groups with which this node has lost contact.
 //!
-//! A replica that has no leader asks whether it is still a member. While it did not run, the group may have
-//! removed it. If all members that it knows have left since, or the group was destroyed, nobody tells it.
-//! Then it asks the other nodes of the cluster too.
+//! A replica without a leader asks whether it is still a member, because the group may have removed it while
+//! it was down. If all members that it knows have left since, or the group was destroyed, none of them can
+//! answer, so it asks the other nodes of the cluster too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use openraft_adapters::{GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
+use openraft_adapters::{GroupRecord, GroupReply, GroupStage, LogIdOf, RaftTypeConfig};
 use openraft_engine::{ClusterVersion, LogIdOptionExt, Replica};
 use parking_lot::Mutex;
 
 use crate::concurrent::for_each;
+use crate::error::GroupError;
 use crate::lifecycle::destroying::record_destroyed;
 use crate::lifecycle::excluded::{check_member, still_member};
 use crate::lifecycle::leaving::ask_to_leave;
@@ -20,28 +21,28 @@ use crate::lifecycle::replicas::Replicas;
 use crate::running::arrival::Standing;
 use crate::upkeep::survey::SurveyCache;
 
-/// How many replicas without a leader ask in a round. In the next one, it is the turn of those with the next
-/// numbers.
+/// How many leaderless replicas check their membership per round. The next round continues with the next
+/// group numbers.
 const MAX_CHECKS_PER_ROUND: usize = 64;
 
 #[derive(Default)]
 pub(super) struct LostGroups {
     /// Whether the task that asks is running.
     is_asking: AtomicBool,
-    /// The groups whose leader may have failed lately.
+    /// The groups whose leader may have failed recently.
     doubted: Mutex<BTreeSet<u64>>,
     /// The last group without a leader that has asked whether it is still a member.
     asked_last: AtomicU64,
 }
 
 impl LostGroups {
-    /// Notes that the leaders of these groups may have failed.
+    /// Records that the leaders of these groups may have failed.
     pub(super) fn doubt(&self, groups: Vec<u64>) {
         self.doubted.lock().extend(groups);
     }
 
-    /// Starts a task that asks the members of groups with which this node has lost touch, unless the last one
-    /// still runs. Members that do not answer must not delay the caller.
+    /// Spawns a task that queries the members of groups with which this node has lost contact, unless the
+    /// previous one is still running. Unresponsive members must not delay the caller.
     pub(super) fn check_lost_groups<C: RaftTypeConfig>(
         self: &Arc<Self>,
         replicas: &Arc<Replicas<C>>,
@@ -51,7 +52,9 @@ impl LostGroups {
             return;
         }
         let doubted = std::mem::take(&mut *self.doubted.lock());
-        let (lost, owned, surveys) = (self.clone(), replicas.clone(), surveys.clone());
+        let lost = self.clone();
+        let owned = replicas.clone();
+        let surveys = surveys.clone();
         replicas.parts.env.spawn("group-ends", async move {
             let work = async {
                 repeat_leave_requests(&owned).await;
@@ -64,9 +67,9 @@ impl LostGroups {
         });
     }
 
-    /// Removes the replicas that have no leader because they are no members any more, or their group has
-    /// ended. A replica that was away still names the leader that it knew before. So the replicas of the
-    /// `doubted` groups ask too, and those whose log excludes the leader or themselves.
+    /// Removes the replicas that have no leader because they are no longer members, or their group was
+    /// destroyed. A replica that was disconnected still reports its former leader. So the replicas of the
+    /// `doubted` groups check too, as do those whose membership excludes the leader or themselves.
     async fn check_leaderless<C: RaftTypeConfig>(
         &self,
         replicas: &Arc<Replicas<C>>,
@@ -94,7 +97,7 @@ async fn repeat_leave_requests<C: RaftTypeConfig>(replicas: &Replicas<C>) {
     for_each(left, |left| ask_to_leave(replicas, left)).await;
 }
 
-/// Removes the replicas that wait for a snapshot in vain, because they are no members any more.
+/// Removes the replicas that wait for a snapshot in vain, because they are no longer members.
 async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
     let mut restoring = replicas.lock().all_restoring();
     restoring.retain(|(_, record)| record.group_id.is_some());
@@ -106,22 +109,7 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
             }
             Some(GroupReply::NoMember) => {
                 let owned = replicas.clone();
-                let work = async move {
-                    if owned.lock().restoring(group) != Some(&record) {
-                        return Ok(());
-                    }
-                    // Like a running replica that has lost its vote, it may be the last copy.
-                    let state = owned.parts.store.log(group).log_state().await;
-                    let may_delete = |end| (owned.parts.may_delete_removed)(group, record.store_id, end);
-                    if !state.is_ok_and(|it| !it.vote.is_lost() && may_delete(it.last_log_id.next_index())) {
-                        return Ok(());
-                    }
-                    tracing::info!(
-                        group,
-                        "removing a replica that has no snapshot and is no longer a member"
-                    );
-                    owned.clear(group, GroupRecord { stage: GroupStage::Removed, ..record }).await
-                };
+                let work = async move { remove_restoring(&owned, group, record).await };
                 drop(replicas.run_change(group, Box::pin(work)).await);
             }
             // This is not stored, because a member with the right history may still send a snapshot.
@@ -129,7 +117,8 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
                 replicas.lock().mark_contradicted(group);
                 tracing::error!(
                     group,
-                    "the group lacks entries that this replica has committed, so a voter was rolled back; keeping this replica's log"
+                    "the group lacks entries that this replica has committed, so a voter was rolled back; \
+                     keeping this replica's log"
                 );
             }
             _ => {}
@@ -138,21 +127,54 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
     .await;
 }
 
-/// Asks whether a replica that cannot start is still a member, and whether the leader has its last committed entry.
+/// Deletes a replica that was waiting for a snapshot and is no longer a member, unless it must be kept. The
+/// caller must hold the group's change.
+async fn remove_restoring<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+    record: GroupRecord<C::Node>,
+) -> Result<(), GroupError> {
+    if replicas.lock().restoring(group) != Some(&record) {
+        return Ok(());
+    }
+    let Ok(log) = replicas.parts.store.log(group).log_state().await else { return Ok(()) };
+    // Like a running replica that has lost its vote, it may be the last copy.
+    if log.vote.is_lost() {
+        return Ok(());
+    }
+    if !(replicas.parts.may_delete_removed)(group, record.store_id, log.last_log_id.next_index()) {
+        return Ok(());
+    }
+    tracing::info!(group, "removing a replica that has no snapshot and is no longer a member");
+    replicas.clear(group, GroupRecord { stage: GroupStage::Removed, ..record }).await
+}
+
+/// Asks whether a replica that cannot start is still a member, and whether the leader has its last committed
+/// entry.
 async fn ask_about_stored<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     record: &GroupRecord<C::Node>,
 ) -> Option<GroupReply<C::Node>> {
-    let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
-    let ask = async |committed| {
-        let request = replicas.peers().question(group, record.group_id, me, still_member::<C>(committed));
-        replicas.peers().ask_members(Vec::new(), request).await
-    };
     let state = replicas.parts.store.log(group).log_state().await.ok();
-    // The group's version was in the lost snapshot, and right after a start the cluster's is not known yet.
-    match ask(state.and_then(|state| state.committed.max(state.purged))).await {
-        None if (replicas.parts.version)() < ClusterVersion::SAFE_RECOVERY => ask(None).await,
+    let committed = state.and_then(|state| state.committed.max(state.purged));
+    // The members may not support the comparison: the group's version was in the lost snapshot, and right
+    // after a start the cluster version is not known yet. So fall back to asking without it.
+    match ask_still_member(replicas, group, record, committed).await {
+        None if (replicas.parts.version)() < ClusterVersion::SAFE_RECOVERY => {
+            ask_still_member(replicas, group, record, None).await
+        }
         reply => reply,
     }
+}
+
+async fn ask_still_member<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+    record: &GroupRecord<C::Node>,
+    committed: Option<LogIdOf<C>>,
+) -> Option<GroupReply<C::Node>> {
+    let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
+    let request = replicas.peers().question(group, record.group_id, me, still_member::<C>(committed));
+    replicas.peers().ask_members(Vec::new(), request).await
 }

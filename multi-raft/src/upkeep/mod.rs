@@ -1,5 +1,5 @@
-//! What a node does for its groups by itself. Four tasks each make a round every second, and end with the
-//! groups.
+//! The background maintenance of a node's groups. Four tasks each run a round every second, until the groups
+//! shut down.
 
 mod destroyed;
 mod idle_logs;
@@ -28,13 +28,14 @@ use crate::upkeep::round::UpkeepRound;
 use crate::upkeep::survey::SurveyCache;
 use crate::upkeep::versions::raise_versions;
 
-/// How often the node tells others of destroyed groups again, and raises the version of groups, in rounds.
+/// How often, in rounds, the node resends notifications of destroyed groups, checks on groups with which it
+/// has lost contact, and raises the versions of groups.
 const NOTIFY_EVERY: u64 = 5;
-/// How often it looks for groups that another node should lead, in rounds.
+/// How often, in rounds, the node checks for groups that another node should lead.
 const SPREAD_EVERY: u64 = 10;
 
-/// Starts the tasks. They keep `surveys` up to date, and say in `disk_is_stuck` whether a write of the store
-/// takes too long.
+/// Spawns the tasks. They keep `surveys` up to date, and set `disk_is_stuck` while a write to the store is
+/// taking too long.
 pub(crate) fn spawn<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     surveys: Arc<SurveyCache<C>>,
@@ -53,13 +54,15 @@ fn spawn_main_task<C: RaftTypeConfig>(
     surveys: Arc<SurveyCache<C>>,
     lost: Arc<LostGroups>,
 ) {
-    let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
+    let weak = Arc::downgrade(replicas);
+    let env = replicas.parts.env.clone();
     replicas.parts.env.spawn("group-upkeep", async move {
-        let (mut leading, mut logs) = (Leading::default(), IdleLogs::new());
+        let mut leading = Leading::default();
+        let mut logs = IdleLogs::new();
         for round in 0_u64.. {
             let Some(UpkeepRound { replicas, .. }) = &UpkeepRound::next(&weak, &env).await else { return };
             let work = async {
-                // The records of such a store may be old, and its logs may be the last copies.
+                // The records of a rolled-back store may be stale, and its logs may be the last copies.
                 if replicas.parts.store.is_set_back() {
                     return;
                 }

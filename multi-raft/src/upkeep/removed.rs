@@ -1,4 +1,4 @@
-//! Removes the data of replicas that know that they are no members.
+//! Deletes the data of replicas that know that they are not members.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use crate::lifecycle::excluded::{forget_if_never_admitted, may_delete};
 use crate::lifecycle::replicas::Replicas;
 use crate::upkeep::survey::SurveyCache;
 
-/// Removes the replicas that know that they were removed from their group, or that it does not take them.
+/// Deletes the replicas that know that their group has removed or refused them.
 pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>, surveys: &SurveyCache<C>) {
     let survey = surveys.current(replicas);
     for running in replicas.running_of(&survey.arriving) {
         forget_if_never_admitted(replicas, &running).await;
     }
     for running in replicas.running_of(&survey.removed) {
-        // This comes first, because the caller that asks may get the permission to delete only once.
+        // This check comes first, because `may_delete` may grant its permission only once.
         if running.awaits_leader_confirmation() {
             continue;
         }
@@ -24,7 +24,9 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
         if !running.was_removed() || running.may_be_last_copy() || !may_delete(replicas, &running) {
             continue;
         }
-        let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(&running));
+        let owned = replicas.clone();
+        let group = running.group;
+        let replica = Arc::downgrade(&running);
         let work = async move {
             owned.stop(&running).await;
             let record = running.identity.record();

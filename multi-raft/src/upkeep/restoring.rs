@@ -18,10 +18,11 @@ use crate::upkeep::round::UpkeepRound;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Starts the task, which ends with the groups. It is apart from the main task, because a snapshot may take
-/// minutes to arrive.
+/// Spawns the task, which ends when the groups shut down. It is separate from the main task, because a
+/// snapshot may take minutes to arrive.
 pub(super) fn spawn<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
-    let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
+    let weak = Arc::downgrade(replicas);
+    let env = replicas.parts.env.clone();
     replicas.parts.env.spawn("group-restoring", async move {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         while let Some(round) = UpkeepRound::next(&weak, &env).await {

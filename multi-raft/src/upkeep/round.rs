@@ -1,4 +1,4 @@
-//! `UpkeepRound`: one pass of a task of upkeep.
+//! `UpkeepRound`: one pass of an upkeep task.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -14,8 +14,8 @@ use crate::running::arrival::Standing;
 use crate::running::replica::Running;
 use crate::running::status::failure;
 
-/// What the metrics of all groups showed at one [revision](crate::MultiRaft::revision). All lists are in the
-/// order of the groups.
+/// What the metrics of all groups showed at one [revision](crate::MultiRaft::revision). All lists are sorted
+/// by group number.
 pub(super) struct Survey<C: RaftTypeConfig> {
     revision: u64,
     /// The nodes to watch.
@@ -40,35 +40,57 @@ pub(super) struct Neighbour<N> {
 }
 
 impl<C: RaftTypeConfig> Survey<C> {
+    fn new(revision: u64) -> Self {
+        Self {
+            revision,
+            neighbours: LiteMap::new(),
+            led: Vec::new(),
+            arriving: Vec::new(),
+            removed: Vec::new(),
+            leaderless: Vec::new(),
+        }
+    }
+
     fn add(&mut self, running: &Running<C>) {
-        let (group, metrics) = (running.group, running.raft.metrics());
-        self.arriving.extend((running.standing() != Standing::Member).then_some(group));
-        let metrics = metrics.borrow();
+        let group = running.group;
+        if running.standing() != Standing::Member {
+            self.arriving.push(group);
+        }
+        let metrics = running.raft.metrics().borrow();
         if let Some(cause) = failure(metrics.fatal.clone())
             && !running.failure_is_logged.swap(true, Ordering::Relaxed)
         {
             tracing::error!(group, %cause, "a replica has failed; the other replicas are not affected");
         }
         let membership = &metrics.membership.membership;
-        let member = |id| Some((id, &membership.nodes().get(&id)?.node));
-        let leader = metrics.current_leader.and_then(member);
-        self.removed.extend(metrics.removed.then_some(group));
-        self.leaderless.extend((leader.is_none() || member(metrics.id).is_none()).then_some(group));
+        let members = membership.nodes();
+        let leader = metrics.current_leader.and_then(|id| members.get_key_value(&id));
+        if metrics.removed {
+            self.removed.push(group);
+        }
+        if leader.is_none() || !members.contains_key(&metrics.id) {
+            self.leaderless.push(group);
+        }
         if metrics.current_leader == Some(metrics.id) {
             self.led.push((group, membership.version()));
-        } else if let Some(leader) = leader {
-            self.neighbour(leader).leads.push(group);
+        } else if let Some((id, leader)) = leader {
+            self.neighbour(*id, &leader.node).leads.push(group);
         }
-        for follower in metrics.unreachable().filter_map(member) {
-            self.neighbour(follower).absent.push(group);
+        for id in metrics.unreachable() {
+            if let Some(follower) = members.get(&id) {
+                self.neighbour(id, &follower.node).absent.push(group);
+            }
         }
     }
 
-    fn neighbour(&mut self, (id, address): (C::NodeId, &C::Node)) -> &mut Neighbour<C::Node> {
-        let new = || Neighbour { address: address.clone(), leads: Vec::new(), absent: Vec::new() };
-        let neighbour = self.neighbours.entry(id).or_insert_with(new);
-        // A group in which the node does not answer may know only its old address. One that it leads knows
-        // better.
+    fn neighbour(&mut self, id: C::NodeId, address: &C::Node) -> &mut Neighbour<C::Node> {
+        let neighbour = self.neighbours.entry(id).or_insert_with(|| Neighbour {
+            address: address.clone(),
+            leads: Vec::new(),
+            absent: Vec::new(),
+        });
+        // A group in which the node is unreachable may have only its old address, so prefer the address from
+        // a group that it leads.
         if neighbour.leads.is_empty() {
             neighbour.address.clone_from(address);
         }
@@ -76,7 +98,7 @@ impl<C: RaftTypeConfig> Survey<C> {
     }
 }
 
-/// The last survey. Its lock is taken only under that of the table.
+/// The latest survey. Its lock is taken only while the table's lock is held.
 pub(crate) struct SurveyCache<C: RaftTypeConfig>(Mutex<Option<Arc<Survey<C>>>>);
 
 impl<C: RaftTypeConfig> SurveyCache<C> {
@@ -95,8 +117,7 @@ impl<C: RaftTypeConfig> SurveyCache<C> {
         // The revision is read first, so that a change during the survey leads to another one.
         let revision = replicas.revision(&groups);
         self.at(revision).unwrap_or_else(|| {
-            let (neighbours, led, arriving, removed, leaderless) = Default::default();
-            let mut survey = Survey { revision, neighbours, led, arriving, removed, leaderless };
+            let mut survey = Survey::new(revision);
             for running in groups.all_running() {
                 running.end_arrival(&replicas.arrived);
                 survey.add(running);
@@ -105,8 +126,8 @@ impl<C: RaftTypeConfig> SurveyCache<C> {
         })
     }
 
-    /// Those of the `named` groups that this node does not lead. Makes no survey, because every neighbour
-    /// asks this once a second.
+    /// Those of the `named` groups that this node does not lead. This never builds a new survey, because
+    /// every neighbour asks once a second.
     pub(crate) fn not_led(&self, replicas: &Replicas<C>, mut named: Vec<u64>) -> Vec<u64> {
         let groups = replicas.lock();
         let survey = self.at(replicas.revision(&groups));

@@ -1,4 +1,4 @@
-//! Lets the groups follow the version of the cluster.
+//! Keeps the groups at the cluster version.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(super) async fn raise_versions<C: RaftTypeConfig>(replicas: &Replicas<C>, su
         .current(replicas)
         .led
         .iter()
-        .filter(|(_, own)| *own < version)
+        .filter(|(_, group_version)| *group_version < version)
         .map(|(group, _)| *group)
         .collect();
     for_each(replicas.running_of(&behind), |running| async move {

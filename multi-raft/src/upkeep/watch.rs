@@ -1,7 +1,8 @@
-//! Watches the nodes that lead the groups of this node. While a group is quiescent, its leader sends next to no
-//! heartbeats, so the replicas would notice only after minutes that it has failed. Also watches the nodes
-//! that do not answer the leaders here: these sleep, and would notice only after minutes that their follower
-//! is back.
+//! Probes the nodes that lead this node's groups. The leader of a quiescent group sends almost no heartbeats,
+//! so the replicas would take minutes to notice that it has failed.
+//!
+//! Also probes the nodes that are unreachable for this node's leaders. Those leaders sleep, and would take
+//! minutes to notice that their follower is back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,23 +20,24 @@ use crate::upkeep::survey::{Neighbour, SurveyCache};
 
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// After this many unanswered questions in a row, a node counts as failed.
+/// After this many consecutive unanswered probes, a node counts as failed.
 const MISSES: u32 = 2;
-/// How many groups a question names, and how many leaders its answer wakes. The next question is for the next
-/// ones.
+/// How many groups one probe names, and how many leaders its reply wakes. The next probe continues with the
+/// following groups.
 const PAGE_SIZE: usize = 1_000;
-/// How many leaders are told at once that a follower is back, and the pause before the next ones.
+/// How many leaders are woken together when a follower is back, and the pause between such batches.
 const WAKE_BATCH_SIZE: usize = 64;
 const WAKE_PAUSE: Duration = Duration::from_millis(25);
 
-/// Starts the task, which ends with the groups. It is apart from the main task, whose work is slow just when
-/// a node has failed.
+/// Spawns the task, which ends when the groups shut down. It is separate from the main task, whose work is
+/// slow precisely when a node has failed.
 pub(super) fn spawn<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     surveys: Arc<SurveyCache<C>>,
     lost: Arc<LostGroups>,
 ) {
-    let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
+    let weak = Arc::downgrade(replicas);
+    let env = replicas.parts.env.clone();
     replicas.parts.env.spawn("group-watch", async move {
         let mut watched = Watched(LiteMap::new());
         while let Some(UpkeepRound { replicas, .. }) = &UpkeepRound::next(&weak, &env).await {
@@ -54,17 +56,18 @@ struct Watched<C: RaftTypeConfig>(LiteMap<C::NodeId, WatchedNode>);
 
 #[derive(Default)]
 struct WatchedNode {
-    /// The number of its process, once it has answered.
+    /// The random id of its process, once it has responded.
     process: Option<u128>,
     misses: u32,
-    /// The first group that the next question names.
+    /// The first group that the next probe names.
     next_named: u64,
     /// The first group whose leader is woken after the next answer.
     next_woken: u64,
 }
 
 impl<C: RaftTypeConfig> Watched<C> {
-    /// Asks all these nodes once, and tells the replicas whose leader may have failed. Returns their groups.
+    /// Probes each watched node once, and alerts the replicas whose leader may have failed. Returns their
+    /// groups.
     async fn ask_all(&mut self, replicas: &Replicas<C>, surveys: &SurveyCache<C>) -> Vec<u64> {
         let survey = surveys.current(replicas);
         self.0.retain(|id, _| survey.neighbours.contains_key(id));
@@ -76,7 +79,8 @@ impl<C: RaftTypeConfig> Watched<C> {
         });
         let requests = requests.collect();
         let answers = replicas.peers().ask_all(requests, ANSWER_TIMEOUT).await;
-        let (mut doubted, mut woken) = (Vec::new(), Vec::new());
+        let mut doubted = Vec::new();
+        let mut woken = Vec::new();
         for ((&id, Neighbour { leads: groups, absent, .. }), answer) in survey.neighbours.iter().zip(answers)
         {
             let known = self.0.entry(id).or_default();
@@ -110,8 +114,8 @@ impl<C: RaftTypeConfig> Watched<C> {
             // A replica that has ended needs no leader.
             let _ = running.raft.trigger(Action::DoubtLeader).await;
         }
-        for some in woken.chunks(WAKE_BATCH_SIZE) {
-            for running in replicas.running_of(some) {
+        for batch in woken.chunks(WAKE_BATCH_SIZE) {
+            for running in replicas.running_of(batch) {
                 // A replica that has ended has no followers.
                 let _ = running.raft.trigger(Action::Heartbeat).await;
             }
@@ -121,10 +125,10 @@ impl<C: RaftTypeConfig> Watched<C> {
     }
 }
 
-/// The next [`PAGE_SIZE`] of `groups`, from the group `next` on. Moves `next` behind them, or to the beginning if
+/// Up to [`PAGE_SIZE`] of `groups`, starting at the group `next`. Advances `next` past them, or resets it if
 /// they are the last.
 fn next_page<'a>(groups: &'a [u64], next: &mut u64) -> &'a [u64] {
-    let left = &groups[groups.partition_point(|group| group < next)..];
-    *next = left.get(PAGE_SIZE).copied().unwrap_or(0);
-    &left[..left.len().min(PAGE_SIZE)]
+    let remaining = &groups[groups.partition_point(|group| group < next)..];
+    *next = remaining.get(PAGE_SIZE).copied().unwrap_or(0);
+    &remaining[..remaining.len().min(PAGE_SIZE)]
 }
