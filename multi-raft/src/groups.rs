@@ -1,4 +1,4 @@
-//! `Groups`: what is behind a `MultiRaft`.
+//! `Groups`: the implementation behind a `MultiRaft`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,15 +20,15 @@ use crate::lifecycle::halting::{self, KeepAnyCut};
 use crate::lifecycle::joining::JoinAs;
 use crate::lifecycle::replicas::Replicas;
 use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving};
-use crate::running::address::tell_address;
+use crate::running::address::announce_address;
 use crate::upkeep;
 use crate::upkeep::leaders;
 use crate::upkeep::survey::SurveyCache;
 
 type Started<C> = Result<Arc<dyn AnyRaft<C>>, GroupError>;
 
-/// The calls of [`MultiRaft`](crate::MultiRaft), which documents them. They are in a trait so that applications reach
-/// them through the precompiled [`start`].
+/// The calls of [`MultiRaft`](crate::MultiRaft), which documents them. They are in a trait so that
+/// applications reach them through the precompiled [`start`].
 #[async_trait]
 pub(crate) trait Groups<C: RaftTypeConfig>: Send + Sync {
     fn replicas(&self) -> &Replicas<C>;
@@ -64,24 +64,26 @@ pub(crate) trait Groups<C: RaftTypeConfig>: Send + Sync {
         keep: Option<KeepAnyCut<C>>,
     ) -> Result<(), GroupError>;
     async fn spread_leaders(&self) -> usize;
-    async fn tell_address(&self);
+    async fn announce_address(&self);
     async fn shutdown(&self);
 }
 
 openraft_adapters::precompile!(start::<DefaultIds>);
 
-/// Restarts the replicas that the store has, and begins the upkeep.
+/// Restarts the replicas in the store, and spawns the upkeep tasks.
 #[inline(never)]
 pub(crate) fn start<C: RaftTypeConfig>(
     parts: Parts<C>,
 ) -> BoxFuture<'static, Result<Arc<dyn Groups<C>>, MultiError>> {
     Box::pin(async move {
-        let (records, logged) = (parts.store.records()?, parts.store.logged_groups()?);
+        let records = parts.store.records()?;
+        let logged = parts.store.logged_groups()?;
         let process = parts.store.draw()?;
         let inner = Arc::new(Replicas::new(parts));
         let founder = Arc::new(Founder::new(inner.parts.env.now()));
         inner.restart_all(records, logged).await;
-        let (surveys, disk_is_stuck) = (Arc::new(SurveyCache::new()), Arc::new(AtomicBool::new(false)));
+        let surveys = Arc::new(SurveyCache::new());
+        let disk_is_stuck = Arc::new(AtomicBool::new(false));
         inner.parts.cores.answer_by(Arc::new(GroupRequestHandler {
             replicas: Arc::downgrade(&inner),
             surveys: surveys.clone(),
@@ -182,11 +184,11 @@ impl<C: RaftTypeConfig> Groups<C> for NodeGroups<C> {
         leaders::spread_now(&self.inner).await
     }
 
-    async fn tell_address(&self) {
+    async fn announce_address(&self) {
         let running: Vec<_> = self.inner.lock().all_running().cloned().collect();
         for_each(running, |running| {
             let inner = self.inner.clone();
-            async move { tell_address(&inner.parts, &running).await }
+            async move { announce_address(&inner.parts, &running).await }
         })
         .await;
     }

@@ -1,4 +1,4 @@
-//! `Peers`: how a node asks other nodes about a group, and what their answers mean.
+//! `Peers`: sends requests about a group to other nodes, and interprets their replies.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use openraft_engine::{ClusterId, Node, NodeId, Replica, StoreId};
 
 use crate::erased::parts::Parts;
 
-/// How long a node may take to answer a question.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// How long a node may take to reply.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const STILL_JOINING: &str = "it is still joining the group itself";
 pub(crate) const STILL_CREATING: &str = "it is still creating the group";
-/// Why [`GroupReply::Destroyed`] is not believed.
+/// Why a [`GroupReply::Destroyed`] is not trusted.
 pub(crate) const ENDED_WITHOUT_ID: &str =
     "it reports that a group with this number was destroyed, but not which one: upgrade that node";
 
@@ -25,25 +25,31 @@ pub(crate) type Addressee<C> = (Option<<C as RaftTypeConfig>::NodeId>, <C as Raf
 pub(crate) type AddressedRequest<C> =
     (Addressee<C>, GroupRequest<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>);
 
-/// These addresses in ascending order, each once.
+/// These addresses, sorted and deduplicated.
 pub(crate) fn distinct<N: Node>(nodes: impl Iterator<Item = N>) -> Vec<N> {
     let mut sorted: Vec<N> = Vec::new();
     for node in nodes {
-        if let Err(at) = sorted.binary_search(&node) {
-            sorted.insert(at, node);
+        if let Err(position) = sorted.binary_search(&node) {
+            sorted.insert(position, node);
         }
     }
     sorted
 }
 
-/// The question whether a node has a group with this number, and which one. It comes from no replica.
+/// A request that asks whether a node has a group with this number, and which one. Its sender is a node, not
+/// a replica, so it has no store id.
 pub(crate) fn inquiry<NID: NodeId, N: Node>(
     group: u64,
     from: NID,
     cluster_name: &str,
 ) -> GroupRequest<NID, N> {
-    let (from, cluster_name) = (Replica { node_id: from, store_id: StoreId(0) }, cluster_name.to_owned());
-    GroupRequest { group, group_id: None, from, cluster_name, question: GroupQuestion::StillMember }
+    GroupRequest {
+        group,
+        group_id: None,
+        from: Replica { node_id: from, store_id: StoreId(0) },
+        cluster_name: cluster_name.to_owned(),
+        question: GroupQuestion::StillMember,
+    }
 }
 
 pub(crate) fn is_inquiry<NID: NodeId, N: Node>(request: &GroupRequest<NID, N>) -> bool {
@@ -102,9 +108,13 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
 
     /// The other nodes of the cluster that are not among `known`. A group may have moved to them.
     pub(crate) fn rest_of_cluster(self, known: &[Addressee<C>]) -> Vec<Addressee<C>> {
-        let nodes = (self.parts.members)().unwrap_or_default().into_iter();
-        let is_new = |id, node: &_| id != self.parts.node_id && known.iter().all(|(_, other)| other != node);
-        nodes.filter(|(id, node)| is_new(*id, node)).map(|(id, node)| (Some(id), node)).collect()
+        let mut rest = Vec::new();
+        for (id, node) in (self.parts.members)().unwrap_or_default() {
+            if id != self.parts.node_id && known.iter().all(|(_, address)| *address != node) {
+                rest.push((Some(id), node));
+            }
+        }
+        rest
     }
 
     /// Asks one node. The error says why there is no answer.
@@ -112,13 +122,13 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
         self,
         (id, node): &Addressee<C>,
         request: GroupRequest<C::NodeId, C::Node>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<GroupReply<C::Node>, String> {
         let asked = match id {
             Some(id) => self.parts.network.ask_node_about_group(*id, node, request),
             None => self.parts.network.ask_about_group(node, request),
         };
-        match self.parts.env.timeout(within, asked).await {
+        match self.parts.env.timeout(timeout, asked).await {
             Ok(answer) => answer.map_err(|error| error.to_string()),
             Err(_) => Err("a member did not answer".to_owned()),
         }
@@ -129,10 +139,12 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
     pub(crate) async fn ask_all(
         self,
         requests: Vec<AddressedRequest<C>>,
-        within: Duration,
+        timeout: Duration,
     ) -> Vec<Option<GroupReply<C::Node>>> {
-        let ask = |(to, request)| async move { self.ask(&to, request, within).await.ok() }.boxed();
-        let asked: Vec<_> = requests.into_iter().map(ask).collect();
+        let asked: Vec<_> = requests
+            .into_iter()
+            .map(|(to, request)| async move { self.ask(&to, request, timeout).await.ok() }.boxed())
+            .collect();
         join_all(asked).await
     }
 
@@ -144,35 +156,35 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
     ) -> Vec<Option<GroupReply<C::Node>>> {
         let request = inquiry(group, self.parts.node_id, &self.parts.cluster_name);
         let requests = nodes.into_iter().map(|node| (node, request.clone())).collect();
-        self.ask_all(requests, ANSWER_WITHIN).await
+        self.ask_all(requests, ANSWER_TIMEOUT).await
     }
 
     /// Asks one node whether it has a group with this number. `None` if it does not answer.
     pub(crate) async fn inquire(
         self,
-        of: &Addressee<C>,
+        node: &Addressee<C>,
         group: u64,
-        within: Duration,
+        timeout: Duration,
     ) -> Option<GroupReply<C::Node>> {
-        self.ask(of, inquiry(group, self.parts.node_id, &self.parts.cluster_name), within).await.ok()
+        self.ask(node, inquiry(group, self.parts.node_id, &self.parts.cluster_name), timeout).await.ok()
     }
 
-    /// Returns the answer of the leader, or of a node that knows the end of the group. A refusal is none:
-    /// that node may have another group with this number. If none of `members` gives such an answer, asks the
-    /// rest of the cluster.
+    /// Returns the reply of the leader, or of a node that knows that the group was destroyed. A refusal does
+    /// not count, because that node may have another group with this number. If none of `members` gives such
+    /// a reply, asks the rest of the cluster.
     pub(crate) async fn ask_members(
         self,
         mut members: Vec<Addressee<C>>,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Option<GroupReply<C::Node>> {
-        // Without the id of the group, a duplicate group's answer would count.
+        // Without the group's id, a duplicate group's reply could be mistaken for this group's.
         let mut may_have_moved = request.group_id.is_some();
-        for at in 0.. {
-            if at == members.len() && std::mem::take(&mut may_have_moved) {
+        for position in 0.. {
+            if position == members.len() && std::mem::take(&mut may_have_moved) {
                 members.extend(self.rest_of_cluster(&members));
             }
-            let Some(member) = members.get(at) else { break };
-            match self.ask(member, request.clone(), ANSWER_WITHIN).await {
+            let Some(member) = members.get(position) else { break };
+            match self.ask(member, request.clone(), ANSWER_TIMEOUT).await {
                 Ok(GroupReply::AskLeader { node }) if members.iter().all(|known| known.1 != node) => {
                     members.push((None, node));
                 }

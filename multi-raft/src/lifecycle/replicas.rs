@@ -1,11 +1,12 @@
-//! `Replicas`: creates, starts, stops and removes replicas, and keeps their records in step with their data.
+//! `Replicas`: creates, starts, stops and removes replicas, and keeps their records consistent with their
+//! data.
 //!
-//! A record is written before the data that it describes, and says that the data must go before that is
-//! removed. So after a crash the record tells a start what to do. Data without a record means that the store
-//! has lost the record: it is never touched.
+//! A record is written before the data that it describes, and is marked for deletion before that data is
+//! removed. After a crash, the record therefore tells the next start what to do. Data without a record means
+//! that the store has lost the record, and such data is never touched.
 //!
-//! Only the task that holds the change of a group moves its replica from one `Life` to the next. So a replica that
-//! this task has stopped stays listed until the task has decided what becomes of it.
+//! Only the task that holds a group's change moves its replica from one `Phase` to the next. So a replica
+//! that this task has stopped stays listed until the task has decided what becomes of it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -29,7 +30,7 @@ use crate::running::arrival::Arriving;
 use crate::running::identity::GroupIdentity;
 use crate::running::replica::{LeftReplica, Running};
 use crate::running::start::{Start, finish_start};
-use crate::table::{GroupTable, Life, Remains};
+use crate::table::{GroupTable, Phase, Remains};
 
 const NO_RECORD: &str = "this node has a log for the group but no record of the group, so its store is \
                          corrupt. The log has been kept. If other nodes have the group, give this node a new \
@@ -39,10 +40,10 @@ const NO_RECORD: &str = "this node has a log for the group but no record of the 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Awaited {
     Snapshot,
-    Room,
+    FreeSpace,
 }
 
-/// How often a caller checks whether its replica, which lacked its snapshot, has started.
+/// How often a waiting caller checks whether a replica that lacked its snapshot has started.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The replicas of this node. Handles keep this alive; tasks hold it only while they work.
@@ -78,8 +79,9 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.groups.lock()
     }
 
-    /// Gives the replica of `group` its next life. The caller holds the change of the group, or shuts the node down.
-    pub(crate) fn advance(&self, group: u64, next: impl FnOnce(Option<Life<C>>) -> Option<Life<C>>) {
+    /// Moves the replica of `group` to its next phase. The caller must hold the group's change, or be
+    /// shutting the node down.
+    pub(crate) fn advance(&self, group: u64, next: impl FnOnce(Option<Phase<C>>) -> Option<Phase<C>>) {
         assert!(
             self.changes.is_under_way(group) || self.changes.are_stopped(),
             "the replica of the group {group} is changed outside a change"
@@ -87,10 +89,10 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.lock().advance(group, next);
     }
 
-    /// Lists a replica that does not run as being changed.
-    fn note_changing(&self, group: u64) {
+    /// Lists a stopped replica as changing.
+    fn mark_changing(&self, group: u64) {
         let had_failed = self.lock().has_failed(group);
-        self.advance(group, |_| Some(Life::Changing { had_failed }));
+        self.advance(group, |_| Some(Phase::Changing { had_failed }));
     }
 
     pub(crate) fn peers(&self) -> Peers<'_, C> {
@@ -113,53 +115,55 @@ impl<C: RaftTypeConfig> Replicas<C> {
         numbers.iter().filter_map(|group| groups.running(*group).cloned()).collect()
     }
 
-    /// Fails if this number can have no running replica here.
-    pub(crate) fn may_have(&self, group: u64) -> Result<(), GroupError> {
-        self.lock().may_have(group)
+    /// Fails if this node cannot run a replica under this group number.
+    pub(crate) fn check_available(&self, group: u64) -> Result<(), GroupError> {
+        self.lock().check_available(group)
     }
 
     /// Fails if no replica may be created or removed on this node.
-    fn may_change(&self, group: u64) -> Result<(), GroupError> {
+    fn check_not_rolled_back(&self, group: u64) -> Result<(), GroupError> {
         if self.parts.store.is_set_back() { Err(GroupError::SetBack { group }) } else { Ok(()) }
     }
 
     /// Waits while this node's replica of the group lacks its snapshot, and while one that has failed is
     /// being removed.
     pub(crate) async fn wait_until_restored(&self, group: u64) -> Result<(), GroupError> {
-        let is_undecided = || {
-            let is_changed = self.changes.is_under_way(group);
-            let groups = self.lock();
-            matches!(groups.life(group), Some(Life::Restoring { .. } | Life::Changing { had_failed: true }))
-                || (is_changed && groups.has_failed(group))
-        };
-        while is_undecided() {
+        while self.is_unsettled(group) {
             self.changes.until_stopped(self.parts.env.sleep(CHECK_EVERY)).await?;
         }
         Ok(())
     }
 
-    /// Carries out `work` on a task of its own, so that it is finished even if the caller gives up. No other
-    /// call changes the group meanwhile.
-    pub(crate) async fn carry_out<T: Send + 'static>(
+    /// Whether the replica is waiting to start, or has failed and is being changed.
+    fn is_unsettled(&self, group: u64) -> bool {
+        let is_changing = self.changes.is_under_way(group);
+        let groups = self.lock();
+        matches!(groups.phase(group), Some(Phase::Restoring { .. } | Phase::Changing { had_failed: true }))
+            || (is_changing && groups.has_failed(group))
+    }
+
+    /// Runs `work` on its own task, so that it completes even if the caller gives up. No other call can
+    /// change the group meanwhile.
+    pub(crate) async fn run_change<T: Send + 'static>(
         &self,
         group: u64,
         work: BoxFuture<'static, Result<T, GroupError>>,
     ) -> Result<T, GroupError> {
-        self.may_change(group)?;
+        self.check_not_rolled_back(group)?;
         let change = self.changes.begin(group)?;
-        let (tell, told) = oneshot::channel();
+        let (tx, rx) = oneshot::channel();
         self.parts.env.spawn("group-change", async move {
             let result = work.await;
             drop(change);
             // The caller may have given up.
-            let _ = tell.send(result);
+            let _ = tx.send(result);
         });
-        told.await.unwrap_or(Err(GroupError::Stopped))
+        rx.await.unwrap_or(Err(GroupError::Stopped))
     }
 
-    /// Like [`carry_out`](Self::carry_out), for a change of a replica that the caller has found before.
-    /// Changes nothing if that one was removed since: another replica of the group may be in its place.
-    pub(crate) async fn change<T: Send + 'static>(
+    /// Like [`run_change`](Self::run_change), for a specific replica that the caller has looked up earlier.
+    /// Does nothing if that replica has been removed since, because another one may have taken its place.
+    pub(crate) async fn change_replica<T: Send + 'static>(
         self: &Arc<Self>,
         group: u64,
         replica: Weak<Running<C>>,
@@ -173,10 +177,10 @@ impl<C: RaftTypeConfig> Replicas<C> {
                 _ => Err(GroupError::NoReplica { group }),
             }
         };
-        self.carry_out(group, Box::pin(work)).await
+        self.run_change(group, Box::pin(work)).await
     }
 
-    /// Starts a replica of a group that exists, and remembers it, or the reason why it did not start.
+    /// Starts a replica of an existing group. Records it in the table, or the reason why it did not start.
     pub(crate) async fn run(
         &self,
         group: u64,
@@ -194,49 +198,30 @@ impl<C: RaftTypeConfig> Replicas<C> {
         if self.changes.are_stopped() {
             return Err(GroupError::Stopped);
         }
-        // One that waits for its snapshot is listed so during each attempt.
+        // A replica that is waiting for a snapshot or for free space stays listed that way during each
+        // attempt.
         if self.lock().waiting(group).is_none() {
-            self.note_changing(group);
+            self.mark_changing(group);
         }
         let mut awaited = None;
         let started = self.start_replica(group, record.clone(), start, &mut awaited).await;
-        let life = match &started {
-            Ok(running) => Life::Running(running.clone()),
+        let phase = match &started {
+            Ok(running) => Phase::Running(running.clone()),
             Err(error) => {
                 self.parts.cores.close_mailbox(group);
-                let reason = match error {
-                    GroupError::Failed { reason, .. } => log_failure(group, reason),
-                    other => log_failure(group, other),
-                };
-                match awaited {
-                    // A later start would not write the first membership. Nobody has heard of it, so it is created anew.
-                    Some(Awaited::Room) if start == Start::Founding => Life::Ended {
-                        record: Box::new(GroupRecord {
-                            group_id: None,
-                            stage: GroupStage::Removed,
-                            ..record
-                        }),
-                        data: Remains::Unknown,
-                    },
-                    Some(awaited) => Life::Restoring {
-                        record: Box::new(record),
-                        reason,
-                        waits_for_room: awaited == Awaited::Room,
-                    },
-                    None => Life::Failed { reason },
-                }
+                phase_after_failed_start(group, record, start, awaited, error)
             }
         };
-        let is_contradicted = matches!(life, Life::Failed { .. })
+        let is_contradicted = matches!(phase, Phase::Failed { .. })
             && self.parts.store.log(group).log_state().await.is_ok_and(|log| log.vote.is_contradicted());
-        self.advance(group, |_| Some(life));
+        self.advance(group, |_| Some(phase));
         if is_contradicted {
-            self.lock().note_contradicted(group);
+            self.lock().mark_contradicted(group);
         }
         started
     }
 
-    /// Starts the replica that `record` describes, and says in `awaited` what it must wait for.
+    /// Starts the replica that `record` describes. If it has to wait for something, sets `awaited`.
     async fn start_replica(
         &self,
         group: u64,
@@ -245,7 +230,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         awaited: &mut Option<Awaited>,
     ) -> Result<Arc<Running<C>>, GroupError> {
         let parts = &self.parts;
-        let (name, store) = (parts.cluster_name.clone(), parts.store.clone());
+        let name = parts.cluster_name.clone();
+        let store = parts.store.clone();
         let identity = Arc::new(GroupIdentity::new(group, parts.node_id, name, store, record));
         crate::running::start::begin_after_cut(parts, group, identity.replica(), start).await?;
         let options = StartOptions::default().group(group).budget(&parts.budget).sleepers(&self.sleepers);
@@ -255,8 +241,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
                 *awaited = Some(Awaited::Snapshot);
                 error
             }
-            NotStarted::NoRoomYet { error, cause } => {
-                *awaited = Some(Awaited::Room);
+            NotStarted::DiskFull { error, cause } => {
+                *awaited = Some(Awaited::FreeSpace);
                 if start == Start::Founding { GroupError::failed(group, cause) } else { error }
             }
             NotStarted::Failed(error) => error,
@@ -277,12 +263,13 @@ impl<C: RaftTypeConfig> Replicas<C> {
         if let Some(running) = self.running(group) {
             return Ok(running);
         }
-        let (store, failed) = (&self.parts.store, |error: StorageError| GroupError::failed(group, error));
+        let store = &self.parts.store;
+        let failed = |error: StorageError| GroupError::failed(group, error);
         let store_id = StoreId(store.draw().map_err(failed)?);
         self.create_recorded(group, GroupRecord { store_id, group_id, stage }).await
     }
 
-    /// Like [`create`](Self::create), for a group of which no replica runs. No replica has had this store id.
+    /// Like [`create`](Self::create), for a group that has no running replica. The store id must be unused.
     pub(crate) async fn create_recorded(
         &self,
         group: u64,
@@ -291,14 +278,14 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let failed = |error: StorageError| GroupError::failed(group, error);
         self.clear_leftover(group).await?;
         if self.has_data(group).await.map_err(failed)? {
-            return Err(self.note_failure(group, NO_RECORD));
+            return Err(self.mark_failed(group, NO_RECORD));
         }
-        self.may_change(group)?;
+        self.check_not_rolled_back(group)?;
         let start = if record.stage == GroupStage::Led { Start::Founding } else { Start::Existing };
         let mut before = None;
-        self.advance(group, |life| {
-            before = life;
-            Some(Life::Changing { had_failed: false })
+        self.advance(group, |phase| {
+            before = phase;
+            Some(Phase::Changing { had_failed: false })
         });
         if let Err(error) = self.parts.store.record(group, Some(record.clone())).await {
             self.advance(group, |_| before);
@@ -307,9 +294,10 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.run_as(group, record, start).await
     }
 
-    /// Whether the store has entries or a snapshot of a group of which no replica runs.
+    /// Whether the store has entries or a snapshot for `group`, which must have no running replica.
     pub(crate) async fn has_data(&self, group: u64) -> Result<bool, StorageError> {
-        let (store, log) = (&self.parts.store, self.parts.store.log(group));
+        let store = &self.parts.store;
+        let log = store.log(group);
         Ok(log.log_state().await?.last_log_id.is_some() || store.has_snapshot(group))
     }
 
@@ -321,9 +309,9 @@ impl<C: RaftTypeConfig> Replicas<C> {
         }
         running.joining_has_ended().await;
         self.parts.cores.close_mailbox(running.group);
-        self.advance(running.group, |life| match life {
-            Some(Life::Running(it)) if std::ptr::eq(&*it, running) => {
-                Some(Life::Changing { had_failed: false })
+        self.advance(running.group, |phase| match phase {
+            Some(Phase::Running(listed)) if std::ptr::eq(&*listed, running) => {
+                Some(Phase::Changing { had_failed: false })
             }
             // A shutdown and a change may both stop it.
             other => other,
@@ -331,8 +319,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 
     /// Like [`remove`](Self::remove), but if the group has admitted the replica after the entry `admitted`,
-    /// starts it again and returns it. One of its requests to join may have arrived late. Then it may have a
-    /// vote, which the group needs.
+    /// restarts it and returns it. One of its join requests may have arrived late, and it may then be a voter
+    /// that the group depends on.
     pub(crate) async fn remove_unless_admitted(
         &self,
         running: &Running<C>,
@@ -355,7 +343,10 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.stop(running).await;
         let mut record = running.identity.record();
         if stage == GroupStage::Removed {
-            self.lock().left.extend(LeftReplica::of(running));
+            let mut groups = self.lock();
+            if let Some(left) = LeftReplica::of(running) {
+                groups.left.push(left);
+            }
         } else {
             record.group_id = running.group_id();
         }
@@ -365,23 +356,23 @@ impl<C: RaftTypeConfig> Replicas<C> {
     /// Removes the data of a replica that was stopped. The stage in `record` says why.
     pub(crate) async fn clear(&self, group: u64, record: GroupRecord<C::Node>) -> Result<(), GroupError> {
         // The store may have been rolled back since the change began.
-        self.may_change(group).inspect_err(|error| drop(self.note_failure(group, error)))?;
-        self.note_changing(group);
-        // A crash may come at any time. With this record, the next start removes what is left.
+        self.check_not_rolled_back(group).inspect_err(|error| drop(self.mark_failed(group, error)))?;
+        self.mark_changing(group);
+        // If the node crashes after this write, the next start removes what is left.
         match self.parts.store.record(group, Some(record.clone())).await {
             Ok(()) => self.clear_recorded(group, record).await,
-            Err(error) => Err(self.note_failure(group, error)),
+            Err(error) => Err(self.mark_failed(group, error)),
         }
     }
 
-    /// Like [`clear`](Self::clear), for a record that the store has already.
+    /// Like [`clear`](Self::clear), for a record that is already stored.
     async fn clear_recorded(&self, group: u64, record: GroupRecord<C::Node>) -> Result<(), GroupError> {
         let store = &self.parts.store;
         let mut cleared = store.clear(group).await;
         if !self.remember(group, record) && cleared.is_ok() {
             cleared = store.record(group, None).await;
         }
-        cleared.map_err(|error| self.note_failure(group, error))
+        cleared.map_err(|error| self.mark_failed(group, error))
     }
 
     /// Remembers that the group was destroyed, or that this node has left it. Returns whether the record must
@@ -389,26 +380,27 @@ impl<C: RaftTypeConfig> Replicas<C> {
     fn remember(&self, group: u64, record: GroupRecord<C::Node>) -> bool {
         let stays = matches!(record.stage, GroupStage::Destroyed { .. }) || record.group_id.is_some();
         self.advance(group, |_| {
-            stays.then(|| Life::Ended { record: Box::new(record), data: Remains::Nothing })
+            stays.then(|| Phase::Ended { record: Box::new(record), data: Remains::Nothing })
         });
         stays
     }
 
-    /// Lists a replica that does not run as failed.
-    pub(crate) fn note_failure(&self, group: u64, cause: impl ToString) -> GroupError {
+    /// Lists a stopped replica as failed, and returns the corresponding error.
+    pub(crate) fn mark_failed(&self, group: u64, cause: impl ToString) -> GroupError {
         let reason = log_failure(group, cause);
         let error = GroupError::failed(group, &reason);
-        self.advance(group, |life| {
-            Some(match life {
-                Some(Life::Halted { replica, .. }) => Life::Halted { replica, reason },
-                Some(Life::Ended { record, .. }) => Life::Ended { record, data: Remains::Stuck(reason) },
-                _ => Life::Failed { reason },
+        self.advance(group, |phase| {
+            Some(match phase {
+                Some(Phase::Halted { replica, .. }) => Phase::Halted { replica, reason },
+                Some(Phase::Ended { record, .. }) => Phase::Ended { record, data: Remains::Stuck(reason) },
+                _ => Phase::Failed { reason },
             })
         });
         error
     }
 
-    /// What a start does with the `records` of the store, and with the groups of which it has a log.
+    /// Restarts the replicas in `records` when the node starts. A group in `logged` that has data but no
+    /// record is listed as failed.
     pub(crate) async fn restart_all(
         &self,
         records: BTreeMap<u64, GroupRecord<C::Node>>,
@@ -419,7 +411,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
             let _change = self.changes.begin(group);
             // A log that cannot be read may have entries.
             if self.has_data(group).await.unwrap_or(true) {
-                self.note_failure(group, NO_RECORD);
+                self.mark_failed(group, NO_RECORD);
             }
         }
         for_each(records, |(group, record)| self.restart(group, record)).await;
@@ -429,7 +421,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     async fn restart(&self, group: u64, mut record: GroupRecord<C::Node>) {
         let _change = self.changes.begin(group);
         match record.stage {
-            GroupStage::Halted => return self.advance(group, |_| Some(Life::halted(&record))),
+            GroupStage::Halted => return self.advance(group, |_| Some(Phase::halted(&record))),
             // The store may have lost the later record that the node has left the group.
             _ if record.stage.has_replica()
                 && self.parts.store.is_set_back()
@@ -445,13 +437,14 @@ impl<C: RaftTypeConfig> Replicas<C> {
                     group,
                     "the node stopped while creating this group: `lead` will create it again"
                 );
-                (record.group_id, record.stage) = (None, GroupStage::Removed);
+                record.group_id = None;
+                record.stage = GroupStage::Removed;
             }
             // An error is logged, and stays in the list of groups.
             _ if record.stage.has_replica() => return drop(self.run(group, record).await),
             _ => {}
         }
-        self.advance(group, |_| Some(Life::Ended { record: Box::new(record), data: Remains::Unknown }));
+        self.advance(group, |_| Some(Phase::Ended { record: Box::new(record), data: Remains::Unknown }));
     }
 
     /// Removes what a crash may have left of replicas that were being removed.
@@ -460,7 +453,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         for_each(groups, |group| async move {
             let owned = self.clone();
             // A failure stays in the list of groups. If the group is busy, the next round does this.
-            let _ = self.carry_out(group, Box::pin(async move { owned.clear_leftover(group).await })).await;
+            let _ = self.run_change(group, Box::pin(async move { owned.clear_leftover(group).await })).await;
         })
         .await;
     }
@@ -471,7 +464,35 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 }
 
-/// Returns the cause as a text.
+/// Logs the `error` of a failed start, and returns the phase that the replica enters.
+fn phase_after_failed_start<C: RaftTypeConfig>(
+    group: u64,
+    record: GroupRecord<C::Node>,
+    start: Start,
+    awaited: Option<Awaited>,
+    error: &GroupError,
+) -> Phase<C> {
+    let reason = match error {
+        GroupError::Failed { reason, .. } => log_failure(group, reason),
+        other => log_failure(group, other),
+    };
+    match awaited {
+        // A later start would not write the first membership. No other node knows of the group yet, so it can
+        // be created from scratch.
+        Some(Awaited::FreeSpace) if start == Start::Founding => Phase::Ended {
+            record: Box::new(GroupRecord { group_id: None, stage: GroupStage::Removed, ..record }),
+            data: Remains::Unknown,
+        },
+        Some(awaited) => Phase::Restoring {
+            record: Box::new(record),
+            reason,
+            waits_for_space: awaited == Awaited::FreeSpace,
+        },
+        None => Phase::Failed { reason },
+    }
+}
+
+/// Logs that a replica has failed, and returns the cause as text.
 fn log_failure(group: u64, cause: impl ToString) -> String {
     let reason = cause.to_string();
     tracing::error!(group, reason, "a replica has failed; the other replicas are not affected");

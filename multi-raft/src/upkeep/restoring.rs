@@ -11,17 +11,18 @@ use openraft_engine::Backoff;
 
 use crate::concurrent::for_each;
 use crate::lifecycle::replicas::Replicas;
-use crate::running::address::tell_address;
+use crate::running::address::announce_address;
 use crate::upkeep::round::UpkeepRound;
 
 /// The pause after each attempt doubles, from the first of these to the second.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Starts the task, which ends with the groups. It is apart from the main task, because a snapshot may take
-/// minutes to arrive.
+/// Spawns the task, which ends when the groups shut down. It is separate from the main task, because a
+/// snapshot may take minutes to arrive.
 pub(super) fn spawn<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
-    let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
+    let weak = Arc::downgrade(replicas);
+    let env = replicas.parts.env.clone();
     replicas.parts.env.spawn("group-restoring", async move {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         while let Some(round) = UpkeepRound::next(&weak, &env).await {
@@ -43,5 +44,5 @@ async fn restore<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64) {
     // An error is logged, and stays in the list of groups.
     let Ok(running) = replicas.run(group, record).await else { return };
     drop(change);
-    tell_address(&replicas.parts, &running).await;
+    announce_address(&replicas.parts, &running).await;
 }

@@ -4,7 +4,7 @@ use openraft_adapters::RaftTypeConfig;
 use openraft_engine::{LogIdOptionExt, Timestamp};
 
 use super::RaftCore;
-use super::pending_calls::NOBODY;
+use super::pending_calls::NO_CALLER;
 use super::respond::Responder;
 use super::wake::Timer;
 use crate::inbox::message::{Notification, RaftMsg, Triggered, VoterCheck};
@@ -33,11 +33,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.awake.spans.applied(log_id.index + 1);
                 self.engine.handle_applied(now, log_id);
                 // The hooks must learn when the leader has applied its first entry, although the engine
-                // orders nothing then.
-                self.tell_hooks();
+                // issues no command then.
+                self.notify_hooks();
             }
             Notification::StateHashed { own } => {
-                let mismatch = self.kept.state_hashes.get_or_insert_default().note_own(own);
+                let mismatch = self.kept.state_hashes.get_or_insert_default().record_own(own);
                 self.log_hash_mismatch(mismatch);
             }
             Notification::SnapshotBuilt { result: Ok(meta), took } => {
@@ -45,19 +45,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     id = %self.me.node_id, snapshot = %meta.name(), group = self.group,
                     "snapshot built"
                 );
-                self.last_snapshot.note_built(took);
-                self.check_room();
+                self.last_snapshot.record_built(took);
+                self.check_free_space();
                 self.engine.note_lineage(&meta);
                 self.engine.handle_snapshot_built(now, meta.last_log_id);
                 self.checkpoint_if_owed();
             }
             Notification::SnapshotBuilt { result: Err(error), .. } => {
-                self.check_room();
+                self.check_free_space();
                 tracing::warn!(
                     id = %self.me.node_id, %error, group = self.group,
                     "could not build a snapshot; keeping the previous one"
                 );
-                self.last_snapshot.note(Some(&error));
+                self.last_snapshot.record_outcome(Some(&error));
                 self.engine.handle_snapshot_built(now, None);
                 self.checkpoint_if_owed();
             }
@@ -68,19 +68,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                         "could not install a snapshot from another node"
                     );
                 }
-                self.last_snapshot.note(result.as_ref().err());
-                self.awake.repair.installs_snapshot(false);
+                self.last_snapshot.record_outcome(result.as_ref().err());
+                self.awake.repair.set_installing(false);
                 self.engine.handle_snapshot_installed(result.is_ok());
                 self.checkpoint_if_owed();
                 self.check_state()?;
             }
-            Notification::EntriesDamaged { error } => self.note_damage(error),
+            Notification::EntriesCorrupt { error } => self.handle_corruption(error),
             Notification::ApplyStopped { next, error } => {
-                // The repair may have ended by now. Only a repair orders the entries again.
-                self.note_damage(error);
-                self.note_stopped(next);
+                // The repair may already have finished, but only a repair resubmits the entries.
+                self.handle_corruption(error);
+                self.handle_apply_stopped(next);
             }
-            Notification::StateFault { stopped_at } => self.note_state_fault(stopped_at)?,
+            Notification::StateFault { stopped_at } => self.handle_state_fault(stopped_at)?,
             Notification::EntriesRepaired { result } => self.handle_repaired(result)?,
             Notification::MayCampaign { ticket } => self.begin_campaign(now, ticket),
             Notification::StateMachineFailed { fatal } => return Err(fatal),
@@ -90,7 +90,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     pub(super) fn handle_message(&mut self, now: Timestamp, message: RaftMsg<C>) -> Result<(), Fatal> {
         match message {
-            // The inbox sorts writes into this queue by itself.
+            // The inbox normally routes writes to this queue itself.
             RaftMsg::ClientWriteRequest(write) => self.awake.taken.writes.push_back(write),
             RaftMsg::AppendEntries { request, tx } => {
                 let token = self.token(Responder::Append(tx));
@@ -101,20 +101,24 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.budget.release(arrived - accepted);
                 return Ok(());
             }
-            RaftMsg::AppendWithoutRoom { header, tx } => {
+            RaftMsg::AppendOverBudget { header, tx } => {
                 let token = self.token(Responder::Append(tx));
                 self.engine.handle_append_refused_busy(now, token, header);
                 self.execute(None)?;
-                self.make_room();
+                self.free_memory();
             }
             RaftMsg::Heartbeat { request, tx } => {
                 let token = self.token(Responder::Heartbeat(tx));
-                let (vote, leader, state_hash) = (request.vote, request.from.node_id, request.state_hash);
+                let vote = request.vote;
+                let leader = request.from.node_id;
+                let state_hash = request.state_hash;
                 self.engine.handle_heartbeat(now, token, request);
                 // Compare only with the hash of the leader that this node follows.
-                if let Some(leaders) = state_hash.filter(|_| self.engine.vote() == vote) {
-                    let mismatch =
-                        self.kept.state_hashes.get_or_insert_default().note_leaders(leader, leaders);
+                if let Some(leader_hash) = state_hash
+                    && self.engine.vote() == vote
+                {
+                    let hashes = self.kept.state_hashes.get_or_insert_default();
+                    let mismatch = hashes.record_leader_hash(leader, leader_hash);
                     self.log_hash_mismatch(mismatch);
                 }
             }
@@ -164,7 +168,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             RaftMsg::LogRead { number, answer } => self.handle_log_read(number, answer),
             RaftMsg::SnapshotFetched { meta } => self.handle_snapshot_fetched(now, meta),
             RaftMsg::SnapshotWanted { by } => self.send_snapshot_to(by),
-            RaftMsg::SnapshotDamaged => {
+            RaftMsg::SnapshotCorrupt => {
                 self.engine.replace_snapshot();
             }
             RaftMsg::BuildSnapshot => {
@@ -192,24 +196,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
             }
             RaftMsg::Trigger { what, tx } => {
-                let done = match what {
-                    Triggered::Elect => self.engine.trigger_elect(now),
-                    Triggered::Heartbeat => self.engine.trigger_heartbeat(now),
-                    Triggered::RetryFollowers => self.retry_followers(now),
-                    Triggered::Snapshot => self.engine.trigger_snapshot(),
-                    Triggered::Purge => self.engine.trigger_purge(now),
-                    Triggered::ForgetLeader => self.engine.forget_leader(),
-                    Triggered::DoubtLeader => self.engine.doubt_leader(now),
-                    Triggered::Lacks(log_id) => self.engine.lacks(&log_id),
-                    Triggered::PurgeForSpace { end, spares_transfers } => {
-                        self.engine.purge_for_space(now, end, spares_transfers)
-                    }
-                    Triggered::Contradiction => {
-                        self.engine.handle_contradiction(now);
-                        true
-                    }
-                };
-                // The caller may have gone.
+                let done = self.handle_trigger(now, what);
+                // The caller may have given up.
                 let _ = tx.send(done);
             }
             RaftMsg::UpdateReplicationMatched { target, session } => self.handle_report(now, target, session),
@@ -218,22 +206,46 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.role_log().stopping();
                 if !self.is_stopping() {
                     self.awake.timers.set(Timer::Stop, Some(deadline));
-                    // The end of the transfer, however it ends, lets the node stop.
-                    self.transfer_leader(now, NOBODY, None);
+                    // The node can stop once the transfer has finished, whether or not it succeeds.
+                    self.transfer_leader(now, NO_CALLER, None);
                 }
             }
         }
         self.execute(None)
     }
 
-    /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader. Only
-    /// the leader's next entries can commit or replace them, and there is no room for those. So the flushed
-    /// entries no longer count in the budget; if they are applied later, they are read from the log store.
-    /// This is not needed while the disk or the state machine has work, because its end frees memory. A lost
-    /// state does no work.
-    fn make_room(&self) {
-        let undecided = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
-        if let Some(flushed) = self.engine.flushed().filter(|_| undecided || self.engine.has_lost_state()) {
+    /// Returns whether there was anything to do.
+    fn handle_trigger(&mut self, now: Timestamp, triggered: Triggered<C>) -> bool {
+        match triggered {
+            Triggered::Elect => self.engine.trigger_elect(now),
+            Triggered::Heartbeat => self.engine.trigger_heartbeat(now),
+            Triggered::RetryFollowers => self.retry_followers(now),
+            Triggered::Snapshot => self.engine.trigger_snapshot(),
+            Triggered::Purge => self.engine.trigger_purge(now),
+            Triggered::ForgetLeader => self.engine.forget_leader(),
+            Triggered::DoubtLeader => self.engine.doubt_leader(now),
+            Triggered::Lacks(log_id) => self.engine.lacks(&log_id),
+            Triggered::PurgeForSpace { end, spares_transfers } => {
+                self.engine.purge_for_space(now, end, spares_transfers)
+            }
+            Triggered::Contradiction => {
+                self.engine.handle_contradiction(now);
+                true
+            }
+        }
+    }
+
+    /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader.
+    ///
+    /// Only the leader's next entries can commit or replace them, and those do not fit. So the flushed
+    /// entries stop counting against the budget; if they are applied later, they are read from the log store.
+    /// This is unnecessary while the disk or the state machine has work, because finishing it frees memory. A
+    /// lost state does no work.
+    fn free_memory(&self) {
+        let is_idle_follower = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
+        if let Some(flushed) = self.engine.flushed()
+            && (is_idle_follower || self.engine.has_lost_state())
+        {
             self.tail.settle(flushed.index + 1);
         }
     }
@@ -261,7 +273,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 "transferring leadership: this log lacks entries that a follower needs"
             );
             // If no voter can take over, this node remains the leader.
-            self.transfer_leader(now, NOBODY, None);
+            self.transfer_leader(now, NO_CALLER, None);
         }
     }
 

@@ -1,4 +1,4 @@
-//! A turn: take what is ready, then read the time, hand everything to the engine, carry out its commands.
+//! A turn: drain the inbox, read the clock, pass everything to the engine, and execute its commands.
 
 use openraft_adapters::RaftTypeConfig;
 use openraft_engine::{LogIdOptionExt, Timestamp};
@@ -41,7 +41,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(self.stop_if_drained(now)?)
     }
 
-    /// The load of this node. A core that shares it with no other groups is never busy.
+    /// The load of this node. A core without a host, which shares the node with no other group, is never
+    /// busy.
     pub(super) fn load(&self, now: Timestamp) -> Load {
         self.host.as_ref().map_or(Load::Normal, |host| host.heartbeat_limit.load(now))
     }
@@ -53,13 +54,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.host.is_some() && self.engine.is_leader() {
             self.engine.rest_early(load == Load::Busy);
         }
-        let may_give_way = self.engine.is_behind_its_quorum() && !self.engine.holds_proposals();
-        if may_give_way && self.engine.next_deadline().is_some_and(|due| due <= now) {
+        let may_transfer = self.engine.is_behind_its_quorum() && !self.engine.holds_proposals();
+        if may_transfer && self.engine.next_deadline().is_some_and(|due| due <= now) {
             self.update_avoided();
         }
         self.engine.handle_deadline(now);
-        if may_give_way && self.engine.holds_proposals() {
-            self.role_log().gives_way();
+        if may_transfer && self.engine.holds_proposals() {
+            self.role_log().transferring_for_slow_disk();
         }
         self.execute(None)?;
         if !had_heartbeat && self.awake.notices.has_heartbeat() {

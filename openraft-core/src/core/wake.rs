@@ -25,9 +25,9 @@ use crate::inbox::{Closed, Queues};
 /// If its next deadline is at least this far away, a core frees its empty buffers.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
 /// If its next deadline is at least this far away, a quiescent core sleeps.
-const SHORTEST_SLEEP: Duration = Duration::from_secs(1);
+const MIN_SLEEP: Duration = Duration::from_secs(1);
 /// The longest sleep, for a core without a deadline.
-const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// A reason to begin a turn although nothing arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(super) enum Timer {
     Calls,
     /// The followers get the notice of a commit.
     CommitNotice,
-    /// The members are asked again for damaged entries.
+    /// The members are asked again for corrupt entries.
     Repair,
     /// Metrics that have changed are published.
     Metrics,
@@ -128,14 +128,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let next = self.arm_alarm();
         if self.may_sleep() {
             let pause = next.map_or(Duration::MAX, |next| next.since(self.env.now()));
-            if pause >= SHORTEST_SLEEP {
-                return self.take_or_sleep(pause.min(LONGEST_SLEEP));
+            if pause >= MIN_SLEEP {
+                return self.take_or_sleep(pause.min(MAX_SLEEP));
             }
         }
         if next.is_none_or(|next| next.since(self.awake.waiter.turned_at) >= LONG_PAUSE) {
-            self.give_back_buffers();
+            self.release_buffers();
         }
-        let (inbox, awake) = (&self.inbox, &mut self.awake);
+        let inbox = &self.inbox;
+        let awake = &mut self.awake;
         let mut turned_at = Some(awake.waiter.turned_at);
         poll_fn(|context| {
             // The time of the last turn is exact only at the first poll.
@@ -154,7 +155,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 
     /// Sets the alarm to the earliest timer, and returns its deadline. Three timers are copied here from the
-    /// values that compute them. The core sets the others when their reason arises.
+    /// components that compute them. The core sets the others as needed.
     fn arm_alarm(&mut self) -> Option<Timestamp> {
         let awake = &mut self.awake;
         awake.timers.set(Timer::Engine, self.engine.next_deadline());
@@ -181,11 +182,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.host.is_none() {
             return;
         }
-        // A quiescent leader tries each follower that does not answer, after the longest pause and for a whole
-        // timeout. Otherwise it would always sleep before a slow follower can answer.
+        // A quiescent leader stays awake long enough to retry each unresponsive follower: the maximum backoff
+        // plus a full timeout. Otherwise it would always fall asleep before a slow follower could reply.
         let retries = self.engine.is_resting() && self.engine.followers().any(|(_, _, answers)| !answers);
         let retried = std::mem::replace(&mut self.awake.waiter.was_retrying, retries);
-        let (timers, pace) = (&mut self.awake.timers, &self.config.replication);
+        let timers = &mut self.awake.timers;
+        let pace = &self.config.replication;
         if timers.is_due(Timer::StayAwake, now) || (retried && !retries) {
             timers.set(Timer::StayAwake, None);
         }
@@ -199,12 +201,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.inbox.take_any(&mut self.awake.taken).map_err(|Closed| Fatal::Stopped)? {
             return Ok(());
         }
-        self.give_back_buffers();
+        self.release_buffers();
         Err(End::Idle(pause))
     }
 
     /// Frees the empty buffers, because a node may have thousands of idle groups.
-    fn give_back_buffers(&mut self) {
+    fn release_buffers(&mut self) {
         self.inbox.shrink();
         self.awake.stopwatch.stop();
         if self.awake.taken.is_empty() {

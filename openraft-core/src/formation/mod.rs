@@ -1,16 +1,15 @@
-//! Forming a cluster: empty directories become one cluster exactly once, even if some are wiped or nodes
-//! restart meanwhile.
+//! Bootstrapping a cluster: empty directories become one cluster exactly once, even if some are wiped or
+//! nodes restart meanwhile.
 //!
-//! Every node is started with the same list of nodes. Each node asks every other one to record the id of its
-//! store. A record is durable and never changes: the first store that a node learns of for a peer, by asking
-//! it or by being asked, is the one that it records. The answer contains everything that the answering node
-//! has recorded. A node forms the cluster when every listed node has answered with a complete record, and all
-//! records are the same.
+//! Every node is started with the same list of nodes, and asks every other node to record its store id. A
+//! record is durable and never changes: a node records the first store that it sees for a peer, whether in a
+//! request or in a reply. The reply contains everything that the replying node has recorded. A node completes
+//! the bootstrap once every listed node has replied with a complete record, and all records are equal.
 //!
-//! Two different memberships cannot form while one store that knew the first one still exists. Before the
-//! first node formed with that membership, each of its stores had recorded all of it, and a store never
-//! changes its records. A second membership would need an answer from the store that still exists, and that
-//! answer contains the first membership. A wiped node has a new store, which the others do not confirm,
+//! A second, different membership cannot be bootstrapped while any store of the first still exists. Before
+//! the first node completed the bootstrap, each of those stores had recorded the whole membership, and a
+//! store never changes its records. A second membership would need a reply from the surviving store, and that
+//! reply contains the first membership. A wiped node has a new store, which the others do not confirm,
 //! because they have recorded the old one. It waits until it is removed from the cluster and added again.
 
 use std::collections::BTreeMap;
@@ -37,13 +36,13 @@ mod tests;
 pub use id::{cluster_id, is_formed_alone, is_formed_from};
 pub use status::{FormationStatus, PeerFormation};
 
-/// The pauses before peers that have not agreed are asked again.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
+/// The backoff before retrying the peers that have not agreed yet.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// How long a peer may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a node cannot take part in forming. These errors do not go away by themselves; what a node only waits
-/// for is in [`FormationStatus`].
+/// Why a node cannot take part in the bootstrap. These errors are permanent. [`FormationStatus`] reports the
+/// conditions that a node merely waits for.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormError {
@@ -71,11 +70,11 @@ pub enum FormError {
     Storage(#[from] StorageError),
 }
 
-/// One node's part in forming a cluster: it asks the others ([`form`](Formation::form)) and answers them
-/// ([`FormationServer`]).
+/// One node's side of the cluster bootstrap: it sends requests to the other nodes
+/// ([`form`](Formation::form)) and serves theirs ([`FormationServer`]).
 ///
-/// It must answer before the node itself asks, and continue long after the node has formed the cluster, so
-/// that slower nodes can form it too.
+/// It must be serving before the node sends its own requests, and keep serving long after the node has
+/// completed the bootstrap, so that slower nodes can complete it too.
 pub struct Formation<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     list: BTreeMap<C::NodeId, C::Node>,
@@ -83,7 +82,7 @@ pub struct Formation<C: RaftTypeConfig> {
     cluster_id: ClusterId,
     state: Mutex<FormationProgress<C::NodeId>>,
     /// Notified when the store of another node becomes known.
-    news: Notify,
+    peer_recorded: Notify,
     status: watch::Sender<FormationStatus<C::NodeId>>,
 }
 
@@ -101,7 +100,7 @@ impl<C: RaftTypeConfig> fmt::Debug for Formation<C> {
 }
 
 impl<C: RaftTypeConfig> Formation<C> {
-    /// The part of the node with this `identity`, in a cluster of the nodes in `list`.
+    /// Prepares the node with this `identity` to bootstrap a cluster of the nodes in `list`.
     pub fn new(identity: Arc<dyn IdentityStore<C>>, list: BTreeMap<C::NodeId, C::Node>) -> Self {
         let Identity { replica: me, cluster_name, .. } = identity.identity();
         let mut peers = BTreeMap::new();
@@ -114,7 +113,7 @@ impl<C: RaftTypeConfig> Formation<C> {
             cluster_id: cluster_id(&cluster_name, &list),
             list,
             state: Mutex::new(FormationProgress { known, formed: None }),
-            news: Notify::new(),
+            peer_recorded: Notify::new(),
             status: watch::Sender::new(FormationStatus { formed: false, peers }),
             identity,
         }
@@ -129,23 +128,23 @@ impl<C: RaftTypeConfig> Formation<C> {
         self.status.send_modify(|status| status.formed = true);
     }
 
-    /// The nodes that form the cluster, as they were given to [`new`](Self::new).
+    /// The nodes that bootstrap the cluster, as passed to [`new`](Self::new).
     pub fn list(&self) -> &BTreeMap<C::NodeId, C::Node> {
         &self.list
     }
 
-    /// The progress of forming, and every change of it.
+    /// A channel that reports the progress of the bootstrap.
     pub fn status(&self) -> watch::Receiver<FormationStatus<C::NodeId>> {
         self.status.subscribe()
     }
 
-    /// Forms the cluster: waits until all listed nodes agree, records the cluster id durably, and returns the
-    /// initial membership. It is the same on every node. The caller must write it to the empty log; see
-    /// [`initialize`](Self::initialize).
+    /// Bootstraps the cluster: waits until all listed nodes agree, records the cluster id durably, and
+    /// returns the initial membership, which is the same on every node. The caller must write it to the empty
+    /// log; see [`initialize`](Self::initialize).
     ///
     /// Call this whenever the log is empty, even if a cluster id is recorded: the node may have crashed
-    /// between recording the id and writing the log. This may take any time, and never returns if a directory
-    /// was wiped. [`status`](Self::status) says what the node waits for.
+    /// between recording the id and writing the log. This has no time limit, and never returns if a directory
+    /// was wiped. [`status`](Self::status) says what the node is waiting for.
     ///
     /// # Errors
     /// See [`FormError`].
@@ -159,18 +158,18 @@ impl<C: RaftTypeConfig> Formation<C> {
     ) -> Result<InitialNodes<C::NodeId, C::Node>, FormError> {
         let me = self.check_directory()?;
         let mut agreed = vec![me.node_id];
-        let mut pauses = PAUSES;
+        let mut backoff = BACKOFF;
         loop {
-            let open = self.list.iter().filter(|(id, _)| !agreed.contains(*id));
-            let asked =
-                open.map(|(id, node)| async { (*id, self.ask(me, *id, node, network, env).await) }.boxed());
+            let remaining = self.list.iter().filter(|(id, _)| !agreed.contains(*id));
+            let asked = remaining
+                .map(|(id, node)| async { (*id, self.ask(me, *id, node, network, env).await) }.boxed());
             let answers = join_all(asked).await;
             // Compare only after all answers were taken: one answer may complete the record with which
             // another one is compared.
             for (id, answer) in answers {
-                let verdict = answer?.and_then(|known| self.compare(&known));
-                self.publish(id, &verdict);
-                if verdict.is_ok() {
+                let agreement = answer?.and_then(|known| self.compare(&known));
+                self.publish(id, &agreement);
+                if agreement.is_ok() {
                     agreed.push(id);
                 }
             }
@@ -180,8 +179,8 @@ impl<C: RaftTypeConfig> Formation<C> {
             tokio::select! {
                 biased;
                 // Each node is announced at most once, so this loop cannot run without pauses.
-                () = self.news.notified() => pauses.reset(),
-                () = env.sleep(pauses.next_pause()) => {}
+                () = self.peer_recorded.notified() => backoff.reset(),
+                () = env.sleep(backoff.next_pause()) => {}
             }
         }
     }
@@ -211,11 +210,11 @@ impl<C: RaftTypeConfig> Formation<C> {
     ) -> Result<Result<BTreeMap<C::NodeId, StoreId>, String>, StorageError> {
         let cluster_name = self.identity.identity().cluster_name;
         let request = FormRequest { from: me, to: target, cluster_name, cluster_id: self.cluster_id };
-        let (from, known) = match env.timeout(ANSWER_WITHIN, network.form(target, node, request)).await {
+        let (from, known) = match env.timeout(ANSWER_TIMEOUT, network.form(target, node, request)).await {
             Ok(Ok(FormReply::Recorded { from, known })) => (from, known),
             Ok(Ok(FormReply::Refused { reason })) => return Ok(Err(format!("it refused: {reason}"))),
             Ok(Err(error)) => return Ok(Err(error.to_string())),
-            Err(_) => return Ok(Err(format!("it did not answer within {ANSWER_WITHIN:?}"))),
+            Err(_) => return Ok(Err(format!("it did not answer within {ANSWER_TIMEOUT:?}"))),
         };
         if from.node_id != target {
             return Ok(Err(format!(
@@ -240,7 +239,7 @@ impl<C: RaftTypeConfig> Formation<C> {
     async fn record(&self, peer: ReplicaOf<C>) -> Result<ReplicaOf<C>, StorageError> {
         let recorded = self.identity.record_peer(peer).await?;
         if self.state.lock().known.insert(recorded.node_id, recorded.store_id).is_none() {
-            self.news.notify_one();
+            self.peer_recorded.notify_one();
         }
         Ok(recorded)
     }
@@ -250,7 +249,8 @@ impl<C: RaftTypeConfig> Formation<C> {
     /// # Errors
     /// The reason to wait.
     fn compare(&self, theirs: &BTreeMap<C::NodeId, StoreId>) -> Result<(), String> {
-        let ours = &self.state.lock().known;
+        let state = self.state.lock();
+        let ours = &state.known;
         for id in self.list.keys() {
             match (ours.get(id), theirs.get(id)) {
                 (Some(our), Some(their)) if our == their => {}
@@ -276,12 +276,13 @@ impl<C: RaftTypeConfig> Formation<C> {
     /// All nodes agree: records the cluster and returns its initial membership.
     async fn finish(&self) -> Result<InitialNodes<C::NodeId, C::Node>, FormError> {
         let known = self.state.lock().known.clone();
-        let (mut nodes, mut members) = (InitialNodes::<C::NodeId, C::Node>::new(), BTreeMap::new());
+        let mut nodes = InitialNodes::<C::NodeId, C::Node>::new();
+        let mut members = BTreeMap::new();
         for (id, node) in &self.list {
             nodes.insert(*id, (known[id], node.clone()));
             members.insert(*id, known[id]);
         }
-        // Before a crash, an earlier release may have recorded the id that it computes.
+        // An earlier release, which derives the id differently, may have recorded one before a crash.
         let recorded = self.identity.identity().cluster_id;
         let cluster_id = recorded.unwrap_or_else(|| id::of_stores(self.cluster_id, &members));
         self.identity.record_cluster(cluster_id).await?;
@@ -296,27 +297,27 @@ impl<C: RaftTypeConfig> Formation<C> {
         Ok(nodes)
     }
 
-    fn publish(&self, id: C::NodeId, verdict: &Result<(), String>) {
-        let now = match verdict {
+    fn publish(&self, id: C::NodeId, agreement: &Result<(), String>) {
+        let progress = match agreement {
             Ok(()) => PeerFormation::Recorded,
             Err(reason) => PeerFormation::Waiting { reason: reason.clone() },
         };
         self.status.send_if_modified(|status| {
-            let changed = status.peers.get(&id) != Some(&now);
+            let changed = status.peers.get(&id) != Some(&progress);
             if changed {
-                match verdict {
+                match agreement {
                     Ok(()) => tracing::info!(target = %id, "bootstrapping a cluster: a node is ready"),
                     Err(reason) => {
                         tracing::info!(target = %id, reason, "bootstrapping a cluster: waiting for a node")
                     }
                 }
-                status.peers.insert(id, now);
+                status.peers.insert(id, progress);
             }
             changed
         });
     }
 
-    /// The reason to refuse a request, apart from the store of the node that asks.
+    /// The reason to refuse a request, if any. This does not check the requester's store.
     fn objection(&self, me: &Identity<C::NodeId>, request: &FormRequest<C::NodeId>) -> Option<String> {
         let FormRequest { from, to, cluster_name, cluster_id } = request;
         let node_id = me.replica.node_id;
@@ -359,9 +360,9 @@ impl<C: RaftTypeConfig> Formation<C> {
     }
 }
 
-/// The answer to a node that asks with another store than the recorded one.
-fn wiped<NID: NodeId>(me: NID, asker: Replica<NID>, known: StoreId) -> String {
-    let id = asker.node_id;
+/// The refusal for a node whose store differs from the recorded one.
+fn wiped<NID: NodeId>(me: NID, requester: Replica<NID>, known: StoreId) -> String {
+    let id = requester.node_id;
     format!(
         "node {me} has recorded a different store ({known}) for node {id}: the directory of node {id} was \
          wiped or replaced, or two nodes are running with id {id}. Give each node its own id, put the old \
@@ -373,35 +374,36 @@ fn wiped<NID: NodeId>(me: NID, asker: Replica<NID>, known: StoreId) -> String {
 impl<C: RaftTypeConfig> FormationServer<C> for Formation<C> {
     async fn form(&self, request: FormRequest<C::NodeId>) -> FormReply<C::NodeId> {
         let me = self.identity.identity();
-        let (asker, my_id) = (request.from, me.replica.node_id);
+        let requester = request.from;
+        let my_id = me.replica.node_id;
         if let Some(reason) = self.objection(&me, &request) {
             return FormReply::Refused { reason };
         }
         let formed = self.state.lock().formed.clone();
         if let Some(members) = formed {
-            return match members.get(&asker.node_id) {
-                Some(store_id) if *store_id == asker.store_id => {
+            return match members.get(&requester.node_id) {
+                Some(store_id) if *store_id == requester.store_id => {
                     FormReply::Recorded { from: me.replica, known: members }
                 }
-                Some(store_id) => FormReply::Refused { reason: wiped(my_id, asker, *store_id) },
+                Some(store_id) => FormReply::Refused { reason: wiped(my_id, requester, *store_id) },
                 None => FormReply::Refused {
                     reason: format!(
                         "node {} is not a member of this cluster, which is already bootstrapped: it must \
                          join instead",
-                        asker.node_id
+                        requester.node_id
                     ),
                 },
             };
         }
-        if !self.list.contains_key(&asker.node_id) {
-            let reason = format!("node {} is not in the list of nodes", asker.node_id);
+        if !self.list.contains_key(&requester.node_id) {
+            let reason = format!("node {} is not in the list of nodes", requester.node_id);
             return FormReply::Refused { reason };
         }
-        match self.record(asker).await {
-            Ok(recorded) if recorded == asker => {
+        match self.record(requester).await {
+            Ok(recorded) if recorded == requester => {
                 FormReply::Recorded { from: me.replica, known: self.state.lock().known.clone() }
             }
-            Ok(recorded) => FormReply::Refused { reason: wiped(my_id, asker, recorded.store_id) },
+            Ok(recorded) => FormReply::Refused { reason: wiped(my_id, requester, recorded.store_id) },
             Err(error) => {
                 FormReply::Refused { reason: format!("node {my_id} could not record your store: {error}") }
             }
