@@ -29,8 +29,8 @@ impl App for Counter {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let cluster = [(1, "127.0.0.1:7901"), (2, "127.0.0.1:7902"), (3, "127.0.0.1:7903")];
-    let given: Vec<String> = std::env::args().skip(1).collect();
-    let ids = if given.len() == 2 { vec![given[1].parse()?] } else { vec![1, 2, 3] };
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let ids = if args.len() == 2 { vec![args[1].parse()?] } else { vec![1, 2, 3] };
     let mut nodes = Vec::new();
     for id in ids {
         let data = std::env::temp_dir().join(format!("counter-{id}"));

@@ -7,7 +7,9 @@ use std::sync::{Arc, OnceLock};
 use openraft_ctl::access::Access;
 use openraft_ctl::serve::NodeAccess;
 use openraft_node::axum::body::{Body, Bytes};
-use openraft_node::axum::extract::{DefaultBodyLimit, Path as InPath, Query as InQuery, State as Held};
+use openraft_node::axum::extract::{
+    DefaultBodyLimit, Path as UrlPath, Query as UrlQuery, State as AxumState,
+};
 use openraft_node::axum::http::{self, StatusCode};
 use openraft_node::axum::middleware::map_request_with_state;
 use openraft_node::axum::routing::{get, post};
@@ -15,7 +17,7 @@ use openraft_node::axum::{Json, Router};
 use openraft_node::{GroupPlan, Node, NodeBuilder, NodeTypes, OfApp, Role, StartError};
 use serde::{Deserialize, Serialize};
 
-use crate::database::{self, Database, PATIENCE};
+use crate::database::{self, Database, REQUEST_TIMEOUT};
 use crate::edges;
 use crate::graph::{Change, DegreeCounts, Direction, Link};
 use crate::http::{Client, Failed};
@@ -101,72 +103,81 @@ fn found<T>(vertex: &str, found: Result<Option<T>, String>) -> JsonReply<T> {
 }
 
 async fn load(
-    Held(database): Held<Database>,
-    InQuery(asked): InQuery<LoadOptions>,
+    AxumState(database): AxumState<Database>,
+    UrlQuery(options): UrlQuery<LoadOptions>,
     text: Bytes,
 ) -> JsonReply<Loaded> {
     let list =
-        if asked.plain { edges::read_plain(&text) } else { edges::read(text.into(), Default::default()) };
+        if options.plain { edges::read_plain(&text) } else { edges::read(text.into(), Default::default()) };
     let list = list.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
     database.change(list.changes()).await.map_err(Failed::for_client)?;
-    Ok(Json(Loaded { edges: list.edges.len(), notes: list.notes }))
+    Ok(Json(Loaded { edges: list.edges.len(), notes: list.warnings }))
 }
 
 async fn neighbours(
-    Held(database): Held<Database>,
-    InQuery(asked): InQuery<Options>,
+    AxumState(database): AxumState<Database>,
+    UrlQuery(options): UrlQuery<Options>,
 ) -> JsonReply<BTreeSet<Neighbour>> {
-    found(&asked.vertex, database.neighbours(&asked.vertex, asked.direction, asked.stale).await)
+    found(&options.vertex, database.neighbours(&options.vertex, options.direction, options.stale).await)
 }
 
-async fn reach(Held(database): Held<Database>, InQuery(asked): InQuery<Options>) -> JsonReply<Reached> {
-    found(&asked.vertex, database.reach(&asked.vertex, asked.hops, asked.direction, asked.stale).await)
+async fn reach(
+    AxumState(database): AxumState<Database>,
+    UrlQuery(options): UrlQuery<Options>,
+) -> JsonReply<Reached> {
+    found(
+        &options.vertex,
+        database.reach(&options.vertex, options.hops, options.direction, options.stale).await,
+    )
 }
 
-async fn degrees(Held(database): Held<Database>, InQuery(asked): InQuery<Options>) -> JsonReply<Degrees> {
-    database.degrees(asked.direction, asked.top, asked.stale).await.map(Json).map_err(unavailable)
+async fn degrees(
+    AxumState(database): AxumState<Database>,
+    UrlQuery(options): UrlQuery<Options>,
+) -> JsonReply<Degrees> {
+    database.degrees(options.direction, options.top, options.stale).await.map(Json).map_err(unavailable)
 }
 
 async fn properties(
-    Held(database): Held<Database>,
-    InQuery(asked): InQuery<Options>,
+    AxumState(database): AxumState<Database>,
+    UrlQuery(options): UrlQuery<Options>,
 ) -> JsonReply<BTreeMap<String, String>> {
-    found(&asked.vertex, database.properties(&asked.vertex, asked.stale).await)
+    found(&options.vertex, database.properties(&options.vertex, options.stale).await)
 }
 
 async fn describe(
-    Held(database): Held<Database>,
-    InQuery(asked): InQuery<Options>,
+    AxumState(database): AxumState<Database>,
+    UrlQuery(options): UrlQuery<Options>,
     Json(properties): Json<BTreeMap<String, String>>,
 ) -> JsonReply<()> {
-    let change = Change::Properties { vertex: asked.vertex.into(), properties };
+    let change = Change::Properties { vertex: options.vertex.into(), properties };
     database.change(vec![change]).await.map(Json).map_err(Failed::for_client)
 }
 
-async fn partitions(Held(database): Held<Database>) -> Json<Vec<PartitionInfo>> {
-    let mut here: BTreeMap<u64, _> =
+async fn partitions(AxumState(database): AxumState<Database>) -> Json<Vec<PartitionInfo>> {
+    let mut local: BTreeMap<u64, _> =
         database.node.groups().list().into_iter().map(|info| (info.group, info)).collect();
     let info = |(partition, planned)| {
-        let info = here.remove(&partition).unwrap_or_default();
+        let info = local.remove(&partition).unwrap_or_default();
         PartitionInfo { partition, planned, leader: info.leader, voters: info.voters }
     };
     Json(database.placement().into_iter().map(info).collect())
 }
 
-async fn rebalance(Held(database): Held<Database>) -> JsonReply<BTreeMap<u64, Vec<u64>>> {
+async fn rebalance(AxumState(database): AxumState<Database>) -> JsonReply<BTreeMap<u64, Vec<u64>>> {
     database.rebalance().await.map(Json).map_err(unavailable)
 }
 
 /// For the node that was asked to rebalance. Returns how many partitions have another leader now.
-async fn hand_over(Held(database): Held<Database>) -> Json<usize> {
+async fn hand_over(AxumState(database): AxumState<Database>) -> Json<usize> {
     let Some(groups) = database.node.raft_node().groups() else { return Json(0) };
     Json(groups.spread_leaders().await)
 }
 
 /// For the other nodes of an older graph. This node's own replica answers.
 async fn of_partition(
-    Held(database): Held<Database>,
-    InPath(partition): InPath<u64>,
+    AxumState(database): AxumState<Database>,
+    UrlPath(partition): UrlPath<u64>,
     Json(request): Json<Request>,
 ) -> JsonReply<Answer> {
     database.answer(partition, request).await.map(Json).map_err(Failed::for_node)
@@ -174,7 +185,7 @@ async fn of_partition(
 
 /// Lets the node read the body before an extractor does, which would wait for a silent client for ever.
 async fn with_whole_body(
-    Held(node): Held<Node<State>>,
+    AxumState(node): AxumState<Node<State>>,
     request: http::Request<Body>,
 ) -> Result<http::Request<Body>, ApiError> {
     let (head, body) = request.into_parts();
@@ -272,7 +283,7 @@ pub(crate) async fn serve_guarded(
 }
 
 fn database(node: Node<State>, access: Access) -> Database {
-    let client = openraft_node::Client::connect([node.address()]).within(PATIENCE);
+    let client = openraft_node::Client::connect([node.address()]).within(REQUEST_TIMEOUT);
     let client = access.tls.iter().cloned().fold(client, openraft_node::Client::tls);
     let client = access.token.iter().cloned().fold(client, openraft_node::Client::token);
     Database { node, client, peers: Client::new(access), planned: Arc::default() }

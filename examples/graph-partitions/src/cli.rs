@@ -153,7 +153,7 @@ impl EdgeFile {
     fn read(&self) -> Result<EdgeList, String> {
         let input = self.limit.read(&self.file).map_err(|failure| failure.to_string())?;
         let list = edges::read(input, self.form).map_err(|error| format!("{error}. Nothing was done"))?;
-        list.notes.iter().for_each(|note| eprintln!("warning: {note}"));
+        list.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         Ok(list)
     }
 }
@@ -248,7 +248,7 @@ impl ClientOptions {
     }
 }
 
-fn in_query(vertex: &str) -> String {
+fn percent_encoded(vertex: &str) -> String {
     utf8_percent_encode(vertex, NON_ALPHANUMERIC).to_string()
 }
 
@@ -305,13 +305,14 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
         }
         Task::Load { file, nodes } => load(&file.read()?, &nodes).await,
         Task::Neighbours { vertex, query_options } => {
-            let path = format!("neighbours?vertex={}&{}", in_query(&vertex), query_options.query());
+            let path = format!("neighbours?vertex={}&{}", percent_encoded(&vertex), query_options.query());
             let found: BTreeSet<Neighbour> = query_options.nodes.get(&path).await?;
             found.iter().for_each(|link| println!("{}\t{}", link.vertex, link.label));
             Ok(())
         }
         Task::Reach { vertex, hops, query_options } => {
-            let path = format!("reach?vertex={}&hops={hops}&{}", in_query(&vertex), query_options.query());
+            let path =
+                format!("reach?vertex={}&hops={hops}&{}", percent_encoded(&vertex), query_options.query());
             let reached: Reached = query_options.nodes.get(&path).await?;
             reached.iter().for_each(|(vertex, hops)| println!("{hops}\t{vertex}"));
             Ok(())
@@ -413,7 +414,7 @@ async fn compare(list: &EdgeList, vertices: usize, nodes: &ClientOptions) -> Res
             return differs(&format!("the degrees, {name}"));
         }
         for vertex in &chosen {
-            let query = format!("vertex={}&direction={name}", in_query(vertex));
+            let query = format!("vertex={}&direction={name}", percent_encoded(vertex));
             let found: BTreeSet<Neighbour> = nodes.get(&format!("neighbours?{query}")).await?;
             if Some(&found) != plain.links(vertex, direction) {
                 return differs(&format!("the edges of {vertex}, {name}"));

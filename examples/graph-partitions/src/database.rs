@@ -14,12 +14,12 @@ use crate::plan::partition_of;
 use crate::state::{Answer, Command, Query, Request, State};
 
 /// How long a partition may be without a leader before a request fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long `rebalance` waits for the nodes to hand over their partitions.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many changes are written as one command.
-const CHANGES_AT_ONCE: usize = 2_000;
+const MAX_CHANGES_PER_COMMAND: usize = 2_000;
 
 /// The graph, as one of its nodes sees it.
 #[derive(Clone)]
@@ -68,11 +68,11 @@ impl Database {
 
     /// How many partitions there are, once that is decided.
     async fn partitions(&self) -> Result<u64, String> {
-        let end = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             match self.planned().unwrap_or_else(|| self.node.peek(|state| state.plan.partitions.len() as u64))
             {
-                0 if Instant::now() > end => {
+                0 if Instant::now() > deadline => {
                     return Err(
                         "the partitions are not planned yet: all nodes must start at least once".to_owned()
                     );
@@ -92,12 +92,12 @@ impl Database {
             by_partition.entry(partition_of(change.vertex(), count)).or_default().push(change);
         }
         let writes = by_partition.into_iter().map(|(partition, changes)| async move {
-            for some in changes.chunks(CHANGES_AT_ONCE).map(<[Change]>::to_vec) {
+            for batch in changes.chunks(MAX_CHANGES_PER_COMMAND).map(<[Change]>::to_vec) {
                 let written = match self.planned() {
                     Some(_) => {
-                        self.client.group(partition).write(Command::Graph(some)).await.map_err(Failed::from)
+                        self.client.group(partition).write(Command::Graph(batch)).await.map_err(Failed::from)
                     }
-                    None => self.request_as_planned(partition, &Request::Change(some)).await.map(drop),
+                    None => self.request_as_planned(partition, &Request::Change(batch)).await.map(drop),
                 };
                 written.map_err(|failed| failed.in_partition(partition))?;
             }
@@ -115,7 +115,7 @@ impl Database {
             None => self
                 .request_as_planned(partition, &Request::Ask { query, stale })
                 .await
-                .map_err(|it| it.reason),
+                .map_err(|failed| failed.reason),
         };
         answer.map_err(|reason| format!("partition {partition}: {reason}"))
     }
@@ -135,11 +135,11 @@ impl Database {
         let older = "partitions cannot move until you upgrade all nodes and run `raftctl raise-version`";
         self.planned().ok_or(older)?;
         let members = self.node.status().members;
-        let asked = members
+        let requests = members
             .iter()
             .map(|member| self.peers.post::<usize>(&member.address, "/graph/v1/hand-over", &()));
         // A node that does not answer hands over later by itself.
-        let _ = tokio::time::timeout(HAND_OVER_WITHIN, join_all(asked)).await;
+        let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, join_all(requests)).await;
         Ok(self.placement())
     }
 
@@ -155,13 +155,13 @@ impl Database {
         for vertex in vertices {
             by_partition.entry(partition_of(&vertex, count)).or_default().push(vertex);
         }
-        let asked = by_partition.into_iter().map(|(partition, vertices)| async move {
+        let requests = by_partition.into_iter().map(|(partition, vertices)| async move {
             match self.ask(partition, Query::Links { vertices, direction }, stale).await? {
                 Answer::Links(links) => Ok(links),
                 other => Err(format!("partition {partition} returned an unexpected answer: {other:?}")),
             }
         });
-        Ok(try_join_all(asked).await?.into_iter().flatten().collect())
+        Ok(try_join_all(requests).await?.into_iter().flatten().collect())
     }
 
     /// The edges of one vertex; `None` if it does not exist.
@@ -184,19 +184,19 @@ impl Database {
         stale: bool,
     ) -> Result<Option<BTreeMap<Arc<str>, u32>>, String> {
         let start: Arc<str> = vertex.into();
-        let (mut reached, mut border) = (BTreeMap::from([(start.clone(), 0)]), vec![start]);
+        let (mut reached, mut frontier) = (BTreeMap::from([(start.clone(), 0)]), vec![start]);
         for hop in 1..=hops {
-            let found = self.links(std::mem::take(&mut border), direction, stale).await?;
+            let found = self.links(std::mem::take(&mut frontier), direction, stale).await?;
             if hop == 1 && found.iter().all(Option::is_none) {
                 return Ok(None);
             }
             for link in found.into_iter().flatten().flatten() {
                 if !reached.contains_key(&link.vertex) {
                     reached.insert(link.vertex.clone(), hop);
-                    border.push(link.vertex);
+                    frontier.push(link.vertex);
                 }
             }
-            if border.is_empty() {
+            if frontier.is_empty() {
                 break;
             }
         }
@@ -210,14 +210,14 @@ impl Database {
         top: usize,
         stale: bool,
     ) -> Result<DegreeCounts, String> {
-        let asked = (1..=self.partitions().await?).map(|partition| async move {
+        let requests = (1..=self.partitions().await?).map(|partition| async move {
             match self.ask(partition, Query::Degrees { direction, top }, stale).await? {
                 Answer::Degrees(counts) => Ok(counts),
                 other => Err(format!("partition {partition} returned an unexpected answer: {other:?}")),
             }
         });
         let mut all = DegreeCounts::default();
-        for counts in try_join_all(asked).await? {
+        for counts in try_join_all(requests).await? {
             all.add(counts, top);
         }
         Ok(all)

@@ -39,7 +39,7 @@ pub(crate) struct EdgeList {
     /// Beginning, end and label.
     pub(crate) edges: Vec<[Arc<str>; 3]>,
     /// Warnings about lines that may not have been read as their author meant them.
-    pub(crate) notes: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl EdgeList {
@@ -109,7 +109,7 @@ pub(crate) fn read(input: Vec<u8>, form: Form) -> Result<EdgeList, LineError> {
             return Err(LineError::new(*number, BEGINS_AS_A_COMMENT));
         }
         Some((number, _)) => {
-            list.notes.push(format!("line {number} begins with #, and was skipped as a comment"))
+            list.warnings.push(format!("line {number} begins with #, and was skipped as a comment"))
         }
         None => {}
     }
@@ -120,11 +120,11 @@ pub(crate) fn read(input: Vec<u8>, form: Form) -> Result<EdgeList, LineError> {
 pub(crate) fn read_plain(input: &[u8]) -> Result<EdgeList, LineError> {
     let edge_in = |(number, line): (usize, &str)| {
         edge(&line.split('\t').map(str::to_owned).collect::<Vec<_>>(), None)
-            .map_err(|why| LineError::new(number, why))
+            .map_err(|reason| LineError::new(number, reason))
     };
     Ok(EdgeList {
         edges: (1..).zip(text::utf_8(input)?.lines()).map(edge_in).collect::<Result<_, _>>()?,
-        notes: Vec::new(),
+        warnings: Vec::new(),
     })
 }
 
@@ -206,9 +206,11 @@ fn read_lines(
     separator: Separator,
     header: Option<bool>,
 ) -> Result<EdgeList, LineError> {
-    let wrong = |(number, line): (usize, &str), why: &str| LineError::new(number, format!("{line:?}: {why}"));
-    let split =
-        lines.iter().map(|line| Ok((*line, fields(line.1, separator).map_err(|why| wrong(*line, &why))?)));
+    let wrong =
+        |(number, line): (usize, &str), reason: &str| LineError::new(number, format!("{line:?}: {reason}"));
+    let split = lines
+        .iter()
+        .map(|line| Ok((*line, fields(line.1, separator).map_err(|reason| wrong(*line, &reason))?)));
     let mut rows = split.filter(|row| !row.as_ref().is_ok_and(|(_, fields)| fields.is_empty())).peekable();
     let (mut list, Some(Ok((first, names)))) = (EdgeList::default(), rows.peek().cloned()) else {
         return rows.next().transpose().map(|_| EdgeList::default());
@@ -225,7 +227,7 @@ fn read_lines(
                  false",
             ));
         }
-        list.edges.push(edge(&fields, named).map_err(|why| wrong(line, why))?);
+        list.edges.push(edge(&fields, named).map_err(|reason| wrong(line, reason))?);
     }
     let others = list.edges.iter().skip(usize::from(named.is_none()));
     let recurs =
@@ -242,7 +244,7 @@ fn read_lines(
         }
         Some((places, _)) => {
             let left = names.iter().enumerate().filter(|(at, _)| !places.contains(&Some(*at)));
-            list.notes.push(
+            list.warnings.push(
                 left.fold(format!("line {} was read as a header", first.0), |note, (at, name)| {
                     format!("{note}; column {} ({name:?}) was ignored", at + 1)
                 }),
@@ -256,16 +258,16 @@ fn read_lines(
             ));
         }
         None if list.edges.len() > 1 => {
-            list.notes
+            list.warnings
                 .push(format!("line {} was read as an edge; pass --header true if it is a header", first.0));
         }
         None => {}
     }
-    list.notes.extend(
+    list.warnings.extend(
         without_tab.map(|(number, _)| format!("line {number} has no tab, so it was split at spaces")),
     );
     let quoted = lines.iter().find(|(_, line)| separator == Separator::Space && line.starts_with('"'));
-    list.notes.extend(quoted.map(|(number, _)| {
+    list.warnings.extend(quoted.map(|(number, _)| {
         format!("quotes around a whole name, as in line {number}, are not part of the name")
     }));
     Ok(list)

@@ -142,13 +142,13 @@ impl Graph {
     /// The vertices that can be reached in at most `hops` steps, with the number of steps.
     pub fn reach(&self, vertex: &str, hops: u32, direction: Direction) -> BTreeMap<Arc<str>, u32> {
         let start: Arc<str> = vertex.into();
-        let (mut reached, mut border) = (BTreeMap::from([(start.clone(), 0)]), vec![start]);
+        let (mut reached, mut frontier) = (BTreeMap::from([(start.clone(), 0)]), vec![start]);
         for hop in 1..=hops {
-            for vertex in std::mem::take(&mut border) {
+            for vertex in std::mem::take(&mut frontier) {
                 for link in self.links(&vertex, direction).into_iter().flatten() {
                     if !reached.contains_key(&link.vertex) {
                         reached.insert(link.vertex.clone(), hop);
-                        border.push(link.vertex.clone());
+                        frontier.push(link.vertex.clone());
                     }
                 }
             }

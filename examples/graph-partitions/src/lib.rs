@@ -5,7 +5,7 @@
 //! - `graph`: the vertices and edges of one partition.
 //! - `state`: that as the application that every group runs. The library's plan creates, places and repairs the groups.
 //! - `database`: finds the partition of a vertex, and walks over several partitions.
-//! - `plan`, `older`: what a graph of release 0.2.0 needs, until the library has adopted its partitions.
+//! - `plan`, `legacy`: what a graph of release 0.2.0 needs, until the library has adopted its partitions.
 //! - `api`: the HTTP interface. `http`: its client. `edges`: the format of edge lists.
 //! - `cli`: the program's command line.
 
@@ -18,7 +18,7 @@ mod database;
 pub mod edges;
 pub mod graph;
 mod http;
-mod older;
+mod legacy;
 pub mod plan;
 mod state;
 

@@ -31,7 +31,7 @@ pub(crate) enum Request {
 impl Request {
     /// Whether it may take effect twice. Edges may. Properties may not: the second time, they would replace
     /// what another client has written meanwhile.
-    pub(crate) fn is_repeatable(&self) -> bool {
+    pub(crate) fn is_idempotent(&self) -> bool {
         match self {
             Self::Change(changes) => changes.iter().all(|change| matches!(change, Change::Edge { .. })),
             Self::Ask { .. } => true,

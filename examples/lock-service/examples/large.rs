@@ -59,14 +59,15 @@ impl App for InMemory {
 /// `KIND ID DIRECTORY ADDRESS…`: a node. The fourth joins the others, and the first creates the groups.
 async fn serve(arguments: &[String]) {
     let [kind, id, dir, all @ ..] = arguments else { panic!("{arguments:?}") };
-    let (id, founders) = (id.parse::<u64>().unwrap(), (1..=3).zip(all));
+    let (id, initial_nodes) = (id.parse::<u64>().unwrap(), (1..=3).zip(all));
     if kind == "memory" {
         let node =
-            Node::<InMemory>::builder(id, dir).serve_clients().cluster(founders).start().await.unwrap();
+            Node::<InMemory>::builder(id, dir).serve_clients().cluster(initial_nodes).start().await.unwrap();
         panic!("{}", node.stopped().await);
     }
     let builder = Node::builder_on_disk(id, dir, open).serve_clients().while_leader(end_expired_locks);
-    let builder = if id == 4 { builder.listen(&all[3]).join(&all[..3]) } else { builder.cluster(founders) };
+    let builder =
+        if id == 4 { builder.listen(&all[3]).join(&all[..3]) } else { builder.cluster(initial_nodes) };
     let node = builder.start().await.unwrap();
     for group in (1..=GROUPS).filter(|_| kind == "groups") {
         node.ready().await.unwrap();
@@ -131,15 +132,15 @@ impl Cluster {
 
     /// Runs `work`, and prints how long it took and the most memory that one of the nodes `1..=nodes` had.
     async fn step<T>(&self, what: &str, nodes: usize, work: impl Future<Output = T>) -> T {
-        let (begun, mut most) = (Instant::now(), 0);
+        let (started, mut peak_mib) = (Instant::now(), 0);
         let sampling = async {
             loop {
-                most = (1..=nodes).map(|id| self.anonymous_mib(id)).fold(most, u64::max);
+                peak_mib = (1..=nodes).map(|id| self.anonymous_mib(id)).fold(peak_mib, u64::max);
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
         let done = tokio::select! { biased; never = sampling => never, done = work => done };
-        println!("{what}: {:.2} s, at most {most} MiB", begun.elapsed().as_secs_f64());
+        println!("{what}: {:.2} s, at most {peak_mib} MiB", started.elapsed().as_secs_f64());
         done
     }
 }
@@ -179,9 +180,9 @@ async fn speed() {
             let (cluster, count) = (Cluster::start(kind), 60_000);
             let client = cluster.client();
             write(&client, 1_000, 10_000, 100).await;
-            let begun = Instant::now();
+            let started = Instant::now();
             write(&client, count, 10_000, 100).await;
-            rates.push(count as f64 / begun.elapsed().as_secs_f64());
+            rates.push(count as f64 / started.elapsed().as_secs_f64());
         }
         println!(
             "writes a second: {:.0} in memory, {:.0} on disk: {:.2}",

@@ -12,24 +12,24 @@ use crate::{Answer, Command, Locks, Query};
 
 /// How often the job looks at the locks while there are any.
 const PAUSE: Duration = Duration::from_millis(100);
-const ENDED_AT_ONCE: usize = 1_000;
+const MAX_LOCKS_PER_COMMAND: usize = 1_000;
 
 /// Counts each lock's time on this node's clock, from when it first sees its last renewal. So a lock never ends
 /// early, and lasts longer if the leader changes.
 pub async fn end_expired_locks(leader: Leader<Locks>) {
-    let (mut seen, mut index) = (BTreeMap::new(), 0);
+    let (mut first_seen, mut index) = (BTreeMap::new(), 0);
     loop {
         if let Ok(Answer::Locks(locks)) = leader.read(Query::Locks).await {
-            let since = |renewed| (renewed, seen.get(&renewed).copied().unwrap_or_else(Instant::now));
-            seen = locks.iter().map(|(_, lock)| since(lock.renewed)).collect();
+            let since = |renewed| (renewed, first_seen.get(&renewed).copied().unwrap_or_else(Instant::now));
+            first_seen = locks.iter().map(|(_, lock)| since(lock.renewed)).collect();
             if locks.is_empty() {
                 index = leader.applied_beyond(index).await;
             }
-            let over = locks
-                .into_iter()
-                .filter(|(_, lock)| seen[&lock.renewed].elapsed() >= Duration::from_millis(lock.ttl_ms));
-            let over: Vec<_> = over.map(|(name, lock)| (name, lock.renewed)).collect();
-            for locks in over.chunks(ENDED_AT_ONCE) {
+            let expired = locks.into_iter().filter(|(_, lock)| {
+                first_seen[&lock.renewed].elapsed() >= Duration::from_millis(lock.ttl_ms)
+            });
+            let expired: Vec<_> = expired.map(|(name, lock)| (name, lock.renewed)).collect();
+            for locks in expired.chunks(MAX_LOCKS_PER_COMMAND) {
                 // If a write fails, the next round tries again.
                 if let Err(WriteError::Refused { .. }) =
                     leader.write(Command::ExpireAll { locks: locks.to_vec() }).await

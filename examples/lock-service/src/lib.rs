@@ -1,10 +1,10 @@
 //! Names with values, locks on them, and a list of the latest changes. The state is in the library's tables.
 //!
-//! `messages` is all that a client needs, and `rules` says what they do. `expiry` is the leader's job. `former` keeps the
+//! `messages` is all that a client needs, and `rules` says what they do. `expiry` is the leader's job. `legacy` keeps the
 //! formats of release 0.3.0; a new service needs no such file.
 
 mod expiry;
-mod former;
+mod legacy;
 mod messages;
 mod rules;
 

@@ -97,7 +97,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                 let builder =
                     builder.adds_data(|command| matches!(command, Command::Set { value: Some(_), .. }));
                 let builder = match (&join, cluster.iter().find(|(listed, _)| *listed == id)) {
-                    (Some(member), Some((_, own))) => builder.listen(own).join([member]),
+                    (Some(member), Some((_, address))) => builder.listen(address).join([member]),
                     _ => builder.cluster(cluster.iter()),
                 };
                 let builder = if existing { builder.existing() } else { builder }.fence_differing_states();

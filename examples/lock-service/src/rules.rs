@@ -7,7 +7,7 @@ use openraft_node::{HistoryCut, LogId, Protocol, StateError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Answer, Command, Event, Lock, Query, Reply, former};
+use crate::{Answer, Command, Event, Lock, Query, Reply, legacy};
 
 pub(crate) const DATA: Table = Table::new("data");
 
@@ -18,7 +18,7 @@ const EVENT: u8 = b'e';
 const COUNT: u8 = b'c';
 
 const KEPT_EVENTS: u64 = 10_000;
-const EVENTS_IN_AN_ANSWER: usize = 1_000;
+const MAX_EVENTS_PER_ANSWER: usize = 1_000;
 
 /// The application. It has no settings.
 #[derive(Default)]
@@ -44,14 +44,14 @@ impl TableApp for Rules {
             }
         };
         let lock: Option<Lock> = get(tables, LOCK, name)?;
-        let (held_with, last_renewed) = lock.as_ref().map(|lock| (lock.token, lock.renewed)).unzip();
+        let (current_token, last_renewed) = lock.as_ref().map(|lock| (lock.token, lock.renewed)).unzip();
         let (reply, event) = match command {
-            Set { value, token, .. } if *token == held_with => {
+            Set { value, token, .. } if *token == current_token => {
                 put(tables, VALUE, name, value.as_ref())?;
                 (Reply::Done, Event::Set(name.clone()))
             }
             Acquire { holder, ttl_ms, .. } if lock.as_ref().is_none_or(|lock| lock.holder == *holder) => {
-                let (token, renewed) = (held_with.unwrap_or(log_id.index), log_id.index);
+                let (token, renewed) = (current_token.unwrap_or(log_id.index), log_id.index);
                 put(
                     tables,
                     LOCK,
@@ -60,7 +60,7 @@ impl TableApp for Rules {
                 )?;
                 (Reply::Granted { token }, Event::Locked(name.clone()))
             }
-            Release { token, .. } if Some(*token) == held_with => unlock(tables, name),
+            Release { token, .. } if Some(*token) == current_token => unlock(tables, name),
             Expire { renewed, .. } if Some(*renewed) == last_renewed => unlock(tables, name),
             _ => return Ok(Reply::Refused { lock }),
         };
@@ -76,7 +76,7 @@ impl TableApp for Rules {
             Query::Get { name } => Answer::Value(get(tables, VALUE, name)?),
             Query::Locks => Answer::Locks(locks(tables)?),
             Query::Events { after } => {
-                Answer::Events(events(tables, after.saturating_add(1), EVENTS_IN_AN_ANSWER)?)
+                Answer::Events(events(tables, after.saturating_add(1), MAX_EVENTS_PER_ANSWER)?)
             }
         })
     }
@@ -96,19 +96,19 @@ impl TableApp for Rules {
     }
 
     fn snapshot(tables: &View, out: &mut dyn Write) -> Result<(), StateError> {
-        former::snapshot(tables, out)
+        legacy::snapshot(tables, out)
     }
 
     fn restore(&self, tables: &mut Writer, input: &mut dyn Read) -> Result<(), StateError> {
-        former::restore(tables, input)
+        legacy::restore(tables, input)
     }
 
     fn hash(tables: &View) -> Result<Option<u64>, StateError> {
-        former::hash(tables).map(Some)
+        legacy::hash(tables).map(Some)
     }
 
     fn migration(&self) -> Option<Migration> {
-        Some(Migration::new("locks.redb", former::copy_database))
+        Some(Migration::new("locks.redb", legacy::copy_database))
     }
 }
 
@@ -123,8 +123,8 @@ fn locks(tables: &View) -> Result<Vec<(String, Lock)>, StateError> {
         .collect()
 }
 
-fn events(tables: &View, first: u64, most: usize) -> Result<Vec<(u64, Event)>, StateError> {
-    let rows = list(tables, EVENT, first.to_be_bytes()).take(most);
+fn events(tables: &View, first: u64, limit: usize) -> Result<Vec<(u64, Event)>, StateError> {
+    let rows = list(tables, EVENT, first.to_be_bytes()).take(limit);
     rows.map(|row| row.and_then(|(number, event)| Ok((u64::from_be_bytes(number[..].try_into()?), event))))
         .collect()
 }

@@ -69,7 +69,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
             .max_streams(10_000)
             .routes(|node| openraft_grpc::router(MetaServer::new(grpc::Service(node))));
         let builder = match (&join, cluster.address(id)) {
-            (Some(member), Some(own)) => builder.listen(own).join([member]),
+            (Some(member), Some(address)) => builder.listen(address).join([member]),
             _ => builder.cluster(cluster.iter()),
         };
         let builder = if existing { builder.existing() } else { builder };

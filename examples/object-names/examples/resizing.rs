@@ -24,13 +24,13 @@ use openraft_test_support::ports::addresses;
 use tokio::time::{sleep, timeout};
 
 const NODES: usize = 5;
-const OBJECTS_IN_A_BUCKET: usize = 100;
+const OBJECTS_PER_BUCKET: usize = 100;
 /// How many keys are written at the same time: at first, and while the groups change.
 const FILLERS: usize = 256;
 const WRITERS: usize = 32;
 /// How long one request may take, with all its attempts.
-const PATIENCE: Duration = Duration::from_secs(120);
-const LONGEST_PHASE: Duration = Duration::from_secs(1_800);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(1_800);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// `ID DIRECTORY ADDRESS…`: a node.
@@ -59,7 +59,7 @@ async fn ask(nodes: &[String], method: &'static str, path: &str) -> Vec<u8> {
                 Ok(answer) => answer.text(),
                 Err(error) => error.to_string(),
             };
-            assert!(begun.elapsed() < PATIENCE, "{method} {path}: {failure}");
+            assert!(begun.elapsed() < REQUEST_TIMEOUT, "{method} {path}: {failure}");
             sleep(PAUSE).await;
         }
     }
@@ -116,13 +116,13 @@ impl Load {
     fn bucket_and_name(&self, key: usize) -> (String, String) {
         match self.has_large_bucket && !key.is_multiple_of(WRITERS) {
             true => (LARGE_BUCKET.to_owned(), key.to_string()),
-            false => (format!("bucket-{}", key / OBJECTS_IN_A_BUCKET), key.to_string()),
+            false => (format!("bucket-{}", key / OBJECTS_PER_BUCKET), key.to_string()),
         }
     }
 
     /// Returns how long it took, as `get` does.
     async fn put(&self, key: usize) -> Duration {
-        let (history, (bucket, name), began) = (&self.keys[key], self.bucket_and_name(key), Instant::now());
+        let (history, (bucket, name), started) = (&self.keys[key], self.bucket_and_name(key), Instant::now());
         let (number, before) = (history.begun.get() + 1, history.version.get());
         history.begun.set(number);
         let expect = if number == 1 { Expect::Absent } else { Expect::Version(before) };
@@ -132,18 +132,18 @@ impl Load {
             other => panic!("the put {number} of the key {key}, which had the version {before}: {other:?}"),
         }
         history.seen.set(number);
-        began.elapsed()
+        started.elapsed()
     }
 
     async fn get(&self, key: usize) -> Duration {
-        let (history, (bucket, name), began) = (&self.keys[key], self.bucket_and_name(key), Instant::now());
-        let least = history.seen.get();
+        let (history, (bucket, name), started) = (&self.keys[key], self.bucket_and_name(key), Instant::now());
+        let oldest_allowed = history.seen.get();
         let answer = self.reader.read(Query::Get { bucket, name }, Consistency::Linearizable).await;
         let Ok(Answer::Object(Some(object))) = answer else { panic!("the key {key}: {answer:?}") };
-        let (number, allowed) = (number_in(&object.location), least..=history.begun.get());
+        let (number, allowed) = (number_in(&object.location), oldest_allowed..=history.begun.get());
         assert!(allowed.contains(&number), "the key {key} has the put {number}, and not one of {allowed:?}");
         history.seen.set(history.seen.get().max(number));
-        began.elapsed()
+        started.elapsed()
     }
 
     async fn fill(&self, filler: usize) {
@@ -168,9 +168,9 @@ impl Load {
 
     /// Keeps the load up during `phase`, and prints the longest wait of a key.
     async fn during<T>(&self, what: &str, phase: impl Future<Output = T>) -> T {
-        let (is_over, began, rounds) = (Cell::new(false), Instant::now(), self.rounds.get());
+        let (is_over, started, rounds) = (Cell::new(false), Instant::now(), self.rounds.get());
         let phase = async {
-            let result = timeout(LONGEST_PHASE, phase).await;
+            let result = timeout(PHASE_TIMEOUT, phase).await;
             is_over.set(true);
             result.unwrap_or_else(|_| panic!("{what}: it does not end"))
         };
@@ -178,7 +178,7 @@ impl Load {
             tokio::join!(phase, join_all((0..WRITERS).map(|writer| self.work(writer, &is_over))));
         println!(
             "{what}: {:.1} s, {} puts and three times as many gets; the longest wait of a key was {:.2} s",
-            began.elapsed().as_secs_f64(),
+            started.elapsed().as_secs_f64(),
             self.rounds.get() - rounds,
             waits.into_iter().max().unwrap().as_secs_f64()
         );
@@ -189,15 +189,15 @@ impl Load {
         self.keys.iter().map(|history| history.seen.get()).collect()
     }
 
-    /// Checks that a listing has each key once, with a put that has begun and is none before that in `least`.
-    async fn check_listing(&self, client: &Client<Names>, least: Vec<u32>) {
+    /// Checks that a listing has each key once, with a put that has begun and is none before that in `oldest_allowed`.
+    async fn check_listing(&self, client: &Client<Names>, oldest_allowed: Vec<u32>) {
         let (mut is_listed, mut next) = (vec![false; self.keys.len()], Some(Listing::of(TABLE)));
         while let Some(listing) = next {
             let page = client.list(&listing).await.unwrap();
             for row in page.rows {
                 let (bucket, name, object) = listed(row).unwrap();
                 let (key, number) = (name.parse::<usize>().unwrap(), number_in(&object.location));
-                let allowed = least[key]..=self.keys[key].begun.get();
+                let allowed = oldest_allowed[key]..=self.keys[key].begun.get();
                 assert_eq!((bucket, name), self.bucket_and_name(key));
                 assert!(
                     allowed.contains(&number),
@@ -223,7 +223,7 @@ async fn check_backup(
     let dir = nodes.dir().join("restored");
     Backup::open(backup).await.unwrap().restore(dir, 1, &cluster[0], None).await.unwrap();
     launch(nodes, 1, "restored", &cluster[..1]);
-    load.check_listing(&Client::connect(&cluster[..1]).within(PATIENCE), seen).await;
+    load.check_listing(&Client::connect(&cluster[..1]).within(REQUEST_TIMEOUT), seen).await;
     println!("the restored backup has each key once, and every put that was acknowledged before it began");
 }
 
@@ -233,7 +233,7 @@ async fn start(keys: usize, has_large_bucket: bool) -> (NodeProcesses, Vec<Strin
     let mut nodes = NodeProcesses::default();
     let cluster: Vec<String> = addresses(NODES as u64).into_iter().map(|it| it.1).collect();
     (1..=NODES).for_each(|id| launch(&mut nodes, id, &id.to_string(), &cluster));
-    let connect = || Client::<Names>::connect(&cluster).within(PATIENCE);
+    let connect = || Client::<Names>::connect(&cluster).within(REQUEST_TIMEOUT);
     let histories = (0..keys).map(|_| History::default()).collect();
     let load = Load {
         keys: histories,
@@ -242,14 +242,14 @@ async fn start(keys: usize, has_large_bucket: bool) -> (NodeProcesses, Vec<Strin
         rounds: Cell::new(0),
         has_large_bucket,
     };
-    let began = Instant::now();
+    let started = Instant::now();
     join_all((0..FILLERS).map(|filler| load.fill(filler))).await;
-    println!("{keys} keys written: {:.1} s", began.elapsed().as_secs_f64());
+    println!("{keys} keys written: {:.1} s", started.elapsed().as_secs_f64());
     (nodes, cluster, load)
 }
 
 /// The most anonymous memory that one node has now, in MiB.
-fn most_memory(nodes: &NodeProcesses) -> u64 {
+fn max_memory_mib(nodes: &NodeProcesses) -> u64 {
     let kib = |id| {
         let status = std::fs::read_to_string(format!("/proc/{}/status", nodes.pid(id))).ok()?;
         status
@@ -263,11 +263,11 @@ async fn move_one_bucket(keys: usize) {
     assert!(slot_of(LARGE_BUCKET.as_bytes()) >= SLOTS / 4);
     let (nodes, cluster, load) = start(keys, true).await;
     load.during("no slot moves", sleep(Duration::from_secs(10))).await;
-    let (before, mut most) = (most_memory(&nodes), 0);
+    let (before, mut peak) = (max_memory_mib(&nodes), 0);
     let merge = async {
         ask(&cluster, "POST", &format!("{RESIZE_PATH}?groups=1")).await;
         loop {
-            most = most.max(most_memory(&nodes));
+            peak = peak.max(max_memory_mib(&nodes));
             if let end @ Resize { goal: None, moving: None, .. } = progress(&cluster).await {
                 return end;
             }
@@ -276,7 +276,7 @@ async fn move_one_bucket(keys: usize) {
     };
     let end = load.during("the bucket moves", merge).await;
     assert_eq!(end.groups, 1, "{end:?}");
-    println!("a node had at most {before} MiB of memory before the move, and {most} MiB during it");
+    println!("a node had at most {before} MiB of memory before the move, and {peak} MiB during it");
     load.check_listing(&load.reader, load.seen()).await;
     println!("every history is linearizable, and no acknowledged put is missing");
 }

@@ -116,7 +116,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                     .guard(limits.apply(builder))
                     .adds_data(|command| matches!(command, Command::Put { .. }));
                 let builder = match (&join, cluster.address(id)) {
-                    (Some(member), Some(own)) => builder.listen(own).join([member]),
+                    (Some(member), Some(address)) => builder.listen(address).join([member]),
                     _ => builder.cluster(cluster.iter()),
                 };
                 let builder = if existing { builder.existing() } else { builder }.fence_differing_states();

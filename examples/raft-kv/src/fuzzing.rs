@@ -64,13 +64,13 @@ const COMMANDS: Decoder = Decoder {
     // Limits: none beyond the memory bound below.
     name: "kv_commands",
     decode: |input| {
-        let (&which, body) = input.split_first().ok_or("no command")?;
-        let again = match which {
+        let (&kind, body) = input.split_first().ok_or("no command")?;
+        let encoded = match kind {
             0 => codec::encode_value(&codec::decode_value::<Command>(body)?),
             1 => codec::encode_value(&codec::decode_value::<Reply>(body)?),
             _ => return Err("no such value".to_owned()),
         };
-        Ok([&[which], &again[..]].concat())
+        Ok([&[kind], &encoded[..]].concat())
     },
     seeds: || {
         let (key, value) = ("a key".to_owned(), Bytes::from_static(b"a value"));
@@ -98,7 +98,7 @@ const REQUESTS: Decoder = Decoder {
         let reads =
             [Consistency::Linearizable, Consistency::Stale].map(|c| c.on(&key_path("ä key / with signs?")));
         let writes = [None, Some(0), Some(u64::MAX)].map(|version| key_path_if("key", version));
-        let seed = |which: char, path: &String| format!("{which}{path}").into_bytes();
+        let seed = |kind: char, path: &String| format!("{kind}{path}").into_bytes();
         let (prefix, after) = ("ä key&".to_owned(), Some("ä key&=\n".to_owned()));
         let list = ListQuery { prefix, after, values: true, max_bytes: Some(7), ..ListQuery::default() };
         let seeds = reads.iter().map(|path| seed('r', path)).chain(writes.iter().map(|path| seed('w', path)));
@@ -113,19 +113,19 @@ const REQUESTS: Decoder = Decoder {
 /// The input is a letter for read, write or list, followed by the path and the query string.
 fn request(input: &[u8]) -> Result<Vec<u8>, String> {
     let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;
-    let (which, path) = text.split_at_checked(1).ok_or("no path")?;
+    let (kind, path) = text.split_at_checked(1).ok_or("no path")?;
     let uri: Uri = path.parse().map_err(|error| format!("{error}"))?;
     let words = |error: crate::api::ApiError| error.0.message;
-    if which == "l" {
+    if kind == "l" {
         return Ok(format!("l{}", list::query_of(&uri).map_err(words)?.path()).into_bytes());
     }
     let key = kv::key_of(&uri).map_err(words)?;
-    let again = match which {
+    let encoded = match kind {
         "r" => ReadQuery::of(&uri).map_err(words)?.on(&key_path(&key)),
         "w" => key_path_if(&key, WriteQuery::of(&uri).map_err(words)?.if_version),
         _ => return Err("no such request".to_owned()),
     };
-    Ok(format!("{which}{again}").into_bytes())
+    Ok(format!("{kind}{encoded}").into_bytes())
 }
 
 const ANSWERS: Decoder = Decoder {
@@ -148,8 +148,8 @@ fn answer(input: &[u8]) -> Result<Vec<u8>, String> {
     fn text<T: Serialize>(value: &T) -> Vec<u8> {
         serde_json::to_vec(value).expect("it came from JSON")
     }
-    let (&which, body) = input.split_first().ok_or("no answer")?;
-    let again = match which {
+    let (&kind, body) = input.split_first().ok_or("no answer")?;
+    let encoded = match kind {
         b'0' => {
             let status = StatusCode::CONFLICT;
             let given = Answer { status, headers: HeaderMap::new(), body: Bytes::copy_from_slice(body) };
@@ -175,12 +175,12 @@ fn answer(input: &[u8]) -> Result<Vec<u8>, String> {
         }
         _ => return Err("no such answer".to_owned()),
     };
-    Ok([&[which], &again[..]].concat())
+    Ok([&[kind], &encoded[..]].concat())
 }
 
 fn answer_seeds() -> Vec<Vec<u8>> {
-    fn of(which: u8, value: &impl Serialize) -> Vec<u8> {
-        [&[which], &serde_json::to_vec(value).expect("it is JSON")[..]].concat()
+    fn of(kind: u8, value: &impl Serialize) -> Vec<u8> {
+        [&[kind], &serde_json::to_vec(value).expect("it is JSON")[..]].concat()
     }
     let message = "the key \"a\" has version 7, not version 6".to_owned();
     let error = ErrorBody {
@@ -271,8 +271,8 @@ const IMPORT: Decoder = Decoder {
 /// The input is a letter for the format, followed by the file to import. If the format is recognised, the
 /// pairs are written as lines.
 fn import(input: &[u8]) -> Result<Vec<u8>, String> {
-    let (&which, text) = input.split_first().ok_or("no input")?;
-    let format = match which {
+    let (&kind, text) = input.split_first().ok_or("no input")?;
+    let format = match kind {
         b'a' => None,
         b'l' => Some(InputFormat::Lines),
         b'j' => Some(InputFormat::Json),
@@ -281,7 +281,7 @@ fn import(input: &[u8]) -> Result<Vec<u8>, String> {
         _ => return Err("no such format".to_owned()),
     };
     let pairs = input::read(text.to_vec(), format).map_err(|error| error.to_string())?.pairs;
-    Ok([&[which], &written(&pairs, format.unwrap_or(InputFormat::Lines))[..]].concat())
+    Ok([&[kind], &written(&pairs, format.unwrap_or(InputFormat::Lines))[..]].concat())
 }
 
 /// The pairs in a format that can hold them.

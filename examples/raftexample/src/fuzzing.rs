@@ -44,7 +44,7 @@ fn request(input: &[u8]) -> Result<Vec<u8>, String> {
     if !uri.path().starts_with('/') {
         return Err("no path".to_owned());
     }
-    let again = match method {
+    let encoded = match method {
         b'g' => {
             let query = match http::consistency_of(&uri).map_err(|failure| failure.1)? {
                 Consistency::Stale => "?consistency=stale",
@@ -58,7 +58,7 @@ fn request(input: &[u8]) -> Result<Vec<u8>, String> {
         }
         _ => return Err("no such method".to_owned()),
     };
-    Ok(again.into_bytes())
+    Ok(encoded.into_bytes())
 }
 
 const STORE: Decoder = Decoder {
@@ -66,13 +66,13 @@ const STORE: Decoder = Decoder {
     // Limits: none beyond the memory bound below.
     name: "example_store",
     decode: |input| {
-        let (&which, body) = input.split_first().ok_or("nothing")?;
-        let again = match which {
+        let (&kind, body) = input.split_first().ok_or("nothing")?;
+        let encoded = match kind {
             0 => codec::encode_value(&Store::restore(&mut &*body).map_err(|error| error.to_string())?),
             1 => codec::encode_value(&codec::decode_value::<Command>(body)?),
             _ => return Err("no such value".to_owned()),
         };
-        Ok([&[which], &again[..]].concat())
+        Ok([&[kind], &encoded[..]].concat())
     },
     seeds: || {
         let (put, announce) = (
@@ -82,7 +82,7 @@ const STORE: Decoder = Decoder {
         let mut store = Store::default();
         store.apply(LogId::new(1, 1, 1), &put);
         store.apply(LogId::new(1, 1, 2), &announce);
-        let seed = |which: u8, value: Vec<u8>| [&[which], &value[..]].concat();
+        let seed = |kind: u8, value: Vec<u8>| [&[kind], &value[..]].concat();
         vec![
             seed(0, codec::encode_value(&store)),
             seed(1, codec::encode_value(&put)),

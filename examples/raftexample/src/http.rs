@@ -38,7 +38,7 @@ impl From<WriteError> for ApiError {
 
 impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
-        let words = match error {
+        let message = match error {
             ReadError::NotConfirmed { reason, .. } => {
                 format!("no leader confirmed the read: {reason}; ?consistency=stale needs no leader")
             }
@@ -50,12 +50,12 @@ impl From<ReadError> for ApiError {
             }
             error => error.to_string(),
         };
-        Self(StatusCode::SERVICE_UNAVAILABLE, words)
+        Self(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 }
 
-fn bad_request(sentence: String) -> ApiError {
-    ApiError(StatusCode::BAD_REQUEST, sentence)
+fn bad_request(message: String) -> ApiError {
+    ApiError(StatusCode::BAD_REQUEST, message)
 }
 
 /// Every path is a key, so requests are routed only by their method.
@@ -116,21 +116,21 @@ async fn get(node: &Node<Store>, uri: &Uri) -> Result<Response, ApiError> {
 }
 
 /// What follows `?consistency=`, which is no part of a key.
-fn asked_consistency(uri: &Uri) -> Option<&str> {
+fn requested_consistency(uri: &Uri) -> Option<&str> {
     uri.query()?.strip_prefix("consistency=")
 }
 
 /// The path with its query, as in the original.
 pub(crate) fn key_of(uri: &Uri) -> String {
     match uri.query() {
-        Some(query) if asked_consistency(uri).is_none() => format!("{}?{query}", uri.path()),
+        Some(query) if requested_consistency(uri).is_none() => format!("{}?{query}", uri.path()),
         _ => uri.path().to_owned(),
     }
 }
 
 /// How fresh a read must be.
 pub(crate) fn consistency_of(uri: &Uri) -> Result<Consistency, ApiError> {
-    match asked_consistency(uri) {
+    match requested_consistency(uri) {
         None | Some("linearizable") => Ok(Consistency::Linearizable),
         Some("stale") => Ok(Consistency::Stale),
         Some(other) => Err(bad_request(format!(

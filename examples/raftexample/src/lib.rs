@@ -44,7 +44,7 @@ pub async fn main() -> ExitCode {
     service.start_logs("info");
     match run(&service.options(), &service).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.end("raftexample"),
+        Err(failure) => failure.shutdown_tx("raftexample"),
     }
 }
 
@@ -56,8 +56,8 @@ async fn run(flags: &Flags, service: &Service) -> Result<(), Failure> {
 
 /// Starts the node, and the server for its clients.
 async fn start(flags: &Flags) -> Result<Running<'static, Store>, Failure> {
-    let own = flags.own_address().map_err(Failure::Error)?;
-    let host = own.rsplit_once(':').map_or(own.as_str(), |(host, _)| host);
+    let peer_address = flags.own_address().map_err(Failure::Error)?;
+    let host = peer_address.rsplit_once(':').map_or(peer_address.as_str(), |(host, _)| host);
     let clients = format!("{host}:{}", flags.port);
     // Fall back to IPv4 on machines without IPv6.
     let listener = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, flags.port)).await {
@@ -69,26 +69,26 @@ async fn start(flags: &Flags) -> Result<Running<'static, Store>, Failure> {
     let listener = listener.map_err(|error| {
         Failure::error(format!("--port for clients: {}", cannot_listen(&clients, &error)))
     })?;
-    let node = start_node(flags, own).await?;
+    let node = start_node(flags, peer_address).await?;
     tracing::info!(port = flags.port, "serving clients on all addresses");
-    let (end, ended) = oneshot::channel::<()>();
+    let (shutdown_tx, shutdown_rx) = oneshot::channel::<()>();
     let serving = axum::serve(listener, http::router(node.clone())).with_graceful_shutdown(async {
         // Stop too if the sender was dropped.
-        let _ = ended.await;
+        let _ = shutdown_rx.await;
     });
     let server = tokio::spawn(serving.into_future());
     Ok(Running::new(node.clone()).until(until_end(node)).before_shutdown(async move {
-        drop(end);
+        drop(shutdown_tx);
         if tokio::time::timeout(GRACE, server).await.is_err() {
             tracing::warn!("a client request did not finish within {GRACE:?}; cutting it off");
         }
     }))
 }
 
-async fn start_node(flags: &Flags, own: String) -> Result<Node<Store>, Failure> {
+async fn start_node(flags: &Flags, peer_address: String) -> Result<Node<Store>, Failure> {
     let builder = Node::<Store>::builder(flags.id, format!("raftexample-{}", flags.id))
         .name("raftexample")
-        .listen(own)
+        .listen(peer_address)
         .admit_if(Store::admits)
         .state_hash(openraft_node::hash_of)
         .fence_differing_states()

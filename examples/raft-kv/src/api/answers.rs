@@ -38,14 +38,14 @@ pub(super) fn refuse_unless_leader(node: &Node<KvState>, headers: &HeaderMap) ->
 }
 
 /// The same for the admin routes that change the cluster.
-pub(super) async fn refuse_orders_unless_leader(
+pub(super) async fn refuse_admin_requests_unless_leader(
     State(node): State<Node<KvState>>,
     request: Request,
     next: Next,
 ) -> Response {
-    let is_order = request.method() != Method::GET && !SNAPSHOT_PATH.ends_with(request.uri().path());
+    let needs_leader = request.method() != Method::GET && !SNAPSHOT_PATH.ends_with(request.uri().path());
     match refuse_unless_leader(&node, request.headers()) {
-        Err(error) if is_order => error.into_response(),
+        Err(error) if needs_leader => error.into_response(),
         _ => next.run(request).await,
     }
 }

@@ -33,11 +33,11 @@ pub(super) async fn list(State(node): State<Node<KvState>>, uri: Uri) -> Result<
 
 /// As many keys as fit, one at least, and whether others follow.
 fn page(state: &KvState, query: &ListQuery) -> (Vec<(Arc<str>, Versioned)>, bool) {
-    let most = query.max_bytes.map_or(MAX_PAGE_BYTES, |bytes| bytes.min(MAX_PAGE_BYTES));
+    let max_bytes = query.max_bytes.map_or(MAX_PAGE_BYTES, |bytes| bytes.min(MAX_PAGE_BYTES));
     let (mut found, mut bytes) = (Vec::new(), 0);
     for (key, versioned) in state.next_with_prefix(&query.prefix, query.after.as_deref()) {
         bytes += ENTRY_BYTES + key.len() + if query.values { versioned.value.len() } else { 0 };
-        if bytes > most && !found.is_empty() {
+        if bytes > max_bytes && !found.is_empty() {
             return (found, true);
         }
         found.push((key.clone(), versioned.clone()));
@@ -47,13 +47,13 @@ fn page(state: &KvState, query: &ListQuery) -> (Vec<(Arc<str>, Versioned)>, bool
 
 /// The query string of a list.
 pub(crate) fn query_of(uri: &Uri) -> Result<ListQuery, ApiError> {
-    let written = uri.query().unwrap_or_default();
+    let raw_query = uri.query().unwrap_or_default();
     // The parser would replace invalid UTF-8 by U+FFFD, and the list would be empty without an error.
-    let is_utf_8 = percent_decode_str(written).decode_utf8().is_ok();
+    let is_utf_8 = percent_decode_str(raw_query).decode_utf8().is_ok();
     let query = Query::<ListQuery>::try_from_uri(uri).ok().filter(|_| is_utf_8);
     query.map(|Query(query)| query).ok_or_else(|| {
         let message = format!(
-            "invalid query `{written}`; the parameters are prefix=PREFIX, after=KEY, values=true, \
+            "invalid query `{raw_query}`; the parameters are prefix=PREFIX, after=KEY, values=true, \
              max_bytes=NUMBER and consistency=linearizable, lease, follower or stale"
         );
         ApiError::new(ErrorCode::BadQuery, message)

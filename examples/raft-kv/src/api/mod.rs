@@ -28,7 +28,7 @@ use serde::Deserialize;
 use crate::state::KvState;
 use crate::wire::{Consistency, EXPORT_PATH, ErrorCode, HEALTH_PATH, LIST_PATH, READY_PATH};
 
-use answers::refuse_orders_unless_leader;
+use answers::refuse_admin_requests_unless_leader;
 pub(crate) use errors::ApiError;
 
 /// What needs the role client: the keys.
@@ -54,7 +54,7 @@ pub(crate) fn for_monitors(node: Node<KvState>) -> Router {
         .route(READY_PATH, get(readyz))
         .route("/metrics", get(metrics))
         .with_state(node.clone())
-        .nest("/v1", admin.layer(from_fn_with_state(node, refuse_orders_unless_leader)))
+        .nest("/v1", admin.layer(from_fn_with_state(node, refuse_admin_requests_unless_leader)))
         .method_not_allowed_fallback(method_not_allowed)
 }
 

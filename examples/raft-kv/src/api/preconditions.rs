@@ -111,8 +111,8 @@ impl Preconditions {
     }
 }
 
-fn failed(key: &str, version: u64, why: &str) -> ApiError {
-    let message = format!("the key {key:?} has {}, so {why}", describe_version(version));
+fn failed(key: &str, version: u64, reason: &str) -> ApiError {
+    let message = format!("the key {key:?} has {}, so {reason}", describe_version(version));
     let mut error = ApiError::new(ErrorCode::PreconditionFailed, message);
     error.0.version = Some(version);
     error

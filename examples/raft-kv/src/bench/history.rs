@@ -21,21 +21,21 @@ use super::outcome::Outcome;
 /// Long enough for the name of every value that one run can write.
 pub(super) const MIN_VALUE_BYTES: usize = 24;
 
-const FILLING: u8 = b'.';
+const PADDING: u8 = b'.';
 
 /// The bytes that are stored for the value `name`. A name longer than `size` is truncated, which never
 /// happens with at least [`MIN_VALUE_BYTES`].
 pub(super) fn value_bytes(name: &str, size: usize) -> Bytes {
     let mut value = Vec::with_capacity(size.max(name.len()));
     value.extend_from_slice(name.as_bytes());
-    value.resize(size, FILLING);
+    value.resize(size, PADDING);
     value.into()
 }
 
 /// The name of a value that was read. If [`value_bytes`] has not made it, the whole value.
 pub(super) fn value_name(value: &[u8], size: usize) -> String {
-    let end = value.iter().position(|byte| *byte == FILLING).unwrap_or(value.len());
-    let whole = value.len() == size && value[end..].iter().all(|byte| *byte == FILLING);
+    let end = value.iter().position(|byte| *byte == PADDING).unwrap_or(value.len());
+    let whole = value.len() == size && value[end..].iter().all(|byte| *byte == PADDING);
     String::from_utf8_lossy(if whole { &value[..end] } else { value }).into_owned()
 }
 
@@ -104,19 +104,19 @@ impl History {
 
     /// Writes the operation that has just ended at `return_ns`. `read`: what a get found, or what a cas found
     /// in the place of what it expected, if that is known.
-    pub(super) fn add(&self, begun: &Invocation, outcome: &Outcome, return_ns: u64, read: Option<&str>) {
+    pub(super) fn add(&self, invocation: &Invocation, outcome: &Outcome, return_ns: u64, read: Option<&str>) {
         let (name, answered) = match outcome {
             Outcome::Written { .. } | Outcome::Found { .. } | Outcome::Absent => ("ok", true),
             Outcome::OtherVersion { .. } | Outcome::Failed { .. } => ("fail", true),
             Outcome::Unknown { .. } => ("unknown", false),
         };
         let line = Line {
-            client: begun.client,
-            op: begun.op.name(),
-            key: &begun.key,
-            value: begun.value.as_deref(),
-            expect: begun.expect.as_deref(),
-            call_ns: begun.call_ns,
+            client: invocation.client,
+            op: invocation.op.name(),
+            key: &invocation.key,
+            value: invocation.value.as_deref(),
+            expect: invocation.expect.as_deref(),
+            call_ns: invocation.call_ns,
             return_ns: answered.then_some(return_ns),
             outcome: name,
             read,
@@ -179,7 +179,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history");
         let history = History::create(&path).unwrap();
-        let begun = |op, value: Option<&str>, expect: Option<&str>| Invocation {
+        let invocation = |op, value: Option<&str>, expect: Option<&str>| Invocation {
             client: 3,
             op,
             key: "k".to_owned(),
@@ -187,12 +187,17 @@ mod tests {
             expect: expect.map(str::to_owned),
             call_ns: 5,
         };
-        history.add(&begun(Op::Put, Some("c3-1"), None), &Outcome::Written { version: Some(9) }, 7, None);
+        history.add(
+            &invocation(Op::Put, Some("c3-1"), None),
+            &Outcome::Written { version: Some(9) },
+            7,
+            None,
+        );
         let unknown = Outcome::Unknown { reason: "r".to_owned() };
-        history.add(&begun(Op::Delete, None, None), &unknown, 8, None);
+        history.add(&invocation(Op::Delete, None, None), &unknown, 8, None);
         let other = Outcome::OtherVersion { current: Some(9) };
-        history.add(&begun(Op::Cas, Some("c3-2"), Some("c1-1")), &other, 9, Some("c3-1"));
-        history.add(&begun(Op::Get, None, None), &Outcome::Absent, 10, None);
+        history.add(&invocation(Op::Cas, Some("c3-2"), Some("c1-1")), &other, 9, Some("c3-1"));
+        history.add(&invocation(Op::Get, None, None), &Outcome::Absent, 10, None);
         history.flush();
         history.check().unwrap();
         let text = std::fs::read_to_string(&path).unwrap();
@@ -213,9 +218,9 @@ mod tests {
         let history = History::create(Path::new("/dev/full")).unwrap();
         history.flush();
         history.check().unwrap();
-        let begun =
+        let invocation =
             Invocation { client: 0, op: Op::Get, key: "k".to_owned(), value: None, expect: None, call_ns: 0 };
-        history.add(&begun, &Outcome::Absent, 1, None);
+        history.add(&invocation, &Outcome::Absent, 1, None);
         history.flush();
         let Err(Failure::Error(message)) = history.check() else { panic!("it was written") };
         assert!(message.contains("/dev/full cannot be written"), "{message}");

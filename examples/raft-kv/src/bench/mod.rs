@@ -42,15 +42,15 @@ use stats::Stats;
 use worker::{Keys, Load};
 
 /// How long an endpoint may take to answer before the run begins, however little time an operation is given.
-const BEGIN_PATIENCE: Duration = Duration::from_secs(10);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the load and prints the results.
 pub(crate) async fn bench(options: BenchOptions) -> Result<(), Failure> {
     options.validate()?;
-    let room = make_room_for_connections();
-    if options.clients > room {
+    let connection_limit = make_room_for_connections();
+    if options.clients > connection_limit {
         return Err(Failure::Usage(format!(
-            "--clients {}: each client needs a connection, but this process can open only {room}; raise the \
+            "--clients {}: each client needs a connection, but this process can open only {connection_limit}; raise the \
              open file limit (ulimit -n), or use fewer clients",
             options.clients
         )));
@@ -59,8 +59,9 @@ pub(crate) async fn bench(options: BenchOptions) -> Result<(), Failure> {
     let mut stop = Stop::listen()?;
     let client = options.cluster.client()?;
     let access = options.cluster.access.open()?;
-    let patient = options.cluster.timeout().max(BEGIN_PATIENCE);
-    someone_answers(&Client::new(client.endpoints().to_vec(), patient).with_access(access.clone())).await?;
+    let startup_timeout = options.cluster.timeout().max(STARTUP_TIMEOUT);
+    check_reachable(&Client::new(client.endpoints().to_vec(), startup_timeout).with_access(access.clone()))
+        .await?;
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let seed = options.seed.unwrap_or(since_1970.subsec_nanos().into());
     let prefix = match history {
@@ -77,7 +78,7 @@ pub(crate) async fn bench(options: BenchOptions) -> Result<(), Failure> {
         mix: options.mix,
         keys: Keys::new(prefix, options.keys, options.mix.percent(Op::Cas) > 0),
         value_size: options.value_size,
-        rest: Duration::from_millis(options.rest_ms),
+        pause: Duration::from_millis(options.rest_ms),
         end,
         stopping: AtomicBool::new(false),
         clock: Clock::start(),
@@ -146,7 +147,7 @@ fn readers(options: &BenchOptions, endpoints: &[String], access: &Access) -> Vec
 }
 
 /// Fails before the run begins if no endpoint answers.
-async fn someone_answers(client: &Client) -> Result<(), Failure> {
+async fn check_reachable(client: &Client) -> Result<(), Failure> {
     let mut answers: FuturesUnordered<_> =
         client.endpoints().iter().map(|endpoint| node_status(client, endpoint)).collect();
     let mut reasons = Vec::new();

@@ -93,17 +93,17 @@ impl Stats {
     pub(super) fn report(&self, options: &BenchOptions, seed: u64, now: Instant) -> Report {
         let mut all = OpStats::new();
         self.kinds.iter().for_each(|kind| all.add(kind));
-        let begun = self.end.min(now).saturating_duration_since(self.started);
+        let duration = self.end.min(now).saturating_duration_since(self.started);
         let by_op =
             Op::ALL.map(|op| OpFigures { op: op.name(), figures: Figures::of(&self.kinds[op as usize]) });
         Report {
-            seconds: begun.as_secs_f64(),
+            seconds: duration.as_secs_f64(),
             clients: options.clients,
             value_size: options.value_size,
             keys: options.keys,
             mix: options.mix.to_string(),
             seed,
-            ops_per_s: (self.in_time as f64 / begun.as_secs_f64().max(0.001)).round(),
+            ops_per_s: (self.in_time as f64 / duration.as_secs_f64().max(0.001)).round(),
             total: Figures::of(&all),
             longest_gap_ms: u64::try_from(self.longest_gap.as_millis()).unwrap_or(u64::MAX),
             by_op: by_op.into_iter().filter(|named| options.mix.percent_of(named.op) > 0).collect(),

@@ -30,7 +30,7 @@ pub(super) struct Load {
     pub(super) keys: Keys,
     pub(super) value_size: usize,
     /// The pause between two operations of a client.
-    pub(super) rest: Duration,
+    pub(super) pause: Duration,
     pub(super) end: Instant,
     /// Set when the run is to end early.
     pub(super) stopping: AtomicBool,
@@ -70,7 +70,7 @@ impl Keys {
 
     /// The key had this value and version at some time. Answers may come in another order than the writes
     /// did.
-    fn note(&self, index: usize, version: u64, name: &str) {
+    fn record(&self, index: usize, version: u64, name: &str) {
         if let Some(slot) = self.seen.lock().get_mut(index)
             && slot.as_ref().is_none_or(|seen| seen.version < version)
         {
@@ -79,7 +79,7 @@ impl Keys {
     }
 
     /// The key had no value.
-    fn note_absent(&self, index: usize) {
+    fn record_absent(&self, index: usize) {
         if let Some(slot) = self.seen.lock().get_mut(index) {
             *slot = None;
         }
@@ -97,28 +97,28 @@ pub(super) async fn work(load: Arc<Load>, id: usize, seed: u64) {
             written += 1;
             format!("c{id}-{written}")
         });
-        load.carry_out(id, op, index, value).await;
-        if !load.rest.is_zero() {
-            tokio::time::sleep(load.rest).await;
+        load.execute(id, op, index, value).await;
+        if !load.pause.is_zero() {
+            tokio::time::sleep(load.pause).await;
         }
     }
 }
 
 impl Load {
-    async fn carry_out(&self, client: usize, op: Op, index: usize, value: Option<String>) {
+    async fn execute(&self, client: usize, op: Op, index: usize, value: Option<String>) {
         let key = self.keys.name(index);
         let expected = if op == Op::Cas { self.keys.seen(index) } else { None };
         let call = self.call_for(op, &key, value.as_deref(), expected.as_ref());
         let expect = expected.map(|seen| seen.name.as_ref().to_owned());
-        let begun = Invocation { client, op, key, value, expect, call_ns: self.clock.now_ns() };
+        let invocation = Invocation { client, op, key, value, expect, call_ns: self.clock.now_ns() };
         let result = self.send(op, client, &call).await;
         let return_ns = self.clock.now_ns();
         let outcome = outcome::judge(op, result);
-        let read = self.learn(index, &begun, &outcome);
+        let read = self.observe(index, &invocation, &outcome);
         if let Some(history) = &self.history {
-            history.add(&begun, &outcome, return_ns, read.as_deref());
+            history.add(&invocation, &outcome, return_ns, read.as_deref());
         }
-        let latency = Duration::from_nanos(return_ns - begun.call_ns);
+        let latency = Duration::from_nanos(return_ns - invocation.call_ns);
         self.stats().add(op, outcome, latency, Instant::now());
     }
 
@@ -148,25 +148,25 @@ impl Load {
     }
 
     /// Notes what the key holds now; returns the name of what was read.
-    fn learn(&self, index: usize, begun: &Invocation, outcome: &Outcome) -> Option<String> {
+    fn observe(&self, index: usize, invocation: &Invocation, outcome: &Outcome) -> Option<String> {
         match outcome {
             Outcome::Written { version } => {
-                match (&begun.value, version) {
-                    (Some(name), Some(version)) => self.keys.note(index, *version, name),
+                match (&invocation.value, version) {
+                    (Some(name), Some(version)) => self.keys.record(index, *version, name),
                     (Some(_), None) => {}
-                    (None, _) => self.keys.note_absent(index),
+                    (None, _) => self.keys.record_absent(index),
                 }
                 None
             }
             Outcome::Found { value, version } => {
                 let name = history::value_name(value, self.value_size);
                 if let Some(version) = version {
-                    self.keys.note(index, *version, &name);
+                    self.keys.record(index, *version, &name);
                 }
                 Some(name)
             }
             Outcome::Absent => {
-                self.keys.note_absent(index);
+                self.keys.record_absent(index);
                 None
             }
             Outcome::OtherVersion { current } => {
@@ -191,18 +191,18 @@ mod tests {
     fn what_was_seen_of_a_key_never_goes_back_to_an_older_version() {
         let keys = Keys::new("k".to_owned(), 2, true);
         assert_eq!(keys.seen(0), None);
-        keys.note(0, 5, "five");
-        keys.note(0, 4, "four");
+        keys.record(0, 5, "five");
+        keys.record(0, 4, "four");
         assert_eq!(keys.seen(0), Some(SeenValue { version: 5, name: "five".into() }));
         assert_eq!(keys.seen(1), None);
-        keys.note_absent(0);
+        keys.record_absent(0);
         assert_eq!(keys.seen(0), None);
     }
 
     #[test]
     fn without_cas_nothing_is_kept_of_the_keys() {
         let keys = Keys::new("k".to_owned(), 2, false);
-        keys.note(0, 5, "five");
+        keys.record(0, 5, "five");
         assert_eq!((keys.seen(0), keys.name(1).as_str()), (None, "k1"));
     }
 }

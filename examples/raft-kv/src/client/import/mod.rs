@@ -29,27 +29,27 @@ use pace::Pace;
 use progress::ImportCounters;
 
 /// How long writes that are under way may take to finish after Ctrl-C. A healthy cluster needs much less.
-const LAST_WRITES: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the input and writes all of it.
 pub(crate) async fn import(options: ImportOptions) -> Result<(), Failure> {
     let input = options.limit.read(&options.file)?;
     // The JSON parser notices truncated input itself.
-    let ends = input.last().is_none_or(|last| b"\n\r\0}]".contains(last));
-    let Input { pairs, mut notes } = input::read(input, options.format)
+    let looks_complete = input.last().is_none_or(|last| b"\n\r\0}]".contains(last));
+    let Input { pairs, mut warnings } = input::read(input, options.format)
         .map_err(|e| Failure::error(format!("invalid input, so nothing was written: {e}")))?;
-    if !ends {
-        notes.push("the last line has no newline: check that the file was not truncated".to_owned());
+    if !looks_complete {
+        warnings.push("the last line has no newline: check that the file was not truncated".to_owned());
     }
-    for note in notes {
-        eprintln!("raft-kv: note: {note}");
+    for warning in warnings {
+        eprintln!("raft-kv: note: {warning}");
     }
     if pairs.is_empty() {
         return Err(Failure::error("the input contains no keys; is --format correct?"));
     }
-    let run = Arc::new(ImportCounters::new(pairs.len() as u64));
-    let result = write_all(options.cluster.client()?, pairs, options.in_flight, &run).await;
-    let shown = progress::show_end(&run, options.output);
+    let counters = Arc::new(ImportCounters::new(pairs.len() as u64));
+    let result = write_all(options.cluster.client()?, pairs, options.in_flight, &counters).await;
+    let shown = progress::show_end(&counters, options.output);
     result.and(shown)
 }
 
@@ -57,19 +57,19 @@ async fn write_all(
     client: Client,
     pairs: Pairs,
     in_flight: usize,
-    run: &Arc<ImportCounters>,
+    counters: &Arc<ImportCounters>,
 ) -> Result<(), Failure> {
     let client = Arc::new(client.patient());
     let pace = Arc::new(Pace::new(in_flight));
     let queue = Arc::new(Mutex::new(PendingPairs { pairs: pairs.into_iter(), stopped: false }));
     let mut writers = JoinSet::new();
     for _ in 0..in_flight {
-        writers.spawn(writer(client.clone(), queue.clone(), pace.clone(), run.clone()));
+        writers.spawn(writer(client.clone(), queue.clone(), pace.clone(), counters.clone()));
     }
-    let progress = tokio::spawn(progress::show(run.clone()));
+    let progress = tokio::spawn(progress::show(counters.clone()));
     let result = tokio::select! {
         result = all_written(&mut writers, &queue) => result,
-        Ok(()) = tokio::signal::ctrl_c() => Err(interrupted(writers, &queue, run).await),
+        Ok(()) = tokio::signal::ctrl_c() => Err(interrupted(writers, &queue, counters).await),
     };
     progress.abort();
     result
@@ -93,24 +93,24 @@ async fn all_written(writers: &mut Writers, queue: &Queue) -> Result<(), Failure
 
 /// Stops the writers, and reports which keys are written. Keys are written in order, so one key marks the
 /// boundary.
-async fn interrupted(mut writers: Writers, queue: &Queue, run: &ImportCounters) -> Failure {
+async fn interrupted(mut writers: Writers, queue: &Queue, counters: &ImportCounters) -> Failure {
     let (left, next) = {
         let mut queue = queue.lock();
         queue.stopped = true;
         (queue.pairs.len() as u64, queue.pairs.next())
     };
     // Writes that do not finish in time are counted below.
-    let _ = tokio::time::timeout(LAST_WRITES, async { while writers.join_next().await.is_some() {} }).await;
-    let written = run.acknowledged();
-    let mut words = format!("interrupted: {written} of {} keys were written", run.total);
-    match run.total - left - written {
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, async { while writers.join_next().await.is_some() {} }).await;
+    let written = counters.acknowledged();
+    let mut message = format!("interrupted: {written} of {} keys were written", counters.total);
+    match counters.total - left - written {
         0 => {}
-        unknown => words += &format!(", {unknown} may have been written"),
+        unknown => message += &format!(", {unknown} may have been written"),
     }
     if let Some((key, _)) = next {
-        words += &format!(", {left} were not: {key:?} and all that sort after it");
+        message += &format!(", {left} were not: {key:?} and all that sort after it");
     }
-    Failure::Interrupted(words + "; you can safely rerun the import with the same input")
+    Failure::Interrupted(message + "; you can safely rerun the import with the same input")
 }
 
 type Writers = JoinSet<Result<(), Failure>>;
@@ -128,10 +128,10 @@ async fn writer(
     client: Arc<Client>,
     queue: Queue,
     pace: Arc<Pace>,
-    run: Arc<ImportCounters>,
+    counters: Arc<ImportCounters>,
 ) -> Result<(), Failure> {
     loop {
-        let turn = pace.turn().await;
+        let permit = pace.acquire().await;
         let next = {
             let mut queue = queue.lock();
             if queue.stopped { None } else { queue.pairs.next() }
@@ -140,8 +140,8 @@ async fn writer(
         let call = Call::new(Method::PUT, wire::key_path(&key)).body(value);
         match client.call(&call, Repeat::Freely).await {
             Ok(answered) => {
-                run.acknowledge(answered.attempts);
-                pace.note(turn, answered.waited);
+                counters.acknowledge(answered.attempts);
+                pace.release(permit, answered.waited);
             }
             Err(CallError::OutcomeUnknown { reason }) => {
                 return Err(Failure::OutcomeUnknown(format!(

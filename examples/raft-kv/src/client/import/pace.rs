@@ -6,32 +6,32 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub(super) struct Pace {
-    turns: Semaphore,
+    permits: Semaphore,
     /// The present limit: the number of permits, taken or free.
-    now: AtomicUsize,
-    most: usize,
+    limit: AtomicUsize,
+    max_limit: usize,
 }
 
 impl Pace {
-    pub(super) fn new(most: usize) -> Self {
-        Self { turns: Semaphore::new(most), now: AtomicUsize::new(most), most }
+    pub(super) fn new(max_limit: usize) -> Self {
+        Self { permits: Semaphore::new(max_limit), limit: AtomicUsize::new(max_limit), max_limit }
     }
 
     /// Waits for the permit for one write. Writers get permits in the order in which they asked.
-    pub(super) async fn turn(&self) -> SemaphorePermit<'_> {
-        self.turns.acquire().await.expect("it is never closed")
+    pub(super) async fn acquire(&self) -> SemaphorePermit<'_> {
+        self.permits.acquire().await.expect("it is never closed")
     }
 
     /// Returns the permit of a finished write. If the cluster reported overload, the permit is dropped. If it
     /// accepted the write at once, one is added.
-    pub(super) fn note(&self, turn: SemaphorePermit<'_>, waited: bool) {
-        let changed = self.now.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |now| match waited {
-            true => (now > 1).then(|| now - 1),
-            false => (now < self.most).then(|| now + 1),
+    pub(super) fn release(&self, permit: SemaphorePermit<'_>, waited: bool) {
+        let changed = self.limit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |limit| match waited {
+            true => (limit > 1).then(|| limit - 1),
+            false => (limit < self.max_limit).then(|| limit + 1),
         });
         match (changed, waited) {
-            (Ok(_), true) => turn.forget(),
-            (Ok(_), false) => self.turns.add_permits(1),
+            (Ok(_), true) => permit.forget(),
+            (Ok(_), false) => self.permits.add_permits(1),
             (Err(_), _) => {}
         }
     }
@@ -45,12 +45,12 @@ mod tests {
     async fn writes_that_had_to_wait_make_fewer_and_others_more_again() {
         let pace = Pace::new(3);
         for waited in [true, true, true, true] {
-            pace.note(pace.turn().await, waited);
+            pace.release(pace.acquire().await, waited);
         }
-        assert_eq!(pace.turns.available_permits(), 1, "one always goes on");
+        assert_eq!(pace.permits.available_permits(), 1, "one always goes on");
         for _ in 0..5 {
-            pace.note(pace.turn().await, false);
+            pace.release(pace.acquire().await, false);
         }
-        assert_eq!(pace.turns.available_permits(), 3, "never more than were asked for");
+        assert_eq!(pace.permits.available_permits(), 3, "never more than were asked for");
     }
 }

@@ -89,7 +89,7 @@ impl fmt::Display for Summary {
 }
 
 /// Shows the progress. On a terminal it updates one line; otherwise it prints a line now and then.
-pub(super) async fn show(run: Arc<ImportCounters>) {
+pub(super) async fn show(counters: Arc<ImportCounters>) {
     let terminal = std::io::stderr().is_terminal();
     let mut interval =
         tokio::time::interval(if terminal { Duration::from_millis(200) } else { Duration::from_secs(2) });
@@ -97,18 +97,22 @@ pub(super) async fn show(run: Arc<ImportCounters>) {
     loop {
         interval.tick().await;
         if terminal {
-            let seconds = run.started.elapsed().as_secs_f64();
-            eprint!("{AGAIN}{} of {} keys acknowledged in {seconds:.1} s", run.acknowledged(), run.total);
+            let seconds = counters.started.elapsed().as_secs_f64();
+            eprint!(
+                "{AGAIN}{} of {} keys acknowledged in {seconds:.1} s",
+                counters.acknowledged(),
+                counters.total
+            );
             let _ = std::io::stderr().flush(); // Progress that cannot be shown is no reason to stop.
         } else {
-            eprintln!("{}", run.summary());
+            eprintln!("{}", counters.summary());
         }
     }
 }
 
 /// Prints the result: as text on standard error, or as JSON on standard output.
-pub(super) fn show_end(run: &ImportCounters, output: OutputOptions) -> Result<(), Failure> {
-    let summary = run.summary();
+pub(super) fn show_end(counters: &ImportCounters, output: OutputOptions) -> Result<(), Failure> {
+    let summary = counters.summary();
     match std::io::stderr().is_terminal() {
         true => eprint!("{AGAIN}{}", spoken::wrapped(&summary.to_string())),
         false => eprintln!("{summary}"),

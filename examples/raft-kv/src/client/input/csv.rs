@@ -72,28 +72,28 @@ fn columns<'a>(names: impl Iterator<Item = &'a str> + Clone) -> Option<Columns> 
 
 fn read(text: &str, separator: char) -> Result<Input, LineError> {
     let mut input = Input::default();
-    let (mut known, mut spaces_noted): (Option<Columns>, _) = (None, false);
+    let (mut known, mut has_warned_of_spaces): (Option<Columns>, _) = (None, false);
     for record in records(text, separator) {
         let (line, record) = record?;
         let fail = |reason: String| LineError::new(line, reason);
         let columns = match (known, columns(record.iter())) {
             (None, Some(columns)) => {
                 known = Some(columns);
-                input.notes.extend(check_header(&record, columns).map_err(fail)?);
+                input.warnings.extend(check_header(&record, columns).map_err(fail)?);
                 continue;
             }
             (None, None) if record.get(1) == Some("") => return Err(fail(TITLE.to_owned())),
             (None, None) => {
-                input.notes.push(NO_HEADER.to_owned());
+                input.warnings.push(NO_HEADER.to_owned());
                 *known.insert(UNNAMED)
             }
             (Some(Columns { named: false, .. }), Some(_)) => return Err(fail(LATE_HEADER.to_owned())),
             (Some(columns), _) => columns,
         };
         let (key, value) = pair(&record, columns).map_err(fail)?;
-        if key.trim() != key && !spaces_noted {
-            spaces_noted = true;
-            input.notes.push(format!("the spaces around the key {key:?} are imported with it"));
+        if key.trim() != key && !has_warned_of_spaces {
+            has_warned_of_spaces = true;
+            input.warnings.push(format!("the spaces around the key {key:?} are imported with it"));
         }
         insert(&mut input.pairs, key.to_owned(), Bytes::copy_from_slice(value.as_bytes())).map_err(fail)?;
     }

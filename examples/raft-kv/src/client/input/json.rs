@@ -38,8 +38,8 @@ fn first_line(text: &str, part: &RawValue) -> usize {
 
 /// The parser's error without its position, which is not relative to the beginning of the file.
 fn not_json(error: &serde_json::Error) -> String {
-    let words = error.to_string();
-    let cause = words.rsplit_once(" at line ").map_or(words.as_str(), |(cause, _)| cause);
+    let message = error.to_string();
+    let cause = message.rsplit_once(" at line ").map_or(message.as_str(), |(cause, _)| cause);
     format!("this is not JSON: {cause}")
 }
 
@@ -77,9 +77,9 @@ fn check_repeated(input: &mut Input, object: &Object<'_>) -> Result<(), String> 
             names(object)
         ));
     }
-    let note = "a name that appears in several objects is imported once, with its last value";
-    if repeated > 0 && input.notes.is_empty() {
-        input.notes.push(note.to_owned());
+    let warning = "a name that appears in several objects is imported once, with its last value";
+    if repeated > 0 && input.warnings.is_empty() {
+        input.warnings.push(warning.to_owned());
     }
     Ok(())
 }

@@ -32,12 +32,12 @@ pub(crate) type Pairs = BTreeMap<String, Bytes>;
 pub(crate) struct Input {
     pub(crate) pairs: Pairs,
     /// Warnings about lines that may not have been read as the user meant them.
-    pub(crate) notes: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl From<Pairs> for Input {
     fn from(pairs: Pairs) -> Self {
-        Self { pairs, notes: Vec::new() }
+        Self { pairs, warnings: Vec::new() }
     }
 }
 

@@ -13,10 +13,10 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
     let has_tab = |line: &[u8]| line.contains(&b'\t');
     let tabs_everywhere = numbered(text).all(|(_, line)| has_tab(line));
     // The first line that can only belong to one format.
-    let telling = numbered(text)
+    let decisive = numbered(text)
         .filter(|(_, line)| !has_tab(line))
         .find_map(|(number, line)| Some((number, format_of(line)?)));
-    if let Some((number, format)) = telling {
+    if let Some((number, format)) = decisive {
         if number == first_number {
             return parse_as(format, text);
         }
@@ -28,7 +28,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
         return parse_as(InputFormat::Dpkg, text);
     }
     match lines::parse(text) {
-        Ok(pairs) => Ok(Input { pairs, notes: doubts(text)? }),
+        Ok(pairs) => Ok(Input { pairs, warnings: warnings(text)? }),
         Err(error) if tabs_everywhere => Err(error),
         // If both formats fail, report the error of the one that read more of the input.
         Err(error) => {
@@ -75,10 +75,10 @@ struct Pair<'a> {
 }
 
 /// A test for lines that the user may have meant differently, and the warning about them.
-type Doubt = (fn(&Pair<'_>) -> bool, &'static str);
+type Heuristic = (fn(&Pair<'_>) -> bool, &'static str);
 
 /// These are only warnings: the user may mean such a line, and an export may contain it.
-const DOUBTS: [Doubt; 8] = [
+const HEURISTICS: [Heuristic; 8] = [
     (
         |pair| {
             pair.number == 1
@@ -141,7 +141,7 @@ fn has_columns(text: &[u8]) -> bool {
 
 /// Returns a warning for the first line that each doubt applies to. Fails if a line is probably not a pair at
 /// all.
-fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
+fn warnings(text: &[u8]) -> Result<Vec<String>, LineError> {
     let mut found: Vec<(usize, &str)> = Vec::new();
     let mut comma = None;
     let (mut tabs, mut spaced) = (false, None);
@@ -162,9 +162,9 @@ fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
         if !pair.tab && comma.is_none() && has_separator(key) {
             comma = Some(number);
         }
-        for (applies, words) in DOUBTS {
-            if applies(&pair) && !found.iter().any(|(_, known)| *known == words) {
-                found.push((number, words));
+        for (applies, message) in HEURISTICS {
+            if applies(&pair) && !found.iter().any(|(_, known)| *known == message) {
+                found.push((number, message));
             }
         }
     }
@@ -188,5 +188,5 @@ fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
             "the key ends at the space, though all lines have columns; if this is CSV, use --format csv",
         ));
     }
-    Ok(found.iter().map(|(number, words)| format!("line {number}: {words}")).collect())
+    Ok(found.iter().map(|(number, message)| format!("line {number}: {message}")).collect())
 }

@@ -161,14 +161,14 @@ fn lines_that_may_be_meant_otherwise_are_read_and_named() {
         (b"key,value\n a ,b\n c ,b\n", "the spaces around the key \" a \""),
         (b"key,value,remark\na,b,c\n", "not `remark`"),
     ] {
-        let notes = recognised(text).notes;
+        let warnings = recognised(text).warnings;
         assert!(
-            notes.len() == 1 && notes[0].contains(note),
-            "{:?}: {notes:?}",
+            warnings.len() == 1 && warnings[0].contains(note),
+            "{:?}: {warnings:?}",
             String::from_utf8_lossy(text)
         );
         let lines = read(text.to_vec(), Some(InputFormat::Lines));
-        assert!(lines.is_err() || lines.unwrap().notes.is_empty(), "whoever names the format means it");
+        assert!(lines.is_err() || lines.unwrap().warnings.is_empty(), "whoever names the format means it");
     }
 }
 

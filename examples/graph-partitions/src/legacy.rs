@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use openraft_node::Consistency;
 use openraft_node::api::Effect;
 
-use crate::database::{Database, PATIENCE};
+use crate::database::{Database, REQUEST_TIMEOUT};
 use crate::http::Failed;
 use crate::plan::Stage;
 use crate::state::{Answer, Command, Request};
@@ -21,23 +21,23 @@ impl Database {
         partition: u64,
         request: &Request,
     ) -> Result<Answer, Failed> {
-        let end = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         for attempt in 0.. {
             let place =
                 self.node.peek(|state| state.plan.partitions.get(&partition).cloned()).unwrap_or_default();
             let members = self.node.status().members;
-            let holders: Vec<_> = members.iter().filter(|member| place.nodes.contains(&member.id)).collect();
-            let answered = if place.stage != Stage::Complete || holders.is_empty() {
+            let replicas: Vec<_> = members.iter().filter(|member| place.nodes.contains(&member.id)).collect();
+            let result = if place.stage != Stage::Complete || replicas.is_empty() {
                 Err(Failed::new("it is not on all planned nodes yet", Effect::NotTaken))
             } else if self.node.group(partition).is_some() {
                 self.answer(partition, request.clone()).await
             } else {
-                let holder = &holders[attempt % holders.len()].address;
-                self.peers.post(holder, &format!("/graph/v1/partitions/{partition}"), request).await
+                let address = &replicas[attempt % replicas.len()].address;
+                self.peers.post(address, &format!("/graph/v1/partitions/{partition}"), request).await
             };
-            match answered {
-                Err(failed) if failed.may_take_effect && !request.is_repeatable() => return Err(failed),
-                Err(failed) if Instant::now() > end => return Err(failed),
+            match result {
+                Err(failed) if failed.may_take_effect && !request.is_idempotent() => return Err(failed),
+                Err(failed) if Instant::now() > deadline => return Err(failed),
                 Err(_) => tokio::time::sleep(PAUSE).await,
                 Ok(answer) => return Ok(answer),
             }
