@@ -1,6 +1,6 @@
-//! A replicated counter. `counter` runs three nodes in this process, each of which adds one.
-//! `counter --node 1` runs one of the three, to be started in three terminals, and adds what it reads, a
-//! number a line.
+//! A replicated counter. `counter` runs three nodes in one process, and each of them adds one.
+//! `counter --node 1` runs a single node, so that you can start the three in separate terminals. It reads
+//! numbers from standard input, one per line, and adds them.
 
 use std::error::Error;
 

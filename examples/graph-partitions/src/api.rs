@@ -26,19 +26,19 @@ use crate::state::{Answer, Request, State};
 /// The largest edge list in one request.
 pub(crate) const MAX_LOAD_BYTES: usize = 16 << 20;
 
-/// An edge of a vertex, seen from there.
+/// An edge, as seen from one of its vertices.
 pub type Neighbour = Link;
 
-/// The vertices that can be reached, with the number of steps.
+/// The reachable vertices, each with its distance in hops.
 pub type Reached = BTreeMap<Arc<str>, u32>;
 
-/// How many edges vertices have.
+/// The degree distribution of the graph.
 pub type Degrees = DegreeCounts;
 
 type ApiError = (StatusCode, String);
 type JsonReply<T> = Result<Json<T>, ApiError>;
 
-/// How a request is to be answered.
+/// The query string of a request.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Options {
@@ -47,13 +47,13 @@ struct Options {
     /// `out` or `in`.
     #[serde(default)]
     direction: Direction,
-    /// How many steps to go.
+    /// The maximum number of hops.
     #[serde(default = "one")]
     hops: u32,
-    /// How many vertices to name.
+    /// How many of the vertices with the highest degree to return.
     #[serde(default)]
     top: usize,
-    /// Whether the state of any replica will do.
+    /// Whether any replica may answer, even if it is out of date.
     #[serde(default)]
     stale: bool,
 }
@@ -66,15 +66,15 @@ fn one() -> u32 {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PartitionInfo {
     pub(crate) partition: u64,
-    /// The nodes that are to have it.
+    /// The nodes that the plan assigns it to.
     pub(crate) planned: Vec<u64>,
     /// The node that leads it, as far as the answering node knows.
     pub(crate) leader: Option<u64>,
-    /// The nodes that have it with a vote; empty if the answering node does not have it.
+    /// Its voters. Empty if the answering node has no replica of it.
     pub(crate) voters: Vec<u64>,
 }
 
-/// The answer to an edge list.
+/// The response to a request that loads an edge list.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Loaded {
     pub(crate) edges: usize,
@@ -85,7 +85,7 @@ pub(crate) struct Loaded {
 
 #[derive(Deserialize)]
 struct LoadOptions {
-    /// Whether `graph load` has read and checked the list, and has only edges in it.
+    /// Whether `graph load` has already parsed and validated the list, so that it contains only edges.
     #[serde(default)]
     plain: bool,
 }
@@ -157,24 +157,25 @@ async fn describe(
 async fn partitions(AxumState(database): AxumState<Database>) -> Json<Vec<PartitionInfo>> {
     let mut local: BTreeMap<u64, _> =
         database.node.groups().list().into_iter().map(|info| (info.group, info)).collect();
-    let info = |(partition, planned)| {
+    let mut partitions = Vec::new();
+    for (partition, planned) in database.placement() {
         let info = local.remove(&partition).unwrap_or_default();
-        PartitionInfo { partition, planned, leader: info.leader, voters: info.voters }
-    };
-    Json(database.placement().into_iter().map(info).collect())
+        partitions.push(PartitionInfo { partition, planned, leader: info.leader, voters: info.voters });
+    }
+    Json(partitions)
 }
 
 async fn rebalance(AxumState(database): AxumState<Database>) -> JsonReply<BTreeMap<u64, Vec<u64>>> {
     database.rebalance().await.map(Json).map_err(unavailable)
 }
 
-/// For the node that was asked to rebalance. Returns how many partitions have another leader now.
+/// Called by the node that was asked to rebalance. Returns how many leaderships this node transferred.
 async fn hand_over(AxumState(database): AxumState<Database>) -> Json<usize> {
     let Some(groups) = database.node.raft_node().groups() else { return Json(0) };
     Json(groups.spread_leaders().await)
 }
 
-/// For the other nodes of an older graph. This node's own replica answers.
+/// Called by the other nodes of a legacy graph. The local replica answers.
 async fn of_partition(
     AxumState(database): AxumState<Database>,
     UrlPath(partition): UrlPath<u64>,
@@ -183,7 +184,7 @@ async fn of_partition(
     database.answer(partition, request).await.map(Json).map_err(Failed::for_node)
 }
 
-/// Lets the node read the body before an extractor does, which would wait for a silent client for ever.
+/// Reads the body through the node, because an extractor would wait forever for a client that stalls.
 async fn with_whole_body(
     AxumState(node): AxumState<Node<State>>,
     request: http::Request<Body>,
@@ -195,7 +196,7 @@ async fn with_whole_body(
     }
 }
 
-/// The routes by the role that they need.
+/// The routes, grouped by the role that they require.
 fn routes() -> [(Role, Router<Database>); 4] {
     let data = Router::new()
         .route("/load", post(load))
@@ -224,12 +225,12 @@ fn router(routes: Router<Database>, database: Database) -> Router {
     Router::new().nest("/graph/v1", routes)
 }
 
-/// A node that serves.
+/// A running node.
 #[derive(Debug)]
 pub struct Served(pub(crate) Node<State>);
 
-/// Starts the node `id` in `dir`. `cluster` has the nodes that form a new database, this one among them. If
-/// it is empty, the node joins the database of which `members` are nodes, and listens on `listen`.
+/// Starts node `id` in `dir`. `cluster` lists the initial nodes of a new database, including this one. If it
+/// is empty, the node listens on `listen` and joins an existing database through `members`.
 ///
 /// # Errors
 /// If the node cannot start.
@@ -246,7 +247,7 @@ pub async fn serve(
 
 type Builder = NodeBuilder<NodeTypes<State>, OfApp<State>>;
 
-/// Describes a node. [`serve`] explains the arguments.
+/// Configures a node. [`serve`] explains the arguments.
 pub(crate) fn builder(
     id: u64,
     dir: &Path,
@@ -263,16 +264,18 @@ pub(crate) fn builder(
     }
 }
 
-/// Like [`serve`], with certificates or a token. The node shows them too, when it asks another one about a
-/// partition.
+/// Like [`serve`], but with certificates or a token. The node also presents them when it sends requests to
+/// other nodes.
 pub(crate) async fn serve_guarded(
     node: Builder,
     size: (u64, usize),
     access: &NodeAccess,
 ) -> Result<Served, StartError> {
-    let (mut node, shared) = (access.guard(node), Arc::new(OnceLock::new()));
+    let mut node = access.guard(node);
+    let shared = Arc::new(OnceLock::new());
     for (role, routes) in routes() {
-        let (access, shared) = (access.as_client(), shared.clone());
+        let access = access.as_client();
+        let shared = shared.clone();
         node = node.routes_for(role, move |node| {
             router(routes, shared.get_or_init(|| database(node, access)).clone())
         });
@@ -283,9 +286,13 @@ pub(crate) async fn serve_guarded(
 }
 
 fn database(node: Node<State>, access: Access) -> Database {
-    let client = openraft_node::Client::connect([node.address()]).within(REQUEST_TIMEOUT);
-    let client = access.tls.iter().cloned().fold(client, openraft_node::Client::tls);
-    let client = access.token.iter().cloned().fold(client, openraft_node::Client::token);
+    let mut client = openraft_node::Client::connect([node.address()]).within(REQUEST_TIMEOUT);
+    if let Some(tls) = &access.tls {
+        client = client.tls(tls.clone());
+    }
+    if let Some(token) = &access.token {
+        client = client.token(token.clone());
+    }
     Database { node, client, peers: Client::new(access), planned: Arc::default() }
 }
 
@@ -303,12 +310,12 @@ impl Served {
         self.0.ready().await.map_err(|error| error.to_string())
     }
 
-    /// Waits until the node has stopped, and says why.
+    /// Waits until the node has stopped, and returns the reason.
     pub async fn stopped(&self) -> String {
         self.0.stopped().await.to_string()
     }
 
-    /// Stops the node. Its partitions are handed over to others first.
+    /// Transfers the leadership of its partitions to other nodes, and stops the node.
     ///
     /// # Errors
     /// If it had stopped already for another reason.

@@ -149,11 +149,13 @@ struct EdgeFile {
 }
 
 impl EdgeFile {
-    /// Reads and checks all of it, and prints the warnings.
+    /// Reads and validates the whole file, and prints the warnings.
     fn read(&self) -> Result<EdgeList, String> {
         let input = self.limit.read(&self.file).map_err(|failure| failure.to_string())?;
         let list = edges::read(input, self.form).map_err(|error| format!("{error}. Nothing was done"))?;
-        list.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        for warning in &list.warnings {
+            eprintln!("warning: {warning}");
+        }
         Ok(list)
     }
 }
@@ -218,7 +220,7 @@ impl ClientOptions {
         self.call_at(method, &format!("/graph/v1/{path}"), body).await
     }
 
-    /// Asks one node after the other until one answers.
+    /// Tries the nodes in turn until one answers.
     async fn call_at<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -292,8 +294,10 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
                 let node = builder(id, &data, cluster.clone(), join.clone(), listen.clone());
                 let node = limits.apply(node).config(|config| snapshots.apply(config));
                 let node = node.plan(GroupPlan::deferred().repair_after(Duration::from_secs(repair_after)));
-                let node = if existing { node.existing() } else { node };
-                let node = zone.iter().fold(node, |node, zone| node.zone(zone));
+                let mut node = if existing { node.existing() } else { node };
+                if let Some(zone) = &zone {
+                    node = node.zone(zone);
+                }
                 let node = serve_guarded(node, size, &access).await.map_err(start_failure)?;
                 Ok(Running::new(node.0.clone()).until(async move {
                     node.ready().await.map_err(Failure::Error)?;
@@ -307,29 +311,39 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
         Task::Neighbours { vertex, query_options } => {
             let path = format!("neighbours?vertex={}&{}", percent_encoded(&vertex), query_options.query());
             let found: BTreeSet<Neighbour> = query_options.nodes.get(&path).await?;
-            found.iter().for_each(|link| println!("{}\t{}", link.vertex, link.label));
+            for link in &found {
+                println!("{}\t{}", link.vertex, link.label);
+            }
             Ok(())
         }
         Task::Reach { vertex, hops, query_options } => {
             let path =
                 format!("reach?vertex={}&hops={hops}&{}", percent_encoded(&vertex), query_options.query());
             let reached: Reached = query_options.nodes.get(&path).await?;
-            reached.iter().for_each(|(vertex, hops)| println!("{hops}\t{vertex}"));
+            for (vertex, hops) in &reached {
+                println!("{hops}\t{vertex}");
+            }
             Ok(())
         }
         Task::Degrees { top, query_options } => {
             let found: Degrees =
                 query_options.nodes.get(&format!("degrees?top={top}&{}", query_options.query())).await?;
             println!("edges\tvertices");
-            found.counts.iter().for_each(|(degree, count)| println!("{degree}\t{count}"));
-            found.top.iter().for_each(|(degree, vertex)| println!("{vertex} has {degree}"));
+            for (degree, count) in &found.counts {
+                println!("{degree}\t{count}");
+            }
+            for (degree, vertex) in &found.top {
+                println!("{vertex} has {degree}");
+            }
             Ok(())
         }
         Task::Partitions { nodes } => partitions(&nodes).await,
         Task::Rebalance { nodes } => {
             let placed: BTreeMap<u64, Vec<u64>> =
                 nodes.call(Method::POST, "rebalance", String::new()).await?;
-            placed.iter().for_each(|(partition, nodes)| println!("{partition}\t{}", ids(nodes)));
+            for (partition, nodes) in &placed {
+                println!("{partition}\t{}", ids(nodes));
+            }
             Ok(())
         }
         Task::Compare { file, vertices, nodes } => compare(&file.read()?, vertices, &nodes).await,
@@ -341,7 +355,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
     }
 }
 
-/// What a node gathers from all members, for `GET /node/v1/cluster/map`.
+/// The response to `GET /node/v1/cluster/map`, which a node collects from all members.
 #[derive(Deserialize)]
 struct ClusterMap {
     places: Vec<Place>,
@@ -358,13 +372,16 @@ struct Place {
 async fn partitions(nodes: &ClientOptions) -> Result<(), String> {
     let found: Vec<PartitionInfo> = nodes.get("partitions").await?;
     let mut places = BTreeMap::new();
-    // A node knows only the partitions that it has. Asking all members takes longer, so it is done only for the others.
+    // A node only knows about its own replicas. Asking all members is slower, so only do it if needed.
     if found.iter().any(|info| info.voters.is_empty()) {
         match nodes.call_at::<ClusterMap>(Method::GET, "/node/v1/cluster/map", String::new()).await {
             Ok(map) => {
-                map.silent.iter().for_each(|id| eprintln!("warning: node {id} is unreachable"));
-                places
-                    .extend(map.places.into_iter().map(|place| (place.group, (place.leader, place.voters))));
+                for id in &map.silent {
+                    eprintln!("warning: node {id} is unreachable");
+                }
+                for place in map.places {
+                    places.insert(place.group, (place.leader, place.voters));
+                }
             }
             Err(reason) => {
                 eprintln!("warning: showing only what one node knows about the partitions: {reason}")
@@ -381,52 +398,58 @@ async fn partitions(nodes: &ClientOptions) -> Result<(), String> {
 }
 
 async fn load(list: &EdgeList, nodes: &ClientOptions) -> Result<(), String> {
-    let (mut lines, mut loaded) = (list.edges.iter().map(edges::plain).peekable(), 0);
+    let mut lines = list.edges.iter().map(edges::plain).peekable();
+    let mut loaded = 0;
     while lines.peek().is_some() {
-        let mut some = String::new();
-        while let Some(line) = lines.next_if(|_| some.len() < LOAD_BYTES) {
-            some += &line;
+        let mut batch = String::new();
+        while batch.len() < LOAD_BYTES
+            && let Some(line) = lines.next()
+        {
+            batch += &line;
         }
-        let answer = nodes.call::<Loaded>(Method::POST, "load?plain=true", some).await;
-        loaded += answer
-            .map_err(|error| {
-                format!("{error}. At least {loaded} edges were loaded: it is safe to load the file again")
-            })?
-            .edges;
+        let answer: Loaded = nodes.call(Method::POST, "load?plain=true", batch).await.map_err(|error| {
+            format!("{error}. At least {loaded} edges were loaded: it is safe to load the file again")
+        })?;
+        loaded += answer.edges;
     }
     println!("{loaded} edges");
     Ok(())
 }
 
-/// Asks for the edges of some vertices, evenly chosen, for what they reach, and for all degrees.
+/// Compares the database with a local graph: all degrees, and for evenly spaced vertices, their edges and
+/// what they reach.
 async fn compare(list: &EdgeList, vertices: usize, nodes: &ClientOptions) -> Result<(), String> {
-    let (mut plain, mut names) = (Graph::default(), BTreeSet::new());
+    let mut expected = Graph::default();
+    let mut names = BTreeSet::new();
     for change in list.changes() {
-        plain.apply(&change);
+        expected.apply(&change);
         names.insert(change.vertex().to_owned());
     }
-    let differs = |what: &str| Err(format!("the database does not match the file: {what}"));
     let step = (names.len() / vertices.max(1)).max(1);
     let chosen: Vec<&String> = names.iter().step_by(step).collect();
     for (direction, name) in [(Direction::Out, "out"), (Direction::In, "in")] {
         let found: Degrees = nodes.get(&format!("degrees?top=10&direction={name}")).await?;
-        if found != plain.degrees(direction, 10) {
-            return differs(&format!("the degrees, {name}"));
+        if found != expected.degrees(direction, 10) {
+            return Err(mismatch(&format!("the degrees, {name}")));
         }
         for vertex in &chosen {
             let query = format!("vertex={}&direction={name}", percent_encoded(vertex));
             let found: BTreeSet<Neighbour> = nodes.get(&format!("neighbours?{query}")).await?;
-            if Some(&found) != plain.links(vertex, direction) {
-                return differs(&format!("the edges of {vertex}, {name}"));
+            if Some(&found) != expected.links(vertex, direction) {
+                return Err(mismatch(&format!("the edges of {vertex}, {name}")));
             }
             let reached: Reached = nodes.get(&format!("reach?hops=2&{query}")).await?;
-            if reached != plain.reach(vertex, 2, direction) {
-                return differs(&format!("the vertices reachable from {vertex}, {name}"));
+            if reached != expected.reach(vertex, 2, direction) {
+                return Err(mismatch(&format!("the vertices reachable from {vertex}, {name}")));
             }
         }
     }
     println!("{} of {} vertices and all degrees match the file", chosen.len(), names.len());
     Ok(())
+}
+
+fn mismatch(what: &str) -> String {
+    format!("the database does not match the file: {what}")
 }
 
 fn ids(nodes: &[u64]) -> String {

@@ -1,4 +1,4 @@
-//! The whole graph: finds the partition of a vertex, and walks over several partitions.
+//! The whole graph: routes each vertex to its partition, and runs traversals across partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -16,7 +16,7 @@ use crate::state::{Answer, Command, Query, Request, State};
 /// How long a partition may be without a leader before a request fails.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long `rebalance` waits for the nodes to hand over their partitions.
+/// How long `rebalance` waits for the nodes to transfer leadership.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many changes are written as one command.
 const MAX_CHANGES_PER_COMMAND: usize = 2_000;
@@ -25,7 +25,7 @@ const MAX_CHANGES_PER_COMMAND: usize = 2_000;
 #[derive(Clone)]
 pub(crate) struct Database {
     pub(crate) node: Node<State>,
-    /// It begins at this node, and finds the leader of each partition.
+    /// Contacts this node first, and finds the leader of each partition from there.
     pub(crate) client: Client<State>,
     /// For `rebalance`, and for a graph that the library has not adopted yet.
     pub(crate) peers: http::Client,
@@ -33,20 +33,17 @@ pub(crate) struct Database {
     pub(crate) planned: Arc<OnceLock<u64>>,
 }
 
-/// Lets the library plan the partitions, whenever this node leads: those of an older graph, or else so many new ones
-/// with so many replicas. Ends when there is a plan.
+/// Creates the library's plan once this node leads. A legacy graph's partitions are adopted; a new graph gets
+/// the given numbers of partitions and replicas. Returns when a plan exists.
 pub(crate) async fn begin_plan(node: Node<State>, (partitions, replicas): (u64, usize)) {
-    // The library refuses these as too large.
-    let size = |partitions: u64, replicas: usize| {
-        (partitions.try_into().unwrap_or(u16::MAX), replicas.try_into().unwrap_or(u8::MAX))
-    };
     let planning = async {
         while node.plan().is_none() {
             let leads = node.status().role == "leader";
             if leads && node.confirm_read(Consistency::Linearizable).await.is_ok() {
-                let older = node.peek(|state| size(state.plan.partitions.len() as u64, state.plan.replicas));
-                // The status says why this is refused.
-                let _ = match (older, size(partitions, replicas)) {
+                let legacy =
+                    node.peek(|state| plan_size(state.plan.partitions.len() as u64, state.plan.replicas));
+                // If this is refused, the node's status shows the reason.
+                let _ = match (legacy, plan_size(partitions, replicas)) {
                     ((0, _), (partitions, replicas)) => node.begin_plan(partitions, replicas).await,
                     ((partitions, replicas), _) => node.adopt_groups(partitions, replicas).await,
                 };
@@ -60,13 +57,18 @@ pub(crate) async fn begin_plan(node: Node<State>, (partitions, replicas): (u64, 
     }
 }
 
+/// Converts to the library's types. Numbers that do not fit saturate, and the library then refuses them.
+fn plan_size(partitions: u64, replicas: usize) -> (u16, u8) {
+    (partitions.try_into().unwrap_or(u16::MAX), replicas.try_into().unwrap_or(u8::MAX))
+}
+
 impl Database {
     fn planned(&self) -> Option<u64> {
         let count = self.planned.get().copied().or_else(|| Some(self.node.plan()?.slots.groups.into()))?;
         Some(*self.planned.get_or_init(|| count))
     }
 
-    /// How many partitions there are, once that is decided.
+    /// Waits until the number of partitions is known, and returns it.
     async fn partitions(&self) -> Result<u64, String> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
@@ -83,8 +85,8 @@ impl Database {
         }
     }
 
-    /// Changes vertices, wherever their partitions are. When this returns, all changes are durable. After an
-    /// error, some of them may be; it is safe to repeat those of edges.
+    /// Writes each change to the partition of its vertex. On success, all changes are durable. After an
+    /// error, some of them may be; changes to edges are safe to retry.
     pub(crate) async fn change(&self, changes: Vec<Change>) -> Result<(), Failed> {
         let count = self.partitions().await.map_err(|reason| Failed::new(reason, Effect::NotTaken))?;
         let mut by_partition: BTreeMap<u64, Vec<Change>> = BTreeMap::new();
@@ -128,17 +130,18 @@ impl Database {
         }
     }
 
-    /// The same, as of now. The plan moves the replicas by itself; this makes the nodes hand over to the preferred leaders.
+    /// Asks all nodes to transfer leadership to the preferred leaders, and returns the current placement.
+    /// The plan moves replicas automatically.
     pub(crate) async fn rebalance(&self) -> Result<BTreeMap<u64, Vec<u64>>, String> {
         self.partitions().await?;
         self.node.confirm_read(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
-        let older = "partitions cannot move until you upgrade all nodes and run `raftctl raise-version`";
-        self.planned().ok_or(older)?;
+        self.planned()
+            .ok_or("partitions cannot move until you upgrade all nodes and run `raftctl raise-version`")?;
         let members = self.node.status().members;
         let requests = members
             .iter()
             .map(|member| self.peers.post::<usize>(&member.address, "/graph/v1/hand-over", &()));
-        // A node that does not answer hands over later by itself.
+        // A node that does not answer transfers leadership later, automatically.
         let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, join_all(requests)).await;
         Ok(self.placement())
     }
@@ -174,8 +177,8 @@ impl Database {
         Ok(self.links([vertex.into()], direction, stale).await?.pop().flatten())
     }
 
-    /// All vertices that can be reached in at most `hops` steps, with the number of steps. Each partition is
-    /// read as it is when the walk comes to it, so the result is no snapshot of the whole graph.
+    /// The vertices within `hops` hops, each with its distance. Each partition is read when the traversal
+    /// reaches it, so the result is not a consistent snapshot of the whole graph.
     pub(crate) async fn reach(
         &self,
         vertex: &str,
@@ -184,7 +187,8 @@ impl Database {
         stale: bool,
     ) -> Result<Option<BTreeMap<Arc<str>, u32>>, String> {
         let start: Arc<str> = vertex.into();
-        let (mut reached, mut frontier) = (BTreeMap::from([(start.clone(), 0)]), vec![start]);
+        let mut reached = BTreeMap::from([(start.clone(), 0)]);
+        let mut frontier = vec![start];
         for hop in 1..=hops {
             let found = self.links(std::mem::take(&mut frontier), direction, stale).await?;
             if hop == 1 && found.iter().all(Option::is_none) {
@@ -203,7 +207,7 @@ impl Database {
         Ok(Some(reached))
     }
 
-    /// How many edges the vertices of all partitions have.
+    /// The degree distribution over all partitions.
     pub(crate) async fn degrees(
         &self,
         direction: Direction,

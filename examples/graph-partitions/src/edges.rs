@@ -1,5 +1,5 @@
-//! Edge lists: a line for each edge, with its beginning, its end and, if there is one, its label. Tabs, spaces, commas or
-//! semicolons separate them. Lines that begin with `#` or `% ` are comments. What could be read in two ways is refused.
+//! Parses edge lists. Each line has a source, a target and optionally a label, separated by tabs, spaces,
+//! commas or semicolons. Lines that begin with `#` or `% ` are comments. Ambiguous input is rejected.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::graph::{Change, Direction, Link};
 
 /// The longest name of a vertex, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
-/// What a header calls the beginning of an edge, its end, and its label.
+/// The names that a header may give to the source and target columns.
 const ENDS: [[&str; 2]; 7] = [
     ["source", "target"],
     ["source", "destination"],
@@ -22,7 +22,11 @@ const ENDS: [[&str; 2]; 7] = [
 ];
 const BEGINS_AS_A_COMMENT: &str =
     "an edge cannot begin with #, which marks a comment; if this is a comment, put a space after the #";
+/// The names that a header may give to the label column.
 const LABELS: [&str; 4] = ["label", "relation", "type", "weight"];
+
+/// A line of the input, with its number.
+type Line<'a> = (usize, &'a str);
 
 /// The field separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -33,32 +37,33 @@ pub(crate) enum Separator {
     Semicolon,
 }
 
-/// An edge list that was understood.
+/// A parsed edge list.
 #[derive(Debug, Default)]
 pub(crate) struct EdgeList {
-    /// Beginning, end and label.
+    /// The source, target and label of each edge.
     pub(crate) edges: Vec<[Arc<str>; 3]>,
     /// Warnings about lines that may not have been read as their author meant them.
     pub(crate) warnings: Vec<String>,
 }
 
 impl EdgeList {
-    /// Two for each edge, one for each end.
+    /// Two changes per edge, one for each of its vertices.
     pub(crate) fn changes(&self) -> Vec<Change> {
-        let ends = self.edges.iter().flat_map(|[from, to, label]| {
-            [(from, Direction::Out, to), (to, Direction::In, from)].map(|(vertex, direction, other)| {
+        let mut changes = Vec::new();
+        for [from, to, label] in &self.edges {
+            for (vertex, direction, other) in [(from, Direction::Out, to), (to, Direction::In, from)] {
                 let link = Link { vertex: other.clone(), label: label.clone() };
-                Change::Edge { vertex: vertex.clone(), direction, link }
-            })
-        });
-        ends.collect()
+                changes.push(Change::Edge { vertex: vertex.clone(), direction, link });
+            }
+        }
+        changes
     }
 }
 
 /// Reads the edges in `text`. Each becomes two changes, one for each end.
 ///
 /// # Errors
-/// The first line that is no edge, and why.
+/// The first line that is not an edge, with the reason.
 pub fn parse(text: &str) -> Result<Vec<Change>, String> {
     let list = read(text.into(), Form::default());
     list.map(|list| list.changes()).map_err(|error| format!("line {}, {}", error.line, error.reason))
@@ -75,210 +80,292 @@ pub(crate) struct Form {
     header: Option<bool>,
 }
 
-/// Reads a file as people save it.
+/// Reads a file from a user, detecting whatever `form` does not specify.
 pub(crate) fn read(input: Vec<u8>, form: Form) -> Result<EdgeList, LineError> {
     let input = text::decode(input)?;
-    // Files that were put together have a byte-order mark in the middle.
+    // Concatenated files can have a byte-order mark in the middle.
     let all = (1..).zip(
         text::utf_8(&input)?.lines().map(|line| line.trim_start_matches('\u{feff}').trim_end_matches('\r')),
     );
     if let Some((number, _)) = all.clone().find(|(_, line)| line.starts_with("%%MatrixMarket")) {
         return Err(LineError::new(number, "this is a matrix file: remove its banner and its size line"));
     }
-    let is_comment = |line: &str| line == "%" || ["#", "% ", "%%"].iter().any(|mark| line.starts_with(mark));
     let (comments, lines): (Vec<_>, Vec<_>) =
         all.filter(|(_, line)| !line.trim().is_empty()).partition(|(_, line)| is_comment(line));
-    let separator = form.separator.map_or_else(|| recognise(&lines, form.header), Ok)?;
+    let separator = match form.separator {
+        Some(separator) => separator,
+        None => detect_separator(&lines, form.header)?,
+    };
     let mut list = read_lines(&lines, separator, form.header).map_err(|mut error| {
-        error.reason += if form.separator.is_none() && separator != Separator::Space {
-            "; or pass --separator"
-        } else {
-            ""
-        };
+        if form.separator.is_none() && separator != Separator::Space {
+            error.reason += "; or pass --separator";
+        }
         error
     })?;
-    let looks_like_an_edge = |(number, line): &&(usize, &str)| {
-        let has_ends =
-            fields(line, separator).is_ok_and(|fields| fields.len() > 1 && !fields[0].contains(' '));
-        lines.first().is_some_and(|(first, _)| number > first)
-            && line[1..].starts_with(char::is_alphanumeric)
-            && has_ends
-    };
-    match comments.iter().find(looks_like_an_edge) {
-        Some((number, _)) if separator != Separator::Space => {
-            return Err(LineError::new(*number, BEGINS_AS_A_COMMENT));
+    if let Some(number) = edge_among_comments(&comments, &lines, separator) {
+        if separator != Separator::Space {
+            return Err(LineError::new(number, BEGINS_AS_A_COMMENT));
         }
-        Some((number, _)) => {
-            list.warnings.push(format!("line {number} begins with #, and was skipped as a comment"))
-        }
-        None => {}
+        list.warnings.push(format!("line {number} begins with #, and was skipped as a comment"));
     }
     Ok(list)
 }
 
-/// Reads what [`plain`] has written, without any guess.
-pub(crate) fn read_plain(input: &[u8]) -> Result<EdgeList, LineError> {
-    let edge_in = |(number, line): (usize, &str)| {
-        edge(&line.split('\t').map(str::to_owned).collect::<Vec<_>>(), None)
-            .map_err(|reason| LineError::new(number, reason))
-    };
-    Ok(EdgeList {
-        edges: (1..).zip(text::utf_8(input)?.lines()).map(edge_in).collect::<Result<_, _>>()?,
-        warnings: Vec::new(),
-    })
+fn is_comment(line: &str) -> bool {
+    line == "%" || ["#", "% ", "%%"].iter().any(|marker| line.starts_with(marker))
 }
 
-/// The line for an edge that was read. Nodes of release 0.2.0 understand it too.
+/// The number of the first comment that may have been meant as an edge. Comments above all `lines` are not
+/// considered.
+fn edge_among_comments(comments: &[Line<'_>], lines: &[Line<'_>], separator: Separator) -> Option<usize> {
+    let &(first_number, _) = lines.first()?;
+    for &(number, comment) in comments {
+        let has_two_vertices =
+            fields(comment, separator).is_ok_and(|fields| fields.len() > 1 && !fields[0].contains(' '));
+        if number > first_number && comment[1..].starts_with(char::is_alphanumeric) && has_two_vertices {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// Reads lines that [`plain`] wrote, without any format detection.
+pub(crate) fn read_plain(input: &[u8]) -> Result<EdgeList, LineError> {
+    let mut list = EdgeList::default();
+    for (number, line) in (1..).zip(text::utf_8(input)?.lines()) {
+        let fields: Vec<String> = line.split('\t').map(str::to_owned).collect();
+        list.edges.push(edge(&fields, None).map_err(|reason| LineError::new(number, reason))?);
+    }
+    Ok(list)
+}
+
+/// Formats an edge as a tab-separated line. Nodes of release 0.2.0 understand it too.
 pub(crate) fn plain(edge: &[Arc<str>; 3]) -> String {
     edge.join("\t") + "\n"
 }
 
-/// Editors leave tabs at the end of a line.
+/// Ignores trailing tabs, which editors often leave behind.
 fn has_tab(line: &str) -> bool {
     line.trim_end().contains('\t')
 }
 
-fn recognise(lines: &[(usize, &str)], header: Option<bool>) -> Result<Separator, LineError> {
-    let Some((number, first)) = lines.first().filter(|(_, first)| !has_tab(first)) else {
-        return Ok(Separator::Space);
+fn detect_separator(lines: &[Line<'_>], header: Option<bool>) -> Result<Separator, LineError> {
+    let (first_number, first) = match lines.first() {
+        Some(&(number, line)) if !has_tab(line) => (number, line),
+        _ => return Ok(Separator::Space),
     };
-    let marks = [(Separator::Comma, ','), (Separator::Semicolon, ';')];
-    let is_header = |separator| fields(first, separator).is_ok_and(|names| columns(&names).is_some());
-    let is_usual = |mark| 2 * lines.iter().filter(|(_, line)| line.contains(mark)).count() > lines.len();
-    let mut possible: Vec<_> =
-        marks.iter().filter(|(_, mark)| is_usual(*mark)).map(|(separator, _)| *separator).collect();
-    if let Some(named) = possible.iter().copied().chain([Separator::Space]).find(|it| is_header(*it)) {
-        return Ok(named);
+
+    // A comma or semicolon is a candidate if most lines contain it.
+    let mut candidates = Vec::new();
+    for (separator, delimiter) in [(Separator::Comma, ','), (Separator::Semicolon, ';')] {
+        let count = lines.iter().filter(|(_, line)| line.contains(delimiter)).count();
+        if 2 * count > lines.len() {
+            candidates.push(separator);
+        }
     }
-    let usual = possible.first().copied().unwrap_or(Separator::Space);
-    // In `a, b` the space does not separate anything.
-    let has_bare_space = |line: &str| line.replace(", ", ",").replace("; ", ";").trim().contains(' ');
-    possible.extend(
-        lines.iter().any(|(_, line)| has_bare_space(line) || has_tab(line)).then_some(Separator::Space),
-    );
-    possible.retain(|separator| read_lines(lines, *separator, header).is_ok());
-    match possible[..] {
-        [] | [Separator::Space] => Ok(usual),
+
+    // A header settles the question.
+    for separator in candidates.iter().copied().chain([Separator::Space]) {
+        if fields(first, separator).is_ok_and(|names| columns(&names).is_some()) {
+            return Ok(separator);
+        }
+    }
+
+    let most_likely = candidates.first().copied().unwrap_or(Separator::Space);
+    if lines.iter().any(|(_, line)| has_separating_space(line) || has_tab(line)) {
+        candidates.push(Separator::Space);
+    }
+    candidates.retain(|separator| read_lines(lines, *separator, header).is_ok());
+    match candidates[..] {
+        [] | [Separator::Space] => Ok(most_likely),
         [only] => Ok(only),
         _ => Err(LineError::new(
-            *number,
+            first_number,
             "the fields can be split in two ways: add a header like `source,target`, or pass --separator",
         )),
     }
 }
 
+/// Whether a space could separate fields. In `a, b` it does not.
+fn has_separating_space(line: &str) -> bool {
+    line.replace(", ", ",").replace("; ", ";").trim().contains(' ')
+}
+
 fn fields(line: &str, separator: Separator) -> Result<Vec<String>, String> {
-    let mark = match separator {
+    let delimiter = match separator {
         Separator::Comma => ',',
         Separator::Semicolon => ';',
         Separator::Space if has_tab(line) => '\t',
         Separator::Space => ' ',
     };
-    let quoted = line.contains('"').then(|| records(line, mark).next().transpose());
+    let quoted = line.contains('"').then(|| records(line, delimiter).next().transpose());
     let mut fields: Vec<String> = match quoted {
         Some(Ok(record)) => {
             record.iter().flat_map(|(_, record)| record).map(|field| field.trim().to_owned()).collect()
         }
-        // Outside CSV, quotes that enclose no whole field belong to the name.
+        // Outside CSV, quotes that do not enclose a whole field are part of the name.
         Some(Err(error)) if separator != Separator::Space => return Err(error.reason),
-        _ if mark == ' ' => line.split_whitespace().map(str::to_owned).collect(),
-        _ => line.split(mark).map(|field| field.trim().to_owned()).collect(),
+        _ if delimiter == ' ' => line.split_whitespace().map(str::to_owned).collect(),
+        _ => line.split(delimiter).map(|field| field.trim().to_owned()).collect(),
     };
-    fields.retain(|field| mark != ' ' || !field.is_empty());
-    // Spreadsheets fill short rows with separators.
+    if delimiter == ' ' {
+        fields.retain(|field| !field.is_empty());
+    }
+    // Spreadsheets pad short rows with separators.
     while fields.pop_if(|field| field.is_empty()).is_some() {}
     Ok(fields)
 }
 
-/// Where the beginning, the end and the label of an edge are, and how many columns there are.
-type Columns = ([Option<usize>; 3], usize);
-
-/// `None` unless `names` are a header.
-fn columns(names: &[String]) -> Option<Columns> {
-    let place = |wanted: &str| names.iter().position(|name| name.eq_ignore_ascii_case(wanted));
-    let (from, to) = ENDS.iter().find_map(|[from, to]| place(from).zip(place(to)))?;
-    let third = (names.len() == 3 && from.max(to) < 2).then_some(2);
-    Some(([Some(from), Some(to), LABELS.into_iter().find_map(place).or(third)], names.len()))
+/// The layout of the rows.
+#[derive(Clone, Copy)]
+struct Columns {
+    /// The columns of the source, the target and the label.
+    positions: [Option<usize>; 3],
+    count: usize,
 }
 
-fn read_lines(
-    lines: &[(usize, &str)],
-    separator: Separator,
-    header: Option<bool>,
-) -> Result<EdgeList, LineError> {
-    let wrong =
-        |(number, line): (usize, &str), reason: &str| LineError::new(number, format!("{line:?}: {reason}"));
-    let split = lines
-        .iter()
-        .map(|line| Ok((*line, fields(line.1, separator).map_err(|reason| wrong(*line, &reason))?)));
-    let mut rows = split.filter(|row| !row.as_ref().is_ok_and(|(_, fields)| fields.is_empty())).peekable();
-    let (mut list, Some(Ok((first, names)))) = (EdgeList::default(), rows.peek().cloned()) else {
-        return rows.next().transpose().map(|_| EdgeList::default());
-    };
-    let unnamed = ([0, 1, 2].map(Some), names.len().max(3));
-    let named = columns(&names).or(header.map(|_| unnamed)).filter(|_| header != Some(false));
-    for row in rows.filter(|row| named.is_none() || !row.as_ref().is_ok_and(|(_, fields)| *fields == names)) {
-        let (line, fields) = row?;
-        // Two vertices may have such names, but hardly in the second line.
-        if (named, header, list.edges.len()) == (None, None, 1) && columns(&fields).is_some() {
-            return Err(wrong(
+impl Columns {
+    /// The layout of a file without a header.
+    const DEFAULT: Self = Self { positions: [Some(0), Some(1), Some(2)], count: 3 };
+}
+
+/// The layout that `names` describe, or `None` if they are not a header.
+fn columns(names: &[String]) -> Option<Columns> {
+    let (from, to) = ENDS.iter().find_map(|[from, to]| position(names, from).zip(position(names, to)))?;
+    let label = LABELS.into_iter().find_map(|label| position(names, label));
+    let third = (names.len() == 3 && from.max(to) < 2).then_some(2);
+    Some(Columns { positions: [Some(from), Some(to), label.or(third)], count: names.len() })
+}
+
+fn position(names: &[String], wanted: &str) -> Option<usize> {
+    names.iter().position(|name| name.eq_ignore_ascii_case(wanted))
+}
+
+fn line_error((number, line): Line<'_>, reason: &str) -> LineError {
+    LineError::new(number, format!("{line:?}: {reason}"))
+}
+
+/// The first line that has any fields. It may be a header.
+struct FirstRow<'a> {
+    line: Line<'a>,
+    fields: Vec<String>,
+    /// The layout, if the row is read as a header.
+    columns: Option<Columns>,
+}
+
+impl<'a> FirstRow<'a> {
+    fn find(
+        lines: &[Line<'a>],
+        separator: Separator,
+        header: Option<bool>,
+    ) -> Result<Option<Self>, LineError> {
+        for &line in lines {
+            let fields = fields(line.1, separator).map_err(|reason| line_error(line, &reason))?;
+            if fields.is_empty() {
+                continue;
+            }
+            let columns = match (header, columns(&fields)) {
+                (Some(false), _) => None,
+                (Some(true), None) => Some(Columns { count: fields.len().max(3), ..Columns::DEFAULT }),
+                (_, recognised) => recognised,
+            };
+            return Ok(Some(Self { line, fields, columns }));
+        }
+        Ok(None)
+    }
+
+    /// Whether one of the fields is also a vertex in another row, which suggests that this row is an edge.
+    fn shares_a_vertex(&self, edges: &[[Arc<str>; 3]]) -> bool {
+        let own_edges = if self.columns.is_some() { 0 } else { 1 };
+        let mut vertices = edges.iter().skip(own_edges).flat_map(|[from, to, _]| [from, to]);
+        vertices.any(|vertex| self.fields.iter().any(|field| **field == **vertex))
+    }
+
+    fn header_warning(&self, columns: Columns) -> String {
+        let mut warning = format!("line {} was read as a header", self.line.0);
+        for (index, name) in self.fields.iter().enumerate() {
+            if !columns.positions.contains(&Some(index)) {
+                warning += &format!("; column {} ({name:?}) was ignored", index + 1);
+            }
+        }
+        warning
+    }
+}
+
+fn read_lines(lines: &[Line<'_>], separator: Separator, header: Option<bool>) -> Result<EdgeList, LineError> {
+    let mut list = EdgeList::default();
+    let Some(first) = FirstRow::find(lines, separator, header)? else { return Ok(list) };
+    for &line in lines {
+        let fields = fields(line.1, separator).map_err(|reason| line_error(line, &reason))?;
+        let is_header = first.columns.is_some() && fields == first.fields;
+        if fields.is_empty() || is_header {
+            continue;
+        }
+        // Two vertices could be named like a header's columns, but hardly in the second row.
+        if first.columns.is_none() && header.is_none() && list.edges.len() == 1 && columns(&fields).is_some()
+        {
+            return Err(line_error(
                 line,
                 "a header must be the first line: comment out the lines above it with #, or pass --header \
                  false",
             ));
         }
-        list.edges.push(edge(&fields, named).map_err(|reason| wrong(line, reason))?);
+        list.edges.push(edge(&fields, first.columns).map_err(|reason| line_error(line, reason))?);
     }
-    let others = list.edges.iter().skip(usize::from(named.is_none()));
-    let recurs =
-        others.flat_map(|[from, to, _]| [from, to]).any(|vertex| names.iter().any(|name| **name == **vertex));
-    let without_tab = lines.iter().find(|(_, line)| !has_tab(line));
-    let without_tab =
-        without_tab.filter(|_| separator == Separator::Space && lines.iter().any(|(_, line)| has_tab(line)));
-    match named {
-        Some(_) if recurs && header.is_none() => {
-            return Err(wrong(
-                first,
+
+    // Reject the file, or warn, wherever the format was a guess.
+    let shares_a_vertex = first.shares_a_vertex(&list.edges);
+    let without_tab = if separator == Separator::Space { first_line_without_tab(lines) } else { None };
+    match first.columns {
+        Some(_) if shares_a_vertex && header.is_none() => {
+            return Err(line_error(
+                first.line,
                 "this may be a header or an edge: pass --header true or --header false",
             ));
         }
-        Some((places, _)) => {
-            let left = names.iter().enumerate().filter(|(at, _)| !places.contains(&Some(*at)));
-            list.warnings.push(
-                left.fold(format!("line {} was read as a header", first.0), |note, (at, name)| {
-                    format!("{note}; column {} ({name:?}) was ignored", at + 1)
-                }),
-            );
-        }
-        None if recurs || header.is_some() => {}
-        None if without_tab == Some(&first) => {
-            return Err(wrong(
-                first,
+        Some(columns) => list.warnings.push(first.header_warning(columns)),
+        None if shares_a_vertex || header.is_some() => {}
+        None if without_tab == Some(first.line) => {
+            return Err(line_error(
+                first.line,
                 "other lines have tabs, but this one does not: if it is a title, comment it out with #",
             ));
         }
         None if list.edges.len() > 1 => {
-            list.warnings
-                .push(format!("line {} was read as an edge; pass --header true if it is a header", first.0));
+            list.warnings.push(format!(
+                "line {} was read as an edge; pass --header true if it is a header",
+                first.line.0
+            ));
         }
         None => {}
     }
-    list.warnings.extend(
-        without_tab.map(|(number, _)| format!("line {number} has no tab, so it was split at spaces")),
-    );
-    let quoted = lines.iter().find(|(_, line)| separator == Separator::Space && line.starts_with('"'));
-    list.warnings.extend(quoted.map(|(number, _)| {
-        format!("quotes around a whole name, as in line {number}, are not part of the name")
-    }));
+    if let Some((number, _)) = without_tab {
+        list.warnings.push(format!("line {number} has no tab, so it was split at spaces"));
+    }
+    if separator == Separator::Space
+        && let Some((number, _)) = lines.iter().find(|(_, line)| line.starts_with('"'))
+    {
+        list.warnings
+            .push(format!("quotes around a whole name, as in line {number}, are not part of the name"));
+    }
     Ok(list)
 }
 
+/// The first line without a tab, if other lines have one.
+fn first_line_without_tab<'a>(lines: &[Line<'a>]) -> Option<Line<'a>> {
+    if !lines.iter().any(|(_, line)| has_tab(line)) {
+        return None;
+    }
+    lines.iter().copied().find(|(_, line)| !has_tab(line))
+}
+
 fn edge(fields: &[String], columns: Option<Columns>) -> Result<[Arc<str>; 3], &'static str> {
-    let (places, all) = columns.unwrap_or(([0, 1, 2].map(Some), 3));
-    if !(2..=all).contains(&fields.len()) {
+    let Columns { positions, count } = columns.unwrap_or(Columns::DEFAULT);
+    if !(2..=count).contains(&fields.len()) {
         return Err("an edge must have a source, a target and optionally a label");
     }
-    let edge = places.map(|at| at.and_then(|at| fields.get(at)).map_or("", String::as_str));
+    let edge =
+        positions.map(|position| position.and_then(|index| fields.get(index)).map_or("", String::as_str));
     match edge {
         ["", _, _] | [_, "", _] => Err("the edge's source or target is empty"),
         _ if edge.iter().any(|name| name.len() > NAME_BYTES_MAX) => Err("a name is longer than 1,024 bytes"),
@@ -291,10 +378,11 @@ fn edge(fields: &[String], columns: Option<Columns>) -> Result<[Arc<str>; 3], &'
     }
 }
 
-/// The dependencies of Debian packages as an edge list, from what `apt-cache dumpavail` prints. Alternatives
-/// are edges of their own; versions are left out.
+/// Converts the output of `apt-cache dumpavail` to an edge list of package dependencies. Each alternative
+/// becomes a separate edge, and versions are omitted.
 pub fn of_packages(control: &str) -> String {
-    let (mut edges, mut package) = (String::new(), "");
+    let mut edges = String::new();
+    let mut package = "";
     for line in control.lines() {
         match line.split_once(": ") {
             Some(("Package", name)) => package = name.trim(),

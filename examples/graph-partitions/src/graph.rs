@@ -1,14 +1,14 @@
 //! The vertices and edges of one partition.
 //!
-//! An edge is stored twice: with the vertex where it begins, and with the one where it ends. So both
-//! directions can be followed without asking all partitions. To add an edge again changes nothing.
+//! Each edge is stored twice, with its source and with its target, so that both directions can be followed
+//! without asking every partition. Adding an edge is idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// One end of an edge, as the vertex at the other end keeps it.
+/// One end of an edge, as stored with the vertex at the other end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Link {
     /// The vertex at this end.
@@ -21,10 +21,10 @@ pub struct Link {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
-    /// From its beginning to its end.
+    /// From source to target.
     #[default]
     Out,
-    /// From its end to its beginning.
+    /// From target to source.
     In,
 }
 
@@ -44,23 +44,23 @@ impl Vertex {
     }
 }
 
-/// A part of the graph. A clone shares the vertices, so that a snapshot costs little.
+/// A part of the graph. Clones share the vertices, which makes snapshots cheap.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Graph {
     vertices: BTreeMap<Arc<str>, Arc<Vertex>>,
 }
 
-/// A change of one vertex.
+/// A change to one vertex.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Change {
-    /// The vertex has these properties, besides those that it has already.
+    /// Sets these properties, and keeps the vertex's other ones.
     Properties {
         /// The vertex.
         vertex: Arc<str>,
         /// Names and values.
         properties: BTreeMap<String, String>,
     },
-    /// The vertex has this edge.
+    /// Adds an edge to the vertex.
     Edge {
         /// The vertex.
         vertex: Arc<str>,
@@ -80,17 +80,17 @@ impl Change {
     }
 }
 
-/// How many edges vertices have.
+/// A degree distribution.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DegreeCounts {
-    /// For each number of edges, how many vertices have it.
+    /// The number of vertices for each degree.
     pub counts: BTreeMap<u64, u64>,
-    /// The vertices with most edges: number and name.
+    /// The degrees and names of the vertices with the most edges.
     pub top: Vec<(u64, Arc<str>)>,
 }
 
 impl DegreeCounts {
-    /// Adds those of another partition.
+    /// Merges in the counts of another partition.
     pub fn add(&mut self, other: Self, top: usize) {
         for (degree, count) in other.counts {
             *self.counts.entry(degree).or_default() += count;
@@ -106,7 +106,7 @@ impl DegreeCounts {
 }
 
 impl Graph {
-    /// Carries out a change.
+    /// Applies a change.
     pub fn apply(&mut self, change: &Change) {
         let vertex = match change {
             Change::Properties { vertex, .. } | Change::Edge { vertex, .. } => vertex,
@@ -114,8 +114,12 @@ impl Graph {
         let found = Arc::make_mut(self.vertices.entry(vertex.clone()).or_default());
         match change {
             Change::Properties { properties, .. } => found.properties.extend(properties.clone()),
-            Change::Edge { direction: Direction::Out, link, .. } => drop(found.begins.insert(link.clone())),
-            Change::Edge { direction: Direction::In, link, .. } => drop(found.ends.insert(link.clone())),
+            Change::Edge { direction: Direction::Out, link, .. } => {
+                found.begins.insert(link.clone());
+            }
+            Change::Edge { direction: Direction::In, link, .. } => {
+                found.ends.insert(link.clone());
+            }
         }
     }
 
@@ -124,7 +128,7 @@ impl Graph {
         self.vertices.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no vertices.
     pub fn is_empty(&self) -> bool {
         self.vertices.is_empty()
     }
@@ -139,10 +143,11 @@ impl Graph {
         self.vertices.get(vertex).map(|found| found.links(direction))
     }
 
-    /// The vertices that can be reached in at most `hops` steps, with the number of steps.
+    /// The vertices within `hops` hops, each with its distance.
     pub fn reach(&self, vertex: &str, hops: u32, direction: Direction) -> BTreeMap<Arc<str>, u32> {
         let start: Arc<str> = vertex.into();
-        let (mut reached, mut frontier) = (BTreeMap::from([(start.clone(), 0)]), vec![start]);
+        let mut reached = BTreeMap::from([(start.clone(), 0)]);
+        let mut frontier = vec![start];
         for hop in 1..=hops {
             for vertex in std::mem::take(&mut frontier) {
                 for link in self.links(&vertex, direction).into_iter().flatten() {
@@ -156,7 +161,7 @@ impl Graph {
         reached
     }
 
-    /// How many edges the vertices have in this direction.
+    /// The degree distribution in this direction, with the `top` vertices that have the most edges.
     pub fn degrees(&self, direction: Direction, top: usize) -> DegreeCounts {
         let mut found = DegreeCounts::default();
         for (name, vertex) in &self.vertices {

@@ -1,4 +1,4 @@
-//! The client of the HTTP interface, for the command line, and for the nodes of an older graph.
+//! The HTTP client, used by the command line and for requests between nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use openraft_node::network_http::Dialer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// How long a connection may take to be made.
+/// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an answer may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,9 +24,9 @@ const MAX_ANSWER_BYTES: usize = 256 << 20;
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub(crate) reason: String,
-    /// Whether it may have taken effect all the same, or may do so later.
+    /// Whether the request may have taken effect anyway, or may still do so.
     pub(crate) may_take_effect: bool,
-    /// Whether a node has answered what every node would.
+    /// Whether every node would give the same answer, so that trying another is pointless.
     pub(crate) is_final: bool,
 }
 
@@ -62,7 +62,7 @@ impl From<WriteError> for Failed {
     }
 }
 
-/// Asks nodes over HTTP. Connections stay open for later requests.
+/// Sends HTTP requests to nodes, and reuses connections.
 #[derive(Clone, Debug)]
 pub struct Client {
     exchange: Exchange,
@@ -76,14 +76,14 @@ impl Default for Client {
 }
 
 impl Client {
-    /// A client that shows these certificates and this token.
+    /// Creates a client that presents these certificates and this token.
     pub fn new(Access { tls, token }: Access) -> Self {
         let dialer = Arc::new(Dialer::new(tls, CONNECT_TIMEOUT));
         let exchange = Exchange::new(env_of_caller(), dialer.clone(), Connections::Reused);
         Self { exchange: exchange.with_token(token).with_max_answer_bytes(MAX_ANSWER_BYTES), dialer }
     }
 
-    /// Waits for the name in `target`, before a request that is sent only once.
+    /// Resolves the host name in `target`, ahead of a request that is sent only once.
     pub(crate) async fn look_up(&self, target: &str) {
         self.dialer.look_up(target).await;
     }
@@ -91,7 +91,7 @@ impl Client {
     /// Sends a request to the node at `target` and decodes its answer.
     ///
     /// # Errors
-    /// What the node says, or why there is no answer.
+    /// The node's error message, or the reason why it did not answer.
     pub async fn call<T: DeserializeOwned>(
         &self,
         target: &str,
@@ -124,7 +124,7 @@ impl Client {
         })
     }
 
-    /// Like [`call`](Self::call), with a body in JSON, for the route on which nodes ask each other.
+    /// Like [`call`](Self::call), but with a JSON body. For requests between nodes.
     pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         target: &str,

@@ -1,5 +1,5 @@
-//! Requests in a graph of release 0.2.0, until the library has adopted its partitions. Nodes of that release pass
-//! nothing on and know no `Client`, so the nodes ask each other on a route of their own.
+//! Routes requests in a graph from release 0.2.0 until the library has adopted its partitions. Nodes of that
+//! release neither forward requests nor support `Client`, so the nodes use a custom route instead.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +14,8 @@ use crate::state::{Answer, Command, Request};
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Database {
-    /// Sends a request to the partition, on this node if it has a replica, or else on the planned ones in turn. Tries
-    /// again until this succeeds or takes too long, but only while that is safe.
+    /// Sends a request to the local replica of the partition, or if there is none, to the planned nodes in
+    /// turn. Retries until the timeout, as long as that is safe.
     pub(crate) async fn request_as_planned(
         &self,
         partition: u64,
@@ -45,11 +45,11 @@ impl Database {
         unreachable!("the time is over before the attempts are")
     }
 
-    /// Carries out a request on this node's replica of the partition.
+    /// Executes a request on this node's replica of the partition.
     pub(crate) async fn answer(&self, partition: u64, request: Request) -> Result<Answer, Failed> {
-        let missing =
-            || Failed::new(format!("this node has no replica of partition {partition}"), Effect::NotTaken);
-        let group = self.node.groups().get(partition).ok_or_else(missing)?;
+        let group = self.node.groups().get(partition).ok_or_else(|| {
+            Failed::new(format!("this node has no replica of partition {partition}"), Effect::NotTaken)
+        })?;
         match request {
             Request::Change(changes) => {
                 Ok(group.write(Command::Graph(changes)).await.map(|()| Answer::Changed)?)

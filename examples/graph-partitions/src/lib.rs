@@ -1,16 +1,16 @@
 //! A small graph database. Vertices are distributed over partitions by the hash of their name. Each partition
-//! is a Raft group with a leader and members of its own, and all groups of a node share one port and one
+//! is a Raft group with its own leader and members, and all groups of a node share one port and one
 //! directory.
 //!
 //! - `graph`: the vertices and edges of one partition.
-//! - `state`: that as the application that every group runs. The library's plan creates, places and repairs the groups.
-//! - `database`: finds the partition of a vertex, and walks over several partitions.
+//! - `state`: the application that every group runs. The library's plan creates, places and repairs the groups.
+//! - `database`: routes each vertex to its partition, and runs traversals across partitions.
 //! - `plan`, `legacy`: what a graph of release 0.2.0 needs, until the library has adopted its partitions.
 //! - `api`: the HTTP interface. `http`: its client. `edges`: the format of edge lists.
 //! - `cli`: the program's command line.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
-// A real program: its time is the system's.
+// This program does not run in the simulation, so it may use the system clock.
 
 mod api;
 mod cli;

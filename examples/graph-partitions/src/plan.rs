@@ -1,35 +1,35 @@
-//! The partition of a vertex, and the plan that release 0.2.0 kept in the group 0.
+//! Maps vertices to partitions, and defines the plan that release 0.2.0 kept in group 0.
 //!
-//! The library's plan places the partitions now. Logs and snapshots of an older graph still have this one, and it
-//! says where the partitions are until the library has adopted them.
+//! The library's plan places the partitions. The logs and snapshots of a legacy graph still contain this one,
+//! which locates the partitions until the library has adopted them.
 
 use std::collections::BTreeMap;
 
 use openraft_node::multi::Placement;
 use serde::{Deserialize, Serialize};
 
-/// The partitions of the graph, numbered from 1 on. A partition's number is that of its group.
+/// The partitions of the graph, numbered from 1. A partition's number is its group id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// How many replicas each partition is to have.
+    /// How many replicas each partition should have.
     pub replicas: usize,
-    /// By number.
+    /// The placement of each partition, by number.
     pub partitions: BTreeMap<u64, Place>,
 }
 
-/// Where one partition is to be.
+/// The placement of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// The nodes that are to have a replica. The first one is to lead.
+    /// The nodes that should have a replica. The first is the preferred leader.
     pub nodes: Vec<u64>,
-    /// How far its creation has come.
+    /// How far its creation has progressed.
     pub stage: Stage,
 }
 
-/// How far the creation of a partition has come.
+/// How far the creation of a partition has progressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Stage {
-    /// The first of the nodes is to create the group.
+    /// The first of the nodes should create the group.
     #[default]
     Planned,
     /// The group exists. From now on it is only joined: a node that has lost its disk must not create it
@@ -39,40 +39,41 @@ pub enum Stage {
     Complete,
 }
 
-/// A change that the node's own group replicates.
+/// A change to the plan, replicated by group 0.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PlanChange {
-    /// The first plan. A later one of this kind changes nothing.
+    /// Sets the initial plan. Ignored if a plan exists.
     Begin {
-        /// How many replicas each partition is to have.
+        /// How many replicas each partition should have.
         replicas: usize,
         /// The nodes of each partition.
         placement: Placement<u64>,
     },
-    /// The partition has come to this stage.
+    /// The partition has reached this stage.
     Reached {
         /// Its number.
         partition: u64,
-        /// An earlier stage than the present one changes nothing.
+        /// Ignored if it is earlier than the current stage.
         stage: Stage,
     },
-    /// The replicas are to move, if they are still planned as in `from`.
+    /// Changes the placement, if it still equals `from`.
     Move {
-        /// The plan that the mover has seen.
+        /// The placement that the proposer saw.
         from: Placement<u64>,
-        /// The plan that it wants.
+        /// The new placement.
         to: Placement<u64>,
     },
 }
 
 impl Plan {
-    /// Carries out a change.
+    /// Applies a change.
     pub fn apply(&mut self, change: &PlanChange) {
         match change {
             PlanChange::Begin { replicas, placement } if self.partitions.is_empty() => {
                 self.replicas = *replicas;
-                let place = |nodes: &Vec<u64>| Place { nodes: nodes.clone(), stage: Stage::Planned };
-                self.partitions = placement.iter().map(|(number, nodes)| (*number, place(nodes))).collect();
+                for (number, nodes) in placement {
+                    self.partitions.insert(*number, Place { nodes: nodes.clone(), stage: Stage::Planned });
+                }
             }
             PlanChange::Begin { .. } => {}
             PlanChange::Reached { partition, stage } => {
@@ -83,7 +84,9 @@ impl Plan {
             PlanChange::Move { from, to } if *from == self.placement() => {
                 for (number, place) in &mut self.partitions {
                     // A partition that is not created yet stays with the node that may be creating it.
-                    if let Some(nodes) = to.get(number).filter(|_| place.stage > Stage::Planned) {
+                    if place.stage > Stage::Planned
+                        && let Some(nodes) = to.get(number)
+                    {
                         place.nodes.clone_from(nodes);
                     }
                 }
@@ -104,14 +107,17 @@ impl Plan {
     }
 }
 
-/// The partition of a vertex in a graph with `count` partitions. Graphs of release 0.2.0 are divided in this way, which
-/// slots cannot express.
+/// The partition of a vertex in a graph with `count` partitions. Release 0.2.0 partitioned graphs this way,
+/// and the library's slots cannot express it.
 pub(crate) fn partition_of(vertex: &str, count: u64) -> u64 {
     hash(vertex) % count + 1
 }
 
 /// FNV-1a. Stored data depends on it: it must never change.
 fn hash(text: &str) -> u64 {
-    let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, mix)
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    for byte in text.bytes() {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    }
+    hash
 }

@@ -1,4 +1,5 @@
-//! The application that every group runs: each partition has its vertices. The group 0 has the plan of an older graph.
+//! The application that every group runs. Each partition stores its vertices, and group 0 stores the plan of
+//! a legacy graph.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub(crate) enum Command {
     Graph(Vec<Change>),
 }
 
-/// What one partition is to do.
+/// A request to one partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     Change(Vec<Change>),
@@ -29,8 +30,8 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// Whether it may take effect twice. Edges may. Properties may not: the second time, they would replace
-    /// what another client has written meanwhile.
+    /// Whether applying it twice is harmless. That holds for edges, but not for properties: a retry could
+    /// overwrite what another client has written in the meantime.
     pub(crate) fn is_idempotent(&self) -> bool {
         match self {
             Self::Change(changes) => changes.iter().all(|change| matches!(change, Change::Edge { .. })),
@@ -39,14 +40,14 @@ impl Request {
     }
 }
 
-/// What one partition is asked.
+/// A query on one partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
     /// The edges of these vertices in this direction.
     Links { vertices: Vec<Arc<str>>, direction: Direction },
     /// The properties of a vertex.
     Properties { vertex: String },
-    /// How many edges the vertices have.
+    /// The degree distribution.
     Degrees { direction: Direction, top: usize },
     /// How many vertices there are.
     Count,
@@ -56,7 +57,7 @@ pub(crate) enum Query {
 pub(crate) enum Answer {
     /// The changes are durable.
     Changed,
-    /// For each vertex that was asked for; `None` if it does not exist.
+    /// The edges of each requested vertex; `None` if it does not exist.
     Links(Vec<Option<BTreeSet<Link>>>),
     Properties(Option<BTreeMap<String, String>>),
     Degrees(DegreeCounts),
@@ -69,7 +70,7 @@ impl App for State {
     type Query = Query;
     type Answer = Answer;
 
-    // Queries are not: one for the degrees reads the whole partition.
+    // Queries are not quick: `Degrees` scans the whole partition.
     const APPLY_IS_QUICK: bool = true;
 
     fn apply(&mut self, _: LogId<u64>, command: &Command) {
@@ -82,8 +83,8 @@ impl App for State {
     fn query(&self, query: Query) -> Answer {
         match query {
             Query::Links { vertices, direction } => {
-                let links = |vertex: &Arc<str>| self.graph.links(vertex, direction).cloned();
-                Answer::Links(vertices.iter().map(links).collect())
+                let links = vertices.iter().map(|vertex| self.graph.links(vertex, direction).cloned());
+                Answer::Links(links.collect())
             }
             Query::Properties { vertex } => Answer::Properties(self.graph.properties(&vertex).cloned()),
             Query::Degrees { direction, top } => Answer::Degrees(self.graph.degrees(direction, top)),

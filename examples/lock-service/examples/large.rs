@@ -26,7 +26,7 @@ fn open(opening: &Opening) -> Result<Locks, StateError> {
     Locks::open(opening, if opening.group == 0 { 32 << 20 } else { 256 << 10 })
 }
 
-/// What the service does for `Set`, with its state in memory.
+/// An in-memory version of the service that supports only `Set`, for comparison.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct InMemory {
     values: BTreeMap<String, Option<String>>,
@@ -56,10 +56,11 @@ impl App for InMemory {
     }
 }
 
-/// `KIND ID DIRECTORY ADDRESS…`: a node. The fourth joins the others, and the first creates the groups.
+/// Runs a node, given `KIND ID DIRECTORY ADDRESS…`. Node 4 joins the others, and node 1 creates the groups.
 async fn serve(arguments: &[String]) {
     let [kind, id, dir, all @ ..] = arguments else { panic!("{arguments:?}") };
-    let (id, initial_nodes) = (id.parse::<u64>().unwrap(), (1..=3).zip(all));
+    let id: u64 = id.parse().unwrap();
+    let initial_nodes = (1..=3).zip(all);
     if kind == "memory" {
         let node =
             Node::<InMemory>::builder(id, dir).serve_clients().cluster(initial_nodes).start().await.unwrap();
@@ -69,10 +70,13 @@ async fn serve(arguments: &[String]) {
     let builder =
         if id == 4 { builder.listen(&all[3]).join(&all[..3]) } else { builder.cluster(initial_nodes) };
     let node = builder.start().await.unwrap();
-    for group in (1..=GROUPS).filter(|_| kind == "groups") {
-        node.ready().await.unwrap();
-        let groups = node.groups();
-        if id == 1 { groups.lead(group).await } else { groups.join(group, &all[..1]).await }.unwrap();
+    if kind == "groups" {
+        for group in 1..=GROUPS {
+            node.ready().await.unwrap();
+            let groups = node.groups();
+            let opened = if id == 1 { groups.lead(group).await } else { groups.join(group, &all[..1]).await };
+            opened.unwrap();
+        }
     }
     panic!("{}", node.stopped().await);
 }
@@ -86,7 +90,7 @@ impl Cluster {
     fn start(kind: &str) -> Self {
         let mut cluster = Self {
             nodes: NodeProcesses::default(),
-            addresses: addresses(4).into_iter().map(|it| it.1).collect(),
+            addresses: addresses(4).into_iter().map(|(_, address)| address).collect(),
         };
         (1..=3).for_each(|id| cluster.launch(kind, id, &id.to_string()));
         cluster
@@ -102,7 +106,7 @@ impl Cluster {
         Client::connect(&self.addresses[..3]).within(Duration::from_secs(120))
     }
 
-    /// Waits until node `id` itself has the first value of `group`.
+    /// Waits until node `id` can serve the first value of `group`.
     async fn reads(&self, id: usize, group: u64) {
         let client =
             Client::<Locks>::connect([&self.addresses[id - 1]]).group(group).within(Duration::from_secs(600));
@@ -130,9 +134,10 @@ impl Cluster {
         kib.unwrap() >> 10
     }
 
-    /// Runs `work`, and prints how long it took and the most memory that one of the nodes `1..=nodes` had.
+    /// Runs `work`, and prints how long it took and the peak memory of any of the nodes `1..=nodes`.
     async fn step<T>(&self, what: &str, nodes: usize, work: impl Future<Output = T>) -> T {
-        let (started, mut peak_mib) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut peak_mib = 0;
         let sampling = async {
             loop {
                 peak_mib = (1..=nodes).map(|id| self.anonymous_mib(id)).fold(peak_mib, u64::max);
@@ -149,11 +154,15 @@ fn name(number: u64) -> String {
     format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-/// Sets the names from 0 on, and begins again after `names` of them, until `count` writes are done.
+/// Performs `count` writes, cycling through `names` different names.
 async fn write(client: &Client<Locks>, count: u64, names: u64, bytes: usize) {
     let next = AtomicU64::new(0);
     join_all((0..CLIENTS).map(|_| async {
-        while let Some(number) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < count) {
+        loop {
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            if number >= count {
+                break;
+            }
             client
                 .write(Command::Set {
                     name: name(number % names),
@@ -168,16 +177,20 @@ async fn write(client: &Client<Locks>, count: u64, names: u64, bytes: usize) {
 }
 
 fn bytes_in(dir: &Path) -> u64 {
-    let size =
-        |path: &Path| if path.is_dir() { bytes_in(path) } else { path.metadata().map_or(0, |it| it.len()) };
-    std::fs::read_dir(dir).unwrap().map(|entry| size(&entry.unwrap().path())).sum()
+    let mut bytes = 0;
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        bytes += if path.is_dir() { bytes_in(&path) } else { path.metadata().map_or(0, |file| file.len()) };
+    }
+    bytes
 }
 
 async fn speed() {
     for _ in 0..3 {
         let mut rates = Vec::new();
         for kind in ["memory", "disk"] {
-            let (cluster, count) = (Cluster::start(kind), 60_000);
+            let cluster = Cluster::start(kind);
+            let count = 60_000;
             let client = cluster.client();
             write(&client, 1_000, 10_000, 100).await;
             let started = Instant::now();
@@ -194,8 +207,10 @@ async fn speed() {
 }
 
 async fn large(mib: u64) {
-    let (mut cluster, names) = (Cluster::start("disk"), (mib << 20) / VALUE_BYTES as u64);
-    let (client, dir) = (cluster.client(), cluster.nodes.dir().to_owned());
+    let mut cluster = Cluster::start("disk");
+    let names = (mib << 20) / VALUE_BYTES as u64;
+    let client = cluster.client();
+    let dir = cluster.nodes.dir().to_owned();
     cluster.step(&format!("{mib} MiB written"), 3, write(&client, names, names, VALUE_BYTES)).await;
     let mut curl = tokio::process::Command::new("curl");
     // The node may still be applying.
@@ -239,7 +254,8 @@ async fn large(mib: u64) {
     );
 
     cluster.nodes.kill(&[1, 2, 3, 4]);
-    let (opener, first) = (StateOpener::new(open), dir.join("1"));
+    let opener = StateOpener::new(open);
+    let first = dir.join("1");
     assert!(
         !cluster.step("doctor", 0, Examination::read_with(&first, Some(&opener))).await.unwrap().is_damaged()
     );

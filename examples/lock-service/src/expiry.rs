@@ -1,5 +1,5 @@
-//! The leader's job: it ends locks whose time is over.
-#![allow(clippy::disallowed_methods)] // A program may use tokio's clock.
+//! The job that runs on the leader and releases expired locks.
+#![allow(clippy::disallowed_methods)] // An application may use tokio's clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,41 +10,49 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Answer, Command, Locks, Query};
 
-/// How often the job looks at the locks while there are any.
+/// How often the job checks the locks while there are any.
 const PAUSE: Duration = Duration::from_millis(100);
 const MAX_LOCKS_PER_COMMAND: usize = 1_000;
 
-/// Counts each lock's time on this node's clock, from when it first sees its last renewal. So a lock never ends
-/// early, and lasts longer if the leader changes.
+/// Releases locks whose TTL has passed.
+///
+/// The TTL is measured on this node's clock, from when the job first sees the lock's latest renewal. So a lock
+/// never expires early, but it lasts longer if the leader changes.
 pub async fn end_expired_locks(leader: Leader<Locks>) {
-    let (mut first_seen, mut index) = (BTreeMap::new(), 0);
+    // When each renewal was first seen, by its log index.
+    let mut first_seen: BTreeMap<u64, Instant> = BTreeMap::new();
+    let mut applied_index = 0;
     loop {
         if let Ok(Answer::Locks(locks)) = leader.read(Query::Locks).await {
-            let since = |renewed| (renewed, first_seen.get(&renewed).copied().unwrap_or_else(Instant::now));
-            first_seen = locks.iter().map(|(_, lock)| since(lock.renewed)).collect();
-            if locks.is_empty() {
-                index = leader.applied_beyond(index).await;
+            let previous = std::mem::take(&mut first_seen);
+            for (_, lock) in &locks {
+                let since = previous.get(&lock.renewed).copied().unwrap_or_else(Instant::now);
+                first_seen.insert(lock.renewed, since);
             }
-            let expired = locks.into_iter().filter(|(_, lock)| {
-                first_seen[&lock.renewed].elapsed() >= Duration::from_millis(lock.ttl_ms)
-            });
-            let expired: Vec<_> = expired.map(|(name, lock)| (name, lock.renewed)).collect();
-            for locks in expired.chunks(MAX_LOCKS_PER_COMMAND) {
-                // If a write fails, the next round tries again.
-                if let Err(WriteError::Refused { .. }) =
-                    leader.write(Command::ExpireAll { locks: locks.to_vec() }).await
-                {
-                    // The version of the application is not raised yet.
-                    join_all(
-                        locks
-                            .iter()
-                            .cloned()
-                            .map(|(name, renewed)| leader.write(Command::Expire { name, renewed })),
-                    )
-                    .await;
+            if locks.is_empty() {
+                applied_index = leader.applied_beyond(applied_index).await;
+            }
+            let mut expired = Vec::new();
+            for (name, lock) in locks {
+                if first_seen[&lock.renewed].elapsed() >= Duration::from_millis(lock.ttl_ms) {
+                    expired.push((name, lock.renewed));
                 }
             }
+            release(&leader, &expired).await;
         }
         sleep(PAUSE).await;
+    }
+}
+
+/// Releases locks, each given by its name and the log index of its latest renewal.
+async fn release(leader: &Leader<Locks>, expired: &[(String, u64)]) {
+    for locks in expired.chunks(MAX_LOCKS_PER_COMMAND) {
+        // If a write fails, the next round tries again.
+        let result = leader.write(Command::ExpireAll { locks: locks.to_vec() }).await;
+        if let Err(WriteError::Refused { .. }) = result {
+            // The application version has not been raised yet, so fall back to one command per lock.
+            let commands = locks.iter().cloned().map(|(name, renewed)| Command::Expire { name, renewed });
+            join_all(commands.map(|command| leader.write(command))).await;
+        }
     }
 }

@@ -1,6 +1,7 @@
-//! The formats of release 0.3.0, which kept the state in redb. Its nodes and today's exchange snapshots.
+//! The formats of release 0.3.0, which kept the state in redb. Its nodes exchange snapshots with current ones.
 //!
-//! There, each value follows a checksum. A snapshot is a byte for its format, and then each key and each value after its length.
+//! In that release, each value is prefixed with a checksum. A snapshot is a format byte, followed by
+//! length-prefixed keys and values.
 
 use std::io::{ErrorKind, Read, Write};
 use std::path::Path;
@@ -22,7 +23,7 @@ pub(crate) fn snapshot(tables: &View, out: &mut dyn Write) -> Result<(), StateEr
             out.write_all(part)?;
         }
     }
-    // No key is empty.
+    // An empty key marks the end, because real keys are never empty.
     Ok(out.write_all(&[0; 4])?)
 }
 
@@ -30,27 +31,29 @@ pub(crate) fn restore(tables: &mut Writer, input: &mut dyn Read) -> Result<(), S
     if read(input, 1)? != [FORMAT] {
         return Err(StateError::new("this snapshot was written by a newer lock-service"));
     }
-    let mut part =
-        || read(input, 4).and_then(|length| read(input, u32::from_le_bytes(length[..].try_into()?)));
-    while let key = part()?
+    while let key = read_length_prefixed(input)?
         && !key.is_empty()
     {
-        tables.put(DATA, &key, unseal(&key, &part()?)?);
+        tables.put(DATA, &key, unseal(&key, &read_length_prefixed(input)?)?);
     }
     Ok(())
 }
 
 pub(crate) fn hash(tables: &View) -> Result<u64, StateError> {
-    tables
-        .range(DATA, ..)
-        .try_fold(0, |hash, row| Ok(row.map(|(key, value)| hash_of(&(hash, &key[..], &value[..])))?))
+    let mut hash = 0;
+    for row in tables.range(DATA, ..) {
+        let (key, value) = row?;
+        hash = hash_of(&(hash, &key[..], &value[..]));
+    }
+    Ok(hash)
 }
 
-/// Returns the library's records.
+/// Copies the application's data from a redb file into `tables`, and returns the library's records.
 #[allow(clippy::type_complexity)]
 pub(crate) fn copy_database(file: &Path, tables: &mut Writer) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
     let database = Database::builder().set_cache_size(4 << 20).set_check_integrity_on_open(true).open(file);
-    let (database, mut records) = (database.map_err(failed)?, Vec::new());
+    let database = database.map_err(failed)?;
+    let mut records = Vec::new();
     let view = database.begin_read().map_err(failed)?;
     for name in ["data", "records"] {
         let table = view.open_table(TableDefinition::<&[u8], &[u8]>::new(name)).map_err(failed)?;
@@ -83,12 +86,21 @@ fn failed(error: impl Into<redb::Error>) -> StateError {
 
 fn read(input: &mut dyn Read, length: u32) -> Result<Vec<u8>, StateError> {
     let mut bytes = vec![0; length as usize];
-    Ok(input.read_exact(&mut bytes).map(|()| bytes)?)
+    input.read_exact(&mut bytes)?;
+    Ok(bytes)
 }
 
+fn read_length_prefixed(input: &mut dyn Read) -> Result<Vec<u8>, StateError> {
+    let length = u32::from_le_bytes(read(input, 4)?[..].try_into()?);
+    read(input, length)
+}
+
+/// Verifies and strips the checksum of a value.
 fn unseal<'a>(key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], StateError> {
-    let whole = sealed.split_first_chunk().filter(|(stated, value)| **stated == checksum(key, value));
-    Ok(whole.ok_or_else(|| StateError::damaged("a value does not match its checksum"))?.1)
+    match sealed.split_first_chunk() {
+        Some((stored, value)) if *stored == checksum(key, value) => Ok(value),
+        _ => Err(StateError::damaged("a value does not match its checksum")),
+    }
 }
 
 fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {

@@ -1,7 +1,7 @@
 //! Names with values, locks on them, and a list of the latest changes. The state is in the library's tables.
 //!
-//! `messages` is all that a client needs, and `rules` says what they do. `expiry` is the leader's job. `legacy` keeps the
-//! formats of release 0.3.0; a new service needs no such file.
+//! `messages` is all that a client needs, and `rules` implements them. `expiry` is the leader's job. `legacy`
+//! supports the formats of release 0.3.0; a new service does not need such a module.
 
 mod expiry;
 mod legacy;

@@ -1,6 +1,7 @@
 //! The node, the client, and the operator's commands.
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 use lock_service::{Answer, Command, Locks, Query, Reply, end_expired_locks};
@@ -10,7 +11,7 @@ use openraft_ctl::serve::{
     self, AccessOptions, ClusterList, LimitOptions, Running, Service, Stop, start_failure,
 };
 use openraft_ctl::{Commands, Environment, Program, access};
-use openraft_node::{Client, Consistency, Node, Opening, StateOpener, WriteError};
+use openraft_node::{Client, Consistency, Node, Opening, StateError, StateOpener, WriteError};
 
 const ENDPOINTS: &str = "127.0.0.1:7801,127.0.0.1:7802,127.0.0.1:7803";
 const PROGRAM: Program = Program {
@@ -72,21 +73,26 @@ enum Cli {
 }
 
 #[tokio::main]
-async fn main() -> std::process::ExitCode {
+async fn main() -> ExitCode {
     let service = Service::parse(PROGRAM.prepare(Cli::command()), "LOCKS_SERVE_", std::env::args_os());
     let cli: Cli = service.options();
     service.start_logs(if matches!(cli, Cli::Serve { .. }) { "info" } else { "warn" });
-    run(cli, &service)
-        .await
-        .map_or_else(|failure| failure.end(PROGRAM.name), |()| std::process::ExitCode::SUCCESS)
+    match run(cli, &service).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.end(PROGRAM.name),
+    }
+}
+
+fn open(opening: &Opening) -> Result<Locks, StateError> {
+    Locks::open(opening, 32 << 20)
 }
 
 async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
-    let open = |opening: &Opening| Locks::open(opening, 32 << 20);
     let command = match cli {
         Cli::Serve { id, data, cluster, join, existing, access, limits } => {
             access.warn_of_variables(&PROGRAM.environment);
-            let (access, mut stop) = (access.open()?, Stop::listen()?);
+            let access = access.open()?;
+            let mut stop = Stop::listen()?;
             access.reload_on_hangup(&mut stop);
             service.reload_on_hangup(&mut stop);
             let start = async || {
@@ -96,11 +102,12 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                     access.guard(limits.apply(builder)).app_version(Command::VERSION, Command::version);
                 let builder =
                     builder.adds_data(|command| matches!(command, Command::Set { value: Some(_), .. }));
-                let builder = match (&join, cluster.iter().find(|(listed, _)| *listed == id)) {
-                    (Some(member), Some((_, address))) => builder.listen(address).join([member]),
+                let builder = match (&join, cluster.address(id)) {
+                    (Some(member), Some(address)) => builder.listen(address).join([member]),
                     _ => builder.cluster(cluster.iter()),
                 };
-                let builder = if existing { builder.existing() } else { builder }.fence_differing_states();
+                let builder = if existing { builder.existing() } else { builder };
+                let builder = builder.fence_differing_states();
                 lock_service::start(builder).await.map(Running::new).map_err(start_failure)
             };
             return serve::run(stop, start).await;
@@ -110,25 +117,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
             Answer::Value(Some(value)) => return say(value + "\n"),
             _ => return Err(error("the name has no value")),
         },
-        Cli::Watch { mut after } => {
-            let (client, mut index) = (connect()?, 0);
-            while let Answer::Events(events) = read(&client, Query::Events { after }).await? {
-                if events.is_empty() {
-                    index = client.applied_beyond(index).await.map_err(error)?;
-                }
-                for (number, event) in events {
-                    if number > after + 1 {
-                        return Err(error(format!(
-                            "the oldest available change after {after} is {number}: those in between are no \
-                             longer kept, or a restore or recovery has cut the history"
-                        )));
-                    }
-                    say(format!("{number} {event:?}\n"))?;
-                    after = number;
-                }
-            }
-            return Err(error("unexpected response: the nodes run a different application"));
-        }
+        Cli::Watch { after } => return watch(after).await,
         Cli::Set { name, value, token } => Command::Set { name, value, token },
         Cli::Lock { name, holder, ttl_ms } => Command::Acquire { name, holder, ttl_ms },
         Cli::Unlock { name, token } => Command::Release { name, token },
@@ -147,6 +136,28 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
     }
 }
 
+/// Prints the events that follow event number `after`, and keeps waiting for more.
+async fn watch(mut after: u64) -> Result<(), Failure> {
+    let client = connect()?;
+    let mut applied_index = 0;
+    while let Answer::Events(events) = read(&client, Query::Events { after }).await? {
+        if events.is_empty() {
+            applied_index = client.applied_beyond(applied_index).await.map_err(error)?;
+        }
+        for (number, event) in events {
+            if number > after + 1 {
+                return Err(error(format!(
+                    "the oldest available change after {after} is {number}: those in between are no \
+                     longer kept, or a restore or recovery has cut the history"
+                )));
+            }
+            say(format!("{number} {event:?}\n"))?;
+            after = number;
+        }
+    }
+    Err(error("unexpected response: the nodes run a different application"))
+}
+
 fn connect() -> Result<Client<Locks>, Failure> {
     let Environment { endpoints, tls_cert, tls_key, tls_ca, token_file } = PROGRAM.environment;
     let [cert, key, ca, token] =
@@ -155,8 +166,15 @@ fn connect() -> Result<Client<Locks>, Failure> {
     if tls.is_none() && cert.or(key).or(ca).is_some() {
         return Err(Failure::Usage(format!("TLS needs all of {tls_cert}, {tls_key} and {tls_ca}")));
     }
-    let client = Client::connect(std::env::var(endpoints).as_deref().unwrap_or(ENDPOINTS).split(','));
-    Ok(access::token(&token)?.into_iter().fold(tls.into_iter().fold(client, Client::tls), Client::token))
+    let mut client = Client::connect(std::env::var(endpoints).as_deref().unwrap_or(ENDPOINTS).split(','));
+    let token = access::token(&token)?;
+    if let Some(tls) = tls {
+        client = client.tls(tls);
+    }
+    if let Some(token) = token {
+        client = client.token(token);
+    }
+    Ok(client)
 }
 
 async fn read(client: &Client<Locks>, query: Query) -> Result<Answer, Failure> {

@@ -1,19 +1,19 @@
-//! What clients and nodes say to each other. Logs keep old commands, so new variants go at the end.
+//! The messages between clients and nodes. Logs contain old commands, so add new variants only at the end.
 #![allow(missing_docs)] // The variants explain their fields.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Command {
-    /// Sets a name, or deletes it with `None`. If it is locked, this needs the token of the lock, and otherwise none.
+    /// Sets a name, or deletes it with `None`. `token` must be that of the name's lock, or `None` if it has none.
     Set { name: String, value: Option<String>, token: Option<u64> },
-    /// Locks a name for `ttl_ms`. The same holder renews its lock with this.
+    /// Locks a name for `ttl_ms`. If `holder` already has the lock, this renews it.
     Acquire { name: String, holder: String, ttl_ms: u64 },
-    /// Ends the lock with this token.
+    /// Releases the lock with this token.
     Release { name: String, token: u64 },
-    /// The leader ends a lock, unless that was renewed after the entry `renewed`.
+    /// Sent by the leader to release an expired lock, unless it was renewed after log index `renewed`.
     Expire { name: String, renewed: u64 },
-    /// The same for many names. It needs the version 1 of the application.
+    /// Like `Expire`, for many names. Requires application version 1.
     ExpireAll { locks: Vec<(String, u64)> },
 }
 
@@ -23,7 +23,10 @@ impl Command {
 
     /// The version that this command needs.
     pub fn version(&self) -> u16 {
-        matches!(self, Self::ExpireAll { .. }).into()
+        match self {
+            Self::ExpireAll { .. } => 1,
+            _ => 0,
+        }
     }
 }
 
@@ -33,7 +36,7 @@ pub enum Reply {
     Granted {
         token: u64,
     },
-    /// Nothing was changed, because the name has this lock, or none.
+    /// Nothing was changed. `lock` is the name's current lock, if any.
     Refused {
         lock: Option<Lock>,
     },
@@ -55,13 +58,13 @@ pub enum Query {
 pub enum Answer {
     Value(Option<String>),
     Locks(Vec<(String, Lock)>),
-    /// Events are numbered from 1 on. Where a number is not the next, the events before it are no longer kept, or a
-    /// restore or a recovery has cut the history.
+    /// Events are numbered from 1. A gap means that the missing events are no longer kept, or that a restore
+    /// or recovery has cut the history.
     Events(Vec<(u64, Event)>),
 }
 
-/// Token and renewal are indexes of the log, so they only rise. After a restore or a recovery, each lock that is
-/// kept or new has a token above all earlier ones.
+/// `token` and `renewed` are log indexes, so they only increase. After a restore or recovery, every lock,
+/// whether kept or new, has a token above all earlier ones.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Lock {
     pub holder: String,

@@ -1,4 +1,4 @@
-//! What commands and queries do. The first byte of a key says what it is for.
+//! Implements the commands and queries. The first byte of each key identifies the kind of row.
 
 use std::io::{Read, Write};
 
@@ -44,20 +44,17 @@ impl TableApp for Rules {
             }
         };
         let lock: Option<Lock> = get(tables, LOCK, name)?;
-        let (current_token, last_renewed) = lock.as_ref().map(|lock| (lock.token, lock.renewed)).unzip();
+        let current_token = lock.as_ref().map(|lock| lock.token);
+        let last_renewed = lock.as_ref().map(|lock| lock.renewed);
         let (reply, event) = match command {
             Set { value, token, .. } if *token == current_token => {
                 put(tables, VALUE, name, value.as_ref())?;
                 (Reply::Done, Event::Set(name.clone()))
             }
             Acquire { holder, ttl_ms, .. } if lock.as_ref().is_none_or(|lock| lock.holder == *holder) => {
-                let (token, renewed) = (current_token.unwrap_or(log_id.index), log_id.index);
-                put(
-                    tables,
-                    LOCK,
-                    name,
-                    Some(&Lock { holder: holder.clone(), token, ttl_ms: *ttl_ms, renewed }),
-                )?;
+                let token = current_token.unwrap_or(log_id.index);
+                let lock = Lock { holder: holder.clone(), token, ttl_ms: *ttl_ms, renewed: log_id.index };
+                put(tables, LOCK, name, Some(&lock))?;
                 (Reply::Granted { token }, Event::Locked(name.clone()))
             }
             Release { token, .. } if Some(*token) == current_token => unlock(tables, name),
@@ -81,14 +78,14 @@ impl TableApp for Rules {
         })
     }
 
-    /// After a restore or a recovery, watchers may know the numbers of events that are lost. So the numbers go on above
-    /// them, and each watcher notices the gap.
+    /// After a restore or recovery, watchers may have seen events that were lost. So the numbering continues
+    /// above those, and every watcher notices the gap.
     fn pass_cut(&self, tables: &mut Writer, cut: HistoryCut) -> Result<(), StateError> {
-        // A lock that is kept may have had later holders. Its holder learns the new token when it renews the lock.
+        // A surviving lock may have had later holders. Its holder learns the new token on renewal.
         for (name, lock) in locks(tables)? {
             put(tables, LOCK, name, Some(&Lock { token: cut.resumed_at, ..lock }))?;
         }
-        // New events push out only those after the gap.
+        // New events only evict those after the gap, so trim the older ones here.
         if let Some((last, _)) = events(tables, 0, usize::MAX)?.iter().nth_back(KEPT_EVENTS as usize) {
             tables.delete_range(DATA, key(EVENT, [])..=key(EVENT, last.to_be_bytes()));
         }
@@ -118,15 +115,21 @@ fn unlock(tables: &mut Writer, name: &str) -> (Reply, Event) {
 }
 
 fn locks(tables: &View) -> Result<Vec<(String, Lock)>, StateError> {
-    list(tables, LOCK, [])
-        .map(|row| row.and_then(|(name, lock)| Ok((String::from_utf8(name)?, lock))))
-        .collect()
+    let mut locks = Vec::new();
+    for row in list(tables, LOCK, []) {
+        let (name, lock) = row?;
+        locks.push((String::from_utf8(name)?, lock));
+    }
+    Ok(locks)
 }
 
 fn events(tables: &View, first: u64, limit: usize) -> Result<Vec<(u64, Event)>, StateError> {
-    let rows = list(tables, EVENT, first.to_be_bytes()).take(limit);
-    rows.map(|row| row.and_then(|(number, event)| Ok((u64::from_be_bytes(number[..].try_into()?), event))))
-        .collect()
+    let mut events = Vec::new();
+    for row in list(tables, EVENT, first.to_be_bytes()).take(limit) {
+        let (number, event) = row?;
+        events.push((u64::from_be_bytes(number[..].try_into()?), event));
+    }
+    Ok(events)
 }
 
 fn key(kind: u8, name: impl AsRef<[u8]>) -> Vec<u8> {

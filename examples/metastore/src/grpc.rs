@@ -66,8 +66,8 @@ impl meta_server::Meta for Service {
     async fn watch(&self, request: Request<WatchRequest>) -> Answer<Self::WatchStream> {
         let WatchRequest { prefix, after } = request.into_inner();
         let writes = self.0.follow(CHANGES, after).map_err(status).map_ok(move |changes| {
-            let (revision, events) = (changes.position, changes.events.into_iter());
-            let entries = events.filter(|(key, _)| key.starts_with(&prefix));
+            let revision = changes.position;
+            let entries = changes.events.into_iter().filter(|(key, _)| key.starts_with(&prefix));
             Entries { entries: entries.map(|(key, value)| entry(key, value, revision)).collect(), revision }
         });
         Ok(writes.try_filter(|write| ready(!write.entries.is_empty())).boxed().into())

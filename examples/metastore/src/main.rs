@@ -48,20 +48,33 @@ struct Export {
 
 fn import(tables: &mut Writer, export: &str) -> Result<(), StateError> {
     let Json(Export { keys, counters }) = export.parse()?;
-    counters.iter().try_for_each(|(name, last)| COUNTERS.put(tables, name, last))?;
-    Ok(keys.into_iter().try_for_each(|(key, value)| ROWS.put(tables, key, &(value, 1)))?)
+    for (name, last) in &counters {
+        COUNTERS.put(tables, name, last)?;
+    }
+    for (key, value) in keys {
+        ROWS.put(tables, key, &(value, 1))?;
+    }
+    Ok(())
 }
 
 async fn run(cli: Cli) -> Result<(), Failure> {
-    let (id, data, cluster, join, existing) = match cli {
-        Cli::Serve { id, data, cluster, join, existing } => (id, data, cluster, join, existing),
+    match cli {
+        Cli::Serve { id, data, cluster, join, existing } => serve(id, data, cluster, join, existing).await,
         Cli::Import { export, backup } => {
             let fill = |tables: &mut Writer| import(tables, &std::fs::read_to_string(&export)?);
             let imported = Backup::import::<Metadata>(backup, "openraft", fill);
-            return imported
-                .map_err(|cause| Failure::error(format!("cannot import {}: {cause}", export.display())));
+            imported.map_err(|cause| Failure::error(format!("cannot import {}: {cause}", export.display())))
         }
-    };
+    }
+}
+
+async fn serve(
+    id: u64,
+    data: PathBuf,
+    cluster: ClusterList,
+    join: Option<String>,
+    existing: bool,
+) -> Result<(), Failure> {
     let start = async || {
         let builder = Node::builder_on_tables(id, &data, |_| Metadata)
             .fence_differing_states()
@@ -81,5 +94,8 @@ async fn run(cli: Cli) -> Result<(), Failure> {
 #[tokio::main]
 async fn main() -> ExitCode {
     openraft_logs::start("info");
-    run(Cli::parse()).await.map_or_else(|failure| failure.end("metastore"), |()| ExitCode::SUCCESS)
+    match run(Cli::parse()).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.end("metastore"),
+    }
 }

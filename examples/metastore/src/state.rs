@@ -55,12 +55,16 @@ impl TableApp for Metadata {
             Command::Delete { key } if ROWS.get(tables, key)?.is_none() => {}
             Command::Delete { key } => delete(tables, key.clone())?,
             Command::DeletePrefix { prefix } => {
-                ROWS.range(&View::clone(tables), Prefix(prefix))
-                    .try_for_each(|row| delete(tables, row?.0))?;
+                for row in ROWS.range(&View::clone(tables), Prefix(prefix)) {
+                    let (key, _) = row?;
+                    delete(tables, key)?;
+                }
             }
             Command::NextId { counter } => {
                 let id = COUNTERS.get(tables, counter)?.unwrap_or(0).checked_add(1);
-                id.map_or(Ok(()), |id| COUNTERS.put(tables, counter, &id))?;
+                if let Some(id) = id {
+                    COUNTERS.put(tables, counter, &id)?;
+                }
                 return Ok(id);
             }
             Command::Tick(tick) => DEADLINES.expire(tables, tick, delete)?,

@@ -1,10 +1,14 @@
-//! Five real processes on this machine, under load: 4 groups become 32 and then 8, while nodes are killed and a backup is taken.
-//! `resizing [KEYS]` fails if a check does, and prints how long a key has waited at most. The default is a million keys.
-//! `resizing bucket [KEYS]` instead moves one bucket with about that many objects of 1 KiB, while it is written and read.
+//! Resizes a cluster of five local processes under load, from 4 groups to 32 and then to 8, while nodes are
+//! killed and a backup is taken.
 //!
-//! Each key has one writer, which counts its puts in the location. So its history is linearizable exactly if each read finds a
-//! put that has begun, and none before the last one that was acknowledged or read when the read began. A put that is applied
-//! twice, or after a lost one, meets another version than it expects.
+//! `resizing [KEYS]` fails if any check does, and prints the longest wait for a key. The default is a million
+//! keys. `resizing bucket [KEYS]` instead moves one bucket with about that many objects of 1 KiB, while it is
+//! written and read.
+//!
+//! Each key has a single writer, which stores a counter of its puts in the location. So the key's history is
+//! linearizable if and only if every read returns a put that has begun, and that is no older than the last one
+//! acknowledged or read when the read began. A put that is applied twice, or after a lost one, finds an
+//! unexpected version.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 // Real processes keep real time.
 
@@ -25,7 +29,7 @@ use tokio::time::{sleep, timeout};
 
 const NODES: usize = 5;
 const OBJECTS_PER_BUCKET: usize = 100;
-/// How many keys are written at the same time: at first, and while the groups change.
+/// How many keys are written concurrently: during the initial fill, and during a resize.
 const FILLERS: usize = 256;
 const WRITERS: usize = 32;
 /// How long one request may take, with all its attempts.
@@ -33,7 +37,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const PHASE_TIMEOUT: Duration = Duration::from_secs(1_800);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// `ID DIRECTORY ADDRESS…`: a node.
+/// Runs a node, given `ID DIRECTORY ADDRESS…`.
 async fn serve(arguments: &[String]) {
     let [id, dir, all @ ..] = arguments else { panic!("{arguments:?}") };
     let builder = Node::builder_on_tables(id.parse().unwrap(), dir, |_| Namespace).plan(GroupPlan::new(4, 3));
@@ -52,7 +56,8 @@ async fn ask(nodes: &[String], method: &'static str, path: &str) -> Vec<u8> {
     let begun = Instant::now();
     loop {
         for address in nodes {
-            let (address, target) = (address.clone(), path.to_owned());
+            let address = address.clone();
+            let target = path.to_owned();
             let answer = tokio::task::spawn_blocking(move || request(&address, method, &target, b""));
             let failure = match answer.await.unwrap() {
                 Ok(answer) if answer.status == 200 => return answer.body,
@@ -69,7 +74,7 @@ async fn progress(cluster: &[String]) -> Resize {
     serde_json::from_slice(&ask(cluster, "GET", RESIZE_PATH).await).unwrap()
 }
 
-/// Kills one node after the other, and starts it again, until no slot is left to move.
+/// Kills and restarts the nodes in turn, until no slot is left to move.
 async fn kill_until_resized(nodes: &mut NodeProcesses, cluster: &[String], kills: &mut usize) {
     loop {
         let id = *kills % NODES + 1;
@@ -101,11 +106,12 @@ struct Load {
     writer: Client<Names>,
     reader: Client<Names>,
     rounds: Cell<u64>,
-    /// Whether most objects are in [`LARGE_BUCKET`], and have long locations. The others show how long its neighbours wait.
+    /// Whether most objects are in [`LARGE_BUCKET`], and have long locations. The remaining objects show how
+    /// long other buckets have to wait.
     has_large_bucket: bool,
 }
 
-/// A group of four gives its slot away when they become one.
+/// Its slot has to move when four groups merge into one.
 const LARGE_BUCKET: &str = "large";
 
 fn number_in(location: &str) -> u32 {
@@ -114,16 +120,20 @@ fn number_in(location: &str) -> u32 {
 
 impl Load {
     fn bucket_and_name(&self, key: usize) -> (String, String) {
-        match self.has_large_bucket && !key.is_multiple_of(WRITERS) {
-            true => (LARGE_BUCKET.to_owned(), key.to_string()),
-            false => (format!("bucket-{}", key / OBJECTS_PER_BUCKET), key.to_string()),
+        if self.has_large_bucket && !key.is_multiple_of(WRITERS) {
+            (LARGE_BUCKET.to_owned(), key.to_string())
+        } else {
+            (format!("bucket-{}", key / OBJECTS_PER_BUCKET), key.to_string())
         }
     }
 
     /// Returns how long it took, as `get` does.
     async fn put(&self, key: usize) -> Duration {
-        let (history, (bucket, name), started) = (&self.keys[key], self.bucket_and_name(key), Instant::now());
-        let (number, before) = (history.begun.get() + 1, history.version.get());
+        let history = &self.keys[key];
+        let (bucket, name) = self.bucket_and_name(key);
+        let started = Instant::now();
+        let number = history.begun.get() + 1;
+        let before = history.version.get();
         history.begun.set(number);
         let expect = if number == 1 { Expect::Absent } else { Expect::Version(before) };
         let location = format!("{number:<0$}", if self.has_large_bucket { LONGEST } else { 0 });
@@ -136,11 +146,14 @@ impl Load {
     }
 
     async fn get(&self, key: usize) -> Duration {
-        let (history, (bucket, name), started) = (&self.keys[key], self.bucket_and_name(key), Instant::now());
+        let history = &self.keys[key];
+        let (bucket, name) = self.bucket_and_name(key);
+        let started = Instant::now();
         let oldest_allowed = history.seen.get();
         let answer = self.reader.read(Query::Get { bucket, name }, Consistency::Linearizable).await;
         let Ok(Answer::Object(Some(object))) = answer else { panic!("the key {key}: {answer:?}") };
-        let (number, allowed) = (number_in(&object.location), oldest_allowed..=history.begun.get());
+        let number = number_in(&object.location);
+        let allowed = oldest_allowed..=history.begun.get();
         assert!(allowed.contains(&number), "the key {key} has the put {number}, and not one of {allowed:?}");
         history.seen.set(history.seen.get().max(number));
         started.elapsed()
@@ -168,7 +181,9 @@ impl Load {
 
     /// Keeps the load up during `phase`, and prints the longest wait of a key.
     async fn during<T>(&self, what: &str, phase: impl Future<Output = T>) -> T {
-        let (is_over, started, rounds) = (Cell::new(false), Instant::now(), self.rounds.get());
+        let is_over = Cell::new(false);
+        let started = Instant::now();
+        let rounds = self.rounds.get();
         let phase = async {
             let result = timeout(PHASE_TIMEOUT, phase).await;
             is_over.set(true);
@@ -189,14 +204,16 @@ impl Load {
         self.keys.iter().map(|history| history.seen.get()).collect()
     }
 
-    /// Checks that a listing has each key once, with a put that has begun and is none before that in `oldest_allowed`.
+    /// Checks that a listing has each key once, with a put that has begun and is not older than allowed.
     async fn check_listing(&self, client: &Client<Names>, oldest_allowed: Vec<u32>) {
-        let (mut is_listed, mut next) = (vec![false; self.keys.len()], Some(Listing::of(TABLE)));
+        let mut is_listed = vec![false; self.keys.len()];
+        let mut next = Some(Listing::of(TABLE));
         while let Some(listing) = next {
             let page = client.list(&listing).await.unwrap();
             for row in page.rows {
                 let (bucket, name, object) = listed(row).unwrap();
-                let (key, number) = (name.parse::<usize>().unwrap(), number_in(&object.location));
+                let key: usize = name.parse().unwrap();
+                let number = number_in(&object.location);
                 let allowed = oldest_allowed[key]..=self.keys[key].begun.get();
                 assert_eq!((bucket, name), self.bucket_and_name(key));
                 assert!(
@@ -212,7 +229,7 @@ impl Load {
     }
 }
 
-/// Restores `backup` on the address of a node that is gone. It must have all that was `seen` before it began.
+/// Restores `backup` on the address of a stopped node. It must contain every put `seen` before it began.
 async fn check_backup(
     nodes: &mut NodeProcesses,
     cluster: &[String],
@@ -231,14 +248,13 @@ async fn check_backup(
 async fn start(keys: usize, has_large_bucket: bool) -> (NodeProcesses, Vec<String>, Load) {
     assert!(keys >= WRITERS, "give at least {WRITERS} keys");
     let mut nodes = NodeProcesses::default();
-    let cluster: Vec<String> = addresses(NODES as u64).into_iter().map(|it| it.1).collect();
+    let cluster: Vec<String> = addresses(NODES as u64).into_iter().map(|(_, address)| address).collect();
     (1..=NODES).for_each(|id| launch(&mut nodes, id, &id.to_string(), &cluster));
-    let connect = || Client::<Names>::connect(&cluster).within(REQUEST_TIMEOUT);
     let histories = (0..keys).map(|_| History::default()).collect();
     let load = Load {
         keys: histories,
-        writer: connect(),
-        reader: connect(),
+        writer: connect(&cluster),
+        reader: connect(&cluster),
         rounds: Cell::new(0),
         has_large_bucket,
     };
@@ -248,22 +264,26 @@ async fn start(keys: usize, has_large_bucket: bool) -> (NodeProcesses, Vec<Strin
     (nodes, cluster, load)
 }
 
-/// The most anonymous memory that one node has now, in MiB.
+fn connect(cluster: &[String]) -> Client<Names> {
+    Client::connect(cluster).within(REQUEST_TIMEOUT)
+}
+
+/// The anonymous memory of the node that currently uses the most.
 fn max_memory_mib(nodes: &NodeProcesses) -> u64 {
-    let kib = |id| {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", nodes.pid(id))).ok()?;
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next()?.parse::<u64>().ok())
-    };
-    (1..=NODES).filter_map(kib).max().unwrap_or(0) >> 10
+    (1..=NODES).filter_map(|id| memory_kib(nodes, id)).max().unwrap_or(0) >> 10
+}
+
+fn memory_kib(nodes: &NodeProcesses, id: usize) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", nodes.pid(id))).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next()?.parse().ok())
 }
 
 async fn move_one_bucket(keys: usize) {
     assert!(slot_of(LARGE_BUCKET.as_bytes()) >= SLOTS / 4);
     let (nodes, cluster, load) = start(keys, true).await;
     load.during("no slot moves", sleep(Duration::from_secs(10))).await;
-    let (before, mut peak) = (max_memory_mib(&nodes), 0);
+    let before = max_memory_mib(&nodes);
+    let mut peak = 0;
     let merge = async {
         ask(&cluster, "POST", &format!("{RESIZE_PATH}?groups=1")).await;
         loop {
@@ -283,7 +303,9 @@ async fn move_one_bucket(keys: usize) {
 
 async fn run(keys: usize) {
     let (mut nodes, cluster, load) = start(keys, false).await;
-    let (backup, mut seen_before_backup, mut kills) = (nodes.dir().join("backup"), Vec::new(), 0);
+    let backup = nodes.dir().join("backup");
+    let mut seen_before_backup = Vec::new();
+    let mut kills = 0;
     for groups in [32u16, 8] {
         // The nodes settle meanwhile, so that the last kill does not count as a wait for a move.
         load.during("no slot moves", sleep(Duration::from_secs(10))).await;
@@ -296,7 +318,7 @@ async fn run(keys: usize) {
         };
         load.during(&format!("to {groups} groups, the first half, without kills"), first_half).await;
 
-        // No slot moves during a backup, so attempts that kills break again and again would stop the resize.
+        // No slot moves during a backup, so a backup that kills keep interrupting would stall the resize.
         if groups == 8 {
             seen_before_backup = load.seen();
             let file = load.during("a backup, without kills", ask(&cluster, "GET", BACKUP_PATH)).await;
@@ -317,17 +339,19 @@ async fn run(keys: usize) {
     check_backup(&mut nodes, &cluster, &backup, &load, seen_before_backup).await;
 }
 
+fn key_count(argument: Option<&str>, default: usize) -> usize {
+    argument.map_or(default, |keys| keys.parse().expect("a number of keys"))
+}
+
 #[tokio::main]
 async fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let keys =
-        |given: Option<&str>, default| given.map_or(default, |keys| keys.parse().expect("a number of keys"));
     match arguments.first().map(String::as_str) {
         Some("node") => {
             openraft_logs::start("info");
             serve(&arguments[1..]).await;
         }
-        Some("bucket") => move_one_bucket(keys(arguments.get(1).map(String::as_str), 1_100_000)).await,
-        given => run(keys(given, 1_000_000)).await,
+        Some("bucket") => move_one_bucket(key_count(arguments.get(1).map(String::as_str), 1_100_000)).await,
+        argument => run(key_count(argument, 1_000_000)).await,
     }
 }

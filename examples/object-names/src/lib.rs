@@ -1,6 +1,7 @@
 //! The namespace of an object store: which objects each bucket has, and where their bytes are.
 //!
-//! The bucket is the routing key. So one group has all its names, in order, and the library may move it to another.
+//! The bucket is the routing key. So one group holds all of a bucket's names in order, and the library can
+//! move the bucket to another group.
 #![allow(missing_docs, reason = "the fields of the messages are described with their variants")]
 
 use futures::future::BoxFuture;
@@ -13,9 +14,9 @@ use serde::{Deserialize, Serialize};
 /// The table that `Client::list` reads, for all buckets at once.
 pub const TABLE: &str = "objects";
 const OBJECTS: SlottedTable = Table::slotted(TABLE);
-/// The most bytes of a bucket, a name or a location.
+/// The maximum length of a bucket, name or location, in bytes.
 pub const LONGEST: usize = 1_024;
-/// The most objects in one answer.
+/// The maximum number of objects in one answer.
 pub const PAGE: u16 = 1_000;
 
 /// The rules of the service.
@@ -32,14 +33,14 @@ pub fn start(
     Box::pin(builder.start())
 }
 
-/// What a name stands for. Each put gives it a greater `version`, also after a delete or a move to another group.
+/// The metadata of an object. Every put increases `version`, even after a delete or a move to another group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
     pub version: u64,
     pub location: String,
 }
 
-/// What a command expects of its object, like `If-None-Match` and `If-Match` in HTTP.
+/// The precondition of a command, like `If-None-Match` and `If-Match` in HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expect {
     Any,
@@ -51,16 +52,16 @@ pub enum Expect {
 pub enum Command {
     /// Creates or replaces an object.
     Put { bucket: String, name: String, location: String, expect: Expect },
-    /// Deletes an object, if it is there.
+    /// Deletes an object, if it exists.
     Delete { bucket: String, name: String, expect: Expect },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The object has this version now.
+    /// The object's new version.
     Put(u64),
     Deleted,
-    /// Nothing has changed: the object has this version, or is absent, and the command has expected otherwise.
+    /// The precondition failed, so nothing was changed. Holds the object's version, or `None` if it is absent.
     Conflict(Option<u64>),
     /// Nothing has changed: see [`LONGEST`].
     TooLong,
@@ -70,7 +71,8 @@ pub enum Reply {
 pub enum Query {
     /// One object.
     Get { bucket: String, name: String },
-    /// The first `limit` objects, from 1 to [`PAGE`], whose names begin with `prefix` and come `after` a name.
+    /// Up to `limit` objects whose names begin with `prefix` and sort after `after`. The limit is clamped to
+    /// between 1 and [`PAGE`].
     List { bucket: String, prefix: String, after: Option<String>, limit: u16 },
 }
 
@@ -130,9 +132,10 @@ impl TableApp for Namespace {
             Query::Get { bucket, name } => return Ok(Answer::Object(find(tables, &bucket, &name)?)),
             Query::List { bucket, prefix, after, limit } => (bucket, prefix, after, limit.clamp(1, PAGE)),
         };
-        // No name lies between `after` and the same with a zero byte.
+        // Appending a zero byte gives the smallest name that sorts after `after`.
         let first = after.map_or_else(String::new, |after| after + "\0").max(prefix.clone());
-        let (mut objects, mut next) = (Vec::<(String, Object)>::new(), None);
+        let mut objects: Vec<(String, Object)> = Vec::new();
+        let mut next = None;
         for row in tables.range(OBJECTS.of(&bucket), first..) {
             let (name, value) = row?;
             if !name.starts_with(prefix.as_bytes()) {
@@ -155,7 +158,7 @@ fn find(tables: &View, bucket: &str, name: &str) -> Result<Option<Object>, State
 /// The bucket, the name and the object in a row of [`TABLE`].
 ///
 /// # Errors
-/// If another program has written the row.
+/// If a different application wrote the row.
 pub fn listed(row: ListedRow) -> Result<(String, String, Object), StateError> {
     Ok((String::from_utf8(row.routing_key)?, String::from_utf8(row.key)?, postcard::from_bytes(&row.value)?))
 }

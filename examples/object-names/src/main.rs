@@ -1,6 +1,7 @@
 //! The node, the client, and the operator's commands.
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 use object_names::{
@@ -12,7 +13,9 @@ use openraft_ctl::serve::{
     self, AccessOptions, ClusterList, LimitOptions, Running, Service, Stop, start_failure,
 };
 use openraft_ctl::{Commands, Environment, Program, access};
-use openraft_node::{Client, Consistency, GroupPlan, Listing, Node, Opening, StateOpener, WriteError};
+use openraft_node::{
+    Client, Consistency, GroupPlan, Listing, Node, Opening, StateError, StateOpener, WriteError,
+};
 
 const REPLICAS: u8 = 3;
 const ENDPOINTS: &str = "127.0.0.1:7851,127.0.0.1:7852,127.0.0.1:7853";
@@ -91,26 +94,33 @@ enum Cli {
 }
 
 #[tokio::main]
-async fn main() -> std::process::ExitCode {
+async fn main() -> ExitCode {
     let service = Service::parse(PROGRAM.prepare(Cli::command()), "OBJECTS_SERVE_", std::env::args_os());
     let cli: Cli = service.options();
     service.start_logs(if matches!(cli, Cli::Serve { .. }) { "info" } else { "warn" });
-    run(cli, &service)
-        .await
-        .map_or_else(|failure| failure.end(PROGRAM.name), |()| std::process::ExitCode::SUCCESS)
+    match run(cli, &service).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.end(PROGRAM.name),
+    }
+}
+
+fn open(opening: &Opening) -> Result<Names, StateError> {
+    Names::of(Namespace, opening)
 }
 
 async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
-    let open = |opening: &Opening| Names::of(Namespace, opening);
     let command = match cli {
         Cli::Serve { id, data, cluster, join, existing, groups, split_above, access, limits } => {
             access.warn_of_variables(&PROGRAM.environment);
-            let (access, mut stop) = (access.open()?, Stop::listen()?);
+            let access = access.open()?;
+            let mut stop = Stop::listen()?;
             access.reload_on_hangup(&mut stop);
             service.reload_on_hangup(&mut stop);
             let start = async || {
-                let plan =
-                    split_above.into_iter().fold(GroupPlan::new(groups, REPLICAS), GroupPlan::split_above);
+                let mut plan = GroupPlan::new(groups, REPLICAS);
+                if let Some(bytes) = split_above {
+                    plan = plan.split_above(bytes);
+                }
                 let builder = Node::builder_on_disk(id, &data, open).plan(plan).serve_clients();
                 let builder = access
                     .guard(limits.apply(builder))
@@ -119,7 +129,8 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                     (Some(member), Some(address)) => builder.listen(address).join([member]),
                     _ => builder.cluster(cluster.iter()),
                 };
-                let builder = if existing { builder.existing() } else { builder }.fence_differing_states();
+                let builder = if existing { builder.existing() } else { builder };
+                let builder = builder.fence_differing_states();
                 object_names::start(builder).await.map(Running::new).map_err(start_failure)
             };
             return serve::run(stop, start).await;
@@ -158,7 +169,8 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
 }
 
 async fn list(bucket: String, prefix: String) -> Result<(), Failure> {
-    let (client, mut after) = (connect()?, None);
+    let client = connect()?;
+    let mut after = None;
     loop {
         let query = Query::List { bucket: bucket.clone(), prefix: prefix.clone(), after, limit: PAGE };
         let Answer::Page { objects, next } = read(&client, query).await? else {
@@ -173,7 +185,8 @@ async fn list(bucket: String, prefix: String) -> Result<(), Failure> {
 }
 
 async fn list_all() -> Result<(), Failure> {
-    let (client, mut next) = (connect()?, Some(Listing::of(TABLE)));
+    let client = connect()?;
+    let mut next = Some(Listing::of(TABLE));
     while let Some(listing) = next {
         let page = client.list(&listing).await.map_err(error)?;
         for row in page.rows {
@@ -197,8 +210,15 @@ fn connect() -> Result<Client<Names>, Failure> {
     if tls.is_none() && cert.or(key).or(ca).is_some() {
         return Err(Failure::Usage(format!("TLS needs all of {tls_cert}, {tls_key} and {tls_ca}")));
     }
-    let client = Client::connect(std::env::var(endpoints).as_deref().unwrap_or(ENDPOINTS).split(','));
-    Ok(access::token(&token)?.into_iter().fold(tls.into_iter().fold(client, Client::tls), Client::token))
+    let mut client = Client::connect(std::env::var(endpoints).as_deref().unwrap_or(ENDPOINTS).split(','));
+    let token = access::token(&token)?;
+    if let Some(tls) = tls {
+        client = client.tls(tls);
+    }
+    if let Some(token) = token {
+        client = client.token(token);
+    }
+    Ok(client)
 }
 
 async fn read(client: &Client<Names>, query: Query) -> Result<Answer, Failure> {

@@ -14,7 +14,7 @@ use crate::exit::Failure;
 use crate::output::OutputOptions;
 use crate::wire::Consistency;
 
-/// The name of a cluster that is given none.
+/// The default name of a cluster.
 pub(crate) const DEFAULT_NAME: &str = "raft-kv";
 
 /// A replicated key-value server over HTTP, its client and its demo.
@@ -347,7 +347,7 @@ impl ServeOptions {
         listed.or(self.advertise.as_deref()).unwrap_or(&self.listen)
     }
 
-    /// What clap cannot check: that options fit one another.
+    /// Checks that the options are compatible, which clap cannot do.
     pub(crate) fn validate(&self) -> Result<(), Failure> {
         match &self.cluster {
             Some(cluster) if cluster.address(self.id).is_none() => {
@@ -373,7 +373,7 @@ impl ServeOptions {
     }
 }
 
-/// Whether it is an address to listen on and none to connect to.
+/// Whether the address can be listened on, but not connected to.
 fn is_wildcard(address: &str) -> bool {
     address.starts_with("0.0.0.0:") || address.starts_with("[::]:")
 }

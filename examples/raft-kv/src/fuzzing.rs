@@ -41,23 +41,22 @@ const SNAPSHOT: Decoder = Decoder {
         let state = restore(&mut &*input).map_err(|error| error.to_string())?;
         Ok(Chunks::new(state).flatten().collect())
     },
-    seeds: || {
-        let of = |keys: u64, bytes: usize| {
-            let mut state = KvState::default();
-            for index in 1..=keys {
-                let value = Bytes::from(vec![index as u8; bytes]);
-                state.apply(index, &Command::Put { key: format!("key {index}"), value });
-            }
-            Chunks::new(state).flatten().collect()
-        };
-        vec![of(0, 0), of(1, 0), of(3, 5), of(40, 50)]
-    },
+    seeds: || vec![snapshot_seed(0, 0), snapshot_seed(1, 0), snapshot_seed(3, 5), snapshot_seed(40, 50)],
     guarded: false,
     cut: Cut::Refused,
     // One piece is read at a time, and one written.
     memory_base: 1024 * 1024,
     memory_per_byte: 100,
 };
+
+fn snapshot_seed(keys: u64, value_bytes: usize) -> Vec<u8> {
+    let mut state = KvState::default();
+    for index in 1..=keys {
+        let value = Bytes::from(vec![index as u8; value_bytes]);
+        state.apply(index, &Command::Put { key: format!("key {index}"), value });
+    }
+    Chunks::new(state).flatten().collect()
+}
 
 const COMMANDS: Decoder = Decoder {
     // Reads commands and replies.
@@ -73,14 +72,13 @@ const COMMANDS: Decoder = Decoder {
         Ok([&[kind], &encoded[..]].concat())
     },
     seeds: || {
-        let (key, value) = ("a key".to_owned(), Bytes::from_static(b"a value"));
-        let command = |command: &Command| [&[0], &codec::encode_value(command)[..]].concat();
-        let reply = |reply: &Reply| [&[1], &codec::encode_value(reply)[..]].concat();
+        let key = "a key".to_owned();
+        let value = Bytes::from_static(b"a value");
         vec![
-            command(&Command::PutIf { key: key.clone(), value, if_version: u64::MAX }),
-            command(&Command::Delete { key }),
-            reply(&Reply::Done { existed: true }),
-            reply(&Reply::OtherVersion { current: 300 }),
+            value_seed(0, &Command::PutIf { key: key.clone(), value, if_version: u64::MAX }),
+            value_seed(0, &Command::Delete { key }),
+            value_seed(1, &Reply::Done { existed: true }),
+            value_seed(1, &Reply::OtherVersion { current: 300 }),
         ]
     },
     guarded: false,
@@ -88,6 +86,10 @@ const COMMANDS: Decoder = Decoder {
     memory_base: SERDE_BASE_BYTES,
     memory_per_byte: 10,
 };
+
+fn value_seed(kind: u8, value: &impl Serialize) -> Vec<u8> {
+    [&[kind], &codec::encode_value(value)[..]].concat()
+}
 
 const REQUESTS: Decoder = Decoder {
     // Reads paths and query strings.
@@ -98,11 +100,14 @@ const REQUESTS: Decoder = Decoder {
         let reads =
             [Consistency::Linearizable, Consistency::Stale].map(|c| c.on(&key_path("ä key / with signs?")));
         let writes = [None, Some(0), Some(u64::MAX)].map(|version| key_path_if("key", version));
-        let seed = |kind: char, path: &String| format!("{kind}{path}").into_bytes();
-        let (prefix, after) = ("ä key&".to_owned(), Some("ä key&=\n".to_owned()));
+        let prefix = "ä key&".to_owned();
+        let after = Some("ä key&=\n".to_owned());
         let list = ListQuery { prefix, after, values: true, max_bytes: Some(7), ..ListQuery::default() };
-        let seeds = reads.iter().map(|path| seed('r', path)).chain(writes.iter().map(|path| seed('w', path)));
-        seeds.chain([seed('l', &list.path())]).collect()
+        let mut seeds = Vec::new();
+        seeds.extend(reads.iter().map(|path| request_seed('r', path)));
+        seeds.extend(writes.iter().map(|path| request_seed('w', path)));
+        seeds.push(request_seed('l', &list.path()));
+        seeds
     },
     guarded: false,
     cut: Cut::Anything,
@@ -110,19 +115,26 @@ const REQUESTS: Decoder = Decoder {
     memory_per_byte: 40,
 };
 
+fn request_seed(kind: char, path: &str) -> Vec<u8> {
+    format!("{kind}{path}").into_bytes()
+}
+
+fn message(error: crate::api::ApiError) -> String {
+    error.0.message
+}
+
 /// The input is a letter for read, write or list, followed by the path and the query string.
 fn request(input: &[u8]) -> Result<Vec<u8>, String> {
     let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;
     let (kind, path) = text.split_at_checked(1).ok_or("no path")?;
     let uri: Uri = path.parse().map_err(|error| format!("{error}"))?;
-    let words = |error: crate::api::ApiError| error.0.message;
     if kind == "l" {
-        return Ok(format!("l{}", list::query_of(&uri).map_err(words)?.path()).into_bytes());
+        return Ok(format!("l{}", list::query_of(&uri).map_err(message)?.path()).into_bytes());
     }
-    let key = kv::key_of(&uri).map_err(words)?;
+    let key = kv::key_of(&uri).map_err(message)?;
     let encoded = match kind {
-        "r" => ReadQuery::of(&uri).map_err(words)?.on(&key_path(&key)),
-        "w" => key_path_if(&key, WriteQuery::of(&uri).map_err(words)?.if_version),
+        "r" => ReadQuery::of(&uri).map_err(message)?.on(&key_path(&key)),
+        "w" => key_path_if(&key, WriteQuery::of(&uri).map_err(message)?.if_version),
         _ => return Err("no such request".to_owned()),
     };
     Ok(format!("{kind}{encoded}").into_bytes())
@@ -284,9 +296,12 @@ fn import(input: &[u8]) -> Result<Vec<u8>, String> {
     Ok([&[kind], &written(&pairs, format.unwrap_or(InputFormat::Lines))[..]].concat())
 }
 
-/// The pairs in a format that can hold them.
+fn as_text(value: &Bytes) -> String {
+    String::from_utf8(value.to_vec()).expect("it was read from text")
+}
+
+/// Encodes the pairs. `format` must be able to represent them.
 pub(crate) fn written(pairs: &Pairs, format: InputFormat) -> Vec<u8> {
-    let text = |value: &Bytes| String::from_utf8(value.to_vec()).expect("it was read from text");
     match format {
         InputFormat::Lines => {
             let mut out = String::new();
@@ -294,8 +309,10 @@ pub(crate) fn written(pairs: &Pairs, format: InputFormat) -> Vec<u8> {
             out.into_bytes()
         }
         InputFormat::Json => {
-            let object = |(key, value)| format!("{}\n", json!({ "key": key, "value": text(value) }));
-            pairs.iter().map(object).collect::<String>().into_bytes()
+            let objects = pairs
+                .iter()
+                .map(|(key, value)| format!("{}\n", json!({ "key": key, "value": as_text(value) })));
+            objects.collect::<String>().into_bytes()
         }
         InputFormat::Csv => {
             let mut out = csv::Writer::from_writer(b"key,value\n".to_vec());
@@ -305,8 +322,10 @@ pub(crate) fn written(pairs: &Pairs, format: InputFormat) -> Vec<u8> {
             out.into_inner().expect("it is written to memory")
         }
         InputFormat::Dpkg => {
-            let stanza = |(name, version)| format!("Package: {name}\nVersion: {}\n\n", text(version));
-            pairs.iter().map(stanza).collect::<String>().into_bytes()
+            let stanzas = pairs
+                .iter()
+                .map(|(name, version)| format!("Package: {name}\nVersion: {}\n\n", as_text(version)));
+            stanzas.collect::<String>().into_bytes()
         }
     }
 }

@@ -11,10 +11,10 @@ use crate::limits::{COMMAND_OVERHEAD_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::state::{KvState, Versioned};
 
 const VERSION: u8 = 2;
-/// Version, applied index (the largest: none), number of keys.
+/// The version, the applied index (or [`NOTHING_APPLIED`]) and the number of keys.
 const HEADER_BYTES: usize = 1 + 8 + 8;
 const NOTHING_APPLIED: u64 = u64::MAX;
-/// The most bytes in one record.
+/// The maximum size of one record.
 const MAX_RECORD_BYTES: usize = MAX_KEY_BYTES + MAX_VALUE_BYTES + COMMAND_OVERHEAD_BYTES;
 /// About how much is written and read at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -28,7 +28,7 @@ struct Record<'a> {
     value: &'a [u8],
 }
 
-/// Why a snapshot does not restore.
+/// Why a snapshot cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FormatError {
     #[error(
@@ -63,7 +63,7 @@ impl Iterator for Chunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        // With room for the record that makes it full, unless that is a large one.
+        // Leave headroom for the last record, which overshoots the chunk size. A large one still reallocates.
         let mut out = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 16);
         if std::mem::take(&mut self.header_due) {
             out.push(VERSION);
@@ -90,7 +90,7 @@ impl Iterator for Chunks {
     }
 }
 
-/// The state that was written.
+/// Reads the state from a snapshot.
 pub(crate) fn restore(input: &mut dyn Read) -> io::Result<KvState> {
     read(input, Restorer::default())
 }
@@ -123,17 +123,17 @@ struct Restorer {
 }
 
 impl Restorer {
-    /// Takes the next piece.
+    /// Consumes the next piece.
     fn push(&mut self, piece: &[u8]) -> Result<(), FormatError> {
         self.pending.extend_from_slice(piece);
         let mut rest = self.pending.as_slice();
         if self.expected.is_none() {
             let Some((header, tail)) = rest.split_first_chunk::<HEADER_BYTES>() else { return Ok(()) };
-            let (version, numbers) = (header[0], &header[1..]);
+            let version = header[0];
             if version != VERSION {
                 return Err(FormatError::Version(version));
             }
-            let mut numbers = numbers.chunks_exact(8).map(|bytes| {
+            let mut numbers = header[1..].chunks_exact(8).map(|bytes| {
                 u64::from_le_bytes(bytes.try_into().expect("chunks of eight bytes are eight bytes"))
             });
             if let Some(index) = numbers.next().filter(|index| *index != NOTHING_APPLIED) {
@@ -169,7 +169,7 @@ impl Restorer {
         Ok(())
     }
 
-    /// All has come.
+    /// Checks that the snapshot was complete, and returns the state.
     fn finish(self) -> Result<KvState, FormatError> {
         let Some(expected) = self.expected else { return Err(FormatError::Truncated) };
         if !self.pending.is_empty() {

@@ -27,7 +27,7 @@ pub enum Command {
 /// What the state machine answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It was done; `existed`: the key was there before.
+    /// The command took effect. `existed` is whether the key had a value before.
     Done { existed: bool },
     /// The key has the version `current`, not the one that was asked for: nothing was changed.
     OtherVersion { current: u64 },
@@ -50,7 +50,7 @@ pub struct Versioned {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvState {
     entries: OrdMap<Arc<str>, Versioned>,
-    /// The index of the last command whose effect is in here.
+    /// The log index of the last applied command.
     applied_index: Option<u64>,
 }
 
@@ -86,7 +86,7 @@ impl App for KvState {
 }
 
 impl KvState {
-    /// The same on all nodes that have the same keys, values and versions.
+    /// A hash that is equal on all nodes that have the same keys, values and versions.
     pub fn hash(&self) -> u64 {
         hash_of(&self.entries)
     }
@@ -113,7 +113,7 @@ impl KvState {
         Reply::Done { existed }
     }
 
-    /// Sets a key and says whether it was there before.
+    /// Sets a key, and returns whether it existed before.
     fn put(&mut self, index: u64, key: &str, value: &Bytes) -> bool {
         // The entry's bytes may be a part of a large buffer: keep a copy, not the buffer.
         let versioned = Versioned { value: Bytes::copy_from_slice(value), version: index };
@@ -126,7 +126,7 @@ impl KvState {
         }
     }
 
-    /// Notes that the command of the entry at `index` is applied.
+    /// Records that the entry at `index` has been applied.
     pub(crate) fn advance(&mut self, index: u64) {
         debug_assert!(self.applied_index.is_none_or(|applied| index > applied), "entries come in order");
         self.applied_index = Some(index);
@@ -153,12 +153,12 @@ impl KvState {
         self.applied_index
     }
 
-    /// The keys that follow `after` in their order, or all of them.
+    /// The keys that sort after `after`, or all keys, in order.
     pub(crate) fn next_after(&self, after: Option<&str>) -> impl Iterator<Item = (&Arc<str>, &Versioned)> {
         self.next_with_prefix("", after)
     }
 
-    /// The same, but only the keys that begin with `prefix`.
+    /// Like [`next_after`](Self::next_after), but only the keys that begin with `prefix`.
     pub(crate) fn next_with_prefix<'a>(
         &'a self,
         prefix: &'a str,

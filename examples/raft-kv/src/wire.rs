@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const KV_PATH: &str = "/v1/kv/";
 /// Keys by their prefix, with a [`ListQuery`].
 pub(crate) const LIST_PATH: &str = "/v1/keys";
-/// The most bytes of keys and values in a [`Page`]; a single key with its value may have more.
+/// The maximum size of the keys and values in a [`Page`]. A page with a single key may exceed it.
 pub(crate) const MAX_PAGE_BYTES: usize = 1024 * 1024;
 /// All keys and values of a node as lines.
 pub(crate) const EXPORT_PATH: &str = "/v1/export";
@@ -47,7 +47,10 @@ pub(crate) fn key_path(key: &str) -> String {
 /// The path of a key, for a write that happens only if the key has this version.
 pub(crate) fn key_path_if(key: &str, if_version: Option<u64>) -> String {
     let path = key_path(key);
-    if_version.map_or(path.clone(), |version| format!("{path}?if_version={version}"))
+    match if_version {
+        Some(version) => format!("{path}?if_version={version}"),
+        None => path,
+    }
 }
 
 /// How fresh a read must be: `?consistency=`.
@@ -67,7 +70,7 @@ pub(crate) enum Consistency {
 }
 
 impl Consistency {
-    /// `path` with this consistency asked for.
+    /// Appends this consistency to `path` as a query string.
     pub(crate) fn on(self, path: &str) -> String {
         let name = self.to_possible_value().expect("no value is skipped");
         format!("{path}?consistency={}", name.get_name())
@@ -78,12 +81,12 @@ impl Consistency {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ListQuery {
-    /// What they begin with.
+    /// Only keys with this prefix.
     #[serde(default)]
     pub(crate) prefix: String,
     /// Only those that sort after this one.
     pub(crate) after: Option<String>,
-    /// With their values.
+    /// Whether to include the values.
     #[serde(default)]
     pub(crate) values: bool,
     /// About how much a page may hold; no more than [`MAX_PAGE_BYTES`] in any case.
@@ -97,14 +100,17 @@ impl ListQuery {
     /// Path and query string.
     pub(crate) fn path(&self) -> String {
         let mut path = self.consistency.on(LIST_PATH);
-        let after = self.after.iter().map(|after| ("after", after));
-        for (name, key) in [("prefix", &self.prefix)].into_iter().chain(after) {
-            path += &format!("&{name}={}", utf8_percent_encode(key, KEY_SET));
+        path += &format!("&prefix={}", utf8_percent_encode(&self.prefix, KEY_SET));
+        if let Some(after) = &self.after {
+            path += &format!("&after={}", utf8_percent_encode(after, KEY_SET));
         }
         if self.values {
             path += "&values=true";
         }
-        self.max_bytes.map_or(path.clone(), |bytes| format!("{path}&max_bytes={bytes}"))
+        if let Some(bytes) = self.max_bytes {
+            path += &format!("&max_bytes={bytes}");
+        }
+        path
     }
 }
 
@@ -123,13 +129,13 @@ pub(crate) struct WriteAnswer {
     pub(crate) existed: bool,
 }
 
-/// A value in JSON. Both forms give back every byte.
+/// A value in JSON. Both forms are lossless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum JsonValue {
-    /// It is UTF-8.
+    /// A value that is valid UTF-8.
     Value(String),
-    /// It is not.
+    /// Any other value, in Base64.
     ValueBase64(String),
 }
 
@@ -161,7 +167,7 @@ impl Listed {
     }
 }
 
-/// Keys in their order.
+/// One page of a listing, sorted by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Page {
     pub(crate) keys: Vec<Listed>,

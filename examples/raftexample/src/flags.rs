@@ -37,7 +37,7 @@ impl Flags {
     /// The `host:port` of this node in the list.
     ///
     /// # Errors
-    /// If the list does not hold it.
+    /// If the list does not contain this node.
     pub(crate) fn own_address(&self) -> Result<String, String> {
         let own = self.peers().find(|(id, _)| *id == self.id);
         own.map(|(_, address)| address).ok_or_else(|| {
@@ -52,20 +52,24 @@ impl Flags {
     /// The `host:port` of the nodes that this one may join.
     ///
     /// # Errors
-    /// If the list holds no other.
+    /// If the list contains no other node.
     pub(crate) fn others(&self) -> Result<Vec<String>, String> {
         let others = self.peers().filter(|(id, _)| *id != self.id).map(|(_, address)| address);
-        Some(others.collect()).filter(|others: &Vec<_>| !others.is_empty()).ok_or_else(|| {
-            "--join needs existing members to contact: list them in --cluster, before this node's URL"
-                .to_owned()
-        })
+        let others: Vec<String> = others.collect();
+        if others.is_empty() {
+            return Err(
+                "--join needs existing members to contact: list them in --cluster, before this node's URL"
+                    .to_owned(),
+            );
+        }
+        Ok(others)
     }
 }
 
 /// `host:port` of a peer's URL.
 ///
 /// # Errors
-/// If it is no such URL. The text shows the expected form.
+/// If the URL is malformed. The message shows the expected form.
 pub(crate) fn parse_url(url: &str) -> Result<String, String> {
     let address = url.strip_prefix("http://").map(|rest| rest.strip_suffix('/').unwrap_or(rest));
     let valid = address.filter(|address| {

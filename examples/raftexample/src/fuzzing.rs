@@ -75,14 +75,11 @@ const STORE: Decoder = Decoder {
         Ok([&[kind], &encoded[..]].concat())
     },
     seeds: || {
-        let (put, announce) = (
-            Command::Put { key: "/key".to_owned(), value: Bytes::from_static(b"value") },
-            Command::Announce { id: 4, address: "10.0.0.4:1".to_owned() },
-        );
+        let put = Command::Put { key: "/key".to_owned(), value: Bytes::from_static(b"value") };
+        let announce = Command::Announce { id: 4, address: "10.0.0.4:1".to_owned() };
         let mut store = Store::default();
         store.apply(LogId::new(1, 1, 1), &put);
         store.apply(LogId::new(1, 1, 2), &announce);
-        let seed = |kind: u8, value: Vec<u8>| [&[kind], &value[..]].concat();
         vec![
             seed(0, codec::encode_value(&store)),
             seed(1, codec::encode_value(&put)),
@@ -95,3 +92,7 @@ const STORE: Decoder = Decoder {
     memory_base: SERDE_BASE_BYTES,
     memory_per_byte: 100,
 };
+
+fn seed(kind: u8, value: Vec<u8>) -> Vec<u8> {
+    [&[kind], &value[..]].concat()
+}

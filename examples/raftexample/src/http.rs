@@ -1,4 +1,4 @@
-//! What clients ask for: values by `PUT` and `GET /key`, members by `POST` and `DELETE /id`.
+//! The client API: `PUT` and `GET /key` for values, `POST` and `DELETE /id` for members.
 
 use bytes::Bytes;
 use openraft_node::api::Effect;
@@ -115,12 +115,12 @@ async fn get(node: &Node<Store>, uri: &Uri) -> Result<Response, ApiError> {
     }
 }
 
-/// What follows `?consistency=`, which is no part of a key.
+/// The value of `?consistency=`, which is not part of the key.
 fn requested_consistency(uri: &Uri) -> Option<&str> {
     uri.query()?.strip_prefix("consistency=")
 }
 
-/// The path with its query, as in the original.
+/// The key is the path including its query, as in etcd's example.
 pub(crate) fn key_of(uri: &Uri) -> String {
     match uri.query() {
         Some(query) if requested_consistency(uri).is_none() => format!("{}?{query}", uri.path()),
@@ -170,10 +170,10 @@ pub(crate) fn announced(uri: &Uri, body: &[u8]) -> Result<(u64, String), ApiErro
     Ok((id, parse_url(url.trim()).map_err(bad_request)?))
 }
 
-/// Removes a member. Succeeds too if the node is no member.
+/// Removes a member. Also succeeds if the node is not a member.
 async fn remove(node: &Node<Store>, uri: &Uri) -> Result<Response, ApiError> {
     let id = id_of(uri)?;
-    // Withdraw its announcement first. Otherwise it could join again at once.
+    // Withdraw its announcement first. Otherwise it could rejoin immediately.
     node.write(Command::Withdraw { id }).await?;
     node.remove_member(id).await?;
     done()

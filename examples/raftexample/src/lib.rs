@@ -3,7 +3,7 @@
 //! # Layout
 //!
 //! - [`flags`]: the command line. [`store`]: the replicated state. [`http`]: the clients' interface.
-//! - Here: a node starts, serves, and ends: when it is told to, or when it was removed from its cluster.
+//! - This file: starts a node, and serves until it is told to stop or is removed from its cluster.
 
 // These lints are for code that runs in the simulation. This program uses real clocks, threads and sockets.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -33,7 +33,7 @@ use tokio::sync::oneshot;
 use flags::Flags;
 use store::Store;
 
-/// How long requests under way are waited for at the end: longer than a write may take.
+/// How long shutdown waits for requests in flight. This exceeds the write timeout.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Runs the program with the arguments of the process.
@@ -44,7 +44,7 @@ pub async fn main() -> ExitCode {
     service.start_logs("info");
     match run(&service.options(), &service).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.shutdown_tx("raftexample"),
+        Err(failure) => failure.end("raftexample"),
     }
 }
 

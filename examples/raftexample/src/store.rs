@@ -16,7 +16,7 @@ pub(crate) struct Store {
     announced: BTreeMap<u64, String>,
 }
 
-/// What changes it.
+/// A change to the state.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     Put {

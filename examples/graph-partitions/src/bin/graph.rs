@@ -1,4 +1,4 @@
-//! The program: all of it is in the library, which the tests use too.
+//! The entry point. The code is in the library, so that the tests can use it too.
 
 fn main() -> std::process::ExitCode {
     graph_partitions::main()

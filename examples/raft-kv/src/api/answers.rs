@@ -23,21 +23,21 @@ pub(super) fn refuse_unless_leader(node: &Node<KvState>, headers: &HeaderMap) ->
     };
     let node = node.raft_node();
     let leader_only = headers.contains_key(LEADER_ONLY_HEADER) || headers.contains_key(NO_FORWARD_HEADER);
-    // A removed node goes on to answer that it was removed, and names no leader.
+    // A removed node continues, so that it reports its removal instead of naming a leader.
     if leader == Some(me) || !leader_only || node.why_no_member().is_some() {
         return Ok(());
     }
     let address = node.leader_elsewhere();
     let message = match (leader, &address) {
         (Some(id), Some(address)) => format!("this is node {me}; the leader is node {id} at {address}"),
-        // At the address for clients. This client may be unable to reach the leader.
+        // This is the address for clients, and the client may be unable to reach the leader.
         (Some(_), None) => return Ok(()),
         (None, _) => node.why_no_leader(),
     };
     Err(ApiError::new(ErrorCode::NotLeader, message).with_leader(address))
 }
 
-/// The same for the admin routes that change the cluster.
+/// Applies [`refuse_unless_leader`] to the admin routes that change the cluster.
 pub(super) async fn refuse_admin_requests_unless_leader(
     State(node): State<Node<KvState>>,
     request: Request,
@@ -50,8 +50,8 @@ pub(super) async fn refuse_admin_requests_unless_leader(
     }
 }
 
-/// Waits until this node's state is as fresh as the client wants. If leases are off, a read by lease costs a
-/// round of messages.
+/// Waits until this node's state is as fresh as the client wants. If leases are off, a lease read falls back
+/// to a linearizable one.
 pub(super) async fn wait_until_readable(node: &Node<KvState>, wanted: Consistency) -> Result<(), ApiError> {
     let wanted = match wanted {
         Consistency::Linearizable | Consistency::Follower => Freshness::Linearizable,
@@ -89,13 +89,13 @@ const OPTIONS: [(&str, &str); 3] = [
     (" (or raise max_unapplied_bytes)", ""),
 ];
 
-/// Makes the advice of the library fit this program. It works on the text, because a leader sends a follower
-/// only that.
+/// Rewrites the library's advice in terms of this program's options. This has to work on text, because that
+/// is all that a follower receives from the leader.
 fn with_options(advice: String) -> String {
     OPTIONS.iter().fold(advice, |advice, (setting, option)| advice.replace(setting, option))
 }
 
-/// The error for a value that was not read.
+/// The error for a request body that could not be read.
 pub(super) fn body_error(error: BodyError) -> ApiError {
     match error {
         BodyError::TooLarge { size: Some(size), .. } => LimitError::ValueTooLarge(size).into(),
@@ -111,7 +111,8 @@ pub(super) fn body_error(error: BodyError) -> ApiError {
 /// The error for a failed write. It says whether the write certainly had no effect, or its outcome is
 /// unknown.
 pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
-    let (code, reason) = (error.code(), error.into_reason());
+    let code = error.code();
+    let reason = error.into_reason();
     let (code, message) = match code {
         Code::NotProposed => (
             ErrorCode::NotProposed,

@@ -1,4 +1,4 @@
-//! Every error of the interface: JSON with a code, a sentence and the leader where it is known.
+//! The errors of the HTTP interface: JSON with a code, a message and, if known, the leader's address.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -8,7 +8,7 @@ use crate::limits::LimitError;
 use crate::state::NO_VERSION;
 use crate::wire::{BAD_KEY, ErrorBody, ErrorCode};
 
-/// An error on its way to a client.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ApiError(pub(crate) ErrorBody);
 
@@ -17,7 +17,7 @@ impl ApiError {
         Self(ErrorBody { code, message: message.into(), leader: None, version: None })
     }
 
-    /// The same, naming the leader's address.
+    /// Adds the leader's address.
     pub(super) fn with_leader(mut self, leader: Option<String>) -> Self {
         self.0.leader = leader;
         self
@@ -25,7 +25,8 @@ impl ApiError {
 
     /// The key has the version `current`, not `wanted`.
     pub(super) fn version_mismatch(key: &str, wanted: u64, current: u64) -> Self {
-        let (found, wanted) = (describe_version(current), describe_version(wanted));
+        let found = describe_version(current);
+        let wanted = describe_version(wanted);
         let message = format!("the key {key:?} has {found}, not {wanted}; nothing was changed");
         Self(ErrorBody { code: ErrorCode::VersionMismatch, message, leader: None, version: Some(current) })
     }

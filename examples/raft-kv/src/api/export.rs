@@ -19,7 +19,7 @@ use super::ReadQuery;
 use super::answers::wait_until_readable;
 use super::errors::ApiError;
 
-/// About how much text is made at a time.
+/// The approximate size of each chunk of the response.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Exports the state of *this* node. It first applies everything that the leader had committed when the
@@ -38,7 +38,7 @@ pub(super) async fn export(State(node): State<Node<KvState>>, uri: Uri) -> Resul
     Ok((headers, Body::from_stream(chunks)).into_response())
 }
 
-/// The lines of the keys that follow `after`, up to a chunk of them, and the last of those keys.
+/// Formats one chunk of the keys that follow `after`. Also returns the last key in it.
 fn chunk(view: &KvState, after: Option<Arc<str>>) -> Option<(String, Arc<str>)> {
     let mut text = String::new();
     let mut last = None;

@@ -1,4 +1,4 @@
-//! Keys by their prefix, a page at a time.
+//! Lists keys by prefix, one page at a time.
 
 use std::sync::Arc;
 
@@ -24,17 +24,18 @@ pub(super) async fn list(State(node): State<Node<KvState>>, uri: Uri) -> Result<
     // No command is applied during `peek`. So only references to the values are taken here, and they are
     // encoded afterwards.
     let (found, more) = node.peek(|state| page(state, &query));
-    let next_after = found.last().filter(|_| more).map(|(key, _)| key.to_string());
+    let next_after = if more { found.last().map(|(key, _)| key.to_string()) } else { None };
     let keys = found
         .iter()
         .map(|(key, found)| Listed::new(key, found.version, query.values.then_some(&found.value)));
     Ok(Json(Page { keys: keys.collect(), next_after }))
 }
 
-/// As many keys as fit, one at least, and whether others follow.
+/// Returns as many keys as fit, but at least one, and whether more follow.
 fn page(state: &KvState, query: &ListQuery) -> (Vec<(Arc<str>, Versioned)>, bool) {
     let max_bytes = query.max_bytes.map_or(MAX_PAGE_BYTES, |bytes| bytes.min(MAX_PAGE_BYTES));
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     for (key, versioned) in state.next_with_prefix(&query.prefix, query.after.as_deref()) {
         bytes += ENTRY_BYTES + key.len() + if query.values { versioned.value.len() } else { 0 };
         if bytes > max_bytes && !found.is_empty() {
@@ -50,14 +51,14 @@ pub(crate) fn query_of(uri: &Uri) -> Result<ListQuery, ApiError> {
     let raw_query = uri.query().unwrap_or_default();
     // The parser would replace invalid UTF-8 by U+FFFD, and the list would be empty without an error.
     let is_utf_8 = percent_decode_str(raw_query).decode_utf8().is_ok();
-    let query = Query::<ListQuery>::try_from_uri(uri).ok().filter(|_| is_utf_8);
-    query.map(|Query(query)| query).ok_or_else(|| {
-        let message = format!(
-            "invalid query `{raw_query}`; the parameters are prefix=PREFIX, after=KEY, values=true, \
-             max_bytes=NUMBER and consistency=linearizable, lease, follower or stale"
-        );
-        ApiError::new(ErrorCode::BadQuery, message)
-    })
+    if is_utf_8 && let Ok(Query(query)) = Query::<ListQuery>::try_from_uri(uri) {
+        return Ok(query);
+    }
+    let message = format!(
+        "invalid query `{raw_query}`; the parameters are prefix=PREFIX, after=KEY, values=true, \
+         max_bytes=NUMBER and consistency=linearizable, lease, follower or stale"
+    );
+    Err(ApiError::new(ErrorCode::BadQuery, message))
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ use crate::wire::{Consistency, EXPORT_PATH, ErrorCode, HEALTH_PATH, LIST_PATH, R
 use answers::refuse_admin_requests_unless_leader;
 pub(crate) use errors::ApiError;
 
-/// What needs the role client: the keys.
+/// The routes that require the client role: reading and writing keys.
 pub(crate) fn for_clients(node: Node<KvState>) -> Router {
     let one_key = get(kv::get).put(kv::put).delete(kv::delete);
     Router::new()
@@ -46,7 +46,7 @@ pub(crate) fn for_clients(node: Node<KvState>) -> Router {
         .method_not_allowed_fallback(method_not_allowed)
 }
 
-/// What monitors may ask for. The orders among the admin routes demand an operator themselves.
+/// The routes that require the monitor role. Admin routes that make changes check for an operator themselves.
 pub(crate) fn for_monitors(node: Node<KvState>) -> Router {
     let admin = node.admin_routes();
     Router::new()
@@ -58,7 +58,7 @@ pub(crate) fn for_monitors(node: Node<KvState>) -> Router {
         .method_not_allowed_fallback(method_not_allowed)
 }
 
-/// The process runs and answers.
+/// The liveness probe: the process is running and responsive.
 async fn healthz() -> Json<HealthAnswer> {
     Json(HealthAnswer { status: "ok".to_owned() })
 }
@@ -67,7 +67,7 @@ async fn metrics(State(node): State<Node<KvState>>) -> impl IntoResponse {
     ([(CONTENT_TYPE, PROMETHEUS)], node.prometheus())
 }
 
-/// The node can serve reads and writes, its own or by passing them on.
+/// The readiness probe: the node can serve reads and writes, locally or by forwarding them.
 async fn readyz(State(node): State<Node<KvState>>) -> Result<Json<HealthAnswer>, ApiError> {
     match node.check_ready().await {
         Ok(()) => Ok(Json(HealthAnswer { status: "ready".to_owned() })),

@@ -14,7 +14,7 @@ use super::errors::{ApiError, describe_version};
 enum Tags {
     /// `*`: any version, if the key exists.
     Any,
-    /// The listed versions. Tags that are no versions are left out.
+    /// The listed versions. Tags that are not versions are ignored.
     These(Vec<u64>),
 }
 
@@ -23,7 +23,7 @@ enum Tags {
 enum Comparison {
     /// Weak tags, `W/"…"`, match nothing.
     Strong,
-    /// They count like the others.
+    /// Weak tags match like strong ones.
     Weak,
 }
 
@@ -54,7 +54,7 @@ impl Tags {
     }
 }
 
-/// What a request demands of the version that the key has.
+/// A request's conditions on the version of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Preconditions {
     one_of: Option<Tags>,
@@ -84,7 +84,7 @@ impl Preconditions {
         self.none_of.as_ref().is_none_or(|tags| !tags.has(version))
     }
 
-    /// Checks both for a write.
+    /// Checks both headers for a write.
     ///
     /// # Errors
     /// `precondition_failed`, with the version that the key has.
@@ -95,7 +95,7 @@ impl Preconditions {
         Err(failed(key, version, "the If-Match or If-None-Match condition failed; nothing was changed"))
     }
 
-    /// Checks `If-Match` for a read; `If-None-Match` refuses none.
+    /// Checks `If-Match` for a read. `If-None-Match` never makes a read fail.
     ///
     /// # Errors
     /// `precondition_failed`, with the version that the key has.

@@ -1,7 +1,7 @@
-//! The history of a run: one JSON object a line, one line an operation, for a checker to judge.
+//! The history of a run, for a linearizability checker: one JSON object per line and operation.
 //!
 //! Every value is unique: `c3-17` is the seventeenth of client 3. Dots pad it to the wanted length. The
-//! history leaves out the dots only if all of them are there, so that a truncated or damaged value is
+//! history leaves out the dots only if all of them are there, so that a truncated or corrupt value is
 //! noticed.
 
 use std::fs::File;
@@ -32,7 +32,7 @@ pub(super) fn value_bytes(name: &str, size: usize) -> Bytes {
     value.into()
 }
 
-/// The name of a value that was read. If [`value_bytes`] has not made it, the whole value.
+/// The name of a value that was read, or the whole value if [`value_bytes`] did not produce it.
 pub(super) fn value_name(value: &[u8], size: usize) -> String {
     let end = value.iter().position(|byte| *byte == PADDING).unwrap_or(value.len());
     let whole = value.len() == size && value[end..].iter().all(|byte| *byte == PADDING);
@@ -57,7 +57,7 @@ impl Clock {
     }
 }
 
-/// Centuries fit.
+/// A `u64` holds centuries of nanoseconds.
 fn nanos(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -102,8 +102,8 @@ impl History {
         Ok(Self { path: path.to_owned(), file })
     }
 
-    /// Writes the operation that has just ended at `return_ns`. `read`: what a get found, or what a cas found
-    /// in the place of what it expected, if that is known.
+    /// Records an operation that ended at `return_ns`. `read` is what a get returned, or what a cas found
+    /// instead of the expected value, if that is known.
     pub(super) fn add(&self, invocation: &Invocation, outcome: &Outcome, return_ns: u64, read: Option<&str>) {
         let (name, answered) = match outcome {
             Outcome::Written { .. } | Outcome::Found { .. } | Outcome::Absent => ("ok", true),
@@ -132,7 +132,7 @@ impl History {
         self.with(BufWriter::flush);
     }
 
-    /// Whether every operation so far could be written. A history with holes would be judged wrongly.
+    /// Fails if any operation could not be recorded. A checker would misjudge a history with gaps.
     pub(super) fn check(&self) -> Result<(), Failure> {
         let file = self.file.lock();
         file.as_ref().map(|_| ()).map_err(|error| Self::failure(&self.path, error))

@@ -51,7 +51,7 @@ pub(crate) enum MixError {
 }
 
 impl Mix {
-    /// The share of `op`, of a hundred.
+    /// The share of `op`, in percent.
     pub(super) fn percent(&self, op: Op) -> u32 {
         self.percents[op as usize]
     }

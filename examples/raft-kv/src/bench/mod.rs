@@ -1,4 +1,4 @@
-//! `bench`: a closed loop of load on a cluster, measured, and recorded for a checker if wanted.
+//! `bench`: puts closed-loop load on a cluster, measures it, and optionally records a history for a checker.
 //!
 //! # Layout
 //!
@@ -41,7 +41,7 @@ pub(crate) use options::BenchOptions;
 use stats::Stats;
 use worker::{Keys, Load};
 
-/// How long an endpoint may take to answer before the run begins, however little time an operation is given.
+/// The minimum timeout for the connectivity check before the run, even if operations have a shorter one.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the load and prints the results.
@@ -110,7 +110,8 @@ async fn run(
         Ok(())
     };
     let progress = progress::show(load, seconds);
-    let (mut all_ended, mut progress) = (std::pin::pin!(all_ended), std::pin::pin!(progress));
+    let mut all_ended = std::pin::pin!(all_ended);
+    let mut progress = std::pin::pin!(progress);
     let result = loop {
         tokio::select! {
             biased;
@@ -140,10 +141,12 @@ fn readers(options: &BenchOptions, endpoints: &[String], access: &Access) -> Vec
     if at_the_leader {
         return Vec::new();
     }
-    let beginning_with = |first: usize| [&endpoints[first..], &endpoints[..first]].concat();
-    let client =
-        |first| Client::new(beginning_with(first), options.cluster.timeout()).with_access(access.clone());
-    (0..endpoints.len()).map(client).collect()
+    let mut readers = Vec::new();
+    for first in 0..endpoints.len() {
+        let rotated = [&endpoints[first..], &endpoints[..first]].concat();
+        readers.push(Client::new(rotated, options.cluster.timeout()).with_access(access.clone()));
+    }
+    readers
 }
 
 /// Fails before the run begins if no endpoint answers.

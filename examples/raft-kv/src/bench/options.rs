@@ -55,7 +55,7 @@ pub(crate) struct BenchOptions {
 }
 
 impl BenchOptions {
-    /// What clap cannot check: that options fit one another.
+    /// Checks that the options are compatible, which clap cannot do.
     pub(super) fn validate(&self) -> Result<(), Failure> {
         if self.history.is_some() && self.value_size < MIN_VALUE_BYTES {
             return Err(Failure::Usage(format!(

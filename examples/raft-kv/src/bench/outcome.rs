@@ -19,11 +19,11 @@ pub(super) enum Outcome {
     OtherVersion { current: Option<u64> },
     /// It certainly has no effect, now or later.
     Failed { reason: String },
-    /// It may have its effect once, at any time, or never.
+    /// It may take effect once, at any time, or never.
     Unknown { reason: String },
 }
 
-/// Decides.
+/// Classifies the result of an operation.
 pub(super) fn judge(op: Op, result: Result<Answered, CallError>) -> Outcome {
     match result {
         Ok(Answered { answer, .. }) if op == Op::Get => {

@@ -8,12 +8,13 @@ use crate::progress::AGAIN;
 
 const BAR_WIDTH: usize = 24;
 
-/// Shows it until dropped, if there is a terminal; flushes the history now and then in any case.
+/// Shows the progress on a terminal until dropped. Flushes the history periodically, even without a terminal.
 pub(super) async fn show(load: &Load, seconds: u64) {
     let started = Instant::now();
     let terminal = std::io::stderr().is_terminal();
     let mut interval = tokio::time::interval(Duration::from_millis(500));
-    let mut before = (started, 0);
+    let mut previous_tick = started;
+    let mut previously_answered = 0;
     loop {
         interval.tick().await;
         if let Some(history) = &load.history {
@@ -25,9 +26,10 @@ pub(super) async fn show(load: &Load, seconds: u64) {
                 (stats.answered(), stats.errors_and_unknowns())
             };
             let now = Instant::now();
-            let since = now.saturating_duration_since(before.0).as_secs_f64().max(0.001);
-            let rate = (answered - before.1) as f64 / since;
-            before = (now, answered);
+            let since = now.saturating_duration_since(previous_tick).as_secs_f64().max(0.001);
+            let rate = (answered - previously_answered) as f64 / since;
+            previous_tick = now;
+            previously_answered = answered;
             let line = line(now.saturating_duration_since(started), seconds, rate, errors, unknown);
             eprint!("{AGAIN}{line}");
             let _ = std::io::stderr().flush(); // Progress that cannot be shown is no reason to stop.
@@ -35,7 +37,7 @@ pub(super) async fn show(load: &Load, seconds: u64) {
     }
 }
 
-/// Takes the line away.
+/// Erases the progress line.
 pub(super) fn clear() {
     if std::io::stderr().is_terminal() {
         eprint!("{AGAIN}");

@@ -17,7 +17,7 @@ pub(super) struct Stats {
     started: Instant,
     /// Until when operations count for the rate.
     end: Instant,
-    /// Answered before the end.
+    /// How many operations were answered before `end`.
     in_time: u64,
     last_answer: Instant,
     longest_gap: Duration,
@@ -47,6 +47,10 @@ impl OpStats {
         self.conflicts += other.conflicts;
         self.errors += other.errors;
         self.unknown += other.unknown;
+    }
+
+    fn quantile_us(&self, quantile: f64) -> u64 {
+        self.latency_us.value_at_quantile(quantile).min(self.latency_us.max())
     }
 }
 
@@ -86,10 +90,12 @@ impl Stats {
         kind.latency_us.saturating_record(latency_us.max(1));
         self.longest_gap = self.longest_gap.max(now.saturating_duration_since(self.last_answer));
         self.last_answer = now;
-        self.in_time += u64::from(now <= self.end);
+        if now <= self.end {
+            self.in_time += 1;
+        }
     }
 
-    /// What is known at `now`.
+    /// The report as of `now`.
     pub(super) fn report(&self, options: &BenchOptions, seed: u64, now: Instant) -> Report {
         let mut all = OpStats::new();
         self.kinds.iter().for_each(|kind| all.add(kind));
@@ -128,7 +134,7 @@ impl Stats {
 /// The result of a run.
 #[derive(Serialize)]
 pub(super) struct Report {
-    /// How long operations were begun.
+    /// For how long new operations were started.
     seconds: f64,
     clients: usize,
     value_size: usize,
@@ -161,9 +167,9 @@ struct Figures {
     ok: u64,
     /// How often a cas changed nothing, because the key had another version.
     conflicts: u64,
-    /// Certainly not done.
+    /// Operations that certainly had no effect.
     errors: u64,
-    /// Perhaps done.
+    /// Operations that may have had an effect.
     unknown: u64,
     p50_us: u64,
     p90_us: u64,
@@ -174,16 +180,15 @@ struct Figures {
 
 impl Figures {
     fn of(kind: &OpStats) -> Self {
-        let at = |quantile| kind.latency_us.value_at_quantile(quantile).min(kind.latency_us.max());
         Self {
             ok: kind.ok,
             conflicts: kind.conflicts,
             errors: kind.errors,
             unknown: kind.unknown,
-            p50_us: at(0.5),
-            p90_us: at(0.9),
-            p99_us: at(0.99),
-            p999_us: at(0.999),
+            p50_us: kind.quantile_us(0.5),
+            p90_us: kind.quantile_us(0.9),
+            p99_us: kind.quantile_us(0.99),
+            p999_us: kind.quantile_us(0.999),
             max_us: kind.latency_us.max(),
         }
     }
@@ -212,7 +217,7 @@ impl Report {
         self.total.ok + self.total.conflicts == 0
     }
 
-    /// For people.
+    /// The report as human-readable text.
     pub(super) fn lines(&self) -> String {
         let mut out = format!(
             "{:.0} operations/s over {:.1} s by {} clients, values of {} bytes, {} keys, {}, seed {}\n",

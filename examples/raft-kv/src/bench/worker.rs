@@ -1,4 +1,4 @@
-//! One client of the load: an operation after the other, never two at once.
+//! One benchmark client. It runs one operation at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,8 +68,8 @@ impl Keys {
         self.seen.lock().get(index).cloned().flatten()
     }
 
-    /// The key had this value and version at some time. Answers may come in another order than the writes
-    /// did.
+    /// Records that the key had this value and version at some time. Answers may arrive out of order, so an
+    /// older version is ignored.
     fn record(&self, index: usize, version: u64, name: &str) {
         if let Some(slot) = self.seen.lock().get_mut(index)
             && slot.as_ref().is_none_or(|seen| seen.version < version)
@@ -78,7 +78,7 @@ impl Keys {
         }
     }
 
-    /// The key had no value.
+    /// Records that the key had no value.
     fn record_absent(&self, index: usize) {
         if let Some(slot) = self.seen.lock().get_mut(index) {
             *slot = None;
@@ -138,7 +138,7 @@ impl Load {
         }
     }
 
-    /// Repeats a write only if it certainly had no effect, because each may take effect at most once.
+    /// Retries a write only if it certainly had no effect, because each may take effect at most once.
     async fn send(&self, op: Op, client: usize, call: &Call) -> Result<Answered, CallError> {
         match op {
             Op::Get if self.readers.is_empty() => self.client.call(call, Repeat::Freely).await,
@@ -147,7 +147,7 @@ impl Load {
         }
     }
 
-    /// Notes what the key holds now; returns the name of what was read.
+    /// Records what the outcome reveals about the key, and returns the name of the value that was read.
     fn observe(&self, index: usize, invocation: &Invocation, outcome: &Outcome) -> Option<String> {
         match outcome {
             Outcome::Written { version } => {

@@ -60,7 +60,7 @@ async fn write(client: &Client, call: &Call, if_version: Option<u64>) -> Result<
     answered.json("the write was applied")
 }
 
-/// One byte more than is allowed is enough to refuse.
+/// Reads the value from standard input. Stops one byte past the limit, which is enough to reject it.
 fn stdin_value() -> Result<Bytes, Failure> {
     let mut value = Vec::new();
     std::io::stdin()

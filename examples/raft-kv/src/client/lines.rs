@@ -38,7 +38,7 @@ fn escape(out: &mut String, bytes: &[u8]) {
             }
         }
         for byte in chunk.invalid() {
-            let _ = write!(out, "\\x{byte:02x}"); // A String takes everything.
+            let _ = write!(out, "\\x{byte:02x}"); // Writing to a String cannot fail.
         }
     }
 }
@@ -58,8 +58,9 @@ fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
             Some(b'n') => b'\n',
             Some(b'r') => b'\r',
             Some(b'x') => {
-                let mut digit = || rest.next().and_then(|d| char::from(d).to_digit(16));
-                match (digit(), digit()) {
+                let high = rest.next().and_then(hex_digit);
+                let low = rest.next().and_then(hex_digit);
+                match (high, low) {
                     (Some(high), Some(low)) => (high * 16 + low) as u8,
                     _ => return Err("`\\x` needs two hexadecimal digits".to_owned()),
                 }
@@ -74,7 +75,11 @@ fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
     Ok(out)
 }
 
-/// The lines that hold something, without their ends, numbered from 1.
+fn hex_digit(byte: u8) -> Option<u32> {
+    char::from(byte).to_digit(16)
+}
+
+/// The lines that are not blank, without their line endings, numbered from 1.
 pub(super) fn numbered(text: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let lines = text.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
     (1..).zip(lines).filter(|(_, line)| !is_blank(line))
@@ -85,8 +90,7 @@ fn is_blank(line: &[u8]) -> bool {
     line.trim_ascii().is_empty() && (line.starts_with(b"\t") || !line.contains(&b'\t'))
 }
 
-/// Key and value as they are written: the first tab divides them, or, in a line without tabs, the first
-/// space.
+/// Splits a line into its escaped key and value: at the first tab, or if there is none, at the first space.
 pub(super) fn split(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = [b'\t', b' '].iter().find_map(|wanted| line.iter().position(|byte| byte == wanted))?;
     Some((&line[..end], &line[end + 1..]))
@@ -96,15 +100,15 @@ pub(super) fn split(line: &[u8]) -> Option<(&[u8], &[u8])> {
 pub(super) fn parse(text: &[u8]) -> Result<Pairs, LineError> {
     let mut pairs = Pairs::new();
     for (number, line) in numbered(text) {
-        let fail = |reason: String| LineError::new(number, reason);
-        let (key, value) = split(line)
-            .ok_or_else(|| fail("no tab or space ends the key; write `key<TAB>value`".to_owned()))?;
-        let key = unescape(key).map_err(fail)?;
-        let key = String::from_utf8(key).map_err(|_| fail("the key is not UTF-8".to_owned()))?;
-        let value = unescape(value).map_err(fail)?;
-        insert(&mut pairs, key, Bytes::from(value)).map_err(fail)?;
+        parse_line(&mut pairs, line).map_err(|reason| LineError::new(number, reason))?;
     }
     Ok(pairs)
+}
+
+fn parse_line(pairs: &mut Pairs, line: &[u8]) -> Result<(), String> {
+    let (key, value) = split(line).ok_or("no tab or space ends the key; write `key<TAB>value`")?;
+    let key = String::from_utf8(unescape(key)?).map_err(|_| "the key is not UTF-8")?;
+    insert(pairs, key, Bytes::from(unescape(value)?))
 }
 
 #[cfg(test)]

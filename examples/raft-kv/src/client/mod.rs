@@ -1,5 +1,5 @@
 //! The commands that read and write keys. `openraft-ctl` has the client: it finds the leader among the
-//! endpoints, repeats what may be repeated, and keeps "outcome unknown" apart from "not done".
+//! endpoints, retries when that is safe, and distinguishes an unknown outcome from a definite failure.
 //!
 //! # Layout
 //!

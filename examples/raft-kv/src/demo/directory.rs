@@ -16,7 +16,7 @@ const DEFAULT_BASE_PORT: u16 = 7101;
 pub(super) const NODES: u64 = 3;
 const RECORD: &str = "demo.json";
 
-/// What is recorded beside the data.
+/// The contents of `demo.json`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     base_port: u16,

@@ -1,4 +1,4 @@
-//! `demo`: three nodes on this machine, each a process of its own, and a table of what they do.
+//! `demo`: runs three nodes as local processes, and shows their status in a table.
 //!
 //! # Layout
 //!
@@ -35,7 +35,8 @@ pub(crate) async fn demo(options: DemoOptions) -> Result<(), Failure> {
     let directory = DemoDirectory::open(&options.dir, options.base_port)?;
     let cluster = directory.cluster()?.to_string();
     let mut nodes = DemoNodes::start((1..=NODES).map(|id| {
-        let (data, address) = (directory.data(id).display().to_string(), directory.address(id));
+        let data = directory.data(id).display().to_string();
+        let address = directory.address(id);
         let arguments =
             ["serve", "--id", &id.to_string(), "--data", &data, "--listen", &address, "--cluster", &cluster];
         (arguments.map(str::to_owned).into(), directory.log(id))
@@ -45,7 +46,7 @@ pub(crate) async fn demo(options: DemoOptions) -> Result<(), Failure> {
         () = stop.wanted() => Ok(()),
         result = show(&directory, &mut nodes) => result,
     };
-    say("\nstopping the nodes\n").ok(); // Whoever read this may be gone, as when a pipe's reader ended.
+    say("\nstopping the nodes\n").ok(); // Standard output may be a pipe that was closed.
     nodes.stop().await;
     result
 }
@@ -103,7 +104,10 @@ fn commands(directory: &DemoDirectory) -> Result<String, Failure> {
     let program = DemoNodes::program()?;
     let program = openraft_ctl::recover::for_a_shell(&program.display().to_string());
     let addresses = directory.addresses();
-    let (all, first, second, third) = (addresses.join(","), &addresses[0], &addresses[1], &addresses[2]);
+    let all = addresses.join(",");
+    let first = &addresses[0];
+    let second = &addresses[1];
+    let third = &addresses[2];
     Ok(format!(
         "try, in another terminal:\n  \
          {program} put --endpoints {all} hello world\n  \

@@ -1,7 +1,7 @@
 //! `import`: many keys, many writes in flight.
 //!
 //! Every key is written once, with its last value in the input. Writing the same value again does no harm to
-//! an import. So only this command repeats writes whose outcome is unknown, until they are acknowledged.
+//! an import. So this command, unlike the others, retries writes with an unknown outcome until they succeed.
 //!
 //! `client::input` reads the file; `progress` counts and shows; `pace` says how many writes are in flight;
 //! this file sends.
@@ -103,9 +103,9 @@ async fn interrupted(mut writers: Writers, queue: &Queue, counters: &ImportCount
     let _ = tokio::time::timeout(DRAIN_TIMEOUT, async { while writers.join_next().await.is_some() {} }).await;
     let written = counters.acknowledged();
     let mut message = format!("interrupted: {written} of {} keys were written", counters.total);
-    match counters.total - left - written {
-        0 => {}
-        unknown => message += &format!(", {unknown} may have been written"),
+    let unknown = counters.total - left - written;
+    if unknown != 0 {
+        message += &format!(", {unknown} may have been written");
     }
     if let Some((key, _)) = next {
         message += &format!(", {left} were not: {key:?} and all that sort after it");
@@ -119,7 +119,7 @@ type Queue = Arc<Mutex<PendingPairs>>;
 /// The pairs that no writer has taken yet.
 struct PendingPairs {
     pairs: btree_map::IntoIter<String, Bytes>,
-    /// Nothing more is taken.
+    /// Whether writers must stop taking pairs.
     stopped: bool,
 }
 

@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub(super) struct Pace {
     permits: Semaphore,
-    /// The present limit: the number of permits, taken or free.
+    /// The current limit: the number of permits, taken or free.
     limit: AtomicUsize,
     max_limit: usize,
 }
@@ -23,11 +23,10 @@ impl Pace {
     }
 
     /// Returns the permit of a finished write. If the cluster reported overload, the permit is dropped. If it
-    /// accepted the write at once, one is added.
+    /// accepted the write immediately, one is added.
     pub(super) fn release(&self, permit: SemaphorePermit<'_>, waited: bool) {
-        let changed = self.limit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |limit| match waited {
-            true => (limit > 1).then(|| limit - 1),
-            false => (limit < self.max_limit).then(|| limit + 1),
+        let changed = self.limit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |limit| {
+            if waited { (limit > 1).then(|| limit - 1) } else { (limit < self.max_limit).then(|| limit + 1) }
         });
         match (changed, waited) {
             (Ok(_), true) => permit.forget(),

@@ -1,4 +1,4 @@
-//! What is counted while an import runs, and how it is shown.
+//! Counts and displays the progress of an import.
 
 use std::fmt;
 use std::io::{IsTerminal, Write};
@@ -14,7 +14,7 @@ use crate::output::OutputOptions;
 use crate::progress::AGAIN;
 use crate::spoken;
 
-/// What is counted while the import runs.
+/// The counters of a running import.
 pub(super) struct ImportCounters {
     pub(super) total: u64,
     started: Instant,
@@ -66,7 +66,7 @@ impl ImportCounters {
     }
 }
 
-/// What was counted until now.
+/// A snapshot of the counters.
 #[derive(Serialize)]
 struct Summary {
     keys: u64,
@@ -113,9 +113,10 @@ pub(super) async fn show(counters: Arc<ImportCounters>) {
 /// Prints the result: as text on standard error, or as JSON on standard output.
 pub(super) fn show_end(counters: &ImportCounters, output: OutputOptions) -> Result<(), Failure> {
     let summary = counters.summary();
-    match std::io::stderr().is_terminal() {
-        true => eprint!("{AGAIN}{}", spoken::wrapped(&summary.to_string())),
-        false => eprintln!("{summary}"),
+    if std::io::stderr().is_terminal() {
+        eprint!("{AGAIN}{}", spoken::wrapped(&summary.to_string()));
+    } else {
+        eprintln!("{summary}");
     }
     output.show(&summary, "")
 }

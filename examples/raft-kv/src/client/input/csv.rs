@@ -14,9 +14,9 @@ const SEPARATORS: [char; 3] = [',', ';', '\t'];
 struct Columns {
     key: usize,
     value: usize,
-    /// How many there are.
+    /// The number of columns.
     all: usize,
-    /// Whether a first line names them.
+    /// Whether a header names the columns.
     named: bool,
 }
 
@@ -36,7 +36,8 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
         return read(text, separator);
     }
     // Without a header, the separator is the one with which every record has two fields.
-    let (mut fitting, mut refused) = (None, None);
+    let mut fitting = None;
+    let mut refused = None;
     for separator in SEPARATORS.into_iter().filter(|separator| first.contains(*separator)) {
         match read(text, separator) {
             Ok(_) if fitting.is_some() => {
@@ -61,18 +62,22 @@ pub(super) fn is_header(first: &str) -> bool {
 }
 
 fn separator_of_header(first: &str) -> Option<char> {
-    let names = |separator| first.split(separator).map(|name| name.trim().trim_matches('"'));
-    SEPARATORS.into_iter().find(|separator| columns(names(*separator)).is_some())
+    SEPARATORS.into_iter().find(|separator| {
+        let names = first.split(*separator).map(|name| name.trim().trim_matches('"'));
+        columns(names).is_some()
+    })
 }
 
 fn columns<'a>(names: impl Iterator<Item = &'a str> + Clone) -> Option<Columns> {
-    let place = |wanted: &str| names.clone().position(|name| name.trim().eq_ignore_ascii_case(wanted));
-    Some(Columns { key: place("key")?, value: place("value")?, all: names.clone().count(), named: true })
+    let key = names.clone().position(|name| name.trim().eq_ignore_ascii_case("key"))?;
+    let value = names.clone().position(|name| name.trim().eq_ignore_ascii_case("value"))?;
+    Some(Columns { key, value, all: names.count(), named: true })
 }
 
 fn read(text: &str, separator: char) -> Result<Input, LineError> {
     let mut input = Input::default();
-    let (mut known, mut has_warned_of_spaces): (Option<Columns>, _) = (None, false);
+    let mut known: Option<Columns> = None;
+    let mut has_warned_of_spaces = false;
     for record in records(text, separator) {
         let (line, record) = record?;
         let fail = |reason: String| LineError::new(line, reason);
@@ -100,7 +105,7 @@ fn read(text: &str, separator: char) -> Result<Input, LineError> {
     Ok(input)
 }
 
-/// Says which columns are not imported.
+/// Validates the header, and returns a warning if some columns are not imported.
 fn check_header(names: &StringRecord, columns: Columns) -> Result<Option<String>, String> {
     if names.iter().any(|name| name.starts_with(' ')) {
         return Err(
@@ -108,10 +113,12 @@ fn check_header(names: &StringRecord, columns: Columns) -> Result<Option<String>
                 .to_owned(),
         );
     }
-    let left = names.iter().enumerate().filter(|(i, _)| *i != columns.key && *i != columns.value);
-    let left: Vec<&str> = left.map(|(_, name)| name.trim()).filter(|name| !name.is_empty()).collect();
-    let note = || format!("only the columns `key` and `value` are imported, not `{}`", left.join("`, `"));
-    Ok((!left.is_empty()).then(note))
+    let others = names.iter().enumerate().filter(|(i, _)| *i != columns.key && *i != columns.value);
+    let ignored: Vec<&str> = others.map(|(_, name)| name.trim()).filter(|name| !name.is_empty()).collect();
+    if ignored.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(format!("only the columns `key` and `value` are imported, not `{}`", ignored.join("`, `"))))
 }
 
 fn pair(record: &StringRecord, columns: Columns) -> Result<(&str, &str), String> {

@@ -1,15 +1,15 @@
-//! The package index of Debian.
+//! Reads Debian's package index.
 
 use bytes::Bytes;
 
 use super::{LineError, Pairs, insert};
 
-/// Reads stanzas as `apt-cache dumpavail` and the Packages files of Debian have them: the package's name is
-/// the key, its version the value.
+/// Reads the stanzas of `apt-cache dumpavail` or a Packages file. The package's name is the key, and its
+/// version is the value.
 pub(super) fn parse(input: &[u8]) -> Result<Pairs, LineError> {
     let mut pairs = Pairs::new();
-    let (mut package, mut version) = (None, None);
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    let mut package = None;
+    let mut version = None;
     let end_of_input = [&b""[..]];
     for (i, line) in input.split(|b| *b == b'\n').chain(end_of_input).enumerate() {
         if let Some(name) = line.strip_prefix(b"Package:") {
@@ -30,6 +30,10 @@ pub(super) fn parse(input: &[u8]) -> Result<Pairs, LineError> {
         }
     }
     Ok(pairs)
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).trim().to_owned()
 }
 
 #[cfg(test)]

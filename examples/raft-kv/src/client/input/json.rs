@@ -1,4 +1,4 @@
-//! JSON: one object after the other, as JSON Lines have them, or a list of objects.
+//! Reads JSON: a sequence of objects, as in JSON Lines, or a list of objects.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use super::text::{last_line, utf_8};
 use super::{Input, LineError, Pairs, insert};
 
-/// The names of an object, each with its value as it is written.
+/// The members of an object, with their values unparsed.
 type Object<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 
 /// Reads `{"key": "city", "value": "Oslo"}` as one pair, and an object without these two names as a pair for
@@ -19,9 +19,10 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
     let mut input = Input::default();
     for value in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
         let value = value.map_err(|error| LineError::new(error.line().max(1), not_json(&error)))?;
-        let objects = match value.get().starts_with('[') {
-            true => serde_json::from_str(value.get()).expect("it was read as a list"),
-            false => vec![value],
+        let objects = if value.get().starts_with('[') {
+            serde_json::from_str(value.get()).expect("it was read as a list")
+        } else {
+            vec![value]
         };
         for object in objects {
             add(&mut input, object).map_err(|reason| LineError::new(first_line(text, object), reason))?;
@@ -48,8 +49,7 @@ fn add(input: &mut Input, object: &RawValue) -> Result<(), String> {
         return Err(format!("found {} instead of an object, such as {{\"city\": \"Oslo\"}}", kind(object)));
     }
     let object: Object<'_> = serde_json::from_str(object.get()).map_err(|error| not_json(&error))?;
-    let named = |wanted: &str| object.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted));
-    match (named("key"), named("value")) {
+    match (member(&object, "key"), member(&object, "value")) {
         (None, None) => {
             check_repeated(input, &object)?;
             object
@@ -65,6 +65,12 @@ fn add(input: &mut Input, object: &RawValue) -> Result<(), String> {
             names(&object)
         )),
     }
+}
+
+/// Finds a member by its name, ignoring case.
+fn member<'a>(object: &'a Object<'_>, wanted: &str) -> Option<(&'a str, &'a RawValue)> {
+    let (name, value) = object.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
+    Some((name, value))
 }
 
 /// Refuses what looks like a table: its columns would become keys, with the values of the last row.

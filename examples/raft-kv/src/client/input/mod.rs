@@ -2,8 +2,8 @@
 //!
 //! # Layout
 //!
-//! - `recognise`: which form the input has, where --format does not say it.
-//! - `json`, `csv`, `dpkg`: one form each. `client::lines` has the form that `export` writes.
+//! - `recognise`: detects the format if --format is not given.
+//! - `json`, `csv`, `dpkg`: one format each. `client::lines` has the format that `export` writes.
 
 mod csv;
 mod dpkg;
@@ -27,7 +27,7 @@ use super::lines;
 /// The pairs of an input. A key that occurs several times has its last value.
 pub(crate) type Pairs = BTreeMap<String, Bytes>;
 
-/// An input that was understood.
+/// A parsed input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Input {
     pub(crate) pairs: Pairs,
@@ -41,7 +41,7 @@ impl From<Pairs> for Input {
     }
 }
 
-/// Reads the whole input. `None` recognises the format.
+/// Reads the whole input. Detects the format if `format` is `None`.
 pub(crate) fn read(input: Vec<u8>, format: Option<InputFormat>) -> Result<Input, LineError> {
     let text = text::decode(input)?;
     format.map_or_else(|| recognise::parse(&text), |format| parse_as(format, &text))

@@ -10,7 +10,6 @@ use super::{Input, LineError, csv, parse_as};
 
 pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
     let Some((first_number, first)) = numbered(text).next() else { return Ok(Input::default()) };
-    let has_tab = |line: &[u8]| line.contains(&b'\t');
     let tabs_everywhere = numbered(text).all(|(_, line)| has_tab(line));
     // The first line that can only belong to one format.
     let decisive = numbered(text)
@@ -31,12 +30,13 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
         Ok(pairs) => Ok(Input { pairs, warnings: warnings(text)? }),
         Err(error) if tabs_everywhere => Err(error),
         // If both formats fail, report the error of the one that read more of the input.
-        Err(error) => {
-            csv::parse(text).map_err(|other| match other.line >= error.line && has_separator(first) {
-                true => LineError::new(other.line, format!("read as CSV, {}", other.reason)),
-                false => error,
-            })
-        }
+        Err(error) => csv::parse(text).map_err(|csv_error| {
+            if csv_error.line >= error.line && has_separator(first) {
+                LineError::new(csv_error.line, format!("read as CSV, {}", csv_error.reason))
+            } else {
+                error
+            }
+        }),
     }
 }
 
@@ -51,6 +51,10 @@ fn format_of(line: &[u8]) -> Option<InputFormat> {
     }
 }
 
+fn has_tab(line: &[u8]) -> bool {
+    line.contains(&b'\t')
+}
+
 fn has_separator(text: &[u8]) -> bool {
     text.contains(&b',') || text.contains(&b';')
 }
@@ -60,9 +64,14 @@ fn has_separator(text: &[u8]) -> bool {
 fn looks_like_json(line: &[u8]) -> bool {
     let line = line.trim_ascii_start();
     let word = line.split(|byte| *byte == b' ').next().unwrap_or_default();
-    let count = |wanted: &[u8]| word.iter().filter(|byte| wanted.contains(byte)).count();
     matches!(line.first(), Some(b'{' | b'['))
-        && (word.len() == line.len() || count(b"\"'") > 0 || count(b"{[") != count(b"}]"))
+        && (word.len() == line.len()
+            || count_any(word, b"\"'") > 0
+            || count_any(word, b"{[") != count_any(word, b"}]"))
+}
+
+fn count_any(text: &[u8], wanted: &[u8]) -> usize {
+    text.iter().filter(|byte| wanted.contains(byte)).count()
 }
 
 /// A line that is read as a pair.
@@ -120,7 +129,7 @@ const HEURISTICS: [Heuristic; 8] = [
     ),
 ];
 
-/// Whether it is a field as CSV writes one that has quotes in it.
+/// Whether this looks like a quoted CSV field that contains escaped quotes.
 fn is_quoted(field: &[u8]) -> bool {
     field.len() > 3
         && field.starts_with(b"\"")
@@ -128,34 +137,40 @@ fn is_quoted(field: &[u8]) -> bool {
         && field.windows(2).any(|two| two == b"\"\"")
 }
 
-/// Whether there are several lines, and all have the same number of commas or of semicolons. One that a space
-/// follows is prose, and one in brackets belongs to a value.
+/// Whether there are several lines, and all have the same number of commas or of semicolons. Text with
+/// brackets does not count, because a separator in brackets belongs to a value.
 fn has_columns(text: &[u8]) -> bool {
-    let is_even = |separator: u8| {
-        let count = |line: &[u8]| line.windows(2).filter(|two| two[0] == separator && two[1] != b' ').count();
-        let mut counts = numbered(text).map(|(_, line)| count(line));
-        matches!((counts.next(), counts.next()), (Some(first @ 1..), Some(second)) if first == second && counts.all(|count| count == first))
-    };
-    !text.iter().any(|byte| b"{[".contains(byte)) && (is_even(b',') || is_even(b';'))
+    !text.iter().any(|byte| b"{[".contains(byte))
+        && (has_columns_at(text, b',') || has_columns_at(text, b';'))
 }
 
-/// Returns a warning for the first line that each doubt applies to. Fails if a line is probably not a pair at
-/// all.
+fn has_columns_at(text: &[u8], separator: u8) -> bool {
+    // A separator that is followed by a space is prose.
+    let mut counts = numbered(text)
+        .map(|(_, line)| line.windows(2).filter(|two| two[0] == separator && two[1] != b' ').count());
+    let Some(first) = counts.next() else { return false };
+    first > 0 && counts.next() == Some(first) && counts.all(|count| count == first)
+}
+
+/// Returns a warning for the first line that each heuristic applies to. Fails if a line is probably not a pair
+/// at all.
 fn warnings(text: &[u8]) -> Result<Vec<String>, LineError> {
     let mut found: Vec<(usize, &str)> = Vec::new();
+    let mut has_tabs = false;
+    // The first line whose key ends at a space, and the first such line with a separator in its key.
+    let mut spaced = None;
     let mut comma = None;
-    let (mut tabs, mut spaced) = (false, None);
     for (number, line) in numbered(text) {
-        let fail = |reason: &str| Err(LineError::new(number, reason));
         let Some((key, value)) = split(line) else { continue };
         let pair = Pair { number, key, value, tab: line[key.len()] == b'\t' };
         if line.contains(&b'\r') {
-            return fail(
+            return Err(LineError::new(
+                number,
                 "the line contains a carriage return; write \\r if it is part of the value, and use \
                  consistent line endings",
-            );
+            ));
         }
-        tabs |= pair.tab;
+        has_tabs |= pair.tab;
         if !pair.tab {
             spaced.get_or_insert(number);
         }
@@ -168,7 +183,7 @@ fn warnings(text: &[u8]) -> Result<Vec<String>, LineError> {
             }
         }
     }
-    if let Some(number) = spaced.filter(|_| tabs) {
+    if has_tabs && let Some(number) = spaced {
         found.push((
             number,
             "the key ends at a space, though other lines have a tab; if this is a title, remove it",
@@ -182,7 +197,10 @@ fn warnings(text: &[u8]) -> Result<Vec<String>, LineError> {
             ));
         }
         found.push((number, "the comma is imported as part of the key, which ends at the space"));
-    } else if let Some(number) = spaced.filter(|_| !tabs && has_columns(text)) {
+    } else if let Some(number) = spaced
+        && !has_tabs
+        && has_columns(text)
+    {
         found.push((
             number,
             "the key ends at the space, though all lines have columns; if this is CSV, use --format csv",
