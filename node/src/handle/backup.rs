@@ -29,7 +29,7 @@ impl<A: DiskApp<View: Send + Sync>> Node<A> {
     /// The future may be dropped at any time.
     pub async fn hold_backup(&self, idle: Duration) -> Result<(HeldView<A>, BackupOrigin), BackupError> {
         let taken_at = unix_seconds();
-        let held = self.own().hold_view_for_backup(idle).await?;
+        let held = self.group_0().hold_view_for_backup(idle).await?;
         let position = held.look(|view| Ok(Stored::decode(A::records(view)?)?.map(|it| it.position))).await?;
         let Some((last_log_id, stored)) = position.and_then(|it| Some((it.applied?, it.membership))) else {
             return Err(BackupError::NoSnapshot { reason: "nothing has been written yet".to_owned() });

@@ -11,12 +11,12 @@ use crate::state::disk::reader::DiskReader;
 use crate::state::downcast;
 use crate::tables::{Store, TableApp};
 
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// See [`NodeBuilder::expiry`](crate::NodeBuilder::expiry). It reads only the local state, so a group without deadlines can quiesce.
 pub(crate) async fn run<A: TableApp>(leader: Leader<Store<A>>, command: fn(Tick) -> A::Command) {
     let (mut ticker, mut is_failing) = (Ticker::default(), false);
-    let (env, begun) = (&leader.env, leader.env.now());
+    let (env, started) = (&leader.env, leader.env.now());
     loop {
         let applied = leader.state.gauges().applied().unwrap_or(0);
         let round = async {
@@ -26,7 +26,7 @@ pub(crate) async fn run<A: TableApp>(leader: Leader<Store<A>>, command: fn(Tick)
                 .await
                 .map_err(|error| error.to_string())?;
             let mark = u128::from_le_bytes(random().map_err(|error| error.to_string())?) as u64;
-            match ticker.next(clocks, env.now().since(begun), mark) {
+            match ticker.next(clocks, env.now().since(started), mark) {
                 Next::Write(tick) => {
                     leader.write(command(tick.clone())).await.map_err(|error| error.to_string())?;
                     ticker.note_applied(tick);
@@ -46,7 +46,7 @@ pub(crate) async fn run<A: TableApp>(leader: Leader<Store<A>>, command: fn(Tick)
         match round.await {
             Ok(()) => is_failing = false,
             Err(reason) => {
-                env.sleep(RETRY_AFTER).await;
+                env.sleep(RETRY_INTERVAL).await;
                 // If the term had ended, this job would have been dropped by now.
                 if !std::mem::replace(&mut is_failing, true) {
                     tracing::warn!(group = leader.group(), reason, "deadlines cannot expire for now");

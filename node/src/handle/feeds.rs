@@ -19,7 +19,7 @@ use crate::plan::stored::messages::{FeedAnswer, FeedRequest};
 use crate::state::following::next_page;
 use crate::tables::{Store, TableApp};
 
-const PLAN_CHECKED_EVERY: Duration = Duration::from_secs(5);
+const PLAN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The events that one command has emitted to a [`Feed`], in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl<A: TableApp> Node<Store<A>> {
             async move {
                 let Some(replica) = node.by_key() else {
                     // A plan may begin later, and take the feed's key to another group.
-                    return node.own().next_page(request, A::keys().map(|_| PLAN_CHECKED_EVERY)).await;
+                    return node.group_0().next_page(request, A::keys().map(|_| PLAN_CHECK_INTERVAL)).await;
                 };
                 tokio::select! {
                     biased;
@@ -103,12 +103,12 @@ impl<A: TableApp> Group<Store<A>> {
 fn changes<E: Serialize + DeserializeOwned + Send + 'static>(
     feed: Feed<'_, E>,
     after: u64,
-    ask: impl Fn(FeedRequest) -> BoxFuture<'static, Result<FeedAnswer, ReadError>> + Send + 'static,
+    fetch_page: impl Fn(FeedRequest) -> BoxFuture<'static, Result<FeedAnswer, ReadError>> + Send + 'static,
 ) -> BoxStream<'static, Result<Changes<E>, ReadError>> {
     let (table, routing_key) = feed.address();
     let first = FeedRequest { table: table.to_owned(), routing_key: routing_key.map(<[u8]>::to_vec), after };
     let pages = stream::try_unfold(first, move |mut request| {
-        ask(request.clone()).map(move |answer| match answer? {
+        fetch_page(request.clone()).map(move |answer| match answer? {
             FeedAnswer::Trimmed(trimmed) => Err(ReadError::FellBehind { trimmed }),
             FeedAnswer::Cut { last_kept, resumed_at } => {
                 Err(ReadError::HistoryCut(HistoryCut::new(last_kept, resumed_at)))

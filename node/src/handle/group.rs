@@ -88,7 +88,7 @@ impl<A: Protocol> Group<A> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write_and_apply(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        self.applied_here(self.submit(None, command).await?).await
+        self.await_local_apply(self.submit(None, command).await?).await
     }
 
     /// Like [`write_and_apply`](Self::write_and_apply), but in a client session. See
@@ -104,7 +104,7 @@ impl<A: Protocol> Group<A> {
         session: ClientSession,
         command: A::Command,
     ) -> Result<A::Reply, WriteError> {
-        self.applied_here(self.submit(Some(session), command).await?).await
+        self.await_local_apply(self.submit(Some(session), command).await?).await
     }
 
     async fn submit(
@@ -115,7 +115,7 @@ impl<A: Protocol> Group<A> {
         write_in::<A>(&self.node.replica, session, command).await
     }
 
-    async fn applied_here(&self, written: WriteReply<NodeTypes<A>>) -> Result<A::Reply, WriteError> {
+    async fn await_local_apply(&self, written: WriteReply<NodeTypes<A>>) -> Result<A::Reply, WriteError> {
         tokio::select! {
             biased;
             _ = self.state.gauges().reaches(written.log_id.index) => {}
@@ -262,9 +262,9 @@ impl<A: Protocol> Group<A> {
 }
 
 impl<A: App> Group<A> {
-    /// Calls `look` with this replica's current state, which may be stale. Like
+    /// Calls `inspect` with this replica's current state, which may be stale. Like
     /// [`Node::peek`](crate::Node::peek), this blocks the thread while commands are being applied.
-    pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
-        look(&shared::read(&self.state))
+    pub fn peek<T>(&self, inspect: impl FnOnce(&A) -> T) -> T {
+        inspect(&shared::read(&self.state))
     }
 }

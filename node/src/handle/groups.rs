@@ -64,7 +64,7 @@ impl<A: Protocol> Groups<A> {
         self.node.groups().ok_or(GroupError::Stopped)
     }
 
-    fn check_may_have(&self, group: u64) -> Result<(), GroupError> {
+    fn check_may_add(&self, group: u64) -> Result<(), GroupError> {
         if self.get(group).is_some() {
             return Ok(());
         }
@@ -82,9 +82,9 @@ impl<A: Protocol> Groups<A> {
         })
     }
 
-    async fn obtained(&self, group: u64) -> Result<Group<A>, GroupError> {
+    async fn register_and_get(&self, group: u64) -> Result<Group<A>, GroupError> {
         record_own_groups(&self.node.replica).await;
-        self.found(group)
+        self.get_or_explain(group)
     }
 
     /// Creates a group with this node as its only member.
@@ -103,9 +103,9 @@ impl<A: Protocol> Groups<A> {
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.
     pub async fn lead(&self, group: u64) -> Result<Group<A>, GroupError> {
-        self.check_may_have(group)?;
+        self.check_may_add(group)?;
         self.multi()?.lead(group).await?;
-        self.obtained(group).await
+        self.register_and_get(group).await
     }
 
     /// Joins a group, or returns this node's replica if it already has one.
@@ -127,7 +127,7 @@ impl<A: Protocol> Groups<A> {
         group: u64,
         members: impl IntoIterator<Item = S>,
     ) -> Result<Group<A>, GroupError> {
-        self.check_may_have(group)?;
+        self.check_may_add(group)?;
         let mut members: Vec<BasicNode> = members.into_iter().map(BasicNode::new).collect();
         for member in &members {
             check::reachable("a member", &member.addr)
@@ -140,7 +140,7 @@ impl<A: Protocol> Groups<A> {
             members = nodes.filter(|(id, _)| **id != metrics.id).map(|(_, node)| node.node.clone()).collect();
         }
         self.multi()?.join(group, members).await?;
-        self.obtained(group).await
+        self.register_and_get(group).await
     }
 
     /// Removes this node from a group and deletes all of its replica's data. The node can join again later.
@@ -175,7 +175,7 @@ impl<A: Protocol> Groups<A> {
         Some(Group::of(node, self.states.get(group)?))
     }
 
-    fn found(&self, group: u64) -> Result<Group<A>, GroupError> {
+    fn get_or_explain(&self, group: u64) -> Result<Group<A>, GroupError> {
         if let Some(cause) = self.multi()?.replica(group).and_then(|replica| replica.failure()) {
             return Err(GroupError::Failed { group, reason: cause.to_string() });
         }

@@ -146,9 +146,9 @@ pub(crate) struct Jobs<A: Protocol> {
 }
 
 /// Ends a task when it is dropped.
-struct Supervising(TaskHandle);
+struct AbortOnDrop(TaskHandle);
 
-impl Drop for Supervising {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -165,10 +165,10 @@ impl<A: Protocol> Jobs<A> {
         let Some(state) = self.states.get(group).filter(|_| !self.jobs.is_empty()) else {
             return Box::new(());
         };
-        let (tell, terms) = watch::channel(None);
+        let (terms_tx, terms) = watch::channel(None);
         let hook = raft.on_leadership_change(move |change| match change {
-            LeadershipChange::Gained { vote } => drop(tell.send(Some(vote.term))),
-            LeadershipChange::Lost { .. } => drop(tell.send(None)),
+            LeadershipChange::Gained { vote } => drop(terms_tx.send(Some(vote.term))),
+            LeadershipChange::Lost { .. } => drop(terms_tx.send(None)),
             LeadershipChange::Changed { .. } => {}
         });
         let supervise = |job: &Job<A>| {
@@ -183,7 +183,7 @@ impl<A: Protocol> Jobs<A> {
             };
             let (planning, supervising) =
                 (self.planning.clone(), supervise(job.clone(), leader, terms.clone()));
-            Supervising(self.env.spawn("leader-job", async move {
+            AbortOnDrop(self.env.spawn("leader-job", async move {
                 if let Some(planning) = planning {
                     planning.until_serving(group, group_id).await;
                 }

@@ -26,13 +26,13 @@ use crate::state::keyed::{read_by_key, write_by_key, write_once_by_key};
 /// progress; call [`shutdown`](Node::shutdown) to stop it gracefully.
 pub struct Node<A: Protocol> {
     /// The group 0.
-    own: Group<A>,
+    group_0: Group<A>,
     states: GroupStates<A>,
 }
 
 impl<A: Protocol> Clone for Node<A> {
     fn clone(&self) -> Self {
-        Self { own: self.own.clone(), states: self.states.clone() }
+        Self { group_0: self.group_0.clone(), states: self.states.clone() }
     }
 }
 
@@ -43,30 +43,30 @@ impl<A: Protocol> std::fmt::Debug for Node<A> {
 }
 
 impl<A: App> Node<A> {
-    /// Calls `look` with this node's current state and returns its result. No commands are applied meanwhile.
+    /// Calls `inspect` with this node's current state and returns its result. No commands are applied meanwhile.
     /// The state may be stale; if that matters, call [`confirm_read`](Self::confirm_read) first.
     ///
-    /// This blocks the calling thread while commands are being applied. If `apply` or `look` can be slow, use
+    /// This blocks the calling thread while commands are being applied. If `apply` or `inspect` can be slow, use
     /// [`read`](Self::read) or call this inside `spawn_blocking`.
-    pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
-        self.own.peek(look)
+    pub fn peek<T>(&self, inspect: impl FnOnce(&A) -> T) -> T {
+        self.group_0.peek(inspect)
     }
 }
 
 impl<A: Protocol> Node<A> {
     pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedState<A>, states: GroupStates<A>) -> Self {
-        Self { own: Group::of(node, state), states }
+        Self { group_0: Group::of(node, state), states }
     }
 
     #[cfg(feature = "sled")]
-    pub(crate) fn own(&self) -> &Group<A> {
-        &self.own
+    pub(crate) fn group_0(&self) -> &Group<A> {
+        &self.group_0
     }
 
     /// Returns this node's replica of a group, if it is running. Unlike [`Groups::get`], this also returns
     /// group 0, so the same code can handle all groups.
     pub fn group(&self, group: u64) -> Option<Group<A>> {
-        if group == 0 { Some(self.own.clone()) } else { self.groups().get(group) }
+        if group == 0 { Some(self.group_0.clone()) } else { self.groups().get(group) }
     }
 
     /// Returns a handle to this node's other groups: shards with their own state, leader and members.
@@ -78,14 +78,14 @@ impl<A: Protocol> Node<A> {
     /// `Node` lacks. Its writes go to group 0, so with a plan it refuses commands that have a
     /// [key](Protocol::keys).
     pub fn raft_node(&self) -> &RaftNode<NodeTypes<A>> {
-        self.own.raft_node()
+        self.group_0.raft_node()
     }
 
     /// Returns the underlying Raft handle, for example for metrics, membership changes, leader transfers and
     /// snapshots. Its writes go to group 0, so with a plan it refuses commands that have a
     /// [key](Protocol::keys).
     pub fn raft(&self) -> &Raft<NodeTypes<A>> {
-        self.own.raft()
+        self.group_0.raft()
     }
 
     /// Returns the `host:port` address at which other nodes reach this one.
@@ -111,10 +111,10 @@ impl<A: Protocol> Node<A> {
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         match self.by_key() {
-            Some(node) => {
-                Box::pin(write_by_key::<A>(node, None, &Known::default(), command)).await.map(|it| it.value)
-            }
-            None => self.own.write(command).await,
+            Some(node) => Box::pin(write_by_key::<A>(node, None, &Known::default(), command))
+                .await
+                .map(|answered| answered.value),
+            None => self.group_0.write(command).await,
         }
     }
 
@@ -134,7 +134,7 @@ impl<A: Protocol> Node<A> {
     pub async fn write_once(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         match self.by_key() {
             Some(node) => Box::pin(write_once_by_key::<A>(node, command)).await,
-            None => self.own.write_once(command).await,
+            None => self.group_0.write_once(command).await,
         }
     }
 
@@ -147,7 +147,7 @@ impl<A: Protocol> Node<A> {
     fn unless_by_key(&self) -> Result<&Group<A>, WriteError> {
         let reason = "with keys and a plan, call this method on the replica that `Node::group` returns, \
                       or use a `Client`";
-        self.by_key().map_or(Ok(&self.own), |_| Err(WriteError::Refused { reason: reason.to_owned() }))
+        self.by_key().map_or(Ok(&self.group_0), |_| Err(WriteError::Refused { reason: reason.to_owned() }))
     }
 
     /// Like [`write`](Self::write), but also waits until this node has applied the command. See
@@ -185,8 +185,8 @@ impl<A: Protocol> Node<A> {
         match self.by_key() {
             Some(node) => Box::pin(read_by_key::<A>(node, None, &Known::default(), query, consistency))
                 .await
-                .map(|it| it.value),
-            None => self.own.read(query, consistency).await,
+                .map(|answered| answered.value),
+            None => self.group_0.read(query, consistency).await,
         }
     }
 
@@ -200,7 +200,9 @@ impl<A: Protocol> Node<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn list(&self, listing: &Listing) -> Result<Page, ReadError> {
-        calls::list(&self.raft_node().replica, listing.clone(), &Known::default()).await.map(|it| it.value)
+        calls::list(&self.raft_node().replica, listing.clone(), &Known::default())
+            .await
+            .map(|answered| answered.value)
     }
 
     /// Waits until this node has applied an entry after `index`. See [`Group::applied_beyond`].
@@ -209,12 +211,12 @@ impl<A: Protocol> Node<A> {
     /// The same as for [`Group::applied_beyond`].
     #[doc(alias = "watch")]
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
-        self.own.applied_beyond(index).await
+        self.group_0.applied_beyond(index).await
     }
 
     /// Returns the points where restores and recoveries have cut the history. See [`Group::history_cuts`].
     pub fn history_cuts(&self) -> Vec<crate::HistoryCut> {
-        self.own.history_cuts()
+        self.group_0.history_cuts()
     }
 
     /// Opens a client session, in which a write takes effect only once even if it is retried. See
@@ -223,7 +225,7 @@ impl<A: Protocol> Node<A> {
     /// # Errors
     /// The same as for [`RaftNode::open_session`].
     pub async fn open_session(&self) -> Result<ClientSession, WriteError> {
-        self.own.open_session().await
+        self.group_0.open_session().await
     }
 
     /// Writes a command in a client session. See [`RaftNode::write_in_session`].
@@ -243,7 +245,7 @@ impl<A: Protocol> Node<A> {
     /// # Errors
     /// The same as for [`RaftNode::remove_member`].
     pub async fn remove_member(&self, id: u64) -> Result<(), WriteError> {
-        self.own.remove_member(id).await
+        self.group_0.remove_member(id).await
     }
 
     /// Removes node `id` even if the remaining voters are unreachable. See [`RaftNode::force_remove_member`].
@@ -251,7 +253,7 @@ impl<A: Protocol> Node<A> {
     /// # Errors
     /// The same as for [`RaftNode::force_remove_member`].
     pub async fn force_remove_member(&self, id: u64) -> Result<(), WriteError> {
-        self.own.force_remove_member(id).await
+        self.group_0.force_remove_member(id).await
     }
 
     /// Asks the leader to transfer leadership to voter `to`. See [`RaftNode::transfer_leader`].
@@ -263,7 +265,7 @@ impl<A: Protocol> Node<A> {
     /// If the future is dropped, the transfer may still take place.
     #[doc(alias = "failover", alias = "move-leader")]
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, WriteError> {
-        self.own.transfer_leader(to).await
+        self.group_0.transfer_leader(to).await
     }
 
     /// Raises the [application version](crate::NodeBuilder::app_version) to `to`, or with `None` to the
@@ -285,7 +287,7 @@ impl<A: Protocol> Node<A> {
 
     /// Returns this node's view of itself and its cluster.
     pub fn status(&self) -> NodeStatus {
-        self.own.status()
+        self.group_0.status()
     }
 
     /// Waits until this node has bootstrapped or joined its cluster and knows a leader. This can wait
@@ -298,19 +300,19 @@ impl<A: Protocol> Node<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn ready(&self) -> Result<(), ReadyError> {
-        self.own.ready().await
+        self.group_0.ready().await
     }
 
     /// Waits until the node has stopped and returns the reason, such as a storage failure or a panic in the
     /// application. After [`Fatal::Replaced`], shut the node down and start it again.
     pub async fn stopped(&self) -> Fatal {
-        self.own.stopped().await
+        self.group_0.stopped().await
     }
 
     /// Waits until [`shutdown`](Self::shutdown) is called. Routes that deliberately delay their response
     /// should also wait for this. See [`RaftNode::closing`].
     pub async fn closing(&self) {
-        self.own.closing().await;
+        self.group_0.closing().await;
     }
 
     /// Shuts the node down gracefully. It transfers the leadership of every group it leads, stops accepting

@@ -25,7 +25,7 @@ impl<A: DiskApp> Group<A> {
     }
 
     /// Like [`read`](Self::read), but takes a function instead of a query, for reads that only this process
-    /// makes. `look` runs on a thread that may block. Other reads may use the same view before and after it.
+    /// makes. `inspect` runs on a thread that may block. Other reads may use the same view before and after it.
     ///
     /// # Errors
     /// The same as for [`read`](Self::read).
@@ -35,10 +35,10 @@ impl<A: DiskApp> Group<A> {
     pub async fn read_with<T: Send + 'static>(
         &self,
         consistency: Consistency,
-        look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
+        inspect: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
         self.confirm(consistency).await?;
-        self.reader().read_with(look).await
+        self.reader().read_with(inspect).await
     }
 
     /// Waits until this replica's state satisfies `consistency`, then streams whatever `write` produces from
@@ -116,16 +116,16 @@ impl<A: DiskApp<View: Send + Sync>> Group<A> {
 }
 
 impl<A: DiskApp> Node<A> {
-    /// Calls `look` with a view of group 0's state. See [`Group::read_with`].
+    /// Calls `inspect` with a view of group 0's state. See [`Group::read_with`].
     ///
     /// # Errors
     /// The same as for [`read`](Self::read).
     pub async fn read_with<T: Send + 'static>(
         &self,
         consistency: Consistency,
-        look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
+        inspect: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        self.own().read_with(consistency, look).await
+        self.group_0().read_with(consistency, inspect).await
     }
 
     /// Streams a large result from group 0's state. See [`Group::stream`].
@@ -137,7 +137,7 @@ impl<A: DiskApp> Node<A> {
         consistency: Consistency,
         write: impl FnOnce(&A::View, &mut dyn Write) -> Result<(), StateError> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<Bytes, ReadError>>, ReadError> {
-        self.own().stream(consistency, write).await
+        self.group_0().stream(consistency, write).await
     }
 
     /// Shrinks this node's state files for group 0. See [`Group::shrink_state`].
@@ -145,7 +145,7 @@ impl<A: DiskApp> Node<A> {
     /// # Errors
     /// The same as for [`Group::shrink_state`].
     pub async fn shrink_state(&self) -> Result<(), StorageError> {
-        self.own().shrink_state().await
+        self.group_0().shrink_state().await
     }
 }
 
@@ -160,6 +160,6 @@ impl<A: DiskApp<View: Send + Sync>> Node<A> {
         idle: Duration,
         total: Option<Duration>,
     ) -> Result<HeldView<A>, ReadError> {
-        self.own().hold_view(consistency, idle, total).await
+        self.group_0().hold_view(consistency, idle, total).await
     }
 }

@@ -160,13 +160,13 @@ impl<A: Protocol> Node<A> {
         self.raft_node().cancel_drain(id).await
     }
 
-    /// Inspects groups that have lost their majority, and recovers them if `order` accepts the data loss. See
+    /// Inspects groups that have lost their majority, and recovers them if `request` accepts the data loss. See
     /// [`RaftNode::recover_groups`].
     ///
     /// # Errors
     /// The same as for [`RaftNode::recover_groups`].
-    pub async fn recover_groups(&self, order: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
-        self.raft_node().recover_groups(order).await
+    pub async fn recover_groups(&self, request: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
+        self.raft_node().recover_groups(request).await
     }
 
     /// Returns the status of this node and of every member. See [`RaftNode::cluster_status`].

@@ -63,7 +63,7 @@ impl<A: Protocol> Node<A> {
     ///
     /// # Cancellation
     /// If the future is dropped, the move may still happen.
-    pub async fn move_group(&self, group: u64, order: GroupMove) -> Result<(), WriteError> {
-        pins::move_group(&self.raft_node().replica, group, order).await
+    pub async fn move_group(&self, group: u64, request: GroupMove) -> Result<(), WriteError> {
+        pins::move_group(&self.raft_node().replica, group, request).await
     }
 }

@@ -31,9 +31,9 @@ impl Host {
     }
 
     /// Takes the list that another member has told, if this node lacks it.
-    pub(crate) async fn learn_replaced_clusters(&self, told: Vec<ClusterId>) {
-        if let Some(bootstrap) = self.bootstrap().filter(|it| it.replaced_clusters().len() < told.len())
-            && let Err(error) = bootstrap.record_replaced_clusters(told).await
+    pub(crate) async fn learn_replaced_clusters(&self, reported: Vec<ClusterId>) {
+        if let Some(bootstrap) = self.bootstrap().filter(|it| it.replaced_clusters().len() < reported.len())
+            && let Err(error) = bootstrap.record_replaced_clusters(reported).await
         {
             tracing::debug!(%error, "the ids of the replaced clusters are not recorded");
         }

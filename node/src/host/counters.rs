@@ -17,7 +17,7 @@ use crate::base::message::Outcome;
 use crate::erased::raft::AnyRaft;
 
 /// The time from a proposal to its answer: in seconds, from 0.1 ms to 13 s.
-const SHORTEST: f64 = 0.0001;
+const FIRST_BUCKET_SECONDS: f64 = 0.0001;
 const FACTOR: f64 = 2.0;
 const BUCKETS: u16 = 18;
 
@@ -54,7 +54,7 @@ impl Counters {
         let of = |outcome: &str| by_outcome.get_or_create_owned(&label("outcome", outcome));
         let (done, not_proposed) = (of("done"), of("not_proposed"));
         let (overloaded, unknown) = (of("overloaded"), of("unknown"));
-        let duration = Histogram::new(exponential_buckets(SHORTEST, FACTOR, BUCKETS));
+        let duration = Histogram::new(exponential_buckets(FIRST_BUCKET_SECONDS, FACTOR, BUCKETS));
         let leader_changes = Counter::default();
         let duration_us = AtomicU64::new(0);
         Arc::new(Self {
@@ -66,7 +66,7 @@ impl Counters {
             duration,
             duration_us,
             leader_changes,
-            read_duration: Histogram::new(exponential_buckets(SHORTEST, FACTOR, BUCKETS)),
+            read_duration: Histogram::new(exponential_buckets(FIRST_BUCKET_SECONDS, FACTOR, BUCKETS)),
             failed_reads: Counter::default(),
             last_backup_s: AtomicU64::new(0),
             last_stored_backup_s: AtomicU64::new(0),
@@ -75,13 +75,13 @@ impl Counters {
     }
 
     /// Counts a write that this node has taken as the leader.
-    pub(crate) fn record_write(&self, outcome: &Outcome, begun: Timestamp, now: Timestamp) {
+    pub(crate) fn record_write(&self, outcome: &Outcome, started: Timestamp, now: Timestamp) {
         self.history.mark(now, || self.totals());
-        let took = now.since(begun);
+        let elapsed = now.since(started);
         let counter = match outcome {
             Outcome::Done(_) => {
-                self.duration.observe(took.as_secs_f64());
-                self.duration_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+                self.duration.observe(elapsed.as_secs_f64());
+                self.duration_us.fetch_add(elapsed.as_micros() as u64, Ordering::Relaxed);
                 &self.done
             }
             Outcome::NotTaken(_) | Outcome::Refused(_) | Outcome::NoSessions(_) => &self.not_proposed,
@@ -103,7 +103,7 @@ impl Counters {
     /// Counts a read that is not stale, with the time until it was confirmed.
     pub(crate) fn record_read(&self, confirmed_after: Option<Duration>) {
         match confirmed_after {
-            Some(took) => self.read_duration.observe(took.as_secs_f64()),
+            Some(elapsed) => self.read_duration.observe(elapsed.as_secs_f64()),
             None => _ = self.failed_reads.inc(),
         }
     }

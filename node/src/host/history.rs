@@ -18,7 +18,7 @@ const KEPT_EVENTS: usize = 200;
 pub(crate) type Totals = [u64; 3];
 
 /// A verdict, with the failures that the cluster bears, and its silent nodes.
-pub(crate) type Finding = (Verdict, usize, Vec<u64>);
+pub(crate) type HealthSummary = (Verdict, usize, Vec<u64>);
 
 pub(crate) struct History {
     started: Timestamp,
@@ -35,7 +35,7 @@ struct Past {
     /// Their beginnings and ends, in milliseconds from the start. The last one may not have ended.
     outages: VecDeque<(u64, Option<u64>)>,
     lacks_leader: bool,
-    verdict: Option<Finding>,
+    health: Option<HealthSummary>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,10 +61,10 @@ pub(crate) struct Recent {
 }
 
 impl Past {
-    fn tell(&mut self, at_ms: u64, is_fault: bool, text: String) {
+    fn push_event(&mut self, at_ms: u64, is_fault: bool, text: String) {
         self.events.push_back(Event { at_ms, is_fault, text });
         self.events.drain(..self.events.len().saturating_sub(KEPT_EVENTS));
-        let is_down = self.lacks_leader || matches!(self.verdict, Some((Verdict::Down, ..)));
+        let is_down = self.lacks_leader || matches!(self.health, Some((Verdict::Down, ..)));
         match (self.outages.back_mut().filter(|(_, end)| end.is_none()), is_down) {
             (Some((_, end)), false) => *end = Some(at_ms),
             (None, true) => self.outages.push_back((at_ms, None)),
@@ -77,7 +77,7 @@ impl Past {
 impl History {
     pub(crate) fn new(started: Timestamp) -> Self {
         let mut past = Past { lacks_leader: true, ..Past::default() };
-        past.tell(0, false, "this node started".to_owned());
+        past.push_event(0, false, "this node started".to_owned());
         Self { started, next_mark: AtomicU64::new(0), past: Mutex::new(past) }
     }
 
@@ -104,10 +104,10 @@ impl History {
         match (leader, std::mem::replace(&mut past.lacks_leader, leader.is_none())) {
             (Some((id, term)), _) => {
                 // The verdict may have been `down` only for the lack of this leader.
-                past.verdict.take_if(|(verdict, ..)| *verdict == Verdict::Down);
-                past.tell(self.millis(now), false, format!("node {id} is the leader in term {term}"));
+                past.health.take_if(|(verdict, ..)| *verdict == Verdict::Down);
+                past.push_event(self.millis(now), false, format!("node {id} is the leader in term {term}"));
             }
-            (None, false) => past.tell(self.millis(now), true, "this node has no leader".to_owned()),
+            (None, false) => past.push_event(self.millis(now), true, "this node has no leader".to_owned()),
             (None, true) => {}
         }
     }
@@ -116,18 +116,18 @@ impl History {
     pub(crate) fn record_health(
         &self,
         now: Timestamp,
-        found: Option<Finding>,
+        found: Option<HealthSummary>,
         text: impl FnOnce() -> String,
     ) {
         let mut past = self.past.lock();
-        if std::mem::replace(&mut past.verdict, found.clone()) != found {
-            past.tell(self.millis(now), !matches!(found, Some((Verdict::Healthy, ..))), text());
+        if std::mem::replace(&mut past.health, found.clone()) != found {
+            past.push_event(self.millis(now), !matches!(found, Some((Verdict::Healthy, ..))), text());
         }
     }
 
     /// Something that has gone well.
     pub(crate) fn record_event(&self, now: Timestamp, text: &str) {
-        self.past.lock().tell(self.millis(now), false, text.to_owned());
+        self.past.lock().push_event(self.millis(now), false, text.to_owned());
     }
 
     #[cfg(feature = "routes")]

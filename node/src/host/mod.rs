@@ -127,15 +127,15 @@ impl Host {
 
     /// Goes on to `phase`, unless the node is further already.
     pub(crate) fn enter(&self, phase: Phase) {
-        self.phase.send_modify(|present| *present = phase.max(*present));
+        self.phase.send_modify(|current| *current = phase.max(*current));
     }
 
     /// Completes when the node is in `phase` or further.
     pub(crate) fn reached(&self, phase: Phase) -> impl Future<Output = ()> + Send + use<> {
-        let mut present = self.phase.subscribe();
+        let mut current = self.phase.subscribe();
         async move {
             // An error means that the host was dropped, which comes after all phases.
-            let _ = present.wait_for(|present| *present >= phase).await;
+            let _ = current.wait_for(|current| *current >= phase).await;
         }
     }
 
@@ -146,12 +146,12 @@ impl Host {
         name: &'static str,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let (tell, told) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         self.env.spawn(name, async move {
             // The caller may have given up.
-            let _ = tell.send(work.await);
+            let _ = result_tx.send(work.await);
         });
-        told.await.ok()
+        result_rx.await.ok()
     }
 
     /// Ends the node's tasks, and lets go of its store and its groups.

@@ -22,7 +22,7 @@ pub(crate) enum Quarantine {
 
 impl Quarantine {
     pub(crate) fn of(metrics: &Metrics) -> Option<Self> {
-        metrics.quarantine.map(|misfit| match misfit {
+        metrics.quarantine.map(|kind| match kind {
             Misfit::SetBack => Self::SetBack,
             Misfit::LostVote => Self::LostVote,
             Misfit::OtherStore => Self::OtherStore,
@@ -30,9 +30,9 @@ impl Quarantine {
         })
     }
 
-    /// Why the node `id` takes no part in `place`, and what to do. `alone`: no other node votes there.
-    pub(crate) fn advice(self, id: u64, place: &str, alone: bool) -> String {
-        let why = match self {
+    /// Why the node `id` takes no part in `place`, and what to do. `is_only_voter`: no other node votes there.
+    pub(crate) fn advice(self, id: u64, place: &str, is_only_voter: bool) -> String {
+        let cause = match self {
             Self::SetBack => {
                 "its directory is missing writes that it acknowledged: it was rolled back to an older copy, \
                  or is corrupt"
@@ -53,7 +53,7 @@ impl Quarantine {
                  nodes and compare their directories with `raftctl recover`"
                     .to_owned()
             }
-            Self::SetBack | Self::LostVote if alone => {
+            Self::SetBack | Self::LostVote if is_only_voter => {
                 "It is the only voter. Stop it and run `raftctl recover DIR` to see what is left, then add \
                  --new-cluster to continue from there. Or restore a backup into a new directory"
                     .to_owned()
@@ -63,7 +63,7 @@ impl Quarantine {
                  store"
             ),
         };
-        format!("node {id} is quarantined in {place}, because {why}. {remedy}")
+        format!("node {id} is quarantined in {place}, because {cause}. {remedy}")
     }
 }
 
@@ -78,15 +78,15 @@ pub(crate) fn advice(metrics: &Metrics, group: Option<u64>) -> Option<String> {
 /// and whether the node is its only voter.
 pub(crate) fn advice_for_groups(
     id: u64,
-    misfits: impl Iterator<Item = (u64, Quarantine, bool)>,
+    quarantined: impl Iterator<Item = (u64, Quarantine, bool)>,
 ) -> Vec<String> {
-    let mut alike: BTreeMap<(Quarantine, bool), BTreeSet<u64>> = BTreeMap::new();
-    for (group, quarantine, alone) in misfits {
-        alike.entry((quarantine, alone)).or_default().insert(group);
+    let mut groups_by_fault: BTreeMap<(Quarantine, bool), BTreeSet<u64>> = BTreeMap::new();
+    for (group, quarantine, is_only_voter) in quarantined {
+        groups_by_fault.entry((quarantine, is_only_voter)).or_default().insert(group);
     }
-    let advice = alike
-        .into_iter()
-        .map(|((quarantine, alone), groups)| quarantine.advice(id, &named("group", &groups), alone));
+    let advice = groups_by_fault.into_iter().map(|((quarantine, is_only_voter), groups)| {
+        quarantine.advice(id, &named("group", &groups), is_only_voter)
+    });
     advice.collect()
 }
 
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_node_is_sent_to_member_replace_only_if_others_have_the_true_data() {
-        for (quarantine, alone, remedy) in [
+        for (quarantine, is_only_voter, remedy) in [
             (Quarantine::SetBack, false, "member replace 3"),
             (Quarantine::LostVote, false, "member replace 3"),
             (Quarantine::OtherStore, true, "member replace 3"),
@@ -105,7 +105,7 @@ mod tests {
             (Quarantine::Contradicted, false, "only correct copy"),
             (Quarantine::Contradicted, true, "only correct copy"),
         ] {
-            let advice = quarantine.advice(3, "its cluster", alone);
+            let advice = quarantine.advice(3, "its cluster", is_only_voter);
             assert!(advice.contains(remedy) && !advice.contains("empty"), "{advice}");
             assert_eq!(advice.contains("member replace"), remedy.contains("member replace"), "{advice}");
         }

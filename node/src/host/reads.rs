@@ -14,7 +14,7 @@ use crate::erased::error::CallError;
 
 /// How long a read may take on a node that has closed its port. A leader without a connection to it cannot send it entries any
 /// more, so the client should ask another node.
-const WHILE_DRAINING: Duration = Duration::from_millis(500);
+const DRAINING_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn shutting_down() -> ReadError {
     ReadError::Unavailable { reason: "the node is shutting down".to_owned() }
@@ -35,9 +35,9 @@ impl Replica {
         match consistency {
             Consistency::Lease if !self.host.config.lease_reads => Err(ReadError::LeasesOff),
             Consistency::Linearizable | Consistency::Lease => {
-                let (env, begun) = (&self.host.env, self.host.env.now());
+                let (env, started) = (&self.host.env, self.host.env.now());
                 let confirmed = self.confirm(consistency).await;
-                self.host.counters.record_read(confirmed.is_ok().then(|| env.now().since(begun)));
+                self.host.counters.record_read(confirmed.is_ok().then(|| env.now().since(started)));
                 confirmed.map(Some)
             }
             Consistency::Stale => Ok(None),
@@ -45,7 +45,7 @@ impl Replica {
     }
 
     /// Never completes if this replica leads when the port is closed: a leader needs no connection from another node.
-    async fn until_it_drains_as_a_follower(&self) {
+    async fn until_draining_as_follower(&self) {
         self.host.reached(Phase::Draining).await;
         if self.raft.metrics().leads() {
             std::future::pending().await
@@ -57,7 +57,7 @@ impl Replica {
         Box::pin(async move {
             let env = &self.host.env;
             let within = deadline::cap_timeout_ms(self.host.config.read_timeout_ms);
-            let (end, patient_until) = (env.now() + within, env.now() + WHILE_DRAINING);
+            let (end, draining_deadline) = (env.now() + within, env.now() + DRAINING_READ_TIMEOUT);
             loop {
                 let metrics = self.raft.metrics();
                 if let Some(reason) = self.why_no_member_given(&metrics) {
@@ -67,12 +67,12 @@ impl Replica {
                 let policy = if by_lease { ReadPolicy::Lease } else { ReadPolicy::Follower };
                 let mut confirming = self.raft.ensure_linearizable(policy);
                 let mut confirmed =
-                    env.timeout(end.min(patient_until).since(env.now()), &mut confirming).await;
+                    env.timeout(end.min(draining_deadline).since(env.now()), &mut confirming).await;
                 // Nearly all reads are confirmed by now, so only a few watch the phase.
-                if confirmed.is_err() && patient_until < end {
+                if confirmed.is_err() && draining_deadline < end {
                     confirmed = tokio::select! {
                         biased;
-                        () = self.until_it_drains_as_a_follower() => return Err(shutting_down()),
+                        () = self.until_draining_as_follower() => return Err(shutting_down()),
                         confirmed = env.timeout(end.since(env.now()), confirming) => confirmed,
                     };
                 }
@@ -89,7 +89,7 @@ impl Replica {
                     return Err(ReadError::NotConfirmed { within, reason });
                 }
                 let drains = || *self.host.phase.borrow() >= Phase::Draining && !self.raft.metrics().leads();
-                if env.now() >= patient_until && drains() {
+                if env.now() >= draining_deadline && drains() {
                     return Err(shutting_down());
                 }
                 env.sleep(RETRY_PAUSE).await;

@@ -23,11 +23,11 @@ impl Replica {
 
     /// The same for the node's other groups.
     pub(crate) fn quarantine_advice_for_groups(&self) -> Vec<String> {
-        let misfits = self.host.running_groups().filter_map(|(group, raft)| {
+        let quarantined = self.host.running_groups().filter_map(|(group, raft)| {
             let metrics = raft.metrics();
             Some((group, Quarantine::of(&metrics)?, metrics.votes_alone()))
         });
-        advice_for_groups(self.raft.replica().node_id, misfits)
+        advice_for_groups(self.raft.replica().node_id, quarantined)
     }
 
     /// See [`RaftNode::why_no_member`](crate::RaftNode::why_no_member).
@@ -64,8 +64,8 @@ impl Replica {
 
     /// See [`RaftNode::why_no_leader`](crate::RaftNode::why_no_leader).
     pub(crate) fn why_no_leader(&self) -> String {
-        if let Some(misfit) = self.quarantine_advice(&self.raft.metrics()) {
-            return misfit;
+        if let Some(advice) = self.quarantine_advice(&self.raft.metrics()) {
+            return advice;
         }
         match &*self.standing.borrow() {
             Standing::Arriving => self.waiting().describe(),
@@ -76,24 +76,24 @@ impl Replica {
     /// See [`RaftNode::why_no_quorum`](crate::RaftNode::why_no_quorum).
     pub(crate) fn why_no_quorum(&self) -> String {
         let metrics = self.raft.metrics();
-        if let Some(too_far) = self.too_far() {
-            return too_far;
+        if let Some(slow_link_advice) = self.slow_link_advice() {
+            return slow_link_advice;
         }
         let quorum = quorum_sentence(&metrics);
-        match self.missing(&metrics) {
-            missing if missing.is_empty() => quorum,
-            missing => {
+        match self.unreachable(&metrics) {
+            unreachable if unreachable.is_empty() => quorum,
+            unreachable => {
                 format!(
                     "{quorum}; {}. Start those nodes, or fix the network. If too many are permanently lost, \
                      see docs/recovery.md",
-                    missing.join("; ")
+                    unreachable.join("; ")
                 )
             }
         }
     }
 
     /// The node whose answers take longer than the election timeouts allow, if there is one.
-    fn too_far(&self) -> Option<String> {
+    fn slow_link_advice(&self) -> Option<String> {
         let config = &self.host.config;
         let (min, max) = (config.election_timeout_min_ms, config.election_timeout_max_ms);
         let round_trips = self.host.troubles.as_ref()?.round_trips();
@@ -112,9 +112,9 @@ impl Replica {
     /// Adds the unreachable members to `reason`, because they are usually the cause.
     pub(crate) fn with_unreachable_members(&self, reason: String) -> String {
         let metrics = self.raft.metrics();
-        match self.missing(&metrics) {
-            missing if missing.is_empty() => reason,
-            missing => format!("{reason}; {}", missing.join("; ")),
+        match self.unreachable(&metrics) {
+            unreachable if unreachable.is_empty() => reason,
+            unreachable => format!("{reason}; {}", unreachable.join("; ")),
         }
     }
 
@@ -126,16 +126,16 @@ impl Replica {
 
     /// The members that the network cannot reach or that do not answer the leader, each with the reason if it
     /// is known.
-    fn missing(&self, metrics: &Metrics) -> Vec<String> {
+    fn unreachable(&self, metrics: &Metrics) -> Vec<String> {
         let troubles = self.troubles();
         let silent = |id: &u64| metrics.followers.get(id).is_some_and(|follower| !follower.reachable);
         let nodes = metrics.membership.membership.nodes();
         let others = nodes.keys().filter(|id| **id != metrics.id);
-        let missing = others.filter_map(|id| match troubles.get(id) {
+        let unreachable = others.filter_map(|id| match troubles.get(id) {
             Some(error) => Some(error.to_string()),
             None => silent(id).then(|| format!("no response from node {id}")),
         });
-        missing.collect()
+        unreachable.collect()
     }
 
     pub(crate) fn waiting_for(&self, metrics: &Metrics, standing: &Standing) -> Vec<String> {
@@ -155,7 +155,10 @@ impl Replica {
                 self.quarantine_advice(metrics).into_iter().collect()
             }
             (None, Standing::Member) if metrics.current_leader.is_none() => {
-                vec![format!("for a leader; {}", self.too_far().unwrap_or_else(|| quorum_sentence(metrics)))]
+                vec![format!(
+                    "for a leader; {}",
+                    self.slow_link_advice().unwrap_or_else(|| quorum_sentence(metrics))
+                )]
             }
             (None, Standing::Member) => {
                 let troubles = self.troubles();
@@ -164,14 +167,14 @@ impl Replica {
                     Some(NetworkError::Refused { reason, .. }) => Some(format!("for node {id}: {reason}")),
                     _ => None,
                 });
-                let damaged = metrics.corrupt_index.map(|index| {
+                let corrupt = metrics.corrupt_index.map(|index| {
                     let remedy = match metrics.membership.membership.nodes().len() {
                         1 => "no other member has it. Stop the node and run `raftctl recover DIR`, or restore a backup",
                         _ => "it is requesting a copy from the other members",
                     };
                     format!("for log entry {index}, which is corrupt on disk: {remedy}")
                 });
-                waits.chain(damaged).collect()
+                waits.chain(corrupt).collect()
             }
         }
     }

@@ -24,12 +24,12 @@ async fn for_role(State((gate, role)): State<(Arc<Gate>, Role)>, request: Reques
 pub(super) async fn for_clients(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     let is_probe = gate.probes.probe(request.method(), request.uri().path()).is_some();
     let caller = request.extensions().get::<Caller>().filter(|_| !is_probe);
-    let verdict = caller.map_or(Ok(()), |caller| caller.needs(Role::Client));
-    pass(&gate, verdict, request, next).await
+    let decision = caller.map_or(Ok(()), |caller| caller.needs(Role::Client));
+    pass(&gate, decision, request, next).await
 }
 
-async fn pass(gate: &Gate, verdict: Result<(), Denied>, request: Request, next: Next) -> Response {
-    let Err(denied) = verdict else { return next.run(request).await };
+async fn pass(gate: &Gate, decision: Result<(), Denied>, request: Request, next: Next) -> Response {
+    let Err(denied) = decision else { return next.run(request).await };
     gate.read_rest(request.into_body()).await;
     denied.answer().into_response()
 }

@@ -137,7 +137,7 @@ impl Service<Request<Incoming>> for NodeService {
             let answer = at_address(caller.is_at_address_for_peers(), self.rest.call(request));
             #[cfg(feature = "routes")]
             if may_lead_to_page {
-                return future::Either::Left(answer.map_ok(super::page::unless_served).boxed());
+                return future::Either::Left(answer.map_ok(super::page::redirect_unless_served).boxed());
             }
             future::Either::Right(with_deadline(deadline, answer).map_ok(|answer| answer.map(Either::Right)))
         }

@@ -9,10 +9,10 @@ use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 
 /// One failure is only logged: the next attempt often succeeds.
-const AGAIN_AND_AGAIN: u64 = 2;
+const MIN_CONSECUTIVE_FAILURES: u64 = 2;
 
 fn failure_of(raft: &dyn AnyRaft) -> Option<SnapshotFailure> {
-    raft.snapshot_failure().filter(|failure| failure.in_a_row >= AGAIN_AND_AGAIN)
+    raft.snapshot_failure().filter(|failure| failure.in_a_row >= MIN_CONSECUTIVE_FAILURES)
 }
 
 /// By group. The replica of the group 0 speaks for the whole node, any other one for itself.

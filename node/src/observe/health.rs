@@ -13,16 +13,16 @@ use crate::host::{Host, Phase};
 use crate::plan::local::guards::has_plan;
 
 /// A verdict of this age is shown without a new inventory.
-const FRESH_FOR: Duration = Duration::from_secs(1);
+const MAX_AGE: Duration = Duration::from_secs(1);
 /// How long the route waits for a new one.
 #[cfg(feature = "routes")]
-const AWAITED_FOR: Duration = Duration::from_millis(300);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
 pub(crate) struct LastHealth {
     /// With the time at which its inventory has ended.
-    found: Option<(Timestamp, GroupsHealth)>,
-    is_asked: bool,
+    latest: Option<(Timestamp, GroupsHealth)>,
+    is_refreshing: bool,
 }
 
 impl LastHealth {
@@ -39,22 +39,22 @@ pub(super) fn last_health(replica: &Replica) -> Option<(Duration, GroupsHealth)>
     if !has_plan(replica) && host.group_statuses().is_empty() {
         return None;
     }
-    let begins = LastHealth::on(host).send_if_modified(|last| {
-        let is_fresh = last.found.as_ref().is_some_and(|(at, _)| now.since(*at) < FRESH_FOR);
-        !is_fresh && !std::mem::replace(&mut last.is_asked, true)
+    let should_refresh = LastHealth::on(host).send_if_modified(|last| {
+        let is_fresh = last.latest.as_ref().is_some_and(|(at, _)| now.since(*at) < MAX_AGE);
+        !is_fresh && !std::mem::replace(&mut last.is_refreshing, true)
     });
-    if begins {
+    if should_refresh {
         let (node, closing) = (replica.borrowed(), host.reached(Phase::Closing));
         host.env.spawn("verdict", async move {
-            let found = tokio::select! {
+            let latest = tokio::select! {
                 biased;
                 () = closing => None,
                 health = groups_health(&node, INVENTORY_TIMEOUT) => Some((node.host.env.now(), health)),
             };
-            LastHealth::on(&node.host).send_replace(LastHealth { found, is_asked: false });
+            LastHealth::on(&node.host).send_replace(LastHealth { latest, is_refreshing: false });
         });
     }
-    LastHealth::on(host).borrow().found.as_ref().map(|(at, health)| (now.since(*at), health.clone()))
+    LastHealth::on(host).borrow().latest.as_ref().map(|(at, health)| (now.since(*at), health.clone()))
 }
 
 /// Gives a new inventory a short time to end.
@@ -62,7 +62,7 @@ pub(super) fn last_health(replica: &Replica) -> Option<(Duration, GroupsHealth)>
 pub(crate) async fn refresh_health(node: &Replica) {
     last_health(node);
     let mut last = LastHealth::on(&node.host).subscribe();
-    let ended = async { drop(last.wait_for(|last| !last.is_asked).await) };
+    let ended = async { drop(last.wait_for(|last| !last.is_refreshing).await) };
     // After that time, the metrics show the one before.
-    let _ = node.host.env.timeout(AWAITED_FOR, ended).await;
+    let _ = node.host.env.timeout(REFRESH_TIMEOUT, ended).await;
 }

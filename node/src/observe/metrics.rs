@@ -118,137 +118,133 @@ impl Exposition {
 /// See [`RaftNode::prometheus`](crate::RaftNode::prometheus).
 pub(crate) fn prometheus(node: &Replica) -> String {
     let (status, metrics) = (status::of(node), node.raft.metrics());
-    let mut shown = Exposition(Registry::with_prefix("raft"));
+    let mut out = Exposition(Registry::with_prefix("raft"));
     let roles = ["leader", "follower", "learner", "candidate", "pre-candidate"];
     let role = |name: &&str| (label("role", name), i64::from(status.role == **name));
-    shown.gauges("role", "1 for the node's current role", roles.iter().map(role));
-    shown.gauge("term", "The current term", status.term);
-    shown.gauge("leader", "The id of the current leader, or 0 if none is known", status.leader.unwrap_or(0));
+    out.gauges("role", "1 for the node's current role", roles.iter().map(role));
+    out.gauge("term", "The current term", status.term);
+    out.gauge("leader", "The id of the current leader, or 0 if none is known", status.leader.unwrap_or(0));
     // A replica acknowledges nothing behind a damaged entry, or if it does not fit its group.
     let serves = why_not_ready(node).is_none()
         && metrics.corrupt_index.is_none()
         && node.quarantine_advice_for_groups().is_empty();
-    shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
+    out.gauge("serves", "1 if the node can serve requests", i64::from(serves));
     let help = "Nodes that lead one of this node's groups and that it cannot connect to";
-    shown.gauge("leaders_undialled", help, Dials::on(&node.host).lock().lost_leaders().len());
+    out.gauge("leaders_undialled", help, Dials::on(&node.host).lock().lost_leaders().len());
     let help = "Members at whose address this node has found a second cluster (re-bootstrapped, restored or \
         recovered)";
-    shown.gauge("members_in_second_cluster", help, Dials::on(&node.host).lock().members_in_second_cluster());
+    out.gauge("members_in_second_cluster", help, Dials::on(&node.host).lock().members_in_second_cluster());
     let counters = &node.host.counters;
     let changes = counters.leader_changes.clone();
-    shown.0.register("leader_changes", "Leader changes seen by this node", changes);
+    out.0.register("leader_changes", "Leader changes seen by this node", changes);
 
-    shown.index("log_last_index", "Index of the last log entry, durable or not", metrics.last_log.index());
-    shown.index(
+    out.index("log_last_index", "Index of the last log entry, durable or not", metrics.last_log.index());
+    out.index(
         "log_flushed_index",
         "Index of the last entry that is durable on this node",
         metrics.flushed.index(),
     );
-    shown.index(
+    out.index(
         "log_committed_index",
         "Index of the last entry known to be committed",
         metrics.committed.index(),
     );
-    shown.index("log_applied_index", "Index of the last entry applied on this node", metrics.applied.index());
-    shown.index(
+    out.index("log_applied_index", "Index of the last entry applied on this node", metrics.applied.index());
+    out.index(
         "log_snapshot_index",
         "Index of the last entry that the snapshot covers",
         metrics.snapshot.index(),
     );
-    shown.index("log_purged_index", "Index of the last entry purged from the log", metrics.purged.index());
+    out.index("log_purged_index", "Index of the last entry purged from the log", metrics.purged.index());
 
     let membership = &metrics.membership.membership;
     let voters = membership.voter_ids().len();
     let learners = membership.nodes().len() - voters;
     let members = [(label("kind", "voter"), voters), (label("kind", "learner"), learners)];
-    shown.gauges("members", "Cluster members, by kind", members);
+    out.gauges("members", "Cluster members, by kind", members);
     let end = metrics.last_log.next_index();
     let lag = |(id, follower): (&u64, &Follower)| {
         (label("follower", id), end.saturating_sub(follower.matched.next_index()))
     };
     let help = "On the leader: how many entries a follower is behind";
-    shown.gauges("follower_lag_entries", help, metrics.followers.iter().map(lag));
+    out.gauges("follower_lag_entries", help, metrics.followers.iter().map(lag));
     let answers = |(id, follower): (&u64, &Follower)| (label("follower", id), i64::from(follower.reachable));
     let help = "On the leader: 1 if the follower is responding";
-    shown.gauges("follower_answers", help, metrics.followers.iter().map(answers));
+    out.gauges("follower_answers", help, metrics.followers.iter().map(answers));
 
     let help = "Proposals that this node handled as leader, by outcome";
-    shown.0.register("writes", help, counters.by_outcome.clone());
+    out.0.register("writes", help, counters.by_outcome.clone());
     let help = "Time from a proposal to its reply, on the leader";
-    shown.0.register_with_unit("write_duration", help, Unit::Seconds, counters.duration.clone());
+    out.0.register_with_unit("write_duration", help, Unit::Seconds, counters.duration.clone());
     let times = node.raft.write_times();
     let help = "Time from a proposal until the leader knew that it was committed";
-    shown.0.register_with_unit("write_commit", help, Unit::Seconds, Times(times.commit));
+    out.0.register_with_unit("write_commit", help, Unit::Seconds, Times(times.commit));
     let help = "Time from a proposal's commit until the leader applied it";
-    shown.0.register_with_unit("write_apply", help, Unit::Seconds, Times(times.apply));
-    shown.gauge(
+    out.0.register_with_unit("write_apply", help, Unit::Seconds, Times(times.apply));
+    out.gauge(
         "memory_held_bytes",
         "Bytes of entries that count against the memory budget",
         metrics.held_bytes,
     );
-    shown.gauge("memory_limit_bytes", "The limit for raft_memory_held_bytes", metrics.held_bytes_limit);
-    shown.gauge(
-        "uncommitted_bytes",
-        "Bytes of entries that are not yet committed",
-        metrics.uncommitted_bytes,
-    );
+    out.gauge("memory_limit_bytes", "The limit for raft_memory_held_bytes", metrics.held_bytes_limit);
+    out.gauge("uncommitted_bytes", "Bytes of entries that are not yet committed", metrics.uncommitted_bytes);
     if let Some(disk) = &status.disk {
-        shown.counter("disk_syncs", "Syncs of the log to disk", disk.syncs);
-        shown.counter("disk_written_bytes", "Bytes written to the log files", disk.bytes);
-        shown.gauge("disk_free_bytes", "Free space on the node's disk, in bytes", disk.free_bytes);
-        shown.gauge(
+        out.counter("disk_syncs", "Syncs of the log to disk", disk.syncs);
+        out.counter("disk_written_bytes", "Bytes written to the log files", disk.bytes);
+        out.gauge("disk_free_bytes", "Free space on the node's disk, in bytes", disk.free_bytes);
+        out.gauge(
             "disk_needed_bytes",
             "Free space that the node needs to write a snapshot, in bytes",
             disk.needed_bytes,
         );
         let help = "1 if the log or database has failed and accepts no writes until a restart";
-        shown.gauge("store_failed", help, i64::from(node.host.budget.probe().failure().is_some()));
+        out.gauge("store_failed", help, i64::from(node.host.budget.probe().failure().is_some()));
         let longest = Gauge::<f64, AtomicU64>::default();
         longest.set(disk.longest_sync_us as f64 / 1e6);
         let help = "Duration of the longest log sync";
-        shown.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
+        out.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
     }
-    show_resources(resources(node), &mut shown);
-    show_traffic(node, &mut shown);
-    show_service(node, &mut shown);
+    show_resources(resources(node), &mut out);
+    show_traffic(node, &mut out);
+    show_service(node, &mut out);
     let help = "Bytes of committed entries that are not yet applied";
-    shown.gauge("unapplied_bytes", help, metrics.unapplied_bytes);
+    out.gauge("unapplied_bytes", help, metrics.unapplied_bytes);
     let transfers = |sends| status.snapshot_transfers.iter().filter(|t| t.sends == sends).count();
     let both = [(label("direction", "out"), transfers(true)), (label("direction", "in"), transfers(false))];
-    shown.gauges("snapshot_transfers", "Snapshots being sent to or received from other nodes", both);
+    out.gauges("snapshot_transfers", "Snapshots being sent to or received from other nodes", both);
     let help = "Groups in which this node's snapshots are failing repeatedly";
-    shown.gauge("snapshots_failing", help, failing_snapshots(node).len());
+    out.gauge("snapshots_failing", help, failing_snapshots(node).len());
     let differences = advice::differences(node);
     let outvoted = differences.values().filter(|difference| difference.is_outvoted()).count();
     let help = "1 while a replica on this node has diverged from the majority of voters";
-    shown.gauge("state_differs", help, i64::from(outvoted > 0));
+    out.gauge("state_differs", help, i64::from(outvoted > 0));
     let help = "Groups in which this node's state differs from another replica's and no majority agrees";
-    shown.gauge("states_disputed", help, differences.len() - outvoted);
+    out.gauge("states_disputed", help, differences.len() - outvoted);
     let help = "Replicas that diverged once and were repaired with the majority's state";
-    shown.gauge("states_replaced", help, replaced_states(node));
+    out.gauge("states_replaced", help, replaced_states(node));
     let help = "Replicas on this node that should be compared with the others but cannot be";
-    shown.gauge("states_uncompared", help, gaps(&node.host).len());
+    out.gauge("states_uncompared", help, gaps(&node.host).len());
     let help = "Corrupt log entries that were repaired with copies from other nodes";
-    shown.counter("repaired_entries", help, metrics.repaired_entries);
-    show_states(node, &mut shown);
+    out.counter("repaired_entries", help, metrics.repaired_entries);
+    show_states(node, &mut out);
     let groups = node.group_list();
-    shown.gauge("groups", "Groups with a replica on this node, excluding group 0", groups.len());
+    out.gauge("groups", "Groups with a replica on this node, excluding group 0", groups.len());
     let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
-    shown.gauge(
+    out.gauge(
         "groups_without_leader",
         "Groups on this node with no known leader, excluding group 0",
         leaderless.count(),
     );
     let failed = groups.iter().filter(|group| group.role == "failed");
-    shown.gauge(
+    out.gauge(
         "groups_failed",
         "Replicas on this node that failed to start or have stopped, excluding group 0",
         failed.count(),
     );
     if !groups.is_empty() {
-        show_loads(node, &mut shown);
+        show_loads(node, &mut out);
     }
-    show_health(node, &mut shown);
+    show_health(node, &mut out);
     let Certificates { of_node, of_server } = node.host.features.get();
     if of_node.is_some() || of_server.is_some() {
         let own = of_node.iter().flat_map(|tls| tls.certificate_ends()).map(|end| ("", end));
@@ -257,62 +253,58 @@ pub(crate) fn prometheus(node: &Replica) -> String {
             (label("certificate", format!("{whose}{}", end.link.name())), end.unix_seconds)
         });
         let help = "Unix time at which a certificate in the node's chain expires";
-        shown.gauges("certificate_expiry_timestamp_seconds", help, ends);
+        out.gauges("certificate_expiry_timestamp_seconds", help, ends);
     }
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         let tasks = runtime.metrics().num_alive_tasks();
-        shown.gauge("runtime_tasks", "Live tasks on the node's runtime", tasks);
+        out.gauge("runtime_tasks", "Live tasks on the node's runtime", tasks);
     }
-    shown.gauge("uptime_seconds", "Time since the node started", status.uptime_s);
+    out.gauge("uptime_seconds", "Time since the node started", status.uptime_s);
 
     let mut text = String::new();
-    prometheus_text::encode(&mut text, &shown.0).expect("a string takes everything");
+    prometheus_text::encode(&mut text, &out.0).expect("a string takes everything");
     text
 }
 
-fn show_resources(Resources { disk, memory, files, .. }: Resources, shown: &mut Exposition) {
+fn show_resources(Resources { disk, memory, files, .. }: Resources, out: &mut Exposition) {
     if let Some(disk) = disk {
-        shown.gauge("log_bytes", "Size of the log's files, for all groups", disk.log_bytes);
-        shown.gauge(
+        out.gauge("log_bytes", "Size of the log's files, for all groups", disk.log_bytes);
+        out.gauge(
             "log_share_bytes",
             "Log size above which the oldest entries are purged",
             disk.log_share_bytes,
         );
-        shown.gauge("disk_reserve_bytes", "Free space that new data must leave", disk.reserve_bytes);
-        shown.gauge("disk_for_new_data_bytes", "Disk space left for new data", disk.for_new_data_bytes);
+        out.gauge("disk_reserve_bytes", "Free space that new data must leave", disk.reserve_bytes);
+        out.gauge("disk_for_new_data_bytes", "Disk space left for new data", disk.for_new_data_bytes);
         let help = "Disk space left for splits and rebalancing";
-        shown.gauge("disk_for_background_bytes", help, disk.for_background_bytes);
+        out.gauge("disk_for_background_bytes", help, disk.for_background_bytes);
         let delay = Gauge::<f64, AtomicU64>::default();
         delay.set(disk.write_delay_ms as f64 / 1e3);
         let help = "Time that each write waits because a snapshot transfer keeps the log above its share";
-        shown.0.register_with_unit("write_delay", help, Unit::Seconds, delay);
+        out.0.register_with_unit("write_delay", help, Unit::Seconds, delay);
     }
     let help = "The memory limit that queues and caches are sized for, or 0 if there is none";
-    shown.gauge("resident_limit_bytes", help, memory.limit_bytes.unwrap_or(0));
+    out.gauge("resident_limit_bytes", help, memory.limit_bytes.unwrap_or(0));
     let used = [("entries", memory.entry_bytes), ("tables", memory.table_bytes)];
     let help = "Memory used by the entries of all groups, and by unflushed table changes";
-    shown.gauges("memory_used_bytes", help, used.map(|(part, bytes)| (label("part", part), bytes)));
+    out.gauges("memory_used_bytes", help, used.map(|(part, bytes)| (label("part", part), bytes)));
     let shares = [
         ("entries", Some(memory.entry_share_bytes)),
         ("tables", memory.table_share_bytes),
         ("caches", memory.cache_share_bytes),
     ];
     let shares = shares.into_iter().filter_map(|(part, bytes)| Some((label("part", part), bytes?)));
-    shown.gauges("memory_share_bytes", "The most memory that each part may use", shares);
+    out.gauges("memory_share_bytes", "The most memory that each part may use", shares);
     let help = "Files and sockets that the process has open, or 0 if unknown";
-    shown.gauge("open_files", help, files.open.unwrap_or(0));
-    shown.gauge(
-        "open_files_limit",
-        "The limit on open files, or 0 if there is none",
-        files.limit.unwrap_or(0),
-    );
-    shown.gauge("replicas", "Replicas that count against raft_replicas_limit", files.replicas);
+    out.gauge("open_files", help, files.open.unwrap_or(0));
+    out.gauge("open_files_limit", "The limit on open files, or 0 if there is none", files.limit.unwrap_or(0));
+    out.gauge("replicas", "Replicas that count against raft_replicas_limit", files.replicas);
     let help = "Replicas that the limit on open files allows besides group 0, or 0 if there is no limit";
-    shown.gauge("replicas_limit", help, files.replica_limit.unwrap_or(0));
-    shown.gauge("connections_limit", "Connections that the node may accept", files.connection_limit);
+    out.gauge("replicas_limit", help, files.replica_limit.unwrap_or(0));
+    out.gauge("connections_limit", "Connections that the node may accept", files.connection_limit);
 }
 
-fn show_traffic(node: &Replica, shown: &mut Exposition) {
+fn show_traffic(node: &Replica, out: &mut Exposition) {
     let traffic = node.host.traffic.list();
     let by_peer = |count: &dyn Fn(&PeerTraffic) -> u64| {
         traffic.iter().map(|(id, sent)| (label("peer", id), count(sent))).collect()
@@ -320,77 +312,69 @@ fn show_traffic(node: &Replica, shown: &mut Exposition) {
     let lanes = |count: fn(&LaneTraffic) -> u64| {
         by_peer(&|sent| [&sent.control, &sent.append, &sent.snapshot].into_iter().map(count).sum())
     };
-    shown.counters("peer_connections", "Connections opened to a peer", lanes(|lane| lane.connections));
+    out.counters("peer_connections", "Connections opened to a peer", lanes(|lane| lane.connections));
     let help = "Connections to a peer that broke or could not be opened";
-    shown.counters("peer_connection_failures", help, lanes(|lane| lane.failures + lane.breaks));
-    shown.counters("peer_sent_bytes", "Bytes sent to a peer", lanes(|lane| lane.bytes));
-    shown.counters("peer_sent_messages", "Messages sent to a peer", lanes(|lane| lane.batches.sum()));
-    shown.counters(
+    out.counters("peer_connection_failures", help, lanes(|lane| lane.failures + lane.breaks));
+    out.counters("peer_sent_bytes", "Bytes sent to a peer", lanes(|lane| lane.bytes));
+    out.counters("peer_sent_messages", "Messages sent to a peer", lanes(|lane| lane.batches.sum()));
+    out.counters(
         "peer_sent_batches",
         "Batches of messages sent to a peer",
         lanes(|lane| lane.batches.count()),
     );
-    shown.seconds(
+    out.seconds(
         "peer_send_wait",
         "Time that batches for a peer spent waiting to be sent",
         lanes(|lane| lane.waits.sum()),
     );
-    shown.counters("peer_answers", "Responses received from a peer", lanes(|lane| lane.answers.count()));
-    shown.seconds(
-        "peer_answer",
-        "Time spent waiting for a peer's responses",
-        lanes(|lane| lane.answers.sum()),
-    );
+    out.counters("peer_answers", "Responses received from a peer", lanes(|lane| lane.answers.count()));
+    out.seconds("peer_answer", "Time spent waiting for a peer's responses", lanes(|lane| lane.answers.sum()));
     let help = "Times that a peer refused this node or one of its messages";
-    shown.counters("peer_refusals", help, by_peer(&|sent| sent.refusals.values().sum()));
+    out.counters("peer_refusals", help, by_peer(&|sent| sent.refusals.values().sum()));
 }
 
 /// The process, and its reads, snapshots and backups.
-fn show_service(node: &Replica, shown: &mut Exposition) {
+fn show_service(node: &Replica, out: &mut Exposition) {
     let (counters, release) = (&node.host.counters, label("release", env!("CARGO_PKG_VERSION")));
-    shown.gauges("build_info", "Always 1, labelled with the library's release", [(release, 1)]);
+    out.gauges("build_info", "Always 1, labelled with the library's release", [(release, 1)]);
     if let Some(bytes) = crate::base::process::resident_bytes() {
-        shown.gauge("resident_bytes", "Resident memory of the whole process", bytes);
+        out.gauge("resident_bytes", "Resident memory of the whole process", bytes);
     }
     let help = "Time taken to confirm a linearizable or lease read";
-    shown.0.register_with_unit("read_confirm", help, Unit::Seconds, counters.read_duration.clone());
-    shown.0.register(
+    out.0.register_with_unit("read_confirm", help, Unit::Seconds, counters.read_duration.clone());
+    out.0.register(
         "reads_failed",
         "Linearizable or lease reads that could not be confirmed",
         counters.failed_reads.clone(),
     );
     let replicas = node.host.running_groups().map(|(_, raft)| raft).chain([node.raft.clone()]);
     let builds: Vec<_> = replicas.map(|raft| raft.snapshot_builds()).collect();
-    shown.counter(
+    out.counter(
         "snapshots_built",
         "Snapshots built by this node's current replicas",
         builds.iter().map(|it| it.count).sum(),
     );
     let time = Counter::<f64, AtomicU64>::default();
     time.inc_by(builds.iter().map(|it| it.time).sum::<Duration>().as_secs_f64());
-    shown.0.register_with_unit("snapshot_build", "Time spent building snapshots", Unit::Seconds, time);
+    out.0.register_with_unit("snapshot_build", "Time spent building snapshots", Unit::Seconds, time);
     let help = "Unix start time of the last backup that this node sent in full, or 0";
-    shown.gauge("backup_timestamp_seconds", help, counters.last_backup_s.load(Ordering::Relaxed));
+    out.gauge("backup_timestamp_seconds", help, counters.last_backup_s.load(Ordering::Relaxed));
     let help = "Unix start time of the last backup reported to this node as stored, or 0";
-    shown.gauge(
-        "backup_stored_timestamp_seconds",
-        help,
-        counters.last_stored_backup_s.load(Ordering::Relaxed),
-    );
+    out.gauge("backup_stored_timestamp_seconds", help, counters.last_stored_backup_s.load(Ordering::Relaxed));
 }
 
-fn show_loads(node: &Replica, shown: &mut Exposition) {
+fn show_loads(node: &Replica, out: &mut Exposition) {
     let loads = Capacity::loads(&node.host);
     let top = largest_and_busiest(&loads);
     let series = |value: fn(&GroupLoad) -> u64| -> Vec<(Label, u64)> {
         top.iter().map(|group| (label("group", group), value(&loads[group]))).collect()
     };
     let help = "State size of this node's largest and busiest replicas, or 0 if unknown";
-    shown.gauges("group_state_bytes", help, series(|load| load.bytes.unwrap_or(0)));
+    out.gauges("group_state_bytes", help, series(|load| load.bytes.unwrap_or(0)));
     let help = "Commands applied per second by this node's largest and busiest replicas";
-    shown.gauges("group_writes_per_second", help, series(|load| load.writes_per_s));
+    out.gauges("group_writes_per_second", help, series(|load| load.writes_per_s));
     let help = "Queries answered per second by this node's largest and busiest replicas";
-    shown.gauges("group_reads_per_second", help, series(|load| load.reads_per_s));
+    out.gauges("group_reads_per_second", help, series(|load| load.reads_per_s));
 }
 
 /// Among equals, the lower numbers come first, so that an idle node keeps its series.
@@ -403,18 +387,18 @@ fn largest_and_busiest(loads: &BTreeMap<u64, GroupLoad>) -> BTreeSet<u64> {
     top(|load| load.bytes.unwrap_or(0)).chain(top(|load| load.writes_per_s + load.reads_per_s)).collect()
 }
 
-fn show_health(node: &Replica, shown: &mut Exposition) {
+fn show_health(node: &Replica, out: &mut Exposition) {
     let Some((age, health)) = last_health(node) else { return };
     let verdicts = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
     let verdicts = verdicts.map(|it| (label("verdict", it), i64::from(health.verdict == Some(it))));
-    shown.gauges("cluster_verdict", "1 for the cluster's current health status", verdicts);
-    shown.gauge(
+    out.gauges("cluster_verdict", "1 for the cluster's current health status", verdicts);
+    out.gauge(
         "cluster_verdict_age_seconds",
         "Time since the members were polled for the health status",
         age.as_secs(),
     );
     let help = "How many more nodes can fail without any group losing its majority";
-    shown.gauge("cluster_bears_failures", help, health.bears_failures);
+    out.gauge("cluster_bears_failures", help, health.bears_failures);
     let groups = [
         ("all", health.groups),
         ("without_leader", health.leaderless.len()),
@@ -422,29 +406,25 @@ fn show_health(node: &Replica, shown: &mut Exposition) {
         ("moving", health.moving.len()),
     ];
     let groups = groups.map(|(state, count)| (label("state", state), count));
-    shown.gauges("cluster_groups", "Groups in the whole cluster, by state", groups);
+    out.gauges("cluster_groups", "Groups in the whole cluster, by state", groups);
 }
 
-fn show_states(node: &Replica, shown: &mut Exposition) {
+fn show_states(node: &Replica, out: &mut Exposition) {
     let may_be_lost = node.raft.has_state_on_disk() || node.raft.state_fence().is_some();
     let groups = may_be_lost.then(|| node.host.running_groups().map(|(_, raft)| raft));
     let replicas = groups.into_iter().flatten().chain([node.raft.clone()]);
     let lost = replicas.filter(|raft| raft.state_loss().is_some()).count();
-    shown.gauge("states_lost", "Replicas that are waiting for another member's state", lost);
+    out.gauge("states_lost", "Replicas that are waiting for another member's state", lost);
     let states = Capacity::on(&node.host).states.as_ref();
     let sizes = states.map(|states| states.sizes()).unwrap_or_default();
-    shown.gauge(
-        "state_bytes",
-        "Total size of this node's states, or 0 if unknown",
-        sizes.iter().sum::<u64>(),
-    );
-    shown.gauge(
+    out.gauge("state_bytes", "Total size of this node's states, or 0 if unknown", sizes.iter().sum::<u64>());
+    out.gauge(
         "state_largest_bytes",
         "Size of this node's largest state, or 0 if unknown",
         sizes.into_iter().max().unwrap_or(0),
     );
     let limit = states.and_then(|states| states.limit()).unwrap_or(0);
-    shown.gauge(
+    out.gauge(
         "state_limit_bytes",
         "Size at which a state accepts no more data, or 0 if there is no limit",
         limit,

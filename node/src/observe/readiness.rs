@@ -23,12 +23,12 @@ const READY_LAG_ENTRIES: u64 = 1_000;
 
 /// The time limit of the readiness check, in which the node must reach the leader and apply the committed
 /// entries.
-const READY_WITHIN: Duration = Duration::from_secs(1);
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the other members may take to report their groups. Many probes time out after a second.
-const GROUPS_WITHIN: Duration = Duration::from_millis(500);
+const GROUPS_TIMEOUT: Duration = Duration::from_millis(500);
 /// For how long after the start a leader that does not report in time keeps the node unready. It may always be that slow.
-const SILENT_LEADERS_FOR: Duration = Duration::from_secs(60);
+const SILENT_LEADER_GRACE: Duration = Duration::from_secs(60);
 
 /// See [`RaftNode::ready`](crate::RaftNode::ready).
 pub(crate) async fn ready(node: &Replica) -> Result<(), ReadyError> {
@@ -98,7 +98,7 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
             return Err(reason);
         }
         let read = node.raft.ensure_linearizable(ReadPolicy::Follower);
-        match node.host.env.timeout(READY_WITHIN, read).await {
+        match node.host.env.timeout(READY_TIMEOUT, read).await {
             // An overloaded node counts as ready: it tells its clients to wait.
             Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => check_groups(node).await,
             Ok(Err(error)) => Err(node.with_unreachable_members(format!("cannot reach the leader: {error}"))),
@@ -124,8 +124,8 @@ async fn check_groups(node: &Replica) -> Result<(), String> {
     }
     let mut has_caught_up = node.host.features.get::<HasCaughtUp>().0.lock().await;
     if !*has_caught_up && node.host.running_groups().next().is_some() {
-        let inventory = take_with_lag(node, GROUPS_WITHIN).await;
-        let is_early = node.host.env.now().since(node.host.started) < SILENT_LEADERS_FOR;
+        let inventory = take_with_lag(node, GROUPS_TIMEOUT).await;
+        let is_early = node.host.env.now().since(node.host.started) < SILENT_LEADER_GRACE;
         let behind = inventory.awaited_by(node.raft.replica().node_id, is_early);
         if !behind.is_empty() {
             return Err(format!(

@@ -56,9 +56,9 @@ pub(crate) fn cluster_status(node: &Replica) -> BoxFuture<'_, Vec<FoundNode>> {
             .zip(answers)
             .map(|((id, address), (_, answer))| found_at(id, address, answer))
             .collect();
-        let place = own.members.iter().position(|member| member.id == own.id).unwrap_or(found.len());
+        let position = own.members.iter().position(|member| member.id == own.id).unwrap_or(found.len());
         found.insert(
-            place,
+            position,
             FoundNode { id: own.id, address: own.address.clone(), status: Some(own), error: None },
         );
         found
@@ -101,7 +101,7 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
         uptime_s: host.env.now().since(host.started).as_secs(),
         writes: host.counters.writes(),
         write_time_us: host.counters.write_time_us(),
-        stepped_down: metrics.stepped_down.map(|why| format!("{why:?}")),
+        stepped_down: metrics.stepped_down.map(|reason| format!("{reason:?}")),
         disk: host.budget.probe().status(),
         waiting_for: replica.waiting_for(&metrics, &standing),
         details: replica.own().map(|own| (own.details)()).unwrap_or_default(),

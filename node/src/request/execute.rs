@@ -29,8 +29,8 @@ use crate::safeguards::space::admission::{Attempt, Request};
 
 /// How long a request waits for a member that does not answer, before it is refused. One that has just come back
 /// may be ready before the leader knows it.
-const SILENCE_GRACE: Duration = Duration::from_millis(1_500);
-const SILENCE_PAUSE: Duration = Duration::from_millis(50);
+const UNRESPONSIVE_GRACE: Duration = Duration::from_millis(1_500);
+const UNRESPONSIVE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl<D> LeaderRequest<D> {
     /// Whether it changes members, leader, settings or plan. Such a request is not begun once its caller has given
@@ -101,21 +101,21 @@ pub(crate) async fn execute(
         env.sleep(delay).boxed().await;
         within -= delay;
     }
-    let mut _room = request
+    let mut _admitted = request
         .as_ref()
         .filter(|(_, estimate)| estimate.is_none())
         .and_then(|(request, _)| request.admit_now());
-    if let Some((request, estimate)) = request.filter(|_| _room.is_none()) {
-        let begun = env.now();
+    if let Some((request, estimate)) = request.filter(|_| _admitted.is_none()) {
+        let started = env.now();
         match request.admit(estimate, within).boxed().await {
-            Ok(admitted) => (_room, within) = (admitted, within.saturating_sub(env.now().since(begun))),
+            Ok(admitted) => (_admitted, within) = (admitted, within.saturating_sub(env.now().since(started))),
             Err(refusal) => return refusal,
         }
     }
     if needed > 0 {
-        let begun = env.now();
+        let started = env.now();
         match env.timeout(within, AppVersion::on(host).admit(raft, needed).boxed()).await {
-            Ok(Ok(())) => within = within.saturating_sub(env.now().since(begun)),
+            Ok(Ok(())) => within = within.saturating_sub(env.now().since(started)),
             Ok(Err(refusal)) => return refusal,
             Err(_) => {
                 return Outcome::NotTaken("the group is still raising its application version".to_owned());
@@ -125,11 +125,11 @@ pub(crate) async fn execute(
     match leader_request {
         LeaderRequest::Write(data) => write(raft, host, group, None, data, within).await,
         LeaderRequest::OpenSession(client_id) => {
-            let begun = env.now();
+            let started = env.now();
             if let Err(reason) = versions.await_sessions(raft, within).await {
                 return Outcome::NotTaken(reason);
             }
-            raft.open_client_session(client_id, within.saturating_sub(env.now().since(begun))).await
+            raft.open_client_session(client_id, within.saturating_sub(env.now().since(started))).await
         }
         LeaderRequest::WriteInSession(session, data) => {
             write(raft, host, group, Some(session), data, within).await
@@ -157,8 +157,10 @@ pub(crate) async fn execute(
             Err(_) => Outcome::NotTaken(format!("no leader responded within {}", HumanTime(within))),
         },
         LeaderRequest::RaiseVersion(to) => {
-            let is_silence = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
-            let raising = despite_silence(raft, env, within, || raft.raise_version(to), is_silence).boxed();
+            let is_unresponsive = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
+            let raising =
+                retry_while_unresponsive(raft, env, within, || raft.raise_version(to), is_unresponsive)
+                    .boxed();
             let raised = before(env, env.now() + within, raising).await;
             match changed(raised, within) {
                 Ok(_) => Outcome::done(&raft.metrics().membership.membership.version()),
@@ -169,23 +171,23 @@ pub(crate) async fn execute(
 }
 
 /// Repeats `attempt` for a moment while it is refused only because a member does not answer.
-async fn despite_silence<T, R, F: Future<Output = Result<T, CallError<R>>>>(
+async fn retry_while_unresponsive<T, R, F: Future<Output = Result<T, CallError<R>>>>(
     raft: &dyn AnyRaft,
     env: &Env,
     within: Duration,
     attempt: impl Fn() -> F,
-    is_silence: impl Fn(&R) -> bool,
+    is_unresponsive: impl Fn(&R) -> bool,
 ) -> Result<T, CallError<R>> {
-    let end = env.now() + SILENCE_GRACE.min(within / 2);
+    let end = env.now() + UNRESPONSIVE_GRACE.min(within / 2);
     loop {
         let result = attempt().await;
-        if !matches!(&result, Err(CallError::Refused(refused)) if is_silence(refused)) {
+        if !matches!(&result, Err(CallError::Refused(refused)) if is_unresponsive(refused)) {
             return result;
         }
         // By itself, the leader tries a silent member only about once a second. If the node has stopped, the next
         // attempt says so.
         let _ = raft.retry_followers().await;
-        env.sleep(SILENCE_PAUSE.min(end.since(env.now()))).await;
+        env.sleep(UNRESPONSIVE_RETRY_PAUSE.min(end.since(env.now()))).await;
         if env.now() >= end {
             return result;
         }
@@ -200,31 +202,31 @@ async fn write(
     proposal: Proposal,
     within: Duration,
 ) -> Outcome {
-    let begun = host.env.now();
+    let started = host.env.now();
     let plan = host.features.get::<Option<Arc<dyn Calls>>>().as_deref();
     let plan = plan.filter(|plan| group == 0 && plan.has_key(proposal.as_any()));
     let outcome = match plan {
         Some(plan) => keys::write(raft, &host.env, plan, (session, proposal), within).boxed().await,
         None => raft.write(session, proposal, false, within).await,
     };
-    host.counters.record_write(&outcome, begun, host.env.now());
+    host.counters.record_write(&outcome, started, host.env.now());
     outcome
 }
 
-/// Changes the members; with `only_of`, as [`LeaderRequest::ChangeIf`] says.
+/// Changes the members; with `expected_membership`, as [`LeaderRequest::ChangeIf`] says.
 async fn change(
     raft: &dyn AnyRaft,
     env: &Env,
     wanted: MembershipChange<u64, BasicNode>,
     check: VoterCheck,
-    only_of: Option<LogId<u64>>,
+    expected_membership: Option<LogId<u64>>,
     within: Duration,
 ) -> Outcome {
-    let done = |index: Option<u64>| match only_of {
+    let done = |index: Option<u64>| match expected_membership {
         Some(_) => Outcome::done(&Changed::Done(index)),
         None => Outcome::done(&index),
     };
-    let conditions = only_of.map(ChangePrecondition::Membership).into_iter().collect();
+    let conditions = expected_membership.map(ChangePrecondition::Membership).into_iter().collect();
     let removal = matches!(wanted, MembershipChange::RemoveNodes(_));
     match before(env, env.now() + within, raft.change_membership(wanted, conditions, check)).await {
         // It is no member: removed already, perhaps by an earlier attempt.
@@ -275,8 +277,9 @@ async fn transfer(raft: &dyn AnyRaft, env: &Env, to: Option<u64>, within: Durati
     }
     let voters = raft.metrics().membership.membership.voter_ids();
     let has_target = voters.iter().any(|voter| *voter != me && to.is_none_or(|to| to == *voter));
-    let is_silence = |refused: &TransferRefused<u64>| has_target && *refused == TransferRefused::NoTarget;
-    match despite_silence(raft, env, within, || raft.transfer_leader(to), is_silence).await {
+    let is_unresponsive =
+        |refused: &TransferRefused<u64>| has_target && *refused == TransferRefused::NoTarget;
+    match retry_while_unresponsive(raft, env, within, || raft.transfer_leader(to), is_unresponsive).await {
         Ok(()) => Outcome::done(&me),
         Err(CallError::Refused(TransferRefused::NoTarget)) => {
             Outcome::Refused(why_no_target(raft.metrics().membership.membership.voter_ids(), me, to))

@@ -18,7 +18,7 @@ pub(crate) const EARLIER_RELEASE: &str = "it runs an earlier release, which send
 
 /// Carries out `LeaderRequest::SetTokenRequired` on the leader `raft`, in about `within`.
 pub(crate) async fn execute(raft: &dyn AnyRaft, host: &Host, required: bool, within: Duration) -> Outcome {
-    let (begun, me) = (host.env.now(), raft.replica().node_id);
+    let (started, me) = (host.env.now(), raft.replica().node_id);
     let metrics = raft.metrics();
     let stored = &metrics.membership;
     if required {
@@ -29,10 +29,10 @@ pub(crate) async fn execute(raft: &dyn AnyRaft, host: &Host, required: bool, wit
             }
             None => return Outcome::NotTaken("the node has stopped".to_owned()),
         };
-        let (members, patience) = (stored.membership.nodes(), whois::TIMEOUT.min(within / 2));
+        let (members, timeout) = (stored.membership.nodes(), whois::TIMEOUT.min(within / 2));
         let ask = |id, _| objection(&*network, id, &members[&id]);
-        let answers = ask_each(&host.env, metrics.other_members(), Some(patience), ask).await;
-        let late = |id| Some(format!("node {id}: it did not respond within {}", HumanTime(patience)));
+        let answers = ask_each(&host.env, metrics.other_members(), Some(timeout), ask).await;
+        let late = |id| Some(format!("node {id}: it did not respond within {}", HumanTime(timeout)));
         let objections: Vec<String> =
             answers.into_iter().filter_map(|(id, objection)| objection.unwrap_or_else(|| late(id))).collect();
         if !objections.is_empty() {
@@ -41,7 +41,7 @@ pub(crate) async fn execute(raft: &dyn AnyRaft, host: &Host, required: bool, wit
     }
     // A node that has joined meanwhile was not asked.
     let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
-    match before(&host.env, begun + within, raft.set_token_required(required, unchanged)).await {
+    match before(&host.env, started + within, raft.set_token_required(required, unchanged)).await {
         Ok(Err(CallError::Refused(changed @ ChangeRefused::Precondition { .. }))) => {
             Outcome::NotTaken(changed.to_string())
         }

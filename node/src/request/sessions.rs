@@ -15,7 +15,7 @@ use crate::base::deadline::{self, RETRY_PAUSE};
 use crate::host::Host;
 
 /// A session that has been idle for this long may have expired, so it is not used again.
-const LONGEST_IDLE: Duration = Duration::from_secs(30 * 60);
+const MAX_IDLE: Duration = Duration::from_secs(30 * 60);
 
 /// A group's number and id.
 pub(crate) type GroupName = (u64, Option<ClusterId>);
@@ -25,13 +25,13 @@ pub(crate) type GroupName = (u64, Option<ClusterId>);
 pub(crate) struct SessionPool(Mutex<BTreeMap<GroupName, Vec<(ClientSession, Timestamp)>>>);
 
 /// Returns its session to the pool even if the caller gives up. That write then takes effect before the session's next one, or never.
-struct Lent<'a> {
+struct SessionGuard<'a> {
     pool: &'a SessionPool,
     group: GroupName,
     session: Option<(ClientSession, Timestamp)>,
 }
 
-impl Drop for Lent<'_> {
+impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
         self.pool.0.lock().entry(self.group).or_default().extend(self.session);
     }
@@ -39,7 +39,7 @@ impl Drop for Lent<'_> {
 
 impl SessionPool {
     fn take(&self, group: GroupName, now: Timestamp) -> Option<ClientSession> {
-        let (mut groups, is_fresh) = (self.0.lock(), |(_, used): &(_, Timestamp)| now < *used + LONGEST_IDLE);
+        let (mut groups, is_fresh) = (self.0.lock(), |(_, used): &(_, Timestamp)| now < *used + MAX_IDLE);
         let idle = groups.get_mut(&group).and_then(Vec::pop).filter(is_fresh);
         if idle.is_none() {
             groups.retain(|_, sessions| sessions.last().is_some_and(is_fresh));
@@ -67,11 +67,11 @@ pub(crate) async fn in_session<'a, T>(
         let reason = match session {
             Ok(session) => {
                 let session = ClientSession { sequence: session.sequence + 1, ..session };
-                let mut lent = Lent { pool, group, session: Some((session, env.now())) };
+                let mut guard = SessionGuard { pool, group, session: Some((session, env.now())) };
                 match write(session).await {
                     // If an attempt had been in doubt, the outcome would be unknown instead.
                     Err(WriteError::SessionOver { reason }) => {
-                        lent.session = None;
+                        guard.session = None;
                         pool.0.lock().remove(&group);
                         reason
                     }

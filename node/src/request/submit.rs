@@ -25,7 +25,7 @@ use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::report::addresses_of;
 
 /// Nearly all requests are answered sooner, so only a few watch who leads.
-const WATCHED_AFTER: Duration = Duration::from_millis(250);
+const LEADER_WATCH_DELAY: Duration = Duration::from_millis(250);
 
 /// Writes `data`, in `session` if there is one. `C` must be the types of this replica.
 pub(crate) async fn write<C: NodeTypeConfig>(
@@ -79,23 +79,23 @@ fn submit<'a>(
 ) -> BoxFuture<'a, Result<Vec<u8>, WriteError>> {
     Box::pin(async move {
         let limit = deadline::cap_timeout_ms(node.host.config.write_timeout_ms);
-        let repeatable = leader_request.is_idempotent();
+        let is_idempotent = leader_request.is_idempotent();
         let mut leader_request = Some(leader_request);
         let env = &node.host.env;
         let (end, mut attempts) = (env.now() + limit, Attempts::new(limit));
         let mut left = limit;
         loop {
-            let error = match try_request(node, &mut leader_request, encoded, left, repeatable)
+            let error = match try_request(node, &mut leader_request, encoded, left, is_idempotent)
                 .await
                 .and_then(Outcome::into_result)
             {
                 Ok(answer) => return Ok(answer),
-                Err(WriteError::OutcomeUnknown { reason }) if !repeatable => {
+                Err(WriteError::OutcomeUnknown { reason }) if !is_idempotent => {
                     WriteError::OutcomeUnknown { reason: node.with_unreachable_members(reason) }
                 }
                 Err(error) => error,
             };
-            attempts.failed(error, repeatable)?;
+            attempts.failed(error, is_idempotent)?;
             env.sleep(RETRY_PAUSE.min(end.since(env.now()))).await;
             left = end.since(env.now());
             attempts.check_time(left)?;
@@ -183,14 +183,14 @@ async fn answers_at(node: &Replica, id: u64, address: &str) -> bool {
 
 /// Completes when another node than `leader` leads. A paused one would keep a request waiting for seconds more.
 async fn is_replaced(node: &Replica, leader: u64) {
-    node.host.env.sleep(WATCHED_AFTER).await;
+    node.host.env.sleep(LEADER_WATCH_DELAY).await;
     let replaced =
         node.raft.wait_for_event(|metrics| metrics.current_leader.is_some_and(|now| now != leader));
     if Box::pin(replaced).await.is_err() {
         std::future::pending().await
     }
     // A leader that has handed over answers in a moment.
-    node.host.env.sleep(WATCHED_AFTER).await;
+    node.host.env.sleep(LEADER_WATCH_DELAY).await;
 }
 
 fn encode(leader_request: &impl Serialize) -> Result<Vec<u8>, WriteError> {

@@ -14,7 +14,7 @@ use crate::base::deadline::RETRY_PAUSE;
 use crate::host::replica::Replica;
 
 /// How long a failure counts.
-const AVOIDED_FOR: Duration = Duration::from_secs(10);
+const FAILURE_TTL: Duration = Duration::from_secs(10);
 
 /// Recent failures: of a replica, by node and group, and of any replica on another node.
 #[derive(Default)]
@@ -33,7 +33,7 @@ impl Failures {
 
     /// When the replica last failed, if that was recently.
     pub(crate) fn of(&self, node: u64, group: Option<u64>, now: Timestamp) -> Option<Timestamp> {
-        self.0.lock().get(&(node, group)).copied().filter(|at| now < *at + AVOIDED_FOR)
+        self.0.lock().get(&(node, group)).copied().filter(|at| now < *at + FAILURE_TTL)
     }
 
     /// Puts the local replica first and those that have failed last, even the local one. The latest failure comes last.

@@ -26,7 +26,7 @@ pub(crate) async fn next_page<A: Protocol>(
         let applied = gauges.applied().unwrap_or(0);
         let page = query_tables(state, TableQuery::Feed(request.clone())).await?;
         // This follows the read, so it knows of every cut that the page does.
-        let (lead, cut) = history(gauges, request)?;
+        let (version_offset, cut) = history(gauges, request)?;
         // The record of a loss may cover versions whose rows have come back.
         if let Some(cut) = cut
             && !query_tables::<A, bool>(state, TableQuery::FeedHas(request.clone())).await?
@@ -36,7 +36,7 @@ pub(crate) async fn next_page<A: Protocol>(
         if !matches!(&page, FeedAnswer::Events(events) if events.is_empty()) {
             return Ok(page);
         }
-        if request.after > applied + lead {
+        if request.after > applied + version_offset {
             if is_confirmed {
                 let reason = format!(
                     "position {} is ahead of the feed: it may belong to another cluster",

@@ -27,7 +27,7 @@ use crate::state::disk::slots::owned_slots_in;
 
 /// The caches of the group 0 and of each other group. The system's page cache is the one that they share.
 const CACHE_BYTES: [usize; 2] = [32 << 20, 512 << 10];
-const KEPT_FOR_FOLDS_BYTES: u64 = 16 << 20;
+const FLUSH_RESERVE_BYTES: u64 = 16 << 20;
 
 /// The state of one replica of `A`. Use it as the node's type parameter, as in `Node<Store<A>>` or
 /// `Leader<Store<A>>`.
@@ -37,12 +37,12 @@ pub struct Store<A> {
     reporter: StateReporter,
     is_in_service: AtomicBool,
     /// It is locked from a commit until the application has seen that.
-    shown: SlowMutex<Shown>,
+    published: SlowMutex<Published>,
 }
 
 /// What goes with the last commit.
 #[derive(Default)]
-struct Shown {
+struct Published {
     /// Whether the application has been shown these tables.
     is_published: bool,
     /// The slots that the group serves, if it checks keys. `None` until they are read.
@@ -82,8 +82,8 @@ impl<A: TableApp> Store<A> {
     }
 
     pub(super) fn on(app: A, opening: &Opening, tables: openraft_tables::Store) -> Self {
-        let (is_in_service, shown) = (AtomicBool::new(false), SlowMutex::new(Shown::default()));
-        Self { app, tables, reporter: opening.reporter(), is_in_service, shown }
+        let (is_in_service, published) = (AtomicBool::new(false), SlowMutex::new(Published::default()));
+        Self { app, tables, reporter: opening.reporter(), is_in_service, published }
     }
 
     /// Like [`with_cache`](Self::with_cache), but uses the default value of `A`, for an application without
@@ -150,7 +150,7 @@ impl<A: TableApp> Store<A> {
         };
         // At a cut this is the only member, so it needs no log entry to agree with the others on a hash.
         let needs_hash = batch.history_cut().is_some() && Self::needs_rehash(&self.tables.view());
-        let (mut shown, has_owned_slots) = self.tables.write(|tables| {
+        let (mut published, has_owned_slots) = self.tables.write(|tables| {
             if let Some(cut) = batch.history_cut() {
                 // The target of its copy may have writes that the cut has lost.
                 tables.end_journal()?;
@@ -172,10 +172,10 @@ impl<A: TableApp> Store<A> {
                     None => tables.delete(RECORDS, key),
                 }
             }
-            Ok::<_, StateError>((self.shown.lock(), has_owned_slots))
+            Ok::<_, StateError>((self.published.lock(), has_owned_slots))
         })?;
-        shown.served.take_if(|_| has_owned_slots);
-        self.publish(&mut shown.is_published)
+        published.served.take_if(|_| has_owned_slots);
+        self.publish(&mut published.is_published)
     }
 
     /// Shows the tables to the application, if they are in service.
@@ -259,15 +259,15 @@ impl<A: TableApp> DiskApp for Store<A> {
     }
 
     fn view(&self) -> Result<View, StateError> {
-        let mut shown = self.shown.lock();
-        if !shown.is_published {
-            self.publish(&mut shown.is_published)?;
+        let mut published = self.published.lock();
+        if !published.is_published {
+            self.publish(&mut published.is_published)?;
         }
         let view = self.tables.view();
-        if shown.served.is_none() && A::keys().is_some() {
-            shown.served = Some(Self::served_slots(&view)?);
+        if published.served.is_none() && A::keys().is_some() {
+            published.served = Some(Self::served_slots(&view)?);
         }
-        Ok(view.limited_to(shown.served.clone().flatten()))
+        Ok(view.limited_to(published.served.clone().flatten()))
     }
 
     fn records(view: &View) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
@@ -325,7 +325,7 @@ fn report_pages(reporter: &StateReporter, view: &View) {
     reporter.has_pages(Pages {
         used_bytes: in_use,
         unused_bytes: allocated.saturating_sub(in_use),
-        reusable_bytes: free.saturating_sub(scaled(KEPT_FOR_FOLDS_BYTES).min(in_use)) / 2,
+        reusable_bytes: free.saturating_sub(scaled(FLUSH_RESERVE_BYTES).min(in_use)) / 2,
     });
 }
 

@@ -18,9 +18,9 @@ use crate::{DiskApp, Node, NodeBuilder, NodeTypes, OfApp, Opening, StateError};
 
 const PORT: u16 = 7000;
 /// How often a call that waits looks again.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long it waits before it fails the test.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 type Builder<A> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
 type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
@@ -92,13 +92,13 @@ struct Place<A: Protocol> {
     machine: Machine,
     /// Whether the node is started with `join`, and not with the list of the founders.
     joins: bool,
-    life: Arc<Life<A>>,
-    /// That of `life`. The machine may run a tool by now.
+    incarnation: Arc<Incarnation<A>>,
+    /// That of `incarnation`. The machine may run a tool by now.
     program: Option<Program>,
 }
 
 /// One run of a node's program.
-struct Life<A: Protocol> {
+struct Incarnation<A: Protocol> {
     node: Mutex<Option<Node<A>>>,
     /// Why it has ended by itself.
     cause: Mutex<Option<String>>,
@@ -284,7 +284,7 @@ impl<A: Protocol> TestCluster<A> {
     /// # Panics
     /// Panics if that takes more than five minutes of simulated time.
     pub async fn shutdown(&self, id: u64) {
-        self.with_place(id, |place| place.life.terminate.notify_one());
+        self.with_place(id, |place| place.incarnation.terminate.notify_one());
         let program = self.machine(id).program();
         self.until("shut down", || program.as_ref().is_none_or(Program::has_ended).then_some(())).await;
     }
@@ -354,9 +354,9 @@ impl<A: Protocol> TestCluster<A> {
     pub fn launch(&self, id: u64) {
         let others = self.ids().into_iter().filter(|other| *other != id);
         let others: Vec<_> = others.map(|other| self.address(other).to_string()).collect();
-        let life = Arc::new(Life::new());
+        let incarnation = Arc::new(Incarnation::new());
         let (machine, address, joins) = self.with_place(id, |place| {
-            place.life = life.clone();
+            place.incarnation = incarnation.clone();
             (place.machine.clone(), place.address().to_string(), place.joins)
         });
         let (founders, build, program) = (self.0.founders.clone(), self.0.build.clone(), machine.start());
@@ -368,8 +368,8 @@ impl<A: Protocol> TestCluster<A> {
         };
         let of_task = program.clone();
         program.env().spawn("main", async move {
-            let cause = Box::pin(life.serve(builder)).await;
-            *life.cause.lock() = cause;
+            let cause = Box::pin(incarnation.serve(builder)).await;
+            *incarnation.cause.lock() = cause;
             of_task.kill();
         });
     }
@@ -383,13 +383,13 @@ impl<A: Protocol> TestCluster<A> {
     }
 
     async fn until<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-        let end = self.0.world.age() + PATIENCE;
+        let end = self.0.world.age() + TIMEOUT;
         loop {
             if let Some(found) = found() {
                 return found;
             }
-            assert!(self.0.world.age() < end, "the cluster or a node is not {what} after {PATIENCE:?}");
-            sleep(LOOK_EVERY).await;
+            assert!(self.0.world.age() < end, "the cluster or a node is not {what} after {TIMEOUT:?}");
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -397,14 +397,14 @@ impl<A: Protocol> TestCluster<A> {
         let found = self.with_place(id, |place| {
             Some((
                 place.program.clone().filter(|program| !program.has_ended())?,
-                place.life.node.lock().clone()?,
+                place.incarnation.node.lock().clone()?,
             ))
         });
         found.ok_or_else(|| self.down(id))
     }
 
     fn down(&self, id: u64) -> NodeDown {
-        NodeDown { id, cause: self.with_place(id, |place| place.life.cause.lock().clone()) }
+        NodeDown { id, cause: self.with_place(id, |place| place.incarnation.cause.lock().clone()) }
     }
 
     fn with_place<T>(&self, id: u64, work: impl FnOnce(&mut Place<A>) -> T) -> T {
@@ -414,7 +414,7 @@ impl<A: Protocol> TestCluster<A> {
 
 impl<A: Protocol> Place<A> {
     fn new(world: &World, joins: bool) -> Self {
-        Self { machine: world.machine(), joins, life: Arc::new(Life::new()), program: None }
+        Self { machine: world.machine(), joins, incarnation: Arc::new(Incarnation::new()), program: None }
     }
 
     fn address(&self) -> SocketAddr {
@@ -422,7 +422,7 @@ impl<A: Protocol> Place<A> {
     }
 }
 
-impl<A: Protocol> Life<A> {
+impl<A: Protocol> Incarnation<A> {
     fn new() -> Self {
         Self { node: Mutex::new(None), cause: Mutex::new(None), terminate: Notify::new() }
     }
@@ -430,8 +430,8 @@ impl<A: Protocol> Life<A> {
     /// Does what the program of a server does. Returns why the node has ended, unless it was told to.
     async fn serve(&self, builder: impl Fn() -> Builder<A>) -> Option<String> {
         /// Drops the node in its own program, also if that is killed.
-        struct Shown<'a, A: Protocol>(&'a Life<A>);
-        impl<A: Protocol> Drop for Shown<'_, A> {
+        struct NodeGuard<'a, A: Protocol>(&'a Incarnation<A>);
+        impl<A: Protocol> Drop for NodeGuard<'_, A> {
             fn drop(&mut self) {
                 let node = self.0.node.lock().take();
                 drop(node);
@@ -447,14 +447,14 @@ impl<A: Protocol> Life<A> {
                 },
             };
             *self.node.lock() = Some(node.clone());
-            let _shown = Shown(self);
-            let is_told_to_end = tokio::select! {
+            let _guard = NodeGuard(self);
+            let is_terminating = tokio::select! {
                 biased;
                 () = self.terminate.notified() => true,
                 _ = node.stopped() => false,
             };
             match node.shutdown().await {
-                Err(Fatal::Replaced) if !is_told_to_end => {}
+                Err(Fatal::Replaced) if !is_terminating => {}
                 ended => return ended.err().map(|fatal| fatal.to_string()),
             }
         }

@@ -20,7 +20,7 @@ use crate::offline::backup::format::{Head, first_lines, framed, last_line};
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
-    ORDERS,
+    FORWARDED_REQUESTS,
     #[cfg(feature = "routes")]
     ADMIN_QUERIES,
     STATE,
@@ -94,12 +94,12 @@ fn file_of(head: &Head, content: &[u8]) -> Vec<u8> {
     [first.as_bytes(), content, last_line(hasher.finalize().into()).as_bytes()].concat()
 }
 
-const ORDERS: Decoder = Decoder {
+const FORWARDED_REQUESTS: Decoder = Decoder {
     // Reads forwarded requests and their results.
     // Limits: `max_proposal_bytes`; 64 MiB for a reply.
     name: "orders",
-    decode: order,
-    seeds: order_seeds,
+    decode: request,
+    seeds: request_seeds,
     guarded: false,
     cut: Cut::Refused,
     memory_base: SERDE_BASE_BYTES,
@@ -109,34 +109,38 @@ const ORDERS: Decoder = Decoder {
 type ForwardedRequest = LeaderRequest<<Types as RaftTypeConfig>::D>;
 
 /// The body of an order between nodes, or of its answer. The first byte selects which.
-fn order(input: &[u8]) -> Result<Vec<u8>, String> {
-    let (&which, body) = input.split_first().ok_or("no body")?;
-    let again = match which {
+fn request(input: &[u8]) -> Result<Vec<u8>, String> {
+    let (&kind, body) = input.split_first().ok_or("no body")?;
+    let encoded = match kind {
         0 => {
-            let (address, order) = Address::split(body)?;
-            let order = codec::decode_value::<ForwardedRequest>(order)?;
-            [codec::encode_value(&address), codec::encode_value(&order)].concat()
+            let (address, request) = Address::split(body)?;
+            let request = codec::decode_value::<ForwardedRequest>(request)?;
+            [codec::encode_value(&address), codec::encode_value(&request)].concat()
         }
         1 => codec::encode_value(&codec::decode_value::<Outcome>(body)?),
         _ => return Err("no such body".to_owned()),
     };
-    Ok([&[which], &again[..]].concat())
+    Ok([&[kind], &encoded[..]].concat())
 }
 
-fn order_seeds() -> Vec<Vec<u8>> {
+fn request_seeds() -> Vec<Vec<u8>> {
     let address = Address { to: 3, cluster_id: ClusterId(u128::MAX), within_ms: u64::MAX };
-    let order = |order: &ForwardedRequest| {
-        [&[0], &codec::encode_value(&address)[..], &codec::encode_value(order)].concat()
+    let request = |request: &ForwardedRequest| {
+        [&[0], &codec::encode_value(&address)[..], &codec::encode_value(request)].concat()
     };
     let outcome = |outcome: &Outcome| [&[1], &codec::encode_value(outcome)[..]].concat();
     let new = NewNode { store_id: StoreId(1 << 70), node: BasicNode::new("10.0.0.4:7000"), promote: true };
     vec![
-        order(&LeaderRequest::Write(("key".to_owned(), vec![1; 50], Some(1)))),
-        order(&LeaderRequest::Change(removal(300))),
-        order(&LeaderRequest::ForceChange(removal(3))),
-        order(&LeaderRequest::ChangeIf { change: removal(3), force: false, membership: Default::default() }),
-        order(&LeaderRequest::Change(MembershipChange::AddLearners(BTreeMap::from([(4, new)])))),
-        order(&LeaderRequest::Transfer(Some(2))),
+        request(&LeaderRequest::Write(("key".to_owned(), vec![1; 50], Some(1)))),
+        request(&LeaderRequest::Change(removal(300))),
+        request(&LeaderRequest::ForceChange(removal(3))),
+        request(&LeaderRequest::ChangeIf {
+            change: removal(3),
+            force: false,
+            membership: Default::default(),
+        }),
+        request(&LeaderRequest::Change(MembershipChange::AddLearners(BTreeMap::from([(4, new)])))),
+        request(&LeaderRequest::Transfer(Some(2))),
         outcome(&Outcome::Done(vec![3; 20])),
         outcome(&Outcome::Unknown("no answer came".to_owned())),
     ]
@@ -171,14 +175,14 @@ const ADMIN_QUERIES: Decoder = Decoder {
 #[cfg(feature = "routes")]
 fn admin_query(input: &[u8]) -> Result<Vec<u8>, String> {
     let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;
-    let (which, query) = text.split_at_checked(1).ok_or("no query")?;
+    let (kind, query) = text.split_at_checked(1).ok_or("no query")?;
     let uri: axum::http::Uri = format!("/{query}").parse().map_err(|error| format!("{error}"))?;
-    let again = match which {
+    let encoded = match kind {
         "a" => queries::new_node(&uri).map(|new| addition(&new)),
         "t" => queries::transfer_target(&uri).map(transfer),
         _ => return Err("no such query".to_owned()),
     };
-    again.map(String::into_bytes).map_err(|error| error.message)
+    encoded.map(String::into_bytes).map_err(|error| error.message)
 }
 
 #[cfg(feature = "routes")]
@@ -198,9 +202,9 @@ const STATE: Decoder = Decoder {
     name: "state",
     decode: |input| {
         let state = Notes::restore(&mut &*input).map_err(|error| error.to_string())?;
-        let mut again = Vec::new();
-        state.snapshot(&mut again).map_err(|error| error.to_string())?;
-        Ok(again)
+        let mut encoded = Vec::new();
+        state.snapshot(&mut encoded).map_err(|error| error.to_string())?;
+        Ok(encoded)
     },
     seeds: || {
         let of = |notes: u64| {

@@ -26,7 +26,7 @@ const BATCHES: u64 = 12;
 /// Every batch with such a number is followed by a sync.
 const SYNC_EVERY: u64 = 4;
 /// Only an implementation that waits for itself takes so long.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A conformance test suite for a [`DiskApp`]. Requires the `testing` feature.
 ///
@@ -78,7 +78,7 @@ fn ensure(holds: bool, otherwise: &str) -> Checked {
 
 /// What a view shows.
 #[derive(Clone, Debug, PartialEq)]
-struct Seen {
+struct Observation {
     position: Position,
     sessions: Vec<u8>,
     answers: Vec<String>,
@@ -88,7 +88,7 @@ struct Seen {
 #[derive(Default)]
 struct Reference {
     /// Before the first batch, and after each.
-    states: Vec<Seen>,
+    states: Vec<Observation>,
     /// Those of each batch.
     replies: Vec<String>,
     /// Copies of the directory, each with its moment and the number of batches that were synced then.
@@ -129,9 +129,9 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
     /// Returns the first violation found.
     #[allow(clippy::disallowed_methods)] // A database runs on real threads.
     pub fn run(self) -> Result<(), BrokenPromise> {
-        let (tell, told) = mpsc::channel();
-        let checking = std::thread::spawn(move || drop(tell.send(self.check())));
-        match told.recv_timeout(PATIENCE) {
+        let (result_tx, result_rx) = mpsc::channel();
+        let checking = std::thread::spawn(move || drop(result_tx.send(self.check())));
+        match result_rx.recv_timeout(TIMEOUT) {
             Ok(checked) => checked,
             Err(RecvTimeoutError::Timeout) => {
                 ensure(false, "a call did not return: views and writes must not block each other")
@@ -146,11 +146,11 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
     fn check(&self) -> Checked {
         let (trial, reference) = self.run_without_crash()?;
         ensure(
-            reference.states[0].answers != self.see(&*trial.database)?.answers,
+            reference.states[0].answers != self.observe(&*trial.database)?.answers,
             "the commands do not change the answer to any of the queries",
         )?;
         for (moment, synced, files) in &reference.crashes {
-            let checked = self.go_on(self.reopen(files)?, *synced, &reference);
+            let checked = self.check_and_resume(self.reopen(files)?, *synced, &reference);
             checked.map_err(|broken| BrokenPromise(format!("after a crash {moment}: {broken}")))?;
         }
         self.check_failed_batch(&reference)?;
@@ -201,11 +201,11 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         Ok(Trial { ledger: Ledger::of(&stored)?, database: database.into(), dir })
     }
 
-    fn see(&self, database: &(dyn Database + 'static)) -> Checked<Seen> {
-        self.see_in(&DiskApp::view(database.typed::<A>())?)
+    fn observe(&self, database: &(dyn Database + 'static)) -> Checked<Observation> {
+        self.observe_view(&DiskApp::view(database.typed::<A>())?)
     }
 
-    fn see_in(&self, view: &A::View) -> Checked<Seen> {
+    fn observe_view(&self, view: &A::View) -> Checked<Observation> {
         let stored =
             Stored::decode(A::records(view)?)?.ok_or(BrokenPromise("a view has no records".to_owned()))?;
         let answers = (self.queries)()
@@ -214,23 +214,23 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         let mut answers = answers.collect::<Result<Vec<_>, _>>()?;
         answers.push(format!("hash {:?}", A::hash(view)?));
         let sessions = stored.sessions::<NodeTypes<A>>()?.encode(ClusterVersion::NEWEST);
-        Ok(Seen { position: stored.position, sessions, answers })
+        Ok(Observation { position: stored.position, sessions, answers })
     }
 
     fn run_without_crash(&self) -> Checked<(Trial<A>, Reference)> {
         let (mut trial, mut reference) = (self.create(None)?, Reference::default());
-        reference.states.push(self.see(&*trial.database)?);
+        reference.states.push(self.observe(&*trial.database)?);
         let mut synced = 0;
         for number in 0..BATCHES {
             self.apply_and_watch(&mut trial, number, synced, &mut reference)?;
-            reference.crashes.push(("after a commit", synced, pack_at_rest(trial.dir.path())?));
+            reference.crashes.push(("after a commit", synced, pack_when_stable(trial.dir.path())?));
             if (number + 1).is_multiple_of(SYNC_EVERY) {
                 match (number / SYNC_EVERY).is_multiple_of(2).then(|| trial.database.begin_sync()).flatten() {
                     Some(syncing) => block_on(syncing)?,
                     None => trial.database.sync()?,
                 }
                 synced = number as usize + 1;
-                reference.crashes.push(("after a sync", synced, pack_at_rest(trial.dir.path())?));
+                reference.crashes.push(("after a sync", synced, pack_when_stable(trial.dir.path())?));
             }
         }
         Ok((trial, reference))
@@ -252,15 +252,15 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
             let beside = scope.spawn(|| {
                 let mut seen = Vec::new();
                 while !is_over.load(Ordering::Relaxed) {
-                    seen.push(self.see(&**database)?);
+                    seen.push(self.observe(&**database)?);
                     seen.dedup();
                 }
                 Checked::Ok(seen)
             });
             let applying = std::panic::AssertUnwindSafe(|| {
                 ledger.apply_with(app, &self.batch(number), &mut || {
-                    during.push(scope.spawn(|| self.see(&**database)).join());
-                    crash = Some(pack_at_rest(dir.path()));
+                    during.push(scope.spawn(|| self.observe(&**database)).join());
+                    crash = Some(pack_when_stable(dir.path()));
                     Ok(())
                 })
             });
@@ -269,15 +269,15 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
             (results, beside.join())
         });
         reference.replies.push(format!("{:?}", or_panic(results)?));
-        let after = self.see(&**database)?;
+        let after = self.observe(&**database)?;
         let has_all = after.position == ledger.position
             && after.sessions == ledger.sessions.encode(ClusterVersion::NEWEST);
         ensure(has_all, "a view does not show a batch's records after apply has returned")?;
-        ensure(self.see_in(&old_view)? == before, "a view has changed")?;
+        ensure(self.observe_view(&old_view)? == before, "a view has changed")?;
         for seen in during {
             ensure(or_panic(seen)? == before, "a view shows part of an uncommitted batch")?;
         }
-        let is_whole = |seen: &Seen| *seen == before || *seen == after;
+        let is_whole = |seen: &Observation| *seen == before || *seen == after;
         ensure(
             or_panic(beside)?.iter().all(is_whole),
             "a view mixes commands and records from different batches",
@@ -288,8 +288,8 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
     }
 
     /// Checks a database that has at least `synced` batches, and applies the others.
-    fn go_on(&self, mut trial: Trial<A>, synced: usize, reference: &Reference) -> Checked {
-        let seen = self.see(&*trial.database)?;
+    fn check_and_resume(&self, mut trial: Trial<A>, synced: usize, reference: &Reference) -> Checked {
+        let seen = self.observe(&*trial.database)?;
         let batches = reference.states.iter().position(|state| state.position == seen.position);
         ensure(batches.is_some_and(|batches| batches >= synced), "synced batches were lost")?;
         let batches = batches.expect("just checked");
@@ -302,7 +302,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
             )?;
         }
         ensure(
-            Some(&self.see(&*trial.database)?) == reference.states.last(),
+            Some(&self.observe(&*trial.database)?) == reference.states.last(),
             "the same commands produce a different state",
         )
     }
@@ -319,7 +319,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
             "apply does not return the error of Batch::run",
         )?;
         drop(database);
-        let seen = self.see(&*self.reopen(&pack(dir.path())?)?.database)?;
+        let seen = self.observe(&*self.reopen(&pack(dir.path())?)?.database)?;
         ensure(seen == reference.states[0], "a failed batch was partly applied")
     }
 
@@ -332,7 +332,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
             }
             let (meta, content) = self.snapshot_beside_a_write(&trial, number + 1)?;
             let restored = self.create(Some((&meta, &mut Trickle(&content, true))))?;
-            let checked = self.go_on(restored, number as usize + 1, reference);
+            let checked = self.check_and_resume(restored, number as usize + 1, reference);
             checked.map_err(|broken| BrokenPromise(format!("after a restore: {broken}")))?;
             let cut = self.create(Some((&meta, &mut Trickle(&content[..content.len() - 1], false))));
             ensure(cut.is_err(), "restore does not return the error of its input")?;
@@ -343,7 +343,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
     /// Writes a snapshot twice from one view of a copy of `trial`, before and after the batch `next`.
     fn snapshot_beside_a_write(&self, trial: &Trial<A>, next: u64) -> Checked<(Meta, Vec<u8>)> {
         trial.database.sync()?;
-        let Trial { database, mut ledger, dir: _dir } = self.reopen(&pack_at_rest(trial.dir.path())?)?;
+        let Trial { database, mut ledger, dir: _dir } = self.reopen(&pack_when_stable(trial.dir.path())?)?;
         let (export, mut first, mut second) = (Export::of(&*database)?, Vec::new(), Vec::new());
         ensure(export.position.applied.next_index() > 0, "synced batches were lost")?;
         export.write(&mut first)?;
@@ -373,7 +373,7 @@ impl Read for Trickle<'_> {
 }
 
 /// A database may write on threads of its own. What is read meanwhile is nothing that a crash could leave.
-fn pack_at_rest(dir: &std::path::Path) -> std::io::Result<Files> {
+fn pack_when_stable(dir: &std::path::Path) -> std::io::Result<Files> {
     let mut before = pack(dir).map_err(|error| error.kind());
     loop {
         let now = pack(dir);

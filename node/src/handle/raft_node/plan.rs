@@ -79,7 +79,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         set_draining(&self.replica, id, Some(false)).await
     }
 
-    /// Inspects planned groups that have lost their majority, and recovers them if `order` accepts the data
+    /// Inspects planned groups that have lost their majority, and recovers them if `request` accepts the data
     /// loss.
     ///
     /// Each group continues from its best surviving replica, under a new id. **Acknowledged writes that only
@@ -96,7 +96,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     ///
     /// # Cancellation
     /// If the future is dropped, the recovery may still start.
-    pub async fn recover_groups(&self, order: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
-        recover::recover_groups(&self.replica, order).await
+    pub async fn recover_groups(&self, request: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
+        recover::recover_groups(&self.replica, request).await
     }
 }

@@ -27,7 +27,7 @@ use crate::base::answers::refusal;
 use crate::host::Host;
 
 /// How long the rest of a refused request is read.
-const REST_WITHIN: Duration = Duration::from_secs(2);
+const DISCARD_BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sender of a request. Application routes can extract it with axum's `Extension<Caller>`. Its `Display`
 /// output is meant for logs and never contains a token.
@@ -116,7 +116,9 @@ impl Gate {
         match self.probes.probe(request.method(), request.uri().path()) {
             Some(probe) if !has_wrong_token => Ok(Admitted::Probe(probe)),
             #[cfg(feature = "routes")]
-            _ if !has_wrong_token && super::page::is_asked_for(request) => Ok(Admitted::Probe(Probe::Page)),
+            _ if !has_wrong_token && super::page::is_page_request(request) => {
+                Ok(Admitted::Probe(Probe::Page))
+            }
             #[cfg(feature = "routes")]
             _ if !has_wrong_token && super::page::is_root_in_a_browser(request) => {
                 Ok(Admitted::Probe(Probe::Root))
@@ -134,7 +136,7 @@ impl Gate {
     pub(crate) fn permit<B>(&self, request: &Request<B>, needed: Role) -> Result<(), Denied> {
         let caller = request.extensions().get::<Caller>();
         let server = if caller.is_some() { Server::OfNode } else { Server::OfApplication };
-        let verdict = caller
+        let decision = caller
             .map_or(Ok(()), |caller| caller.needs(needed))
             .and_then(|()| self.origins.judge(request, needed, server).map_err(Denied::Forbidden));
         if needed == Role::Operator {
@@ -142,14 +144,14 @@ impl Gate {
                 .map_or_else(|| "a client of the application's own server".to_owned(), Caller::to_string);
             let path = request.uri().path_and_query().map_or("", |path| path.as_str());
             let order = format!("{} {path}", request.method());
-            match &verdict {
+            match &decision {
                 Err(Denied::Forbidden(reason)) => {
                     tracing::warn!(order, by, reason, "admin request refused");
                 }
                 _ => tracing::info!(order, by, "admin request received"),
             }
         }
-        verdict
+        decision
     }
 
     /// Reads a part of a request that is answered without it. If the connection closed with a part unread,
@@ -163,7 +165,7 @@ impl Gate {
                 read += frame.data_ref().map_or(0, Bytes::len);
             }
         };
-        let _ = self.env.timeout(REST_WITHIN, rest).await;
+        let _ = self.env.timeout(DISCARD_BODY_TIMEOUT, rest).await;
     }
 }
 

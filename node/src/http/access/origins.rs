@@ -39,24 +39,24 @@ impl Origins {
     pub(crate) fn judge<B>(&self, request: &Request<B>, needed: Role, server: Server) -> Result<(), String> {
         let is_name_checked = server == Server::OfNode && needed.includes(Role::Client);
         let check_name = |name| if is_name_checked { self.check_name(request, name) } else { Ok(()) };
-        check_name(asked(request))?;
+        check_name(requested_host(request))?;
         if request.method().is_safe() {
             return Ok(());
         }
         let origin = header(request, ORIGIN.as_str());
-        let is_own = match (header(request, "sec-fetch-site"), origin) {
+        let is_same_origin = match (header(request, "sec-fetch-site"), origin) {
             // This holds also behind a proxy that changes `Host`.
             (Some(site), _) => matches!(site, "same-origin" | "none"),
             (None, Some(origin)) => origin
                 .split_once("://")
-                .zip(asked(request))
-                .is_some_and(|((_, page), asked)| page.eq_ignore_ascii_case(asked)),
+                .zip(requested_host(request))
+                .is_some_and(|((_, page), requested_host)| page.eq_ignore_ascii_case(requested_host)),
             (None, None) => return Ok(()),
         };
         let origin = origin.unwrap_or("another origin");
         let is_trusted =
             self.trusted.iter().any(|trusted| trusted.trim_end_matches('/').eq_ignore_ascii_case(origin));
-        if is_trusted || is_own {
+        if is_trusted || is_same_origin {
             // A proxy may have changed `Host`.
             return check_name(origin.strip_prefix("http://"));
         }
@@ -66,8 +66,8 @@ impl Origins {
         ))
     }
 
-    /// Refuses a browser that may have come by DNS rebinding of the name `asked`.
-    fn check_name<B>(&self, request: &Request<B>, asked: Option<&str>) -> Result<(), String> {
+    /// Refuses a browser that may have come by DNS rebinding of the name `requested_host`.
+    fn check_name<B>(&self, request: &Request<B>, requested_host: Option<&str>) -> Result<(), String> {
         let Some(own) = &self.unguarded_at else { return Ok(()) };
         let is_known = |address: &str| {
             let trusted = self
@@ -78,21 +78,21 @@ impl Origins {
             host(address).parse::<IpAddr>().is_ok()
                 || known.any(|it| host(it).eq_ignore_ascii_case(host(address)))
         };
-        let may_be_a_strangers_page =
+        let may_be_foreign_page =
             match header(request, ORIGIN.as_str()).map(|origin| origin.split_once("://")) {
                 Some(Some((scheme, page))) => scheme == "http" && !is_known(page),
                 // `null`, which any page can have its browser send.
                 Some(None) => true,
-                None => is_of_a_browser_in_plain_text(request),
+                None => is_plain_text_browser_request(request),
             };
-        if !may_be_a_strangers_page {
+        if !may_be_foreign_page {
             return Ok(());
         }
-        match asked.filter(|asked| !is_known(asked)) {
-            Some(asked) => Err(format!(
-                "a browser sent this request in plain text to {asked}, a name that an attacker's web page \
+        match requested_host.filter(|requested_host| !is_known(requested_host)) {
+            Some(requested_host) => Err(format!(
+                "a browser sent this request in plain text to {requested_host}, a name that an attacker's web page \
                  could be using (DNS rebinding): use the node's IP address, or allow the name with \
-                 --trust-origin http://{asked}"
+                 --trust-origin http://{requested_host}"
             )),
             None => Ok(()),
         }
@@ -101,7 +101,7 @@ impl Origins {
 
 /// A page's `GET` to its own server has no `Origin`. In some browsers a page can change `User-Agent`, so either sign is enough.
 /// It cannot add `Sec-Fetch-*`, which browsers send only to `https` and `localhost`, and Node's `fetch` everywhere.
-fn is_of_a_browser_in_plain_text<B>(request: &Request<B>) -> bool {
+fn is_plain_text_browser_request<B>(request: &Request<B>) -> bool {
     let has = |name: &str| request.headers().contains_key(name);
     let is_browser = has(ACCEPT_LANGUAGE.as_str())
         || header(request, USER_AGENT.as_str()).is_some_and(|it| it.contains("Gecko"));
@@ -113,8 +113,12 @@ fn header<'a, B>(request: &'a Request<B>, name: &str) -> Option<&'a str> {
 }
 
 /// The host and the port under which the client has asked.
-fn asked<B>(request: &Request<B>) -> Option<&str> {
-    request.uri().authority().map(|asked| asked.as_str()).or_else(|| header(request, HOST.as_str()))
+fn requested_host<B>(request: &Request<B>) -> Option<&str> {
+    request
+        .uri()
+        .authority()
+        .map(|requested_host| requested_host.as_str())
+        .or_else(|| header(request, HOST.as_str()))
 }
 
 /// The host in `host`, `host:port` or `[host]:port`.
@@ -129,9 +133,9 @@ fn host(address: &str) -> &str {
 mod tests {
     use super::*;
 
-    /// `asked` is the method, the host, the origin and the site; `-` leaves a header out.
-    fn passes(origins: &Origins, needed: Role, asked: &str) -> bool {
-        let mut words = asked.split(' ');
+    /// `requested_host` is the method, the host, the origin and the site; `-` leaves a header out.
+    fn passes(origins: &Origins, needed: Role, requested_host: &str) -> bool {
+        let mut words = requested_host.split(' ');
         let mut request = Request::builder().method(words.next().unwrap()).uri("/");
         for (name, value) in ["host", "origin", "sec-fetch-site"].into_iter().zip(words) {
             if value != "-" {
@@ -144,7 +148,7 @@ mod tests {
     #[test]
     fn a_change_passes_if_it_comes_from_no_page_from_the_nodes_own_or_from_a_trusted_one() {
         let origins = Origins { trusted: vec!["https://desk.example/".to_owned()], unguarded_at: None };
-        for (asked, expected) in [
+        for (requested_host, expected) in [
             ("POST node:1 - -", true),
             ("GET node:1 http://other cross-site", true),
             ("POST node:1 http://node:1 -", true),
@@ -158,14 +162,14 @@ mod tests {
             ("POST node:1 - cross-site", false),
             ("POST - http://node:1 -", false),
         ] {
-            assert_eq!(passes(&origins, Role::Operator, asked), expected, "{asked}");
+            assert_eq!(passes(&origins, Role::Operator, requested_host), expected, "{requested_host}");
         }
     }
 
     #[test]
     fn a_node_without_credentials_takes_no_change_from_a_page_under_a_name_that_it_does_not_know() {
         let origins = Origins { trusted: Vec::new(), unguarded_at: Some("node:1".to_owned()) };
-        for (asked, expected) in [
+        for (requested_host, expected) in [
             ("POST other:1 - -", true),
             ("POST node:2 http://node:2 -", true),
             ("POST localhost:1 http://localhost:1 same-origin", true),
@@ -176,9 +180,9 @@ mod tests {
             ("POST 10.0.0.1:1 http://other:1 same-origin", false),
             ("POST 10.0.0.1.other:1 http://10.0.0.1.other:1 -", false),
         ] {
-            assert_eq!(passes(&origins, Role::Operator, asked), expected, "{asked}");
-            assert_eq!(passes(&origins, Role::Client, asked), expected, "{asked}");
-            assert!(passes(&origins, Role::Monitor, asked), "{asked}");
+            assert_eq!(passes(&origins, Role::Operator, requested_host), expected, "{requested_host}");
+            assert_eq!(passes(&origins, Role::Client, requested_host), expected, "{requested_host}");
+            assert!(passes(&origins, Role::Monitor, requested_host), "{requested_host}");
         }
     }
 

@@ -64,7 +64,7 @@ impl Probe {
             #[cfg(feature = "routes")]
             Self::Page => crate::http::page::page(),
             #[cfg(feature = "routes")]
-            Self::Root => crate::http::page::way_to_the_page(),
+            Self::Root => crate::http::page::redirect_to_page(),
             Self::Ready if is_ready => json(&serde_json::json!({ "status": "ready" })),
             Self::Ready => {
                 refusal(Code::NotReady, "the node is not ready; only callers with credentials can see why")

@@ -20,7 +20,7 @@ use crate::host::replica::Replica;
 
 /// See [`RaftNode::admin_routes`](crate::RaftNode::admin_routes).
 pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
-    let reading = Router::new()
+    let monitor_routes = Router::new()
         .route("/status", get(monitor::status))
         .route("/members", get(monitor::list))
         .route("/groups", get(monitor::groups))
@@ -38,7 +38,7 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/metrics", get(monitor::metrics))
         .route("/health", get(monitor::health))
         .route("/ready", get(monitor::ready));
-    let orders = Router::new()
+    let operator_routes = Router::new()
         .route("/groups/{group}/discard", post(operator::discard))
         .route("/groups/{group}/move", post(operator::move_group))
         .route("/plan/resize", post(operator::resize).delete(operator::resize))
@@ -56,5 +56,5 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
     let guarded = |role, routes: Router<WeakNode>| {
         needing(role, Gate::on(&node.host), routes.with_state(WeakNode::of(node)))
     };
-    guarded(Role::Monitor, reading).merge(guarded(Role::Operator, orders)).reset_fallback()
+    guarded(Role::Monitor, monitor_routes).merge(guarded(Role::Operator, operator_routes)).reset_fallback()
 }

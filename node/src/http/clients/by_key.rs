@@ -15,7 +15,7 @@ use crate::routing::calls::Answered;
 impl Named {
     /// Whether `node` finds the group of a request without a session, and follows its slot. Members with an earlier program take
     /// no such call, so a named slot goes its old way until slots may move.
-    pub(super) fn is_left_to(&self, node: &Replica) -> bool {
+    pub(super) fn is_routed_by(&self, node: &Replica) -> bool {
         self.group.is_none() && routes_by_key(node) && (self.slot.is_none() || slots_may_move(node))
     }
 
@@ -63,11 +63,11 @@ impl Named {
 
 /// The answer of `node`, which is the replica of group 0, on behalf of another group.
 pub(super) fn answer(
-    form: Encoding,
+    encoding: Encoding,
     node: &Replica,
     Answered { group, id, value }: Answered<Vec<u8>>,
 ) -> Response {
-    let mut answer = form.answer(node, value);
+    let mut answer = encoding.answer(node, value);
     answer.headers_mut().remove(LEADER_HEADER);
     answer.headers_mut().insert(GROUP_HEADER, group.into());
     if let Some(id) = group_id::header(&node.host, id) {

@@ -85,7 +85,7 @@ impl Forwarded<'_> {
             host.forwarder.proxy(target, self.request(left), self.body.clone(), left, is_short, kind).await;
         let answer = answer.map_err(|(effect, reason)| (effect, failed(effect, reason)))?;
         if answer.status.is_success() {
-            let mut answer = passed_back(target, answer);
+            let mut answer = relay_answer(target, answer);
             cluster_id::name(host, &mut answer);
             return Ok(answer);
         }
@@ -158,7 +158,7 @@ fn refusal(target: &str, answer: &Answer) -> (Effect, AdminError) {
 }
 
 /// The answer of `target` for the client. It names the leader, so that the client may go there the next time.
-fn passed_back(target: &str, Answer { mut headers, body, .. }: Answer) -> Response {
+fn relay_answer(target: &str, Answer { mut headers, body, .. }: Answer) -> Response {
     let mut answer = body.into_response();
     let leader = headers.remove(LEADER_HEADER).or_else(|| target.parse().ok()).filter(|_| may_name_peers());
     answer

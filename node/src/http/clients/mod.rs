@@ -27,7 +27,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::cluster_id::OfThisCluster;
-use self::place::{Located, Named, Place, record_failure};
+use self::place::{GroupRequest, Named, Place, record_failure};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
 use crate::base::deadline;
@@ -52,7 +52,7 @@ pub(crate) trait ServedApp: Send + Sync {
     async fn write(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         session: Option<ClientSession>,
         slot: Option<u16>,
         body: Bytes,
@@ -61,7 +61,7 @@ pub(crate) trait ServedApp: Send + Sync {
     async fn read(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         consistency: Consistency,
         slot: Option<u16>,
         body: Bytes,
@@ -71,7 +71,7 @@ pub(crate) trait ServedApp: Send + Sync {
     async fn by_key(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         consistency: Option<Consistency>,
         slot: Option<u16>,
         known: &Known,
@@ -113,34 +113,34 @@ where
     async fn write(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         session: Option<ClientSession>,
         slot: Option<u16>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError> {
-        let command: A::Command = form.decode(&body)?;
+        let command: A::Command = encoding.decode(&body)?;
         drop(body);
         check_slot::<A>(node, slot, &command)?;
         let written =
             write_in::<A>(node, session, command).await.map_err(|error| write_failed(node, error))?;
-        form.encode_reply(&written.reply)
+        encoding.encode_reply(&written.reply)
     }
 
     async fn read(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         consistency: Consistency,
         slot: Option<u16>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError> {
-        let query: A::Query = form.decode(&body)?;
+        let query: A::Query = encoding.decode(&body)?;
         drop(body);
         one_slot(slot, A::keys().and_then(|keys| keys.of_query(&query))).map_err(refused)?;
         let state = self.readable(node)?;
         node.confirmed(consistency).await.map_err(|error| read_failed(node, &error))?;
         let answer = state.query(query).await.map_err(|error| read_failed(node, &error))?;
-        form.encode(&answer).map_err(|cause| {
+        encoding.encode(&answer).map_err(|cause| {
             AdminError::new(AdminErrorCode::Refused, format!("the answer cannot be encoded: {cause}"))
         })
     }
@@ -148,22 +148,22 @@ where
     async fn by_key(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         consistency: Option<Consistency>,
         slot: Option<u16>,
         known: &Known,
         body: Bytes,
     ) -> Result<Answered<Vec<u8>>, AdminError> {
         let Some(consistency) = consistency else {
-            let command = form.decode(&body)?;
+            let command = encoding.decode(&body)?;
             check_slot::<A>(node, slot, &command)?;
             let written = write_by_key::<A>(node, slot, known, command).await;
             let reply = written.map_err(|error| AdminError::new(error.code().into(), error.into_reason()))?;
-            return reply.try_map(|reply| form.encode_reply(&reply));
+            return reply.try_map(|reply| encoding.encode_reply(&reply));
         };
-        let read = read_by_key::<A>(node, slot, known, form.decode(&body)?, consistency).await;
+        let read = read_by_key::<A>(node, slot, known, encoding.decode(&body)?, consistency).await;
         let answer = read.map_err(|error| AdminError { leader: None, ..read_failed(node, &error) })?;
-        answer.try_map(|answer| form.encode_answer(&answer))
+        answer.try_map(|answer| encoding.encode_answer(&answer))
     }
 
     fn is_listed(&self, table: &str) -> bool {
@@ -179,8 +179,8 @@ where
         let (state, within) = (self.readable(node)?, deadline::cap_timeout_ms(LONG_POLL_MS) / 2);
         let (gauges, failed) = (state.gauges(), |error| read_failed(node, &error));
         let watched = || watched_slot(gauges, slot).map_err(failed);
-        let lead = watched()?.map_or(0, |(gate, _)| gate.version_offset());
-        let waiting = await_applied(node, gauges, index.saturating_sub(lead).saturating_add(1));
+        let version_offset = watched()?.map_or(0, |(gate, _)| gate.version_offset());
+        let waiting = await_applied(node, gauges, index.saturating_sub(version_offset).saturating_add(1));
         let applied = match node.host.env.timeout(within, waiting).await {
             Ok(applied) => applied,
             // "Nothing new" must not come from a node that is cut off.
@@ -309,7 +309,7 @@ impl Encoding {
 }
 
 /// The whole body, if it is as small as a command must be.
-async fn whole(node: &Replica, body: Body) -> Result<Bytes, AdminError> {
+async fn read_whole_body(node: &Replica, body: Body) -> Result<Bytes, AdminError> {
     let read = node.read_body(body, node.host.config.max_proposal_bytes).await;
     read.map_err(|error| AdminError::new(error.code().into(), error.to_string()))
 }
@@ -334,7 +334,7 @@ async fn open_session(
     let (named, SessionQuery {}) = query(&uri, "no query for group 0")?;
     let own = weak.node()?;
     let (sent, limit_ms) = (Sent::Read, own.host.config.write_timeout_ms);
-    let request = Located {
+    let request = GroupRequest {
         node: &own,
         named: &named,
         uri: &uri,
@@ -347,15 +347,15 @@ async fn open_session(
         Place::Here(replica, _) => replica,
         Place::Elsewhere(answer) => return Ok(answer),
     };
-    let form = Encoding::of(&headers);
+    let encoding = Encoding::of(&headers);
     let opened = submit::open_session(&node).await.map_err(|error| write_failed(&node, error));
     let opened = opened.inspect_err(|error| record_failure(&node, error))?;
     let mut in_group = group_id::of(&node).map(|id| format!(".{id}")).unwrap_or_default();
     if let Some(group) = node.group().filter(|_| !in_group.is_empty() && slots_may_move(&node)) {
         in_group += &format!(".{group}");
     }
-    let encoded = form.encode(&SessionAnswer { session: format!("{:032x}{in_group}", opened.client_id) });
-    Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+    let encoded = encoding.encode(&SessionAnswer { session: format!("{:032x}{in_group}", opened.client_id) });
+    Ok(encoding.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 
 /// The query string of a write.
@@ -408,8 +408,12 @@ fn serve_by_key<'a>(
     Box::pin(async move {
         forwarding::check_cluster(&node, headers)?;
         let known = group_id::known(&node.host, headers);
-        let (form, body) = (Encoding::of(headers), whole(&node, body).await?);
-        Ok(by_key::answer(form, &node, app.by_key(&node, form, consistency, slot, &known, body).await?))
+        let (encoding, body) = (Encoding::of(headers), read_whole_body(&node, body).await?);
+        Ok(by_key::answer(
+            encoding,
+            &node,
+            app.by_key(&node, encoding, consistency, slot, &known, body).await?,
+        ))
     })
 }
 
@@ -427,14 +431,14 @@ async fn write(
     let ((named, session), own) = (session(&uri)?, weak.node()?);
     let slot = named.slot;
     let named = match session {
-        None if named.is_left_to(&own) => {
+        None if named.is_routed_by(&own) => {
             return serve_by_key(own, &*app, &headers, None, slot, body).await;
         }
         None => named,
         Some(session) => named.for_session(&own, session.group).await?,
     };
     let (sent, limit_ms) = (Sent::write(session.is_some(), false), own.host.config.write_timeout_ms);
-    let request = Located {
+    let request = GroupRequest {
         node: &own,
         named: &named,
         uri: &uri,
@@ -447,12 +451,12 @@ async fn write(
         Place::Here(replica, body) => (replica, body),
         Place::Elsewhere(answer) => return Ok(answer),
     };
-    let form = Encoding::of(&headers);
-    let body = whole(&node, body).await?;
+    let encoding = Encoding::of(&headers);
+    let body = read_whole_body(&node, body).await?;
     group_id::check_session(&node, session.and_then(|session| session.group_id))?;
-    match app.write(&node, form, session.map(|session| session.write), slot, body).await {
+    match app.write(&node, encoding, session.map(|session| session.write), slot, body).await {
         Err(error) if error.code == AdminErrorCode::Moved => Ok(forwarding::final_refusal(error)),
-        written => Ok(form.answer(&node, written.inspect_err(|error| record_failure(&node, error))?)),
+        written => Ok(encoding.answer(&node, written.inspect_err(|error| record_failure(&node, error))?)),
     }
 }
 
@@ -495,11 +499,11 @@ async fn read(
     body: Body,
 ) -> Result<Response, AdminError> {
     let ((named, consistency), own) = (consistency(&uri)?, weak.node()?);
-    if named.is_left_to(&own) {
+    if named.is_routed_by(&own) {
         return serve_by_key(own, &*app, &headers, Some(consistency), named.slot, body).await;
     }
     let (sent, limit_ms) = (Sent::Read, own.host.config.read_timeout_ms);
-    let request = Located {
+    let request = GroupRequest {
         node: &own,
         named: &named,
         uri: &uri,
@@ -512,10 +516,10 @@ async fn read(
         Place::Here(replica, body) => (replica, body),
         Place::Elsewhere(answer) => return Ok(answer),
     };
-    let form = Encoding::of(&headers);
-    let body = whole(&node, body).await?;
-    let answer = app.read(&node, form, consistency, named.slot, body).await;
-    Ok(form.answer(&node, answer.inspect_err(|error| record_failure(&node, error))?))
+    let encoding = Encoding::of(&headers);
+    let body = read_whole_body(&node, body).await?;
+    let answer = app.read(&node, encoding, consistency, named.slot, body).await;
+    Ok(encoding.answer(&node, answer.inspect_err(|error| record_failure(&node, error))?))
 }
 
 /// The query string of `/applied`.
@@ -534,7 +538,7 @@ async fn applied(
     let (named, AppliedQuery { beyond }) = query(&uri, "?beyond=INDEX")?;
     let own = weak.node()?;
     let (sent, limit_ms) = (Sent::Read, LONG_POLL_MS);
-    let request = Located {
+    let request = GroupRequest {
         node: &own,
         named: &named,
         uri: &uri,
@@ -547,19 +551,19 @@ async fn applied(
         Place::Here(replica, _) => replica,
         Place::Elsewhere(answer) => return Ok(answer),
     };
-    let form = Encoding::of(&headers);
+    let encoding = Encoding::of(&headers);
     let encoded = match app
         .applied(&node, named.slot, beyond)
         .await
         .inspect_err(|error| record_failure(&node, error))?
     {
-        Ok(applied) => form.encode(&applied),
+        Ok(applied) => encoding.encode(&applied),
         Err(cut) => {
             let named = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
             return Ok((named, read_failed(&node, &ReadError::HistoryCut(cut))).into_response());
         }
     };
-    Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+    Ok(encoding.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 
 async fn slots(
@@ -567,10 +571,12 @@ async fn slots(
     _: OfThisCluster,
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
-    let (node, form) = (weak.node()?, Encoding::of(&headers));
+    let (node, encoding) = (weak.node()?, Encoding::of(&headers));
     let slots = slot_map(&node).map_err(|error| AdminError::new(error.code.into(), error.message))?;
-    Ok(form
-        .answer(&node, form.encode(&slots).map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+    Ok(encoding.answer(
+        &node,
+        encoding.encode(&slots).map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?,
+    ))
 }
 
 async fn list(
@@ -580,8 +586,8 @@ async fn list(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (node, form) = (weak.node()?, Encoding::of(&headers));
-    let listing: Listing = form.decode(&whole(&node, body).await?)?;
+    let (node, encoding) = (weak.node()?, Encoding::of(&headers));
+    let listing: Listing = encoding.decode(&read_whole_body(&node, body).await?)?;
     if !app.is_listed(&listing.table) {
         return Err(refused(format!(
             "the application does not allow clients to list the table {:?} (`Keys::listed`)",
@@ -592,7 +598,7 @@ async fn list(
     let group = Named::split(uri.query().unwrap_or_default()).and_then(|(named, _)| named.group);
     let known = Known { group, ..group_id::known(&node.host, &headers) };
     let page = calls::list(&node, listing, &known).await.map_err(|error| read_failed(&node, &error))?;
-    Ok(by_key::answer(form, &node, page.try_map(|page| form.encode_answer(&page))?))
+    Ok(by_key::answer(encoding, &node, page.try_map(|page| encoding.encode_answer(&page))?))
 }
 
 #[cfg(test)]

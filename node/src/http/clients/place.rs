@@ -10,7 +10,7 @@ use openraft_client::shared::attempts::Sent;
 use openraft_client::{SLOTS, slot_of};
 
 use super::forwarding::{FORWARDED_HEADER, Forwarded, check_cluster};
-use super::{group_id, no_replica, whole};
+use super::{group_id, no_replica, read_whole_body};
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
 use crate::plan::local::Planning;
@@ -68,7 +68,7 @@ impl Named {
 }
 
 /// A request that names its group.
-pub(super) struct Located<'a> {
+pub(super) struct GroupRequest<'a> {
     pub(super) node: &'a Arc<Replica>,
     pub(super) named: &'a Named,
     pub(super) uri: &'a Uri,
@@ -87,7 +87,7 @@ pub(super) enum Place {
     Elsewhere(Response),
 }
 
-impl Located<'_> {
+impl GroupRequest<'_> {
     pub(super) async fn find(self, body: Body) -> Result<Place, AdminError> {
         let (node, host) = (self.node, &self.node.host);
         check_cluster(node, self.headers)?;
@@ -99,7 +99,7 @@ impl Located<'_> {
         group_id::check_not_replaced(host, self.headers, group, || local.as_ref()?.cluster_id())?;
         let me = node.raft.replica().node_id;
         let is_preferred = |planning: &Planning| {
-            local.as_deref().is_some_and(takes_part)
+            local.as_deref().is_some_and(can_serve)
                 && (self.is_stale_read || planning.failures().of(me, Some(group), host.env.now()).is_none())
         };
         match Planning::on(host)
@@ -123,7 +123,7 @@ impl Located<'_> {
         let Self { node, uri, headers, sent, .. } = *self;
         let (me, mut route) = (node.raft.replica().node_id, planning.route(node, group).unwrap_or_default());
         planning.failures().sort(&mut route, me, node.host.env.now());
-        let is_usable = local.as_deref().is_some_and(takes_part);
+        let is_usable = local.as_deref().is_some_and(can_serve);
         if let Some(at) = route.targets.iter().position(|target| target.node == me).filter(|_| is_usable) {
             route.targets.truncate(at);
         }
@@ -132,7 +132,8 @@ impl Located<'_> {
             return Ok(Place::Here(local.ok_or_else(|| no_replica(group))?, body));
         }
         group_id::check_not_replaced(&node.host, headers, group, || route.id)?;
-        let forwarded = Forwarded { node, route: &route, uri, headers, body: whole(node, body).await?, sent };
+        let forwarded =
+            Forwarded { node, route: &route, uri, headers, body: read_whole_body(node, body).await?, sent };
         match (forwarded.send(planning.failures(), self.limit_ms).await, local) {
             (Err(error), Some(local)) if is_usable && Code::from(error.code).effect() == Effect::NotTaken => {
                 Ok(Place::Here(local, forwarded.body.into()))
@@ -142,7 +143,7 @@ impl Located<'_> {
     }
 }
 
-fn takes_part(replica: &Replica) -> bool {
+fn can_serve(replica: &Replica) -> bool {
     let metrics = replica.raft.metrics();
     !metrics.is_broken()
         && !metrics.removed

@@ -20,7 +20,7 @@ const PAGE: &str = concat!(
 const POLICY: &str = "default-src 'none'; connect-src 'self'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-pub(super) fn is_asked_for<B>(request: &Request<B>) -> bool {
+pub(super) fn is_page_request<B>(request: &Request<B>) -> bool {
     request.method() == Method::GET && request.uri().path() == PAGE_PATH
 }
 
@@ -37,7 +37,7 @@ pub(super) fn page() -> Response<Full<Bytes>> {
     head.header(CONTENT_SECURITY_POLICY, POLICY).body(PAGE.into()).expect("the headers are valid")
 }
 
-pub(super) fn way_to_the_page() -> Response<Full<Bytes>> {
+pub(super) fn redirect_to_page() -> Response<Full<Bytes>> {
     Response::builder()
         .status(StatusCode::FOUND)
         .header(LOCATION, PAGE_PATH)
@@ -46,9 +46,9 @@ pub(super) fn way_to_the_page() -> Response<Full<Bytes>> {
 }
 
 /// The application's `answer` to a browser that asks for `/`. If it has none for this caller, the way to the page.
-pub(super) fn unless_served(answer: axum::response::Response) -> NodeResponse {
+pub(super) fn redirect_unless_served(answer: axum::response::Response) -> NodeResponse {
     match answer.status() {
-        StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => way_to_the_page().map(Either::Left),
+        StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => redirect_to_page().map(Either::Left),
         _ => answer.map(Either::Right),
     }
 }

@@ -243,7 +243,7 @@ pub(crate) fn execute_with<D: Debug, T>(
 /// Continues the panic of `apply`, with a message that names the entry and says what to do.
 fn fail_apply(name: &str, log_id: impl Display, command: &impl Debug, panic: &(dyn Any + Send)) -> ! {
     let mut shown = format!("{command:?}");
-    if let Some((end, _)) = shown.char_indices().nth(SHOWN_CHARS) {
+    if let Some((end, _)) = shown.char_indices().nth(MAX_COMMAND_CHARS) {
         shown.truncate(end);
         shown.push('…');
     }
@@ -255,7 +255,7 @@ fn fail_apply(name: &str, log_id: impl Display, command: &impl Debug, panic: &(d
 }
 
 /// How many characters of the command this message shows.
-const SHOWN_CHARS: usize = 200;
+const MAX_COMMAND_CHARS: usize = 200;
 
 /// Reads the content of a snapshot that was written under a membership of this version.
 fn decode<A: App>(
@@ -338,11 +338,11 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         meta: &SnapshotMetaOf<NodeTypes<A>>,
     ) -> Result<(), StorageError> {
         let size = self.size();
-        let telling = self.state.change(move |state| {
+        let notifying = self.state.change(move |state| {
             state.history_was_cut(cut);
             size.map(|size| size(state))
         });
-        let size = telling.await;
+        let size = notifying.await;
         record_cut(&mut self.sessions, cut, meta);
         (self.last_applied, self.lineage) = (meta.last_log_id, Lineage::of(meta));
         while let Err(error) = self.snapshot_builder(meta.membership.clone()).await?.build().await {

@@ -20,7 +20,7 @@ use crate::base::threads::{APPLY, Lane, QUERY_CONCURRENCY};
 use crate::state::{AnyState, Gauges, OTHER_KIND, SharedState, downcast};
 
 /// How long [`SharedApp::read_soon`] waits.
-const SOON: Duration = Duration::from_millis(20);
+const READ_SOON_TIMEOUT: Duration = Duration::from_millis(20);
 
 pub(crate) struct SharedApp<A>(Arc<LockedState<A>>);
 
@@ -104,7 +104,7 @@ impl<A: App> SharedApp<A> {
         if A::APPLY_IS_QUICK {
             return Some(self.read());
         }
-        self.0.state.try_read_for(SOON)
+        self.0.state.try_read_for(READ_SOON_TIMEOUT)
     }
 
     /// A clone of the state, for a snapshot.
@@ -131,18 +131,18 @@ impl<A: App> SharedApp<A> {
         let Some(runtime) = self.0.runtime.get() else {
             return self.0.lane.run(is_quick, move || work(None)).await;
         };
-        let ((mut tell, told), lane) = (oneshot::channel(), self.0.lane.clone());
+        let ((mut result_tx, result_rx), lane) = (oneshot::channel(), self.0.lane.clone());
         let waiting = async move {
             let turn = tokio::select! {
                 biased;
-                () = tell.closed() => return,
+                () = result_tx.closed() => return,
                 turn = turns.read_owned() => turn,
             };
             let done = lane.run(is_quick, move || catch_unwind(AssertUnwindSafe(|| work(Some(turn))))).await;
-            drop(tell.send(done));
+            drop(result_tx.send(done));
         };
         runtime.spawn(adopt(waiting.boxed()));
-        match told.await {
+        match result_rx.await {
             Ok(done) => done.unwrap_or_else(|panic| resume_unwind(panic)),
             Err(_) => std::future::pending().await,
         }
