@@ -1,4 +1,4 @@
-//! The calls of `Node` for a backup in a format of the application's own.
+//! The methods of `Node` for backups in an application-defined format.
 
 use std::time::Duration;
 
@@ -30,8 +30,11 @@ impl<A: DiskApp<View: Send + Sync>> Node<A> {
     pub async fn hold_backup(&self, idle: Duration) -> Result<(HeldView<A>, BackupOrigin), BackupError> {
         let taken_at = unix_seconds();
         let held = self.group_0().hold_view_for_backup(idle).await?;
-        let position = held.look(|view| Ok(Stored::decode(A::records(view)?)?.map(|it| it.position))).await?;
-        let Some((last_log_id, stored)) = position.and_then(|it| Some((it.applied?, it.membership))) else {
+        let position =
+            held.look(|view| Ok(Stored::decode(A::records(view)?)?.map(|stored| stored.position))).await?;
+        let Some((last_log_id, stored)) =
+            position.and_then(|position| Some((position.applied?, position.membership)))
+        else {
             return Err(BackupError::NoSnapshot { reason: "nothing has been written yet".to_owned() });
         };
         let host = &self.raft_node().replica.host;

@@ -1,9 +1,10 @@
-//! The leader job that writes the ticks for all tables of deadlines in its group.
+//! The leader job that writes ticks, which expire the deadlines in all of its group's tables.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::system::random;
+use openraft_engine::Timestamp;
 use openraft_tables::{Next, Tick, Ticker, View};
 
 use super::leader::Leader;
@@ -13,45 +14,52 @@ use crate::tables::{Store, TableApp};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// See [`NodeBuilder::expiry`](crate::NodeBuilder::expiry). It reads only the local state, so a group without deadlines can quiesce.
+/// See [`NodeBuilder::expiry`](crate::NodeBuilder::expiry). The job reads only the local state, so a group
+/// without deadlines can quiesce.
 pub(crate) async fn run<A: TableApp>(leader: Leader<Store<A>>, command: fn(Tick) -> A::Command) {
-    let (mut ticker, mut is_failing) = (Ticker::default(), false);
-    let (env, started) = (&leader.env, leader.env.now());
+    let mut ticker = Ticker::default();
+    let mut is_failing = false;
+    let started = leader.env.now();
     loop {
-        let applied = leader.state.gauges().applied().unwrap_or(0);
-        let round = async {
-            let reader: Arc<DiskReader<Store<A>>> = downcast(leader.state.clone());
-            let clocks = reader
-                .read_with(|tables: &View| Ok(tables.clocks()?))
-                .await
-                .map_err(|error| error.to_string())?;
-            let mark = u128::from_le_bytes(random().map_err(|error| error.to_string())?) as u64;
-            match ticker.next(clocks, env.now().since(started), mark) {
-                Next::Write(tick) => {
-                    leader.write(command(tick.clone())).await.map_err(|error| error.to_string())?;
-                    ticker.note_applied(tick);
-                }
-                Next::Wait { at_least, at_most } => {
-                    env.sleep(at_least).await;
-                    match at_most {
-                        Some(at_most) => {
-                            _ = env.timeout(at_most - at_least, leader.applied_beyond(applied)).await
-                        }
-                        None => _ = leader.applied_beyond(applied).await,
-                    }
-                }
-            }
-            Ok::<_, String>(())
-        };
-        match round.await {
+        match tick_or_wait(&leader, command, &mut ticker, started).await {
             Ok(()) => is_failing = false,
             Err(reason) => {
-                env.sleep(RETRY_INTERVAL).await;
+                leader.env.sleep(RETRY_INTERVAL).await;
                 // If the term had ended, this job would have been dropped by now.
-                if !std::mem::replace(&mut is_failing, true) {
+                if !is_failing {
+                    is_failing = true;
                     tracing::warn!(group = leader.group(), reason, "deadlines cannot expire for now");
                 }
             }
         }
     }
+}
+
+/// Writes a tick if one is due. Otherwise waits until one may be.
+async fn tick_or_wait<A: TableApp>(
+    leader: &Leader<Store<A>>,
+    command: fn(Tick) -> A::Command,
+    ticker: &mut Ticker,
+    started: Timestamp,
+) -> Result<(), String> {
+    let env = &leader.env;
+    let applied = leader.state.gauges().applied().unwrap_or(0);
+    let reader: Arc<DiskReader<Store<A>>> = downcast(leader.state.clone());
+    let clocks =
+        reader.read_with(|tables: &View| Ok(tables.clocks()?)).await.map_err(|error| error.to_string())?;
+    let mark = u128::from_le_bytes(random().map_err(|error| error.to_string())?) as u64;
+    match ticker.next(clocks, env.now().since(started), mark) {
+        Next::Write(tick) => {
+            leader.write(command(tick.clone())).await.map_err(|error| error.to_string())?;
+            ticker.note_applied(tick);
+        }
+        Next::Wait { at_least, at_most } => {
+            env.sleep(at_least).await;
+            match at_most {
+                Some(at_most) => _ = env.timeout(at_most - at_least, leader.applied_beyond(applied)).await,
+                None => _ = leader.applied_beyond(applied).await,
+            }
+        }
+    }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The calls of `Node` and `Group` that follow a change feed.
+//! The methods of `Node` and `Group` that follow a change feed.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub struct Changes<E> {
     /// Pass it to [`Node::follow`] to resume after these events. It is the command's [version](crate::tables::Writer::version),
     /// except for the last commands [before a recovery](Feed).
     pub position: u64,
-    /// There is at least one.
+    /// The events. Never empty.
     pub events: Vec<E>,
 }
 
@@ -57,7 +57,7 @@ impl<A: TableApp> Node<Store<A>> {
             let node = node.clone();
             async move {
                 let Some(replica) = node.by_key() else {
-                    // A plan may begin later, and take the feed's key to another group.
+                    // A plan may start later and move the feed's key to another group.
                     return node.group_0().next_page(request, A::keys().map(|_| PLAN_CHECK_INTERVAL)).await;
                 };
                 tokio::select! {
@@ -126,11 +126,11 @@ fn decode<E: Serialize + DeserializeOwned>(
     table: &str,
     page: Vec<(u64, Vec<Vec<u8>>)>,
 ) -> Result<Vec<Changes<E>>, ReadError> {
-    let event = |bytes: &Vec<u8>| {
-        Feed::decode(table, bytes).map_err(|error| ReadError::Refused { reason: error.to_string() })
-    };
-    let changes = |(position, events): (u64, Vec<_>)| {
-        Ok(Changes { position, events: events.iter().map(event).collect::<Result<_, _>>()? })
-    };
-    page.into_iter().map(changes).collect()
+    let mut changes = Vec::with_capacity(page.len());
+    for (position, encoded) in page {
+        let events = encoded.iter().map(|bytes| Feed::decode(table, bytes)).collect::<Result<_, _>>();
+        let events = events.map_err(|error| ReadError::Refused { reason: error.to_string() })?;
+        changes.push(Changes { position, events });
+    }
+    Ok(changes)
 }

@@ -1,5 +1,5 @@
 //! `Group`: writes to one group and reads from it, through this node's replica. [`Node`](crate::Node) uses it
-//! for the group 0.
+//! for group 0.
 
 use std::fmt;
 
@@ -119,7 +119,7 @@ impl<A: Protocol> Group<A> {
         tokio::select! {
             biased;
             _ = self.state.gauges().reaches(written.log_id.index) => {}
-            // A leader tells a follower that reads at once what is committed.
+            // A read makes the leader send its commit index to this follower immediately.
             confirmed = self.confirm(Consistency::Linearizable) => confirmed.map_err(|error| {
                 WriteError::OutcomeUnknown {
                     reason: format!("the write took effect, but this node has not applied it yet: {error}"),
@@ -144,7 +144,10 @@ impl<A: Protocol> Group<A> {
     pub(crate) async fn confirm(&self, consistency: Consistency) -> Result<(), ReadError> {
         self.state.check()?;
         self.node.confirm_read(consistency).await?;
-        A::keys().map_or(Ok(()), |_| self.state.gauges().check_slot(None))
+        if A::keys().is_some() {
+            self.state.gauges().check_slot(None)?;
+        }
+        Ok(())
     }
 
     /// Waits until this replica has applied an entry after `index`, and returns the last applied index. Every

@@ -1,5 +1,4 @@
-//! The groups of a node: partitions of the application's data, each with a log, a leader and members of its
-//! own.
+//! The groups of a node: partitions of the application's data, each with its own log, leader and members.
 
 use std::fmt;
 
@@ -72,7 +71,7 @@ impl<A: Protocol> Groups<A> {
         let Replica { host, raft, .. } = &*self.node.replica;
         let Some(limit) = host.budget.files.replica_limit() else { return Ok(()) };
         let replicas = host.replica_count();
-        // A replica that exists always starts.
+        // The limit does not apply to a replica that already exists.
         if replicas < limit || host.group_statuses().iter().any(|(known, _)| *known == group) {
             return Ok(());
         }

@@ -93,17 +93,17 @@ impl<A: Protocol> Leader<A> {
         let command = encoded.and_then(|encoded| values::decode::<A::Command>(&encoded));
         let command = command
             .map_err(|cause| WriteError::Refused { reason: values::unreadable::<A::Command>(&cause) })?;
-        let failed = |outcome: Outcome| outcome.into_result().expect_err("a failure has no reply");
         if let Some((planning, key)) =
             self.planning.as_ref().zip(A::keys().and_then(|keys| keys.of_command(&command)))
         {
             planning.check_key(self.group, key).map_err(|reason| WriteError::Refused { reason })?;
         }
-        if let needed @ 1.. = self.app_version.needed_by(&command) {
-            self.app_version.admit(&self.raft, needed).await.map_err(failed)?;
+        let needed_version = self.app_version.needed_by(&command);
+        if needed_version > 0 {
+            self.app_version.admit(&self.raft, needed_version).await.map_err(into_write_error)?;
         }
         let written = self.raft.client_write_in_term(self.term, command).await;
-        written.map(|written| written.reply).map_err(|error| failed(not_written(error)))
+        written.map(|written| written.reply).map_err(|error| into_write_error(not_written(error)))
     }
 
     /// Answers a query after a quorum has confirmed that this node is still the leader. This wakes a
@@ -115,12 +115,11 @@ impl<A: Protocol> Leader<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn read(&self, query: A::Query) -> Result<A::Answer, ReadError> {
-        let unavailable = |reason| Err(ReadError::Unavailable { reason });
         match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(applied) if applied.leader_id.term == self.term => self.state.clone().query(query).await,
-            Ok(_) => unavailable(format!("term {} has ended", self.term)),
+            Ok(_) => Err(ReadError::Unavailable { reason: format!("term {} has ended", self.term) }),
             Err(ReadIndexError::Fatal(fatal)) => Err(fatal.into()),
-            Err(error) => unavailable(error.to_string()),
+            Err(error) => Err(ReadError::Unavailable { reason: error.to_string() }),
         }
     }
 
@@ -134,9 +133,13 @@ impl<A: Protocol> Leader<A> {
     }
 }
 
+fn into_write_error(failure: Outcome) -> WriteError {
+    failure.into_result().expect_err("a failure has no reply")
+}
+
 pub(crate) type Job<A> = Arc<dyn Fn(Leader<A>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// The jobs of a node.
+/// The leader jobs of a node.
 pub(crate) struct Jobs<A: Protocol> {
     pub(crate) jobs: Vec<Job<A>>,
     pub(crate) states: GroupStates<A>,
@@ -145,7 +148,7 @@ pub(crate) struct Jobs<A: Protocol> {
     pub(crate) planning: Option<Arc<Planning>>,
 }
 
-/// Ends a task when it is dropped.
+/// Aborts a task when dropped.
 struct AbortOnDrop(TaskHandle);
 
 impl Drop for AbortOnDrop {
@@ -155,23 +158,25 @@ impl Drop for AbortOnDrop {
 }
 
 impl<A: Protocol> Jobs<A> {
-    /// Runs the jobs whenever `raft` leads, until the result is dropped.
+    /// Runs the jobs whenever `raft` leads, until the returned guard is dropped.
     pub(crate) fn watch(
         &self,
         group: u64,
         group_id: Option<ClusterId>,
         raft: &Raft<NodeTypes<A>>,
     ) -> Box<dyn Send + Sync> {
-        let Some(state) = self.states.get(group).filter(|_| !self.jobs.is_empty()) else {
+        let Some(state) = self.states.get(group) else { return Box::new(()) };
+        if self.jobs.is_empty() {
             return Box::new(());
-        };
+        }
         let (terms_tx, terms) = watch::channel(None);
         let hook = raft.on_leadership_change(move |change| match change {
             LeadershipChange::Gained { vote } => drop(terms_tx.send(Some(vote.term))),
             LeadershipChange::Lost { .. } => drop(terms_tx.send(None)),
             LeadershipChange::Changed { .. } => {}
         });
-        let supervise = |job: &Job<A>| {
+        let mut tasks = Vec::new();
+        for job in &self.jobs {
             let leader = Leader {
                 raft: raft.unscreened(),
                 state: state.clone(),
@@ -181,20 +186,21 @@ impl<A: Protocol> Jobs<A> {
                 group,
                 term: 0,
             };
-            let (planning, supervising) =
-                (self.planning.clone(), supervise(job.clone(), leader, terms.clone()));
-            AbortOnDrop(self.env.spawn("leader-job", async move {
+            let planning = self.planning.clone();
+            let supervising = supervise(job.clone(), leader, terms.clone());
+            let task = self.env.spawn("leader-job", async move {
                 if let Some(planning) = planning {
                     planning.until_serving(group, group_id).await;
                 }
                 supervising.await;
-            }))
-        };
-        Box::new((hook, self.jobs.iter().map(supervise).collect::<Vec<_>>()))
+            });
+            tasks.push(AbortOnDrop(task));
+        }
+        Box::new((hook, tasks))
     }
 }
 
-/// Runs `job` once in each term that `terms` names, and drops it before the next.
+/// Runs `job` once for each term that `terms` announces, and drops it when that term ends.
 async fn supervise<A: Protocol>(job: Job<A>, leader: Leader<A>, mut terms: watch::Receiver<Option<u64>>) {
     loop {
         let term = *terms.borrow_and_update();
@@ -202,9 +208,10 @@ async fn supervise<A: Protocol>(job: Job<A>, leader: Leader<A>, mut terms: watch
             if let Some(term) = term {
                 let work = AssertUnwindSafe(async { job(Leader { term, ..leader.clone() }).await });
                 if let Err(panic) = work.catch_unwind().await {
-                    let (group, panic) = (leader.group, panic_text(&*panic));
+                    let group = leader.group;
+                    let panic = panic_text(&*panic);
                     tracing::error!(group, term, panic, "a leader job panicked; transferring leadership");
-                    // If no other node can lead, the job begins again in the next term.
+                    // If no other node can lead, the job restarts in the next term.
                     let _ = leader.raft.transfer_leader(None).await;
                 }
             }

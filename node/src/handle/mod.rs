@@ -1,7 +1,9 @@
-//! The handles through which a program uses its node. They have the public calls and their documentation, and do no work.
+//! The handles through which an application uses its node. They hold the public methods and their
+//! documentation, and delegate the work.
 //!
-//! `node`, `group`, `groups` and `leader` are those of an application, with `operating` for the cluster, and `on_disk` and `backup` for a state on disk.
-//! `feeds` and the job in `expiry` need tables. `raft_node` is the handle below them, for any state machine.
+//! `node`, `group`, `groups` and `leader` are the application's handles. `operating` and `resizing` add the
+//! methods for managing the cluster, and `on_disk` and `backup` those for a state on disk. `feeds` and the job
+//! in `expiry` need tables. `raft_node` is the underlying handle, for any state machine.
 
 #[cfg(feature = "sled")]
 mod backup;

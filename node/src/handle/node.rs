@@ -25,7 +25,6 @@ use crate::state::keyed::{read_by_key, write_by_key, write_once_by_key};
 /// The handle is cheap to clone. Dropping the last one stops the node without waiting for requests in
 /// progress; call [`shutdown`](Node::shutdown) to stop it gracefully.
 pub struct Node<A: Protocol> {
-    /// The group 0.
     group_0: Group<A>,
     states: GroupStates<A>,
 }
@@ -138,16 +137,20 @@ impl<A: Protocol> Node<A> {
         }
     }
 
-    /// The replica of the group 0, if requests go to the groups of their keys.
+    /// The replica of group 0, if requests are routed by key.
     pub(super) fn by_key(&self) -> Option<&Replica> {
-        Some(&*self.raft_node().replica).filter(|node| A::keys().is_some() && routes_by_key(node))
+        let replica = &*self.raft_node().replica;
+        (A::keys().is_some() && routes_by_key(replica)).then_some(replica)
     }
 
-    /// The group 0, for a call that only this one takes.
+    /// Returns group 0, for methods that cannot route by key. Fails if requests are routed by key.
     fn unless_by_key(&self) -> Result<&Group<A>, WriteError> {
-        let reason = "with keys and a plan, call this method on the replica that `Node::group` returns, \
-                      or use a `Client`";
-        self.by_key().map_or(Ok(&self.group_0), |_| Err(WriteError::Refused { reason: reason.to_owned() }))
+        if self.by_key().is_some() {
+            let reason = "with keys and a plan, call this method on the replica that `Node::group` returns, \
+                          or use a `Client`";
+            return Err(WriteError::Refused { reason: reason.to_owned() });
+        }
+        Ok(&self.group_0)
     }
 
     /// Like [`write`](Self::write), but also waits until this node has applied the command. See

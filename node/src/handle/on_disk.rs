@@ -1,4 +1,4 @@
-//! The calls of `Node` and `Group` that only a state on disk has.
+//! The methods of `Node` and `Group` that require a state on disk.
 
 use std::io::Write;
 use std::sync::Arc;

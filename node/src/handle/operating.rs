@@ -1,4 +1,4 @@
-//! The calls of `Node` that do not depend on the application. `RaftNode` does them, and documents them.
+//! The methods of `Node` that do not depend on the application. `RaftNode` implements and documents them.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -1,4 +1,4 @@
-//! The calls of `Node` that move slots, replicas and leaders.
+//! The methods of `Node` that move slots, replicas and leaders.
 
 use openraft_client::{Protocol, WriteError};
 

@@ -1,4 +1,4 @@
-//! What a node counts itself: its writes as the leader, its reads and backups, and the changes of the leader.
+//! The node's own counters: the writes that it handled as leader, its reads and backups, and leader changes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::history::{History, Totals};
 use crate::base::message::Outcome;
 use crate::erased::raft::AnyRaft;
 
-/// The time from a proposal to its answer: in seconds, from 0.1 ms to 13 s.
+// The latency histograms range from 0.1 ms to 13 s.
 const FIRST_BUCKET_SECONDS: f64 = 0.0001;
 const FACTOR: f64 = 2.0;
 const BUCKETS: u16 = 18;
@@ -27,7 +27,7 @@ pub(crate) fn label(name: &'static str, value: impl ToString) -> Label {
     [(name, value.to_string())]
 }
 
-/// What a node counts itself.
+/// The node's own counters.
 pub(crate) struct Counters {
     pub(crate) by_outcome: Family<Label, Counter>,
     done: Counter,
@@ -38,12 +38,13 @@ pub(crate) struct Counters {
     /// The sum of all values in `duration`, in microseconds.
     duration_us: AtomicU64,
     pub(crate) leader_changes: Counter,
-    /// The time that it took to confirm each read, and the reads that were not confirmed.
+    /// How long each read took to confirm.
     pub(crate) read_duration: Histogram,
+    /// Reads that could not be confirmed.
     pub(crate) failed_reads: Counter,
-    /// When the last backup began that this node has sent to its end, since 1970. 0 if there was none.
+    /// The Unix start time of the last backup that this node sent in full, or 0.
     pub(crate) last_backup_s: AtomicU64,
-    /// The same for the last one of which this node was told that it is stored.
+    /// The Unix start time of the last backup that was reported to this node as stored, or 0.
     pub(crate) last_stored_backup_s: AtomicU64,
     pub(crate) history: History,
 }
@@ -51,9 +52,10 @@ pub(crate) struct Counters {
 impl Counters {
     pub(crate) fn new(now: Timestamp) -> Arc<Self> {
         let by_outcome = Family::<Label, Counter>::default();
-        let of = |outcome: &str| by_outcome.get_or_create_owned(&label("outcome", outcome));
-        let (done, not_proposed) = (of("done"), of("not_proposed"));
-        let (overloaded, unknown) = (of("overloaded"), of("unknown"));
+        let done = by_outcome.get_or_create_owned(&label("outcome", "done"));
+        let not_proposed = by_outcome.get_or_create_owned(&label("outcome", "not_proposed"));
+        let overloaded = by_outcome.get_or_create_owned(&label("outcome", "overloaded"));
+        let unknown = by_outcome.get_or_create_owned(&label("outcome", "unknown"));
         let duration = Histogram::new(exponential_buckets(FIRST_BUCKET_SECONDS, FACTOR, BUCKETS));
         let leader_changes = Counter::default();
         let duration_us = AtomicU64::new(0);
@@ -74,7 +76,7 @@ impl Counters {
         })
     }
 
-    /// Counts a write that this node has taken as the leader.
+    /// Counts a write that this node handled as leader.
     pub(crate) fn record_write(&self, outcome: &Outcome, started: Timestamp, now: Timestamp) {
         self.history.mark(now, || self.totals());
         let elapsed = now.since(started);
@@ -100,7 +102,7 @@ impl Counters {
         ]
     }
 
-    /// Counts a read that is not stale, with the time until it was confirmed.
+    /// Counts a linearizable or lease read. `confirmed_after` is `None` if it failed.
     pub(crate) fn record_read(&self, confirmed_after: Option<Duration>) {
         match confirmed_after {
             Some(elapsed) => self.read_duration.observe(elapsed.as_secs_f64()),
@@ -108,12 +110,12 @@ impl Counters {
         }
     }
 
-    /// How many writes this node has carried out as the leader.
+    /// How many writes this node has completed as leader.
     pub(crate) fn writes(&self) -> u64 {
         self.done.get()
     }
 
-    /// How long they took together, in microseconds.
+    /// The total duration of those writes, in microseconds.
     pub(crate) fn write_time_us(&self) -> u64 {
         self.duration_us.load(Ordering::Relaxed)
     }
@@ -122,7 +124,9 @@ impl Counters {
     pub(crate) fn watch_leaders(self: &Arc<Self>, raft: &dyn AnyRaft, env: Env) -> Box<dyn Send> {
         let counters = self.clone();
         raft.on_leader_change(Box::new(move |leader| {
-            counters.leader_changes.inc_by(u64::from(leader.is_some()));
+            if leader.is_some() {
+                counters.leader_changes.inc();
+            }
             counters.history.record_leader(env.now(), leader);
         }))
     }

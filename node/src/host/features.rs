@@ -1,9 +1,11 @@
-//! `Features`: where each feature of a node keeps its state. So the host names none of them.
+//! `Features`: a type map in which each feature keeps its state, so that the host depends on none of them.
 
 use std::any::{Any, TypeId, type_name};
 
-/// One value of each type, which the start of the node puts here. The module that owns a type has a function `on` that gets it.
-/// So whoever needs the state of a feature must import that feature, and the check of the floors sees it.
+/// One value per type, inserted when the node starts.
+///
+/// The module that owns a type provides a function `on` to get it. Code that needs a feature's state must
+/// therefore import that feature, which makes the dependency visible to the layering check (`tests/floors.py`).
 #[derive(Default)]
 pub(crate) struct Features(Vec<(TypeId, Box<dyn Any + Send + Sync>)>);
 
@@ -19,7 +21,7 @@ impl Features {
         found.unwrap_or_else(|| panic!("the start of the node has made no {}", type_name::<T>()))
     }
 
-    /// There are about a dozen, and those that a write needs come first.
+    /// A linear search is enough: there are about a dozen features, and those on the write path come first.
     fn find(&self, wanted: TypeId) -> Option<&(dyn Any + Send + Sync)> {
         self.0.iter().find(|(id, _)| *id == wanted).map(|(_, state)| &**state)
     }

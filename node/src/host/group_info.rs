@@ -1,4 +1,4 @@
-//! The status of a node's replica of another group than the group 0.
+//! The status of a node's replica of a group other than group 0.
 
 use openraft_multi::Standing;
 use serde::{Deserialize, Serialize};
@@ -40,27 +40,26 @@ impl Replica {
     }
 }
 
+/// The status of a replica for which only the role is known.
+fn with_role(group: u64, role: ReplicaRole, waiting_for: String) -> GroupInfo {
+    GroupInfo { group, role: role.name().to_owned(), waiting_for, ..GroupInfo::default() }
+}
+
 pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
-    let of_role = |role: ReplicaRole, waiting_for: String| GroupInfo {
-        group,
-        role: role.name().to_owned(),
-        waiting_for,
-        ..GroupInfo::default()
-    };
     let replica = match status {
         AnyGroupStatus::Running(replica) => replica,
-        AnyGroupStatus::Changing => return of_role(ReplicaRole::Changing, String::new()),
+        AnyGroupStatus::Changing => return with_role(group, ReplicaRole::Changing, String::new()),
         AnyGroupStatus::Failed { reason, .. } | AnyGroupStatus::Halted { reason, .. } => {
-            return of_role(ReplicaRole::Failed, reason);
+            return with_role(group, ReplicaRole::Failed, reason);
         }
-        AnyGroupStatus::Destroyed => return of_role(ReplicaRole::Destroyed, String::new()),
+        AnyGroupStatus::Destroyed => return with_role(group, ReplicaRole::Destroyed, String::new()),
     };
     let AnyGroupReplica { raft, standing, waiting, failure, .. } = replica;
     let standing = standing.borrow().clone();
     match standing {
         _ if failure.is_some() => {}
-        Standing::Arriving => return of_role(ReplicaRole::Joining, waiting.borrow().clone()),
-        Standing::Excluded(reason) => return of_role(ReplicaRole::Excluded, reason),
+        Standing::Arriving => return with_role(group, ReplicaRole::Joining, waiting.borrow().clone()),
+        Standing::Excluded(reason) => return with_role(group, ReplicaRole::Excluded, reason),
         Standing::Member => {}
     }
     let metrics = raft.metrics();
@@ -79,15 +78,16 @@ pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
         learners: membership.nodes().keys().filter(|id| !voters.contains(id)).copied().collect(),
         voters: voters.into_iter().collect(),
         applied_index: metrics.applied.map(|log_id| log_id.index),
-        ..of_role(role, waiting_for)
+        ..with_role(group, role, waiting_for)
     }
 }
 
-/// The size of a group's state, and its requests. The rates are averages since an earlier look, at least ten seconds ago.
+/// The size of a group's state, and its request rates. The rates are averages since an earlier sample, taken
+/// at least ten seconds ago.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct GroupLoad {
-    /// `None` if the application does not tell it.
+    /// `None` if the application does not report it.
     pub(crate) bytes: Option<u64>,
     pub(crate) writes_per_s: u64,
     pub(crate) reads_per_s: u64,

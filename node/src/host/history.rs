@@ -1,6 +1,8 @@
-//! `History`: a node's own last ten minutes and its last events, for the page and for reports.
+//! `History`: the node's write statistics for the last ten minutes, and its recent events, for the status page
+//! and for reports.
 //!
-//! No task takes samples, so an idle node does nothing for this. The first write of each second marks the counters.
+//! There is no sampling task, so this costs an idle node nothing. Instead, the first write in each second
+//! records the counters.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,10 +16,10 @@ use crate::base::status::Verdict;
 const KEPT_SECONDS: u64 = 600;
 const KEPT_EVENTS: usize = 200;
 
-/// Since the start: writes that were done, their microseconds, and writes that have failed.
+/// Totals since the start: successful writes, their duration in microseconds, and failed writes.
 pub(crate) type Totals = [u64; 3];
 
-/// A verdict, with the failures that the cluster bears, and its silent nodes.
+/// The health status, the number of failures that the cluster can tolerate, and its unreachable nodes.
 pub(crate) type HealthSummary = (Verdict, usize, Vec<u64>);
 
 pub(crate) struct History {
@@ -29,10 +31,10 @@ pub(crate) struct History {
 
 #[derive(Default)]
 struct Past {
-    /// Each second that has had a write, and the totals before it.
+    /// Each second that had a write, with the totals at its beginning.
     marks: VecDeque<(u64, Totals)>,
     events: VecDeque<Event>,
-    /// Their beginnings and ends, in milliseconds from the start. The last one may not have ended.
+    /// The start and end of each outage, in milliseconds since the node started. The last may be ongoing.
     outages: VecDeque<(u64, Option<u64>)>,
     lacks_leader: bool,
     health: Option<HealthSummary>,
@@ -41,12 +43,12 @@ struct Past {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Event {
     at_ms: u64,
-    /// Whether it is bad news.
+    /// Whether the event reports a problem.
     is_fault: bool,
     text: String,
 }
 
-/// What `GET history` answers. Times count from the node's start.
+/// The response to `GET history`. Times are relative to the node's start.
 #[cfg(feature = "routes")]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Recent {
@@ -55,7 +57,7 @@ pub(crate) struct Recent {
     resident_bytes: Option<u64>,
     /// Each second in which the node had writes as a leader, and the [`Totals`] of that second alone.
     writes: Vec<(u64, Totals)>,
-    /// When it knew no leader, or the last verdict was `down`.
+    /// The periods in which the node knew no leader, or the last health status was `down`.
     outages: Vec<(u64, Option<u64>)>,
     events: Vec<Event>,
 }
@@ -98,13 +100,14 @@ impl History {
         }
     }
 
-    /// The leader of the group 0, with its term.
+    /// Records the id and term of group 0's leader, or that there is none.
     pub(crate) fn record_leader(&self, now: Timestamp, leader: Option<(u64, u64)>) {
         let mut past = self.past.lock();
-        match (leader, std::mem::replace(&mut past.lacks_leader, leader.is_none())) {
+        let lacked_leader = std::mem::replace(&mut past.lacks_leader, leader.is_none());
+        match (leader, lacked_leader) {
             (Some((id, term)), _) => {
-                // The verdict may have been `down` only for the lack of this leader.
-                past.health.take_if(|(verdict, ..)| *verdict == Verdict::Down);
+                // The status may have been `down` only because there was no leader.
+                past.health.take_if(|(status, ..)| *status == Verdict::Down);
                 past.push_event(self.millis(now), false, format!("node {id} is the leader in term {term}"));
             }
             (None, false) => past.push_event(self.millis(now), true, "this node has no leader".to_owned()),
@@ -112,7 +115,7 @@ impl History {
         }
     }
 
-    /// The node has a verdict only when somebody asks for one: the page, the metrics, or `health`.
+    /// Records the health status. The node only computes one on request: for the page, the metrics or `health`.
     pub(crate) fn record_health(
         &self,
         now: Timestamp,
@@ -125,14 +128,15 @@ impl History {
         }
     }
 
-    /// Something that has gone well.
+    /// Records an event that is not a fault.
     pub(crate) fn record_event(&self, now: Timestamp, text: &str) {
         self.past.lock().push_event(self.millis(now), false, text.to_owned());
     }
 
     #[cfg(feature = "routes")]
     pub(crate) fn recent(&self, id: u64, now: Timestamp, totals: impl FnOnce() -> Totals) -> Recent {
-        let (past, now_ms) = (self.past.lock(), self.millis(now));
+        let past = self.past.lock();
+        let now_ms = self.millis(now);
         let ends = past.marks.iter().skip(1).map(|(_, totals)| *totals).chain([totals()]);
         let writes = past.marks.iter().zip(ends).map(|((second, before), after)| {
             (*second, std::array::from_fn(|kind| after[kind].saturating_sub(before[kind])))

@@ -1,9 +1,11 @@
 //! `Host`: what the replicas of one process share: its settings, its clock, its connections, its groups and its phase.
 //!
-//! A `replica` is a node's part in one group. It has only the methods that all features need: `reads`, and the `reasons` why it
-//! cannot serve. A feature on a higher floor has functions that take a replica, and keeps its own state in `features`.
+//! A `replica` is a node's part in one group. It has only the methods that all features need: `reads`, and the
+//! `reasons` why it cannot serve. Features in higher layers are functions that take a replica, and keep their
+//! state in `features`.
 //!
-//! `role`, `quarantine` and `group_info` say how a replica is. `counters` and `history` say what the node has done.
+//! `role`, `quarantine` and `group_info` describe a replica's condition. `counters` and `history` record what
+//! the node has done.
 
 mod cluster_ids;
 pub(crate) mod counters;
@@ -41,8 +43,8 @@ use crate::peers::forward::Forwarder;
 /// See [`NodeBuilder::member_names`](crate::NodeBuilder::member_names).
 pub(crate) type MemberNames = Arc<dyn Fn() -> BTreeMap<u64, String> + Send + Sync>;
 
-/// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the
-/// group 0 does.
+/// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of group 0
+/// does.
 pub(crate) struct Host {
     pub(crate) env: Env,
     pub(crate) config: Config,
@@ -55,17 +57,17 @@ pub(crate) struct Host {
     pub(crate) troubles: Option<Troubles<u64>>,
     /// What this node sends to its peers.
     pub(crate) traffic: Traffic<u64>,
-    /// What this node counts for its metrics.
+    /// The counters behind the node's metrics.
     pub(crate) counters: Arc<Counters>,
     /// The snapshots that this node exchanges with others.
     pub(crate) transfers: SnapshotTransfers,
     pub(crate) budget: Arc<Budget>,
     pub(crate) forwarder: Forwarder,
-    /// The memory for the bodies of requests that are arriving.
+    /// The memory budget for request bodies that are being received.
     pub(crate) body_memory: BodyMemory,
     pub(crate) rejoining: Arc<Rejoining>,
-    /// Set when the node decides to stop because its cluster is a second one, or was replaced. All its replicas share
-    /// this, and serve nobody from then on.
+    /// Set when the node decides to stop because its cluster is a split-brain duplicate or was replaced. All of
+    /// its replicas share this, and refuse every request from then on.
     pub(crate) wrong_cluster: Arc<OnceLock<Fatal>>,
     pub(crate) versions: Arc<Versions>,
     /// Why a feature has shut the node down, if one has.
@@ -76,13 +78,13 @@ pub(crate) struct Host {
     pub(crate) open: Mutex<Option<OpenParts>>,
 }
 
-/// How far the shutdown of the node is.
+/// The progress of the node's shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     Running,
-    /// It hands over its leaderships, and still accepts connections.
+    /// The node is transferring its leaderships, and still accepts connections.
     Closing,
-    /// Its server finishes the open requests, and ends.
+    /// The server is finishing the requests in progress before it stops.
     Draining,
 }
 
@@ -91,11 +93,11 @@ pub(crate) enum Phase {
 pub(crate) struct OpenParts {
     pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
     pub(crate) arriving: TaskHandle,
-    /// Counts the changes of the leader.
+    /// Counts leader changes until dropped.
     pub(crate) _leaders: Box<dyn Send>,
-    /// Runs the application's jobs while this node leads the group 0.
+    /// Runs the application's jobs while this node leads group 0.
     pub(crate) _jobs: Option<Box<dyn Send + Sync>>,
-    /// `None` if the node can have only its own group.
+    /// `None` if the node supports only group 0.
     pub(crate) groups: Option<Arc<dyn AnyGroups>>,
     pub(crate) token_network: TokenNetwork,
     pub(crate) server: Option<ServerTask>,
@@ -125,12 +127,12 @@ impl Host {
         self.member_names.as_ref()?().remove(&id)
     }
 
-    /// Goes on to `phase`, unless the node is further already.
+    /// Advances to `phase`, unless the node is already past it.
     pub(crate) fn enter(&self, phase: Phase) {
         self.phase.send_modify(|current| *current = phase.max(*current));
     }
 
-    /// Completes when the node is in `phase` or further.
+    /// Completes once the node has reached `phase`.
     pub(crate) fn reached(&self, phase: Phase) -> impl Future<Output = ()> + Send + use<> {
         let mut current = self.phase.subscribe();
         async move {
@@ -139,8 +141,8 @@ impl Host {
         }
     }
 
-    /// Runs `work` on a task of its own, so that it is finished even if the caller gives up. `None` if that
-    /// task has ended early.
+    /// Runs `work` on a separate task, so that it finishes even if the caller is cancelled. Returns `None` if
+    /// that task ended early.
     pub(crate) async fn detached<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -154,7 +156,7 @@ impl Host {
         result_rx.await.ok()
     }
 
-    /// Ends the node's tasks, and lets go of its store and its groups.
+    /// Stops the node's tasks, and releases its store and its groups.
     pub(crate) fn close(&self) {
         self.enter(Phase::Draining);
         // Drop it after the lock is released: a task that ends may drop the last handle of the node, which
@@ -163,17 +165,17 @@ impl Host {
         drop(open);
     }
 
-    /// `None` if the node was shut down, or can have only its own group.
+    /// `None` if the node was shut down, or supports only group 0.
     pub(crate) fn groups(&self) -> Option<Arc<dyn AnyGroups>> {
         self.open().as_ref().and_then(|open| open.groups.clone())
     }
 
-    /// The groups besides the group 0, in ascending order.
+    /// All groups except group 0, in ascending order.
     pub(crate) fn group_statuses(&self) -> Vec<(u64, AnyGroupStatus)> {
         self.groups().map(|groups| groups.groups()).unwrap_or_default()
     }
 
-    /// How many of them have a replica on this node.
+    /// How many replicas this node has, excluding group 0.
     pub(crate) fn replica_count(&self) -> u64 {
         self.group_statuses()
             .iter()
@@ -181,7 +183,7 @@ impl Host {
             .count() as u64
     }
 
-    /// Those of them whose replicas run.
+    /// The running replicas, excluding group 0.
     pub(crate) fn running_groups(&self) -> impl Iterator<Item = (u64, Arc<dyn AnyRaft>)> + use<> {
         self.group_statuses().into_iter().filter_map(|(group, status)| match status {
             AnyGroupStatus::Running(replica) => Some((group, replica.raft)),
@@ -189,16 +191,17 @@ impl Host {
         })
     }
 
-    /// Why the node has stopped, if a core gives `fatal` as the reason.
+    /// Why the node has stopped, given that a core reports `fatal`. The node's own reason takes precedence.
     pub(crate) fn why_stopped(&self, fatal: Fatal) -> Fatal {
         self.self_stop_cause().unwrap_or(fatal)
     }
 
     /// Why the node has stopped itself, if it has.
     pub(crate) fn self_stop_cause(&self) -> Option<Fatal> {
-        let replaced = self.rejoining.has_stopped_the_node().then_some(Fatal::Replaced);
-        let replaced = replaced.or_else(|| self.wrong_cluster.get().cloned());
-        replaced.or_else(|| self.stopped_for.get().cloned())
+        if self.rejoining.has_stopped_the_node() {
+            return Some(Fatal::Replaced);
+        }
+        self.wrong_cluster.get().or_else(|| self.stopped_for.get()).cloned()
     }
 }
 

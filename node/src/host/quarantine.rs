@@ -1,4 +1,4 @@
-//! What an operator is told about a replica that takes no part in its group.
+//! Advice for operators about a quarantined replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::base::sets::named;
 use crate::erased::metrics::Metrics;
 
-/// A [`Misfit`], as nodes tell it to each other.
+/// The wire form of a [`Misfit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Quarantine {
     SetBack,
     LostVote,
     OtherStore,
-    /// A kind that this release does not know counts as this one, because nothing is done to such a node.
+    /// Kinds that this release does not know also map to this one, because such a node is left untouched.
     #[serde(other)]
     Contradicted,
 }
@@ -30,7 +30,7 @@ impl Quarantine {
         })
     }
 
-    /// Why the node `id` takes no part in `place`, and what to do. `is_only_voter`: no other node votes there.
+    /// Explains why node `id` is quarantined in `place`, and what to do.
     pub(crate) fn advice(self, id: u64, place: &str, is_only_voter: bool) -> String {
         let cause = match self {
             Self::SetBack => {
@@ -67,15 +67,15 @@ impl Quarantine {
     }
 }
 
-/// Why this node takes no part in its cluster or in `group`, if it does not, and what to do.
+/// If this node is quarantined in its cluster or in `group`, explains why and what to do.
 pub(crate) fn advice(metrics: &Metrics, group: Option<u64>) -> Option<String> {
     let quarantine = Quarantine::of(metrics)?;
     let place = group.map_or("its cluster".to_owned(), |group| format!("group {group}"));
     Some(quarantine.advice(metrics.id, &place, metrics.votes_alone()))
 }
 
-/// One sentence for all groups of the node `id` that have the same fault. Each item is a group, its fault,
-/// and whether the node is its only voter.
+/// Advice for node `id`, with one message for all groups that have the same fault. Each item is a group, its
+/// fault, and whether the node is its only voter.
 pub(crate) fn advice_for_groups(
     id: u64,
     quarantined: impl Iterator<Item = (u64, Quarantine, bool)>,

@@ -12,8 +12,8 @@ use super::replica::Replica;
 use crate::base::deadline::{self, RETRY_PAUSE};
 use crate::erased::error::CallError;
 
-/// How long a read may take on a node that has closed its port. A leader without a connection to it cannot send it entries any
-/// more, so the client should ask another node.
+/// How long a read may take on a node that has closed its port. A leader without an open connection can no
+/// longer send it entries, so the client should try another node.
 const DRAINING_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn shutting_down() -> ReadError {
@@ -21,8 +21,8 @@ pub(crate) fn shutting_down() -> ReadError {
 }
 
 impl Replica {
-    /// Waits until the state is as new as `consistency` requires. Returns the entry that had to be applied
-    /// for it, if the read is not stale.
+    /// Waits until the state satisfies `consistency`. Returns the entry that had to be applied for that, or
+    /// `None` for a stale read.
     pub(crate) async fn confirmed(&self, consistency: Consistency) -> Result<Option<LogId<u64>>, ReadError> {
         if let Some(cause) = self.host.wrong_cluster.get() {
             return Err(ReadError::Stopped(self.host.why_stopped(cause.clone())));
@@ -35,7 +35,8 @@ impl Replica {
         match consistency {
             Consistency::Lease if !self.host.config.lease_reads => Err(ReadError::LeasesOff),
             Consistency::Linearizable | Consistency::Lease => {
-                let (env, started) = (&self.host.env, self.host.env.now());
+                let env = &self.host.env;
+                let started = env.now();
                 let confirmed = self.confirm(consistency).await;
                 self.host.counters.record_read(confirmed.is_ok().then(|| env.now().since(started)));
                 confirmed.map(Some)
@@ -44,7 +45,8 @@ impl Replica {
         }
     }
 
-    /// Never completes if this replica leads when the port is closed: a leader needs no connection from another node.
+    /// Completes when the node closes its port, unless this replica leads then: a leader does not depend on
+    /// incoming connections.
     async fn until_draining_as_follower(&self) {
         self.host.reached(Phase::Draining).await;
         if self.raft.metrics().leads() {
@@ -52,12 +54,18 @@ impl Replica {
         }
     }
 
-    /// The wait alone, for the node's own reads. It is not counted, and does not ask whether the node may serve clients.
+    fn is_draining_as_follower(&self) -> bool {
+        *self.host.phase.borrow() >= Phase::Draining && !self.raft.metrics().leads()
+    }
+
+    /// Like [`confirmed`](Self::confirmed), for the node's internal reads. It is not counted in the metrics, and
+    /// does not check whether the node may serve clients.
     pub(crate) fn confirm(&self, consistency: Consistency) -> BoxFuture<'_, Result<LogId<u64>, ReadError>> {
         Box::pin(async move {
             let env = &self.host.env;
             let within = deadline::cap_timeout_ms(self.host.config.read_timeout_ms);
-            let (end, draining_deadline) = (env.now() + within, env.now() + DRAINING_READ_TIMEOUT);
+            let end = env.now() + within;
+            let draining_deadline = env.now() + DRAINING_READ_TIMEOUT;
             loop {
                 let metrics = self.raft.metrics();
                 if let Some(reason) = self.why_no_member_given(&metrics) {
@@ -68,7 +76,7 @@ impl Replica {
                 let mut confirming = self.raft.ensure_linearizable(policy);
                 let mut confirmed =
                     env.timeout(end.min(draining_deadline).since(env.now()), &mut confirming).await;
-                // Nearly all reads are confirmed by now, so only a few watch the phase.
+                // Nearly all reads are confirmed by now, so only the slow ones pay for watching the phase.
                 if confirmed.is_err() && draining_deadline < end {
                     confirmed = tokio::select! {
                         biased;
@@ -88,8 +96,7 @@ impl Replica {
                 if env.now() + RETRY_PAUSE >= end {
                     return Err(ReadError::NotConfirmed { within, reason });
                 }
-                let drains = || *self.host.phase.borrow() >= Phase::Draining && !self.raft.metrics().leads();
-                if env.now() >= draining_deadline && drains() {
+                if env.now() >= draining_deadline && self.is_draining_as_follower() {
                     return Err(shutting_down());
                 }
                 env.sleep(RETRY_PAUSE).await;

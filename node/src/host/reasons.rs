@@ -1,4 +1,4 @@
-//! Why a replica cannot serve, in words for an operator. Errors, status and readiness all use them.
+//! Explains to an operator why a replica cannot serve. Errors, the status and readiness all use these messages.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ pub(crate) fn waits_for_state(raft: &dyn AnyRaft) -> Option<String> {
 }
 
 impl Replica {
-    /// Why this node takes no part in its cluster or group, if it does not, and what to do.
+    /// If this replica is quarantined, explains why and what to do.
     pub(crate) fn quarantine_advice(&self, metrics: &Metrics) -> Option<String> {
         quarantine::advice(metrics, self.group())
     }
 
-    /// The same for the node's other groups.
+    /// Like [`quarantine_advice`](Self::quarantine_advice), for the node's other groups.
     pub(crate) fn quarantine_advice_for_groups(&self) -> Vec<String> {
         let quarantined = self.host.running_groups().filter_map(|(group, raft)| {
             let metrics = raft.metrics();
@@ -35,31 +35,34 @@ impl Replica {
         self.why_no_member_given(&self.raft.metrics())
     }
 
-    /// The same, for a caller that has read the metrics already.
+    /// Like [`why_no_member`](Self::why_no_member), for a caller that already has the metrics.
     pub(crate) fn why_no_member_given(&self, metrics: &Metrics) -> Option<String> {
         if let Standing::Excluded(reason) = &*self.standing.borrow() {
             return Some(reason.clone());
         }
-        if let Some(group) = self.group().filter(|_| self.raft.refuses_clients()) {
+        if self.raft.refuses_clients()
+            && let Some(group) = self.group()
+        {
             return Some(format!(
                 "a recovery is replacing group {group}, so node {} is stopping its replica",
                 metrics.id
             ));
         }
-        if let Some(group) = self.group().filter(|_| metrics.removed) {
+        if !metrics.removed {
+            return None;
+        }
+        if let Some(group) = self.group() {
             return Some(format!("node {} was removed from group {group}; it can rejoin", metrics.id));
         }
-        metrics.removed.then(|| {
-            let nodes = metrics.membership.membership.nodes();
-            let others = nodes.iter().filter(|(id, _)| **id != metrics.id);
-            let addresses: Vec<&str> = others.map(|(_, member)| member.node.addr.as_str()).collect();
-            format!(
-                "node {0} was removed from its cluster; try one of {1}. To bring it back, run `raftctl \
-                 member replace {0}` with its address among the endpoints",
-                metrics.id,
-                addresses.join(", ")
-            )
-        })
+        let nodes = metrics.membership.membership.nodes();
+        let others = nodes.iter().filter(|(id, _)| **id != metrics.id);
+        let addresses: Vec<&str> = others.map(|(_, member)| member.node.addr.as_str()).collect();
+        Some(format!(
+            "node {0} was removed from its cluster; try one of {1}. To bring it back, run `raftctl \
+             member replace {0}` with its address among the endpoints",
+            metrics.id,
+            addresses.join(", ")
+        ))
     }
 
     /// See [`RaftNode::why_no_leader`](crate::RaftNode::why_no_leader).
@@ -76,26 +79,26 @@ impl Replica {
     /// See [`RaftNode::why_no_quorum`](crate::RaftNode::why_no_quorum).
     pub(crate) fn why_no_quorum(&self) -> String {
         let metrics = self.raft.metrics();
-        if let Some(slow_link_advice) = self.slow_link_advice() {
-            return slow_link_advice;
+        if let Some(advice) = self.slow_link_advice() {
+            return advice;
         }
         let quorum = quorum_sentence(&metrics);
-        match self.unreachable(&metrics) {
-            unreachable if unreachable.is_empty() => quorum,
-            unreachable => {
-                format!(
-                    "{quorum}; {}. Start those nodes, or fix the network. If too many are permanently lost, \
-                     see docs/recovery.md",
-                    unreachable.join("; ")
-                )
-            }
+        let unreachable = self.unreachable(&metrics);
+        if unreachable.is_empty() {
+            return quorum;
         }
+        format!(
+            "{quorum}; {}. Start those nodes, or fix the network. If too many are permanently lost, \
+             see docs/recovery.md",
+            unreachable.join("; ")
+        )
     }
 
-    /// The node whose answers take longer than the election timeouts allow, if there is one.
+    /// Advice if the round trip to some node is too long for the election timeouts.
     fn slow_link_advice(&self) -> Option<String> {
         let config = &self.host.config;
-        let (min, max) = (config.election_timeout_min_ms, config.election_timeout_max_ms);
+        let min = config.election_timeout_min_ms;
+        let max = config.election_timeout_max_ms;
         let round_trips = self.host.troubles.as_ref()?.round_trips();
         let (id, time) = round_trips.into_iter().max_by_key(|(_, time)| *time)?;
         let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -111,11 +114,8 @@ impl Replica {
 
     /// Adds the unreachable members to `reason`, because they are usually the cause.
     pub(crate) fn with_unreachable_members(&self, reason: String) -> String {
-        let metrics = self.raft.metrics();
-        match self.unreachable(&metrics) {
-            unreachable if unreachable.is_empty() => reason,
-            unreachable => format!("{reason}; {}", unreachable.join("; ")),
-        }
+        let unreachable = self.unreachable(&self.raft.metrics());
+        if unreachable.is_empty() { reason } else { format!("{reason}; {}", unreachable.join("; ")) }
     }
 
     /// The peers that this replica cannot reach, or that refuse its messages.
@@ -128,21 +128,22 @@ impl Replica {
     /// is known.
     fn unreachable(&self, metrics: &Metrics) -> Vec<String> {
         let troubles = self.troubles();
-        let silent = |id: &u64| metrics.followers.get(id).is_some_and(|follower| !follower.reachable);
-        let nodes = metrics.membership.membership.nodes();
-        let others = nodes.keys().filter(|id| **id != metrics.id);
-        let unreachable = others.filter_map(|id| match troubles.get(id) {
-            Some(error) => Some(error.to_string()),
-            None => silent(id).then(|| format!("no response from node {id}")),
-        });
-        unreachable.collect()
+        let mut reasons = Vec::new();
+        for id in metrics.membership.membership.nodes().keys().filter(|id| **id != metrics.id) {
+            if let Some(error) = troubles.get(id) {
+                reasons.push(error.to_string());
+            } else if metrics.followers.get(id).is_some_and(|follower| !follower.reachable) {
+                reasons.push(format!("no response from node {id}"));
+            }
+        }
+        reasons
     }
 
     pub(crate) fn waiting_for(&self, metrics: &Metrics, standing: &Standing) -> Vec<String> {
         match (&metrics.fatal, standing) {
             (Some(fatal), _) => vec![self.host.why_stopped(fatal.clone()).to_string()],
             (None, Standing::Excluded(reason)) => vec![reason.clone()],
-            // A node that has lost its whole log tries to form or to join its cluster, which cannot help it.
+            // A node that has lost its whole log tries to bootstrap or join, which cannot succeed.
             (None, Standing::Arriving) if metrics.quarantine.is_some() => {
                 self.quarantine_advice(metrics).into_iter().collect()
             }
@@ -160,23 +161,30 @@ impl Replica {
                     self.slow_link_advice().unwrap_or_else(|| quorum_sentence(metrics))
                 )]
             }
-            (None, Standing::Member) => {
-                let troubles = self.troubles();
-                let waits = metrics.followers.iter().filter_map(|(id, follower)| match troubles.get(id) {
-                    _ if !follower.reachable => Some(format!("for node {id}, which is not responding")),
-                    Some(NetworkError::Refused { reason, .. }) => Some(format!("for node {id}: {reason}")),
-                    _ => None,
-                });
-                let corrupt = metrics.corrupt_index.map(|index| {
-                    let remedy = match metrics.membership.membership.nodes().len() {
-                        1 => "no other member has it. Stop the node and run `raftctl recover DIR`, or restore a backup",
-                        _ => "it is requesting a copy from the other members",
-                    };
-                    format!("for log entry {index}, which is corrupt on disk: {remedy}")
-                });
-                waits.chain(corrupt).collect()
+            (None, Standing::Member) => self.waiting_for_as_member(metrics),
+        }
+    }
+
+    /// What a member with a leader is waiting for: its followers, if it leads, and a corrupt entry.
+    fn waiting_for_as_member(&self, metrics: &Metrics) -> Vec<String> {
+        let troubles = self.troubles();
+        let mut reasons = Vec::new();
+        for (id, follower) in &metrics.followers {
+            if !follower.reachable {
+                reasons.push(format!("for node {id}, which is not responding"));
+            } else if let Some(NetworkError::Refused { reason, .. }) = troubles.get(id) {
+                reasons.push(format!("for node {id}: {reason}"));
             }
         }
+        if let Some(index) = metrics.corrupt_index {
+            let remedy = if metrics.membership.membership.nodes().len() == 1 {
+                "no other member has it. Stop the node and run `raftctl recover DIR`, or restore a backup"
+            } else {
+                "it is requesting a copy from the other members"
+            };
+            reasons.push(format!("for log entry {index}, which is corrupt on disk: {remedy}"));
+        }
+        reasons
     }
 }
 

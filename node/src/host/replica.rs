@@ -1,4 +1,4 @@
-//! `Replica`: a node's part in one group, whether that is the group 0 or another one.
+//! `Replica`: a node's part in one group, which may be group 0.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -27,15 +27,15 @@ pub(crate) struct Replica {
 
 /// The group to which a replica belongs.
 pub(crate) enum WhichGroup {
-    /// The group 0, which every node has. The node ends when this replica is dropped.
+    /// Group 0, which every node has. The node stops when this replica is dropped.
     Own(OwnGroup),
-    /// The group 0, for a task that must not keep the node running.
+    /// Group 0, for a task that must not keep the node running.
     Borrowed,
     /// The group with this number.
     Other(u64),
 }
 
-/// What the status shows only for the group 0.
+/// The parts of the status that only group 0 has.
 pub(crate) struct OwnGroup {
     /// The list of nodes with which this one was started.
     pub(crate) listed: BTreeMap<u64, BasicNode>,
@@ -52,18 +52,24 @@ impl Drop for Replica {
 }
 
 impl Replica {
-    /// The replica of the group 0 once more. Dropping it does not end the node.
+    /// Another handle to the replica of group 0. Dropping it does not stop the node.
     pub(crate) fn borrowed(&self) -> Self {
-        let (standing, arrival) = (self.standing.clone(), self.arrival.clone());
-        Self { host: self.host.clone(), raft: self.raft.clone(), standing, arrival, of: WhichGroup::Borrowed }
+        Self {
+            host: self.host.clone(),
+            raft: self.raft.clone(),
+            standing: self.standing.clone(),
+            arrival: self.arrival.clone(),
+            of: WhichGroup::Borrowed,
+        }
     }
 
-    /// Runs `work` on a task of its own, until the node begins to close.
+    /// Runs `work` on a separate task until the node starts to shut down.
     pub(crate) fn run_until_closing<F>(&self, name: &'static str, work: impl FnOnce(Self) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (work, closing) = (Box::pin(work(self.borrowed())), self.host.reached(Phase::Closing));
+        let work = Box::pin(work(self.borrowed()));
+        let closing = self.host.reached(Phase::Closing);
         self.host.env.spawn(name, async move {
             tokio::select! {
                 biased;
@@ -78,7 +84,7 @@ impl Replica {
         self.host.reached(Phase::Closing).await;
     }
 
-    /// `None` for another group than the group 0.
+    /// `None` unless this is the handle that owns group 0.
     pub(crate) fn own(&self) -> Option<&OwnGroup> {
         match &self.of {
             WhichGroup::Own(own) => Some(own),
@@ -86,7 +92,7 @@ impl Replica {
         }
     }
 
-    /// The number of the group; `None` for the group 0.
+    /// The group's number, or `None` for group 0.
     pub(crate) fn group(&self) -> Option<u64> {
         match self.of {
             WhichGroup::Own(_) | WhichGroup::Borrowed => None,
@@ -94,7 +100,7 @@ impl Replica {
         }
     }
 
-    /// What the replica waits for while it is no member yet.
+    /// What the replica is waiting for while it is not a member yet.
     pub(crate) fn waiting(&self) -> Waiting {
         let rejoining = self.own().and_then(|_| self.host.rejoining.waiting.borrow().clone());
         rejoining.unwrap_or_else(|| self.arrival.clone())

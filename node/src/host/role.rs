@@ -1,4 +1,5 @@
-//! `ReplicaRole`: what a replica does now. Decisions match on it. Its text is only what JSON and tables carry.
+//! `ReplicaRole`: what a replica is currently doing. Decisions match on the enum; its name is only for JSON and
+//! for display.
 
 use openraft_core::ServerState;
 
@@ -13,7 +14,7 @@ pub(crate) enum ReplicaRole {
     Learner,
     /// Its node has not opened its stores yet.
     Starting,
-    /// It asks to be admitted.
+    /// It is asking to be admitted.
     Joining,
     /// Its group has refused it.
     Excluded,
@@ -22,7 +23,7 @@ pub(crate) enum ReplicaRole {
     /// Its node is creating, starting, halting or removing it.
     Changing,
     Stopped,
-    /// It could not start, has stopped by itself, or was halted for a recovery.
+    /// It could not start, stopped on its own, or was halted for a recovery.
     Failed,
     Destroyed,
     /// A role that this release does not know.
@@ -61,7 +62,7 @@ impl ReplicaRole {
         }
     }
 
-    /// Reads the role in the answer of a node.
+    /// Parses a role that a node has reported.
     pub(crate) fn named(name: &str) -> Self {
         NAMES.iter().find(|(_, known)| *known == name).map_or(Unknown, |(role, _)| *role)
     }

@@ -1,4 +1,4 @@
-//! Puts routes behind the check of the role that they need.
+//! Middleware that checks the role that a route needs.
 
 use std::sync::Arc;
 
@@ -19,12 +19,14 @@ async fn for_role(State((gate, role)): State<(Arc<Gate>, Role)>, request: Reques
     pass(&gate, gate.permit(&request, role), request, next).await
 }
 
-/// Checks only the role. The application may serve pages of other origins on purpose. Its probes need no
-/// role.
+/// Checks only the role, because the application may deliberately serve pages of other origins. Its probes
+/// need no role.
 pub(super) async fn for_clients(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     let is_probe = gate.probes.probe(request.method(), request.uri().path()).is_some();
-    let caller = request.extensions().get::<Caller>().filter(|_| !is_probe);
-    let decision = caller.map_or(Ok(()), |caller| caller.needs(Role::Client));
+    let decision = match request.extensions().get::<Caller>() {
+        Some(caller) if !is_probe => caller.needs(Role::Client),
+        _ => Ok(()),
+    };
     pass(&gate, decision, request, next).await
 }
 

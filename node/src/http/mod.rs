@@ -1,4 +1,4 @@
-//! What a node answers on its port, besides the messages of Raft.
+//! Everything that a node serves on its port, apart from Raft messages.
 //!
 //! `service` receives every request, and `access` authorizes it. `routes` combines `admin`, `clients` and the
 //! application's routes, each behind one of the `guards`. `page` is the status page, and `status_only` is

@@ -21,26 +21,26 @@ pub(crate) type Make = Box<dyn FnOnce(&Arc<Replica>) -> Router + Send>;
 /// The routes that the builder was given.
 #[derive(Default)]
 pub(crate) struct Routes {
-    /// Those of the application for which it names no role.
+    /// The application's routes that do not specify a role.
     pub(crate) application: Option<Make>,
     pub(crate) by_role: Vec<(Role, Make)>,
-    /// Those for [`Client`](crate::Client). `service` checks their role.
+    /// The routes for [`Client`](crate::Client). `service` checks their role.
     pub(crate) clients: Option<Make>,
 }
 
 impl Routes {
-    /// All of them, and the admin routes, which do not keep the node alive. `has_monitors` says whether a
-    /// caller may have less than the role client.
+    /// Combines these routes with the admin routes, which do not keep the node alive. `has_monitors` says whether
+    /// a caller may have less than the client role.
     pub(crate) fn router(self, node: &Arc<Replica>, has_monitors: bool) -> Router {
-        let (made, gate) = (|make: Option<Make>| make.map(|make| make(node)), Gate::on(&node.host));
-        let mut application = made(self.application).unwrap_or_default();
+        let gate = Gate::on(&node.host);
+        let mut application = self.application.map(|make| make(node)).unwrap_or_default();
         if has_monitors {
             application = application.layer(from_fn_with_state(gate.clone(), for_clients));
         }
         for (role, make) in self.by_role {
             application = application.merge(needing(role, gate, make(node)));
         }
-        let admin = admin_routes(node).nest("/app", made(self.clients).unwrap_or_default());
+        let admin = admin_routes(node).nest("/app", self.clients.map(|make| make(node)).unwrap_or_default());
         let admin = admin.method_not_allowed_fallback(method_not_allowed);
         let own = Router::new().nest(api::PREFIX, admin).route("/node/{*unknown}", any(unknown_route));
         application.merge(own)

@@ -1,6 +1,5 @@
-//! Serves the requests on a node's port that are not Raft messages. It handles the orders and questions of
-//! other nodes. Every other request goes to the routes for clients, or to `status_only` in a build without
-//! them.
+//! Serves the requests on a node's port that are not Raft messages. It handles requests from other nodes itself.
+//! Every other request goes to the client routes, or to `status_only` in a build without them.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
@@ -34,12 +33,12 @@ use crate::safeguards::comparison::{Comparisons, HASHES_PATH};
 use crate::safeguards::dials::report::dial_report;
 use crate::safeguards::duplicates::{CLAIM_PATH, handle_claim};
 
-/// The paths that only other nodes use. They need the role node.
+/// The paths that only other nodes use. They need the node role.
 const FOR_NODES: &[&str] =
     &[REQUEST_PATH, DIALS_PATH, NODE_INVENTORY_PATH, REJOIN_PATH, CLAIM_PATH, REPLACED_PATH, HASHES_PATH];
 
-/// Checks the credentials of each request. Handles the orders of other nodes, and passes all other requests
-/// to `rest`. It does not keep the node alive.
+/// Checks the credentials of each request. Handles requests from other nodes, and passes all others to `rest`.
+/// It does not keep the node alive.
 #[derive(Clone)]
 pub(crate) struct NodeService {
     node: Weak<Replica>,
@@ -103,8 +102,10 @@ impl Service<Request<Incoming>> for NodeService {
             Err(denied) => return own_answer(self.refuse(denied, request)),
         };
         request.extensions_mut().insert(caller.clone());
-        let started = || self.node.upgrade().map(|node| (node.raft.replica().store_id, node.host.started));
-        let deadline = match Deadline::of_request(request.headers(), &self.gate.env, started) {
+        let deadline = Deadline::of_request(request.headers(), &self.gate.env, || {
+            self.node.upgrade().map(|node| (node.raft.replica().store_id, node.host.started))
+        });
+        let deadline = match deadline {
             Ok(deadline) => deadline,
             Err(not_now) => {
                 let gate = self.gate.clone();
@@ -114,7 +115,7 @@ impl Service<Request<Incoming>> for NodeService {
                 );
             }
         };
-        // The other routes are behind checks of their own.
+        // The other routes check the role themselves.
         let needed = match request.uri().path() {
             path if FOR_NODES.contains(&path) => Some(Role::Node),
             path => path.starts_with(APP_PATH).then_some(Role::Client),
@@ -152,13 +153,13 @@ async fn answer_probe(node: Weak<Replica>, probe: Probe) -> Response<Full<Bytes>
     }
 }
 
-/// Tells another member what this node has, whom it could dial or which ids are replaced, or takes its order to join
-/// again or its claim.
+/// Handles a request from another member. A `GET` asks for this node's inventory, dial report or replaced ids. A
+/// `POST` carries a rejoin request, a leader claim, or a request for state hashes.
 async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let is_claim = request.uri().path() == CLAIM_PATH;
     let is_for_hashes = request.uri().path() == HASHES_PATH;
-    let is_order = is_claim || is_for_hashes || request.uri().path() == REJOIN_PATH;
-    let method = if is_order { "POST" } else { "GET" };
+    let has_body = is_claim || is_for_hashes || request.uri().path() == REJOIN_PATH;
+    let method = if has_body { "POST" } else { "GET" };
     if request.method() != method {
         return only_for_nodes(method);
     }
@@ -169,11 +170,11 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
     if request.uri().path() == REPLACED_PATH {
         return json(&*replaced_ids(&node));
     }
-    if let Some(groups) = groups_to_check(request.uri().query()).filter(|_| !is_order) {
-        return json(&check_replicas(&node, &groups).await);
-    }
-    if !is_order {
-        return json(&node_inventory::of(&node));
+    if !has_body {
+        return match groups_to_check(request.uri().query()) {
+            Some(groups) => json(&check_replicas(&node, &groups).await),
+            None => json(&node_inventory::of(&node)),
+        };
     }
     match node.read_body(request.into_body(), MAX_CHANGE_BYTES as u64).await {
         Ok(body) if is_for_hashes => match serde_json::from_slice::<Vec<u64>>(&body) {
@@ -187,7 +188,7 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
             Err(_) => refusal(Code::BadQuery, "the body is not a valid leader claim"),
         },
         Ok(body) => match serde_json::from_slice(&body) {
-            Ok(order) => json(&handle_rejoin_request(&node, order).await),
+            Ok(rejoin) => json(&handle_rejoin_request(&node, rejoin).await),
             Err(_) => refusal(Code::BadQuery, "the body is not a valid rejoin request"),
         },
         Err(error) => unreadable_body(&error, &error.to_string()),

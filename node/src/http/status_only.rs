@@ -38,10 +38,10 @@ impl Service<Request<Incoming>> for StatusOnly {
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
         let mut answer = Response::new(Full::default());
-        let asked = request.method() == Method::GET && request.uri().path() == api::STATUS_PATH;
-        match self.0.upgrade().filter(|_| asked) {
-            Some(node) => answer = json(&status::of(&node)),
-            None => *answer.status_mut() = StatusCode::NOT_FOUND,
+        let is_status_request = request.method() == Method::GET && request.uri().path() == api::STATUS_PATH;
+        match self.0.upgrade() {
+            Some(node) if is_status_request => answer = json(&status::of(&node)),
+            _ => *answer.status_mut() = StatusCode::NOT_FOUND,
         }
         future::ready(Ok(answer))
     }

@@ -1,4 +1,4 @@
-//! The replicas of a node whose snapshots fail again and again, for its status and its metrics.
+//! Finds the replicas whose snapshots fail repeatedly, for the node's status and metrics.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,27 @@ use crate::base::sets::named;
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 
-/// One failure is only logged: the next attempt often succeeds.
+/// A single failure is only logged, because the next attempt often succeeds.
 const MIN_CONSECUTIVE_FAILURES: u64 = 2;
 
 fn failure_of(raft: &dyn AnyRaft) -> Option<SnapshotFailure> {
     raft.snapshot_failure().filter(|failure| failure.in_a_row >= MIN_CONSECUTIVE_FAILURES)
 }
 
-/// By group. The replica of the group 0 speaks for the whole node, any other one for itself.
+/// The failures by group. The replica of group 0 reports for the whole node, and any other only for itself.
 pub(crate) fn failing_snapshots(node: &Replica) -> BTreeMap<u64, SnapshotFailure> {
-    let groups = node.own().into_iter().flat_map(|_| node.host.running_groups());
-    let others = groups.filter_map(|(group, raft)| Some((group, failure_of(&*raft)?)));
-    let own = failure_of(&*node.raft).map(|failure| (node.group().unwrap_or(0), failure));
-    others.chain(own).collect()
+    let mut failures = BTreeMap::new();
+    if let Some(failure) = failure_of(&*node.raft) {
+        failures.insert(node.group().unwrap_or(0), failure);
+    }
+    if node.own().is_some() {
+        for (group, raft) in node.host.running_groups() {
+            if let Some(failure) = failure_of(&*raft) {
+                failures.insert(group, failure);
+            }
+        }
+    }
+    failures
 }
 
 /// A sentence for [`NodeStatus::waiting_for`](crate::NodeStatus::waiting_for).

@@ -1,5 +1,6 @@
-//! The verdict on the cluster in the metrics of a node. It needs the answers of all members, and a member that hangs
-//! must not delay the metrics. So a request begins an inventory, and shows the last one that has ended.
+//! Caches the cluster's health status for the metrics. Computing it needs an answer from every member, and a
+//! member that hangs must not delay the metrics. So a scrape starts a new inventory, and shows the last
+//! completed one.
 
 use std::time::Duration;
 
@@ -12,15 +13,15 @@ use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
 use crate::plan::local::guards::has_plan;
 
-/// A verdict of this age is shown without a new inventory.
+/// A status that is younger than this is shown without a new inventory.
 const MAX_AGE: Duration = Duration::from_secs(1);
-/// How long the route waits for a new one.
+/// How long the metrics route waits for a new inventory.
 #[cfg(feature = "routes")]
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
 pub(crate) struct LastHealth {
-    /// With the time at which its inventory has ended.
+    /// The last status, and when its inventory completed.
     latest: Option<(Timestamp, GroupsHealth)>,
     is_refreshing: bool,
 }
@@ -33,18 +34,25 @@ impl LastHealth {
 
 pub(crate) type HealthCache = watch::Sender<LastHealth>;
 
-/// The last verdict and its age. Begins an inventory if that is old. `None` on a node that knows of no groups.
+/// Returns the age and value of the last health status, and starts an inventory if it is out of date. Returns
+/// `None` if there is none yet, or if the node knows of no groups.
 pub(super) fn last_health(replica: &Replica) -> Option<(Duration, GroupsHealth)> {
-    let (host, now) = (&replica.host, replica.host.env.now());
+    let host = &replica.host;
+    let now = host.env.now();
     if !has_plan(replica) && host.group_statuses().is_empty() {
         return None;
     }
     let should_refresh = LastHealth::on(host).send_if_modified(|last| {
-        let is_fresh = last.latest.as_ref().is_some_and(|(at, _)| now.since(*at) < MAX_AGE);
-        !is_fresh && !std::mem::replace(&mut last.is_refreshing, true)
+        let is_fresh = last.latest.as_ref().is_some_and(|(completed, _)| now.since(*completed) < MAX_AGE);
+        if is_fresh || last.is_refreshing {
+            return false;
+        }
+        last.is_refreshing = true;
+        true
     });
     if should_refresh {
-        let (node, closing) = (replica.borrowed(), host.reached(Phase::Closing));
+        let node = replica.borrowed();
+        let closing = host.reached(Phase::Closing);
         host.env.spawn("verdict", async move {
             let latest = tokio::select! {
                 biased;
@@ -54,15 +62,19 @@ pub(super) fn last_health(replica: &Replica) -> Option<(Duration, GroupsHealth)>
             LastHealth::on(&node.host).send_replace(LastHealth { latest, is_refreshing: false });
         });
     }
-    LastHealth::on(host).borrow().latest.as_ref().map(|(at, health)| (now.since(*at), health.clone()))
+    LastHealth::on(host)
+        .borrow()
+        .latest
+        .as_ref()
+        .map(|(completed, health)| (now.since(*completed), health.clone()))
 }
 
-/// Gives a new inventory a short time to end.
+/// Starts an inventory if needed, and waits briefly for it to complete.
 #[cfg(feature = "routes")]
 pub(crate) async fn refresh_health(node: &Replica) {
     last_health(node);
     let mut last = LastHealth::on(&node.host).subscribe();
     let ended = async { drop(last.wait_for(|last| !last.is_refreshing).await) };
-    // After that time, the metrics show the one before.
+    // On a timeout, the metrics show the previous status.
     let _ = node.host.env.timeout(REFRESH_TIMEOUT, ended).await;
 }

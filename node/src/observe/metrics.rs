@@ -1,4 +1,4 @@
-//! The metrics of a node in the text form of Prometheus. `docs/monitoring.md` lists them.
+//! The node's metrics in the Prometheus text format. `docs/monitoring.md` lists them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +21,8 @@ use super::health::last_health;
 use super::readiness::why_not_ready;
 use super::resources::{Resources, resources};
 use super::status;
-use crate::base::status::Verdict;
-use crate::erased::metrics::Follower;
+use crate::base::status::{DiskStatus, NodeStatus, Verdict};
+use crate::erased::metrics::Metrics;
 use crate::host::counters::{Label, label};
 use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
@@ -34,13 +34,14 @@ use crate::safeguards::space::Capacity;
 /// The `content-type` header value for the output of [`RaftNode::prometheus`](crate::RaftNode::prometheus).
 pub const PROMETHEUS: &str = prometheus_text::CONTENT_TYPE;
 
-/// How many of the largest replicas have series of their own, and how many of the busiest. A node may have thousands.
+/// How many of the largest replicas, and how many of the busiest, get their own series. A node may have
+/// thousands.
 const TOP_REPLICAS: usize = 10;
 
-/// The certificates whose ends the metrics show.
+/// The certificates whose expiry times the metrics show.
 pub(crate) struct Certificates {
     pub(crate) of_node: Option<Tls>,
-    /// Those of a further port of the application.
+    /// The certificates of an additional port that the application serves.
     pub(crate) of_server: Option<ServerTls>,
 }
 
@@ -50,9 +51,11 @@ struct Times(TimeCounts);
 
 impl EncodeMetric for Times {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        let limit =
-            |limit: Duration| if limit == Duration::MAX { f64::INFINITY } else { limit.as_secs_f64() };
-        let buckets: Vec<_> = self.0.counts.iter().map(|(time, count)| (limit(*time), *count)).collect();
+        let mut buckets = Vec::new();
+        for &(limit, count) in &self.0.counts {
+            let seconds = if limit == Duration::MAX { f64::INFINITY } else { limit.as_secs_f64() };
+            buckets.push((seconds, count));
+        }
         let all = buckets.iter().map(|(_, count)| count).sum();
         encoder.encode_histogram::<NoLabelSet>(self.0.sum.as_secs_f64(), all, &buckets, None)
     }
@@ -62,7 +65,7 @@ impl EncodeMetric for Times {
     }
 }
 
-/// The metrics of one answer.
+/// The metrics for one scrape.
 struct Exposition(Registry);
 
 impl Exposition {
@@ -72,7 +75,7 @@ impl Exposition {
         self.0.register(name, help, gauge);
     }
 
-    /// An index in the log. There is none before the first entry.
+    /// A gauge for a log index. It is omitted before the first entry.
     fn index(&mut self, name: &str, help: &str, index: Option<u64>) {
         if let Some(index) = index {
             self.gauge(name, help, index);
@@ -117,14 +120,45 @@ impl Exposition {
 
 /// See [`RaftNode::prometheus`](crate::RaftNode::prometheus).
 pub(crate) fn prometheus(node: &Replica) -> String {
-    let (status, metrics) = (status::of(node), node.raft.metrics());
+    let status = status::of(node);
+    let metrics = node.raft.metrics();
     let mut out = Exposition(Registry::with_prefix("raft"));
+    show_role(node, &status, &metrics, &mut out);
+    show_log(&metrics, &mut out);
+    show_members(&metrics, &mut out);
+    show_writes(node, &metrics, &mut out);
+    if let Some(disk) = &status.disk {
+        show_disk(node, disk, &mut out);
+    }
+    show_resources(resources(node), &mut out);
+    show_traffic(node, &mut out);
+    show_service(node, &mut out);
+    let help = "Bytes of committed entries that are not yet applied";
+    out.gauge("unapplied_bytes", help, metrics.unapplied_bytes);
+    show_snapshots(node, &status, &mut out);
+    show_integrity(node, &metrics, &mut out);
+    show_states(node, &mut out);
+    show_groups(node, &mut out);
+    show_health(node, &mut out);
+    show_certificates(node, &mut out);
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        let tasks = runtime.metrics().num_alive_tasks();
+        out.gauge("runtime_tasks", "Live tasks on the node's runtime", tasks);
+    }
+    out.gauge("uptime_seconds", "Time since the node started", status.uptime_s);
+
+    let mut text = String::new();
+    prometheus_text::encode(&mut text, &out.0).expect("a string takes everything");
+    text
+}
+
+fn show_role(node: &Replica, status: &NodeStatus, metrics: &Metrics, out: &mut Exposition) {
     let roles = ["leader", "follower", "learner", "candidate", "pre-candidate"];
-    let role = |name: &&str| (label("role", name), i64::from(status.role == **name));
-    out.gauges("role", "1 for the node's current role", roles.iter().map(role));
+    let roles = roles.map(|role| (label("role", role), i64::from(status.role == role)));
+    out.gauges("role", "1 for the node's current role", roles);
     out.gauge("term", "The current term", status.term);
     out.gauge("leader", "The id of the current leader, or 0 if none is known", status.leader.unwrap_or(0));
-    // A replica acknowledges nothing behind a damaged entry, or if it does not fit its group.
+    // A replica acknowledges nothing after a corrupt entry, or while it is quarantined.
     let serves = why_not_ready(node).is_none()
         && metrics.corrupt_index.is_none()
         && node.quarantine_advice_for_groups().is_empty();
@@ -134,10 +168,11 @@ pub(crate) fn prometheus(node: &Replica) -> String {
     let help = "Members at whose address this node has found a second cluster (re-bootstrapped, restored or \
         recovered)";
     out.gauge("members_in_second_cluster", help, Dials::on(&node.host).lock().members_in_second_cluster());
-    let counters = &node.host.counters;
-    let changes = counters.leader_changes.clone();
+    let changes = node.host.counters.leader_changes.clone();
     out.0.register("leader_changes", "Leader changes seen by this node", changes);
+}
 
+fn show_log(metrics: &Metrics, out: &mut Exposition) {
     out.index("log_last_index", "Index of the last log entry, durable or not", metrics.last_log.index());
     out.index(
         "log_flushed_index",
@@ -156,22 +191,29 @@ pub(crate) fn prometheus(node: &Replica) -> String {
         metrics.snapshot.index(),
     );
     out.index("log_purged_index", "Index of the last entry purged from the log", metrics.purged.index());
+}
 
+fn show_members(metrics: &Metrics, out: &mut Exposition) {
     let membership = &metrics.membership.membership;
     let voters = membership.voter_ids().len();
     let learners = membership.nodes().len() - voters;
     let members = [(label("kind", "voter"), voters), (label("kind", "learner"), learners)];
     out.gauges("members", "Cluster members, by kind", members);
     let end = metrics.last_log.next_index();
-    let lag = |(id, follower): (&u64, &Follower)| {
-        (label("follower", id), end.saturating_sub(follower.matched.next_index()))
-    };
+    let lags = metrics
+        .followers
+        .iter()
+        .map(|(id, follower)| (label("follower", id), end.saturating_sub(follower.matched.next_index())));
     let help = "On the leader: how many entries a follower is behind";
-    out.gauges("follower_lag_entries", help, metrics.followers.iter().map(lag));
-    let answers = |(id, follower): (&u64, &Follower)| (label("follower", id), i64::from(follower.reachable));
+    out.gauges("follower_lag_entries", help, lags);
+    let answers =
+        metrics.followers.iter().map(|(id, follower)| (label("follower", id), i64::from(follower.reachable)));
     let help = "On the leader: 1 if the follower is responding";
-    out.gauges("follower_answers", help, metrics.followers.iter().map(answers));
+    out.gauges("follower_answers", help, answers);
+}
 
+fn show_writes(node: &Replica, metrics: &Metrics, out: &mut Exposition) {
+    let counters = &node.host.counters;
     let help = "Proposals that this node handled as leader, by outcome";
     out.0.register("writes", help, counters.by_outcome.clone());
     let help = "Time from a proposal to its reply, on the leader";
@@ -188,32 +230,36 @@ pub(crate) fn prometheus(node: &Replica) -> String {
     );
     out.gauge("memory_limit_bytes", "The limit for raft_memory_held_bytes", metrics.held_bytes_limit);
     out.gauge("uncommitted_bytes", "Bytes of entries that are not yet committed", metrics.uncommitted_bytes);
-    if let Some(disk) = &status.disk {
-        out.counter("disk_syncs", "Syncs of the log to disk", disk.syncs);
-        out.counter("disk_written_bytes", "Bytes written to the log files", disk.bytes);
-        out.gauge("disk_free_bytes", "Free space on the node's disk, in bytes", disk.free_bytes);
-        out.gauge(
-            "disk_needed_bytes",
-            "Free space that the node needs to write a snapshot, in bytes",
-            disk.needed_bytes,
-        );
-        let help = "1 if the log or database has failed and accepts no writes until a restart";
-        out.gauge("store_failed", help, i64::from(node.host.budget.probe().failure().is_some()));
-        let longest = Gauge::<f64, AtomicU64>::default();
-        longest.set(disk.longest_sync_us as f64 / 1e6);
-        let help = "Duration of the longest log sync";
-        out.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
-    }
-    show_resources(resources(node), &mut out);
-    show_traffic(node, &mut out);
-    show_service(node, &mut out);
-    let help = "Bytes of committed entries that are not yet applied";
-    out.gauge("unapplied_bytes", help, metrics.unapplied_bytes);
-    let transfers = |sends| status.snapshot_transfers.iter().filter(|t| t.sends == sends).count();
-    let both = [(label("direction", "out"), transfers(true)), (label("direction", "in"), transfers(false))];
+}
+
+fn show_disk(node: &Replica, disk: &DiskStatus, out: &mut Exposition) {
+    out.counter("disk_syncs", "Syncs of the log to disk", disk.syncs);
+    out.counter("disk_written_bytes", "Bytes written to the log files", disk.bytes);
+    out.gauge("disk_free_bytes", "Free space on the node's disk, in bytes", disk.free_bytes);
+    out.gauge(
+        "disk_needed_bytes",
+        "Free space that the node needs to write a snapshot, in bytes",
+        disk.needed_bytes,
+    );
+    let help = "1 if the log or database has failed and accepts no writes until a restart";
+    out.gauge("store_failed", help, i64::from(node.host.budget.probe().failure().is_some()));
+    let longest = Gauge::<f64, AtomicU64>::default();
+    longest.set(disk.longest_sync_us as f64 / 1e6);
+    let help = "Duration of the longest log sync";
+    out.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
+}
+
+fn show_snapshots(node: &Replica, status: &NodeStatus, out: &mut Exposition) {
+    let outgoing = status.snapshot_transfers.iter().filter(|transfer| transfer.sends).count();
+    let incoming = status.snapshot_transfers.len() - outgoing;
+    let both = [(label("direction", "out"), outgoing), (label("direction", "in"), incoming)];
     out.gauges("snapshot_transfers", "Snapshots being sent to or received from other nodes", both);
     let help = "Groups in which this node's snapshots are failing repeatedly";
     out.gauge("snapshots_failing", help, failing_snapshots(node).len());
+}
+
+/// Diverged states and repaired log entries.
+fn show_integrity(node: &Replica, metrics: &Metrics, out: &mut Exposition) {
     let differences = advice::differences(node);
     let outvoted = differences.values().filter(|difference| difference.is_outvoted()).count();
     let help = "1 while a replica on this node has diverged from the majority of voters";
@@ -226,7 +272,9 @@ pub(crate) fn prometheus(node: &Replica) -> String {
     out.gauge("states_uncompared", help, gaps(&node.host).len());
     let help = "Corrupt log entries that were repaired with copies from other nodes";
     out.counter("repaired_entries", help, metrics.repaired_entries);
-    show_states(node, &mut out);
+}
+
+fn show_groups(node: &Replica, out: &mut Exposition) {
     let groups = node.group_list();
     out.gauge("groups", "Groups with a replica on this node, excluding group 0", groups.len());
     let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
@@ -242,28 +290,22 @@ pub(crate) fn prometheus(node: &Replica) -> String {
         failed.count(),
     );
     if !groups.is_empty() {
-        show_loads(node, &mut out);
+        show_loads(node, out);
     }
-    show_health(node, &mut out);
-    let Certificates { of_node, of_server } = node.host.features.get();
-    if of_node.is_some() || of_server.is_some() {
-        let own = of_node.iter().flat_map(|tls| tls.certificate_ends()).map(|end| ("", end));
-        let of_server = of_server.iter().flat_map(|tls| tls.certificate_ends());
-        let ends = own.chain(of_server.map(|end| ("server-", end))).map(|(whose, end)| {
-            (label("certificate", format!("{whose}{}", end.link.name())), end.unix_seconds)
-        });
-        let help = "Unix time at which a certificate in the node's chain expires";
-        out.gauges("certificate_expiry_timestamp_seconds", help, ends);
-    }
-    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-        let tasks = runtime.metrics().num_alive_tasks();
-        out.gauge("runtime_tasks", "Live tasks on the node's runtime", tasks);
-    }
-    out.gauge("uptime_seconds", "Time since the node started", status.uptime_s);
+}
 
-    let mut text = String::new();
-    prometheus_text::encode(&mut text, &out.0).expect("a string takes everything");
-    text
+fn show_certificates(node: &Replica, out: &mut Exposition) {
+    let Certificates { of_node, of_server } = node.host.features.get();
+    if of_node.is_none() && of_server.is_none() {
+        return;
+    }
+    let of_node = of_node.iter().flat_map(|tls| tls.certificate_ends()).map(|end| ("", end));
+    let of_server = of_server.iter().flat_map(|tls| tls.certificate_ends()).map(|end| ("server-", end));
+    let expiries = of_node.chain(of_server).map(|(prefix, end)| {
+        (label("certificate", format!("{prefix}{}", end.link.name())), end.unix_seconds)
+    });
+    let help = "Unix time at which a certificate in the node's chain expires";
+    out.gauges("certificate_expiry_timestamp_seconds", help, expiries);
 }
 
 fn show_resources(Resources { disk, memory, files, .. }: Resources, out: &mut Exposition) {
@@ -304,38 +346,42 @@ fn show_resources(Resources { disk, memory, files, .. }: Resources, out: &mut Ex
     out.gauge("connections_limit", "Connections that the node may accept", files.connection_limit);
 }
 
+/// One series per peer, with `count` summed over the peer's lanes.
+fn by_peer(traffic: &BTreeMap<u64, PeerTraffic>, count: fn(&LaneTraffic) -> u64) -> Vec<(Label, u64)> {
+    let mut series = Vec::new();
+    for (id, peer) in traffic {
+        series.push((label("peer", id), count(&peer.control) + count(&peer.append) + count(&peer.snapshot)));
+    }
+    series
+}
+
 fn show_traffic(node: &Replica, out: &mut Exposition) {
     let traffic = node.host.traffic.list();
-    let by_peer = |count: &dyn Fn(&PeerTraffic) -> u64| {
-        traffic.iter().map(|(id, sent)| (label("peer", id), count(sent))).collect()
-    };
-    let lanes = |count: fn(&LaneTraffic) -> u64| {
-        by_peer(&|sent| [&sent.control, &sent.append, &sent.snapshot].into_iter().map(count).sum())
-    };
-    out.counters("peer_connections", "Connections opened to a peer", lanes(|lane| lane.connections));
+    let help = "Connections opened to a peer";
+    out.counters("peer_connections", help, by_peer(&traffic, |lane| lane.connections));
     let help = "Connections to a peer that broke or could not be opened";
-    out.counters("peer_connection_failures", help, lanes(|lane| lane.failures + lane.breaks));
-    out.counters("peer_sent_bytes", "Bytes sent to a peer", lanes(|lane| lane.bytes));
-    out.counters("peer_sent_messages", "Messages sent to a peer", lanes(|lane| lane.batches.sum()));
-    out.counters(
-        "peer_sent_batches",
-        "Batches of messages sent to a peer",
-        lanes(|lane| lane.batches.count()),
-    );
-    out.seconds(
-        "peer_send_wait",
-        "Time that batches for a peer spent waiting to be sent",
-        lanes(|lane| lane.waits.sum()),
-    );
-    out.counters("peer_answers", "Responses received from a peer", lanes(|lane| lane.answers.count()));
-    out.seconds("peer_answer", "Time spent waiting for a peer's responses", lanes(|lane| lane.answers.sum()));
+    out.counters("peer_connection_failures", help, by_peer(&traffic, |lane| lane.failures + lane.breaks));
+    let help = "Bytes sent to a peer";
+    out.counters("peer_sent_bytes", help, by_peer(&traffic, |lane| lane.bytes));
+    let help = "Messages sent to a peer";
+    out.counters("peer_sent_messages", help, by_peer(&traffic, |lane| lane.batches.sum()));
+    let help = "Batches of messages sent to a peer";
+    out.counters("peer_sent_batches", help, by_peer(&traffic, |lane| lane.batches.count()));
+    let help = "Time that batches for a peer spent waiting to be sent";
+    out.seconds("peer_send_wait", help, by_peer(&traffic, |lane| lane.waits.sum()));
+    let help = "Responses received from a peer";
+    out.counters("peer_answers", help, by_peer(&traffic, |lane| lane.answers.count()));
+    let help = "Time spent waiting for a peer's responses";
+    out.seconds("peer_answer", help, by_peer(&traffic, |lane| lane.answers.sum()));
     let help = "Times that a peer refused this node or one of its messages";
-    out.counters("peer_refusals", help, by_peer(&|sent| sent.refusals.values().sum()));
+    let refusals = traffic.iter().map(|(id, peer)| (label("peer", id), peer.refusals.values().sum()));
+    out.counters("peer_refusals", help, refusals.collect());
 }
 
 /// The process, and its reads, snapshots and backups.
 fn show_service(node: &Replica, out: &mut Exposition) {
-    let (counters, release) = (&node.host.counters, label("release", env!("CARGO_PKG_VERSION")));
+    let counters = &node.host.counters;
+    let release = label("release", env!("CARGO_PKG_VERSION"));
     out.gauges("build_info", "Always 1, labelled with the library's release", [(release, 1)]);
     if let Some(bytes) = crate::base::process::resident_bytes() {
         out.gauge("resident_bytes", "Resident memory of the whole process", bytes);
@@ -352,10 +398,10 @@ fn show_service(node: &Replica, out: &mut Exposition) {
     out.counter(
         "snapshots_built",
         "Snapshots built by this node's current replicas",
-        builds.iter().map(|it| it.count).sum(),
+        builds.iter().map(|build| build.count).sum(),
     );
     let time = Counter::<f64, AtomicU64>::default();
-    time.inc_by(builds.iter().map(|it| it.time).sum::<Duration>().as_secs_f64());
+    time.inc_by(builds.iter().map(|build| build.time).sum::<Duration>().as_secs_f64());
     out.0.register_with_unit("snapshot_build", "Time spent building snapshots", Unit::Seconds, time);
     let help = "Unix start time of the last backup that this node sent in full, or 0";
     out.gauge("backup_timestamp_seconds", help, counters.last_backup_s.load(Ordering::Relaxed));
@@ -365,33 +411,35 @@ fn show_service(node: &Replica, out: &mut Exposition) {
 
 fn show_loads(node: &Replica, out: &mut Exposition) {
     let loads = Capacity::loads(&node.host);
-    let top = largest_and_busiest(&loads);
-    let series = |value: fn(&GroupLoad) -> u64| -> Vec<(Label, u64)> {
-        top.iter().map(|group| (label("group", group), value(&loads[group]))).collect()
-    };
+    let groups = largest_and_busiest(&loads);
+    let top = groups.iter().map(|group| (label("group", group), loads[group]));
     let help = "State size of this node's largest and busiest replicas, or 0 if unknown";
-    out.gauges("group_state_bytes", help, series(|load| load.bytes.unwrap_or(0)));
+    out.gauges("group_state_bytes", help, top.clone().map(|(label, load)| (label, load.bytes.unwrap_or(0))));
     let help = "Commands applied per second by this node's largest and busiest replicas";
-    out.gauges("group_writes_per_second", help, series(|load| load.writes_per_s));
+    out.gauges("group_writes_per_second", help, top.clone().map(|(label, load)| (label, load.writes_per_s)));
     let help = "Queries answered per second by this node's largest and busiest replicas";
-    out.gauges("group_reads_per_second", help, series(|load| load.reads_per_s));
+    out.gauges("group_reads_per_second", help, top.map(|(label, load)| (label, load.reads_per_s)));
 }
 
-/// Among equals, the lower numbers come first, so that an idle node keeps its series.
 fn largest_and_busiest(loads: &BTreeMap<u64, GroupLoad>) -> BTreeSet<u64> {
-    let top = |measure: fn(&GroupLoad) -> u64| {
-        let mut ranked: Vec<_> = loads.iter().map(|(group, load)| (Reverse(measure(load)), *group)).collect();
-        ranked.sort_unstable();
-        ranked.into_iter().take(TOP_REPLICAS).map(|(_, group)| group)
-    };
-    top(|load| load.bytes.unwrap_or(0)).chain(top(|load| load.writes_per_s + load.reads_per_s)).collect()
+    let largest = top_groups(loads, |load| load.bytes.unwrap_or(0));
+    let busiest = top_groups(loads, |load| load.writes_per_s + load.reads_per_s);
+    largest.chain(busiest).collect()
+}
+
+/// Ties go to the lower group number, so that an idle node keeps its series.
+fn top_groups(loads: &BTreeMap<u64, GroupLoad>, measure: fn(&GroupLoad) -> u64) -> impl Iterator<Item = u64> {
+    let mut ranked: Vec<_> = loads.iter().map(|(group, load)| (Reverse(measure(load)), *group)).collect();
+    ranked.sort_unstable();
+    ranked.into_iter().take(TOP_REPLICAS).map(|(_, group)| group)
 }
 
 fn show_health(node: &Replica, out: &mut Exposition) {
     let Some((age, health)) = last_health(node) else { return };
-    let verdicts = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
-    let verdicts = verdicts.map(|it| (label("verdict", it), i64::from(health.verdict == Some(it))));
-    out.gauges("cluster_verdict", "1 for the cluster's current health status", verdicts);
+    let statuses = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
+    let statuses =
+        statuses.map(|status| (label("verdict", status), i64::from(health.verdict == Some(status))));
+    out.gauges("cluster_verdict", "1 for the cluster's current health status", statuses);
     out.gauge(
         "cluster_verdict_age_seconds",
         "Time since the members were polled for the health status",

@@ -1,4 +1,4 @@
-//! What a node tells operators about itself: status, readiness, resources, metrics and its last minutes.
+//! What a node reports about itself: its status, readiness, resources, metrics and recent history.
 
 mod failing_snapshots;
 pub(crate) mod health;

@@ -18,7 +18,7 @@ use crate::host::reasons::waits_for_state;
 use crate::host::replica::Replica;
 use crate::safeguards::dials::report::why_cut_off;
 
-/// How many committed entries may wait to be applied on a node that calls itself ready.
+/// How many committed entries may be unapplied on a node that reports itself as ready.
 const READY_LAG_ENTRIES: u64 = 1_000;
 
 /// The time limit of the readiness check, in which the node must reach the leader and apply the committed
@@ -27,14 +27,18 @@ const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the other members may take to report their groups. Many probes time out after a second.
 const GROUPS_TIMEOUT: Duration = Duration::from_millis(500);
-/// For how long after the start a leader that does not report in time keeps the node unready. It may always be that slow.
+/// For how long after the start a leader that does not report in time keeps the node unready. This is limited,
+/// because the leader may always be that slow.
 const SILENT_LEADER_GRACE: Duration = Duration::from_secs(60);
+
+/// Whether [`ready`] can stop waiting.
+fn is_decided(metrics: &Metrics) -> bool {
+    metrics.fatal.is_some() || metrics.removed || metrics.current_leader.is_some()
+}
 
 /// See [`RaftNode::ready`](crate::RaftNode::ready).
 pub(crate) async fn ready(node: &Replica) -> Result<(), ReadyError> {
     let mut standing = node.standing.clone();
-    let is_decided =
-        |metrics: &Metrics| metrics.fatal.is_some() || metrics.removed || metrics.current_leader.is_some();
     loop {
         standing.borrow_and_update();
         let metrics = node.raft.metrics();
@@ -85,7 +89,8 @@ pub(crate) fn why_not_ready(node: &Replica) -> Option<String> {
     if let Some(reason) = why_cut_off(node, &metrics) {
         return Some(reason);
     }
-    let (committed, applied) = (metrics.committed.next_index(), metrics.applied.next_index());
+    let committed = metrics.committed.next_index();
+    let applied = metrics.applied.next_index();
     (committed > applied + READY_LAG_ENTRIES).then(|| {
         format!("the node has {} committed entries to apply before it is up to date", committed - applied)
     })

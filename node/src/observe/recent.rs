@@ -1,4 +1,4 @@
-//! The last minutes of this node and of its members, for the page and for reports.
+//! The recent history of this node and the other members, for the status page and for reports.
 
 use super::status::STATUS_TIMEOUT;
 use crate::host::history::Recent;
@@ -10,7 +10,7 @@ pub(crate) fn recent(node: &Replica) -> Recent {
     counters.history.recent(node.raft.replica().node_id, node.host.env.now(), || counters.totals())
 }
 
-/// That of this node, and then those of the members that answer within a second.
+/// This node's history, followed by those of the members that answer within a second.
 pub(crate) async fn recent_of_all(node: &Replica) -> Vec<Recent> {
     let members = node.raft.metrics().other_members();
     let answers =

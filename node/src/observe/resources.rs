@@ -92,7 +92,8 @@ pub struct FileResources {
 
 /// See [`RaftNode::resources`](crate::RaftNode::resources).
 pub(crate) fn resources(node: &Replica) -> Resources {
-    let (files, replicas) = (node.host.budget.files, node.host.replica_count());
+    let files = node.host.budget.files;
+    let replicas = node.host.replica_count();
     Resources {
         id: node.raft.replica().node_id,
         disk: disk(&node.host),
@@ -112,7 +113,8 @@ pub(crate) fn resources(node: &Replica) -> Resources {
 pub(crate) async fn resources_of_all(node: &Replica) -> Vec<Resources> {
     use crate::peers::whois::Found;
 
-    let (members, within) = (node.raft.metrics().other_members(), Some(super::status::STATUS_TIMEOUT));
+    let members = node.raft.metrics().other_members();
+    let within = Some(super::status::STATUS_TIMEOUT);
     let answers = node.host.forwarder.ask_members::<Resources>(members, "/node/v1/resources", within).await;
     let others = answers.into_iter().filter_map(|(id, found)| match found {
         Found::Node(resources) if resources.id == id => Some(*resources),
@@ -122,7 +124,8 @@ pub(crate) async fn resources_of_all(node: &Replica) -> Vec<Resources> {
 }
 
 fn disk(host: &Host) -> Option<DiskResources> {
-    let (disk, space) = (host.budget.disk()?, shortages::space(host)?);
+    let disk = host.budget.disk()?;
+    let space = shortages::space(host)?;
     Some(DiskResources {
         free_bytes: disk.free,
         state_bytes: Capacity::on(host).states.iter().flat_map(|states| states.sizes()).sum(),

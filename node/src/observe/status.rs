@@ -1,4 +1,4 @@
-//! Puts the status of a replica together, and collects that of the other members.
+//! Assembles the status of a replica, and collects those of the other members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_client::api::STATUS_PATH;
-use openraft_engine::{BasicNode, ClusterVersion, Member};
+use openraft_engine::ClusterVersion;
 use openraft_multi::Standing;
 
 use super::failing_snapshots::waits_for_snapshots;
@@ -30,11 +30,12 @@ use crate::safeguards::token::requirement::requires_token;
 /// How long a member may take to send its status.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The application's `details`, with the names of the members while they have any.
+/// Extends the application's `details` with the members' names, if they have any.
 pub(crate) fn with_names(details: Details, names: Option<MemberNames>) -> Details {
     let Some(names) = names else { return details };
     Arc::new(move || {
-        let (mut details, names) = (details(), names());
+        let mut details = details();
+        let names = names();
         if !names.is_empty() {
             let names = names.into_iter().map(|(id, name)| (id.to_string(), name));
             details.insert(openraft_client::api::MEMBER_NAMES.to_owned(), names.collect());
@@ -108,12 +109,35 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
         ..NodeStatus::default()
     };
     AppVersion::on(host).add_to_status(&mut status.details);
-    if let replaced @ [_, ..] = &*host.replaced_clusters() {
+    let replaced = host.replaced_clusters();
+    if !replaced.is_empty() {
         status.details.insert("replaces".to_owned(), replaced.iter().map(ToString::to_string).collect());
     }
+    add_conditions(&mut status, replica, &metrics);
+    if standing == Standing::Member {
+        add_raft_state(&mut status, replica, &metrics);
+    } else if let Some(group_0) = replica.own() {
+        // Until the node is a member, show the list that it was started with.
+        for (&id, node) in &group_0.listed {
+            status.members.push(MemberStatus {
+                id,
+                address: node.addr.clone(),
+                voter: true,
+                ..Default::default()
+            });
+        }
+    }
+    status
+}
+
+/// Adds what the replica is waiting for, and the state of its safeguards.
+fn add_conditions(status: &mut NodeStatus, replica: &Replica, metrics: &Metrics) {
+    let host = &replica.host;
     status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
-    // A replica that has stopped names the cause itself.
-    if let Some(cause) = host.budget.probe().failure().filter(|_| metrics.fatal.is_none()) {
+    // A replica that has stopped already reports the cause.
+    if let Some(cause) = host.budget.probe().failure()
+        && metrics.fatal.is_none()
+    {
         status
             .waiting_for
             .push(format!("for a restart, because its log or database accepts no more writes: {cause}"));
@@ -127,25 +151,22 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
     }
     match replica.own() {
         Some(_) => status.waiting_for.extend(Dials::on(host).lock().waiting_for()),
-        None => status.waiting_for.extend(why_cut_off(replica, &metrics)),
+        None => status.waiting_for.extend(why_cut_off(replica, metrics)),
     }
     if metrics.quarantine.is_none() && replica.own().is_some() {
         status.waiting_for.extend(replica.quarantine_advice_for_groups());
     }
     if replica.own().is_some() {
         status.waiting_for.extend(advice([(metrics.id, &differences(replica))]));
-        if let uncompared @ [_, ..] = &gaps::describe([&gaps(host)])[..] {
+        let uncompared = gaps::describe([&gaps(host)]);
+        if !uncompared.is_empty() {
             status.details.insert("uncompared".to_owned(), uncompared.into());
         }
     }
-    if standing != Standing::Member {
-        let listed = replica.own().into_iter().flat_map(|own| &own.listed);
-        let listed = listed.map(|(id, node)| (*id, node.addr.clone()));
-        let listed =
-            listed.map(|(id, address)| MemberStatus { id, address, voter: true, ..Default::default() });
-        status.members = listed.collect();
-        return status;
-    }
+}
+
+/// Adds the fields that only a member has.
+fn add_raft_state(status: &mut NodeStatus, replica: &Replica, metrics: &Metrics) {
     status.cluster_version = Some(metrics.membership.membership.version().0);
     status.term = metrics.vote.term;
     status.leader = metrics.current_leader;
@@ -156,38 +177,39 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
     status.applied_index = metrics.applied.index();
     status.snapshot_index = metrics.snapshot.index();
     status.purged_index = metrics.purged.index();
-    status.members = members(&metrics);
-    let traffic = host.traffic.list();
+    status.members = members(metrics);
+    let traffic = replica.host.traffic.list();
     for member in &mut status.members {
         member.answer_us = traffic.get(&member.id).and_then(|sent| sent.append.answers.quantile(0.5));
     }
-    status
 }
 
 /// See [`RaftNode::leader_elsewhere`](crate::RaftNode::leader_elsewhere).
 pub(crate) fn leader_elsewhere(node: &Replica) -> Option<String> {
     let metrics = node.raft.metrics();
-    metrics.leader_address().filter(|_| metrics.follows() && may_name_peers()).map(str::to_owned)
+    let address = metrics.leader_address()?;
+    (metrics.follows() && may_name_peers()).then(|| address.to_owned())
 }
 
-/// The members with what the leader knows of them.
+/// The members. On the leader, this includes each follower's progress.
 pub(crate) fn members(metrics: &Metrics) -> Vec<MemberStatus> {
     let membership = &metrics.membership.membership;
-    let member = |(id, member): (&u64, &Member<u64, BasicNode>)| {
+    let mut members = Vec::new();
+    for (id, member) in membership.nodes() {
         let follower = metrics.followers.get(id);
-        MemberStatus {
+        members.push(MemberStatus {
             id: *id,
             address: member.node.addr.clone(),
             voter: membership.is_voter(id),
             promote: member.promote,
             store_id: Some(member.store_id.to_string()),
-            matched_index: follower.and_then(|f| f.matched.index()),
-            reachable: follower.map(|f| f.reachable),
-            known_version: follower.and_then(|f| f.known_version).map(|version| version.0),
+            matched_index: follower.and_then(|follower| follower.matched.index()),
+            reachable: follower.map(|follower| follower.reachable),
+            known_version: follower.and_then(|follower| follower.known_version).map(|version| version.0),
             answer_us: None,
-        }
-    };
-    membership.nodes().iter().map(member).collect()
+        });
+    }
+    members
 }
 
 fn role(metrics: &Metrics, standing: &Standing, waiting: &Waiting) -> &'static str {

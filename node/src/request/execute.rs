@@ -1,4 +1,4 @@
-//! Carries out a request on the leader, for its own application or for another node.
+//! Executes a request on the leader, for the local application or for another node.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -27,14 +27,14 @@ use crate::host::Host;
 use crate::safeguards::app_version::{self, AppVersion};
 use crate::safeguards::space::admission::{Attempt, Request};
 
-/// How long a request waits for a member that does not answer, before it is refused. One that has just come back
-/// may be ready before the leader knows it.
+/// How long a request waits for an unresponsive member before it is refused. A member that has just restarted
+/// may be ready before the leader notices.
 const UNRESPONSIVE_GRACE: Duration = Duration::from_millis(1_500);
 const UNRESPONSIVE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl<D> LeaderRequest<D> {
-    /// Whether it changes members, leader, settings or plan. Such a request is not begun once its caller has given
-    /// up: the caller looks at the cluster next, and acts on what it sees.
+    /// Whether the request changes the members, leader, settings or plan. Such a request is not started once its
+    /// caller has timed out, because the caller will inspect the cluster next and act on what it sees.
     pub(crate) fn begins_only_in_time(&self) -> bool {
         !matches!(
             self,
@@ -48,12 +48,12 @@ impl<D> LeaderRequest<D> {
     }
 }
 
-/// What requests need of the plan, which is on a higher floor.
+/// What requests need from the plan, which is in a higher layer.
 #[async_trait]
 pub(crate) trait Calls: Send + Sync {
     fn has_key(&self, command: &dyn Any) -> bool;
 
-    /// Whether requests go to the groups of their keys. That is so from the start if a plan is to come.
+    /// Whether requests are routed by key. If a plan is expected, this holds even before it exists.
     fn routes_by_key(&self) -> bool;
 
     /// Answers [`LeaderRequest::ForReplica`].
@@ -67,54 +67,64 @@ pub(crate) trait Calls: Send + Sync {
     ) -> Outcome;
 }
 
-/// Carries `leader_request` out here, if this node leads `group`, in about `within`. It has so many `bytes` when it is encoded.
+/// Executes `leader_request` if this node leads `group`, taking about `within` at most. `bytes` is the request's
+/// encoded size.
 pub(crate) async fn execute(
     raft: &dyn AnyRaft,
     host: &Host,
     group: u64,
     leader_request: LeaderRequest<Proposal>,
     bytes: usize,
-    within: Duration,
+    mut within: Duration,
 ) -> Outcome {
     let Host { env, versions, .. } = host;
     if let Some(fatal) = host.wrong_cluster.get().cloned().or_else(|| raft.end_cause()) {
         // The core has not seen the request, so it is certainly not proposed.
         return Outcome::NotTaken(fatal.to_string());
     }
-    let (mut needed, mut within) = (0, within);
     if leader_request.begins_only_in_time() {
         within = deadline::cap_timeout(within);
         if within.is_zero() {
             return Outcome::NotTaken(deadline::DEADLINE_PASSED.to_owned());
         }
     }
-    let session =
-        if let LeaderRequest::WriteInSession(session, _) = &leader_request { Some(*session) } else { None };
+    let session = match &leader_request {
+        LeaderRequest::WriteInSession(session, _) => Some(*session),
+        _ => None,
+    };
     let _attempt = session.map(|write| Attempt::begin(host, write));
-    let (mut request, mut delay) = (None, Duration::ZERO);
+
+    // A write may have to wait for throttling, for disk space, and for the application version.
+    let mut admission = None;
+    let mut needed_version = 0;
+    let mut delay = Duration::ZERO;
     if let LeaderRequest::Write(data) | LeaderRequest::WriteInSession(_, data) = &leader_request {
-        request = Request::of((raft, host, group), session, data.as_any(), bytes);
-        needed = AppVersion::on(host).needed_by(data.as_any());
+        admission = Request::of((raft, host, group), session, data.as_any(), bytes);
+        needed_version = AppVersion::on(host).needed_by(data.as_any());
         delay = host.budget.write_delay().min(within / 2);
     }
     if !delay.is_zero() {
         env.sleep(delay).boxed().await;
         within -= delay;
     }
-    let mut _admitted = request
-        .as_ref()
-        .filter(|(_, estimate)| estimate.is_none())
-        .and_then(|(request, _)| request.admit_now());
-    if let Some((request, estimate)) = request.filter(|_| _admitted.is_none()) {
+    // Holds the admitted space until the write has ended.
+    let mut _admitted = None;
+    if let Some((request, None)) = &admission {
+        _admitted = request.admit_now();
+    }
+    if _admitted.is_none()
+        && let Some((request, estimate)) = admission
+    {
         let started = env.now();
         match request.admit(estimate, within).boxed().await {
-            Ok(admitted) => (_admitted, within) = (admitted, within.saturating_sub(env.now().since(started))),
+            Ok(admitted) => _admitted = admitted,
             Err(refusal) => return refusal,
         }
+        within = within.saturating_sub(env.now().since(started));
     }
-    if needed > 0 {
+    if needed_version > 0 {
         let started = env.now();
-        match env.timeout(within, AppVersion::on(host).admit(raft, needed).boxed()).await {
+        match env.timeout(within, AppVersion::on(host).admit(raft, needed_version).boxed()).await {
             Ok(Ok(())) => within = within.saturating_sub(env.now().since(started)),
             Ok(Err(refusal)) => return refusal,
             Err(_) => {
@@ -122,6 +132,7 @@ pub(crate) async fn execute(
             }
         }
     }
+
     match leader_request {
         LeaderRequest::Write(data) => write(raft, host, group, None, data, within).await,
         LeaderRequest::OpenSession(client_id) => {
@@ -139,15 +150,15 @@ pub(crate) async fn execute(
         LeaderRequest::ChangeIf { change: wanted, force, membership } => {
             change(raft, env, wanted, VoterCheck::skipped_if(force), Some(membership), within).await
         }
-        // In a box, so that the future of every write does not grow by this one.
+        // Boxed, so that this does not enlarge the future of every write.
         LeaderRequest::SetTokenRequired(required) => {
             require_token::execute(raft, host, required, within).boxed().await
         }
         LeaderRequest::RaiseAppVersion(to) => app_version::raise(raft, host, to, within).boxed().await,
-        LeaderRequest::ChangePlan(edits) => raft
-            .change_plan(&edits, within)
-            .await
-            .map_or_else(|failed| failed, |log_id| Outcome::done(&log_id)),
+        LeaderRequest::ChangePlan(edits) => match raft.change_plan(&edits, within).await {
+            Ok(log_id) => Outcome::done(&log_id),
+            Err(failure) => failure,
+        },
         LeaderRequest::Hears(store) => Outcome::done(&can_reach(raft, host, store).boxed().await),
         LeaderRequest::ForReplica(_) => Outcome::Refused("only planned groups accept this call".to_owned()),
         LeaderRequest::Transfer(to) => transfer(raft, env, to, within).boxed().await,
@@ -157,9 +168,8 @@ pub(crate) async fn execute(
             Err(_) => Outcome::NotTaken(format!("no leader responded within {}", HumanTime(within))),
         },
         LeaderRequest::RaiseVersion(to) => {
-            let is_unresponsive = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
             let raising =
-                retry_while_unresponsive(raft, env, within, || raft.raise_version(to), is_unresponsive)
+                retry_while_unresponsive(raft, env, within, || raft.raise_version(to), lacks_only_answers)
                     .boxed();
             let raised = before(env, env.now() + within, raising).await;
             match changed(raised, within) {
@@ -170,7 +180,12 @@ pub(crate) async fn execute(
     }
 }
 
-/// Repeats `attempt` for a moment while it is refused only because a member does not answer.
+/// Whether a version raise was refused only because some members have not reported their version.
+fn lacks_only_answers(refused: &ChangeRefused<u64>) -> bool {
+    matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none))
+}
+
+/// Retries `attempt` briefly, as long as it is refused only because a member is unresponsive.
 async fn retry_while_unresponsive<T, R, F: Future<Output = Result<T, CallError<R>>>>(
     raft: &dyn AnyRaft,
     env: &Env,
@@ -184,8 +199,8 @@ async fn retry_while_unresponsive<T, R, F: Future<Output = Result<T, CallError<R
         if !matches!(&result, Err(CallError::Refused(refused)) if is_unresponsive(refused)) {
             return result;
         }
-        // By itself, the leader tries a silent member only about once a second. If the node has stopped, the next
-        // attempt says so.
+        // On its own, the leader retries an unresponsive member only about once a second. If the node has
+        // stopped, the next attempt reports that.
         let _ = raft.retry_followers().await;
         env.sleep(UNRESPONSIVE_RETRY_PAUSE.min(end.since(env.now()))).await;
         if env.now() >= end {
@@ -213,7 +228,7 @@ async fn write(
     outcome
 }
 
-/// Changes the members; with `expected_membership`, as [`LeaderRequest::ChangeIf`] says.
+/// Changes the membership. `expected_membership` makes it conditional; see [`LeaderRequest::ChangeIf`].
 async fn change(
     raft: &dyn AnyRaft,
     env: &Env,
@@ -222,40 +237,44 @@ async fn change(
     expected_membership: Option<LogId<u64>>,
     within: Duration,
 ) -> Outcome {
-    let done = |index: Option<u64>| match expected_membership {
-        Some(_) => Outcome::done(&Changed::Done(index)),
-        None => Outcome::done(&index),
-    };
     let conditions = expected_membership.map(ChangePrecondition::Membership).into_iter().collect();
-    let removal = matches!(wanted, MembershipChange::RemoveNodes(_));
-    match before(env, env.now() + within, raft.change_membership(wanted, conditions, check)).await {
-        // It is no member: removed already, perhaps by an earlier attempt.
-        Ok(Err(CallError::Refused(ChangeRefused::Invalid(InvalidChange::UnknownNode { .. })))) if removal => {
-            done(None)
+    let is_removal = matches!(wanted, MembershipChange::RemoveNodes(_));
+    let index = match before(env, env.now() + within, raft.change_membership(wanted, conditions, check)).await
+    {
+        // The node is not a member. An earlier attempt may have removed it already.
+        Ok(Err(CallError::Refused(ChangeRefused::Invalid(InvalidChange::UnknownNode { .. }))))
+            if is_removal =>
+        {
+            None
         }
         Ok(Err(CallError::Refused(ChangeRefused::Precondition { .. }))) => {
-            Outcome::done(&Changed::OtherMembership)
+            return Outcome::done(&Changed::OtherMembership);
         }
-        result => changed(result, within).map_or_else(|outcome| outcome, |log_id| done(Some(log_id.index))),
-    }
+        result => match changed(result, within) {
+            Ok(log_id) => Some(log_id.index),
+            Err(failure) => return failure,
+        },
+    };
+    if expected_membership.is_some() { Outcome::done(&Changed::Done(index)) } else { Outcome::done(&index) }
 }
 
-/// Whether a committed membership that is at least as new as this call is without `replica`. A joint one does not
-/// count: it still names the node that it removes.
+/// Whether `replica` is absent from a committed membership that is at least as new as this call. A joint
+/// membership does not count, because it still lists the node that it removes.
 async fn is_removed(raft: &dyn AnyRaft, replica: Replica<u64>) -> Result<bool, String> {
     let read = raft.ensure_linearizable(ReadPolicy::Follower).await.map_err(|error| error.to_string())?;
-    // The metrics lag: wait for ones that show the read.
+    // The metrics lag behind, so wait until they reflect the read.
     let settled = raft
-        .wait_for(|m| {
-            m.applied >= Some(read)
-                && m.membership.log_id <= m.committed
-                && !m.membership.membership.is_joint()
+        .wait_for(|metrics| {
+            metrics.applied >= Some(read)
+                && metrics.membership.log_id <= metrics.committed
+                && !metrics.membership.membership.is_joint()
         })
         .await;
-    settled.map(|m| !m.membership.membership.knows(&replica)).ok_or_else(|| "the node has stopped".to_owned())
+    let metrics = settled.ok_or("the node has stopped")?;
+    Ok(!metrics.membership.membership.knows(&replica))
 }
 
-/// Why the leader `me` cannot hand over to the node `to`, or to any other one.
+/// Why leader `me` cannot transfer leadership to node `to`, or with `None`, to any node.
 fn why_no_target(voters: BTreeSet<u64>, me: u64, to: Option<u64>) -> String {
     match to {
         Some(to) if voters.contains(&to) => format!("node {to} is not responding to the leader"),

@@ -1,7 +1,7 @@
-//! Requests that only a leader carries out, and their way to it.
+//! Requests that only a leader can execute, and how they reach it.
 //!
-//! A call hands its request to `submit`. If another node leads, the forwarder sends it there, and `receive` takes it. On the
-//! leader, `execute` calls Raft. `sessions` lends the node's own client sessions to writes.
+//! A caller passes its request to `submit`. If another node leads, the forwarder sends the request there, and
+//! `receive` accepts it. On the leader, `execute` calls Raft. `sessions` pools the node's own client sessions.
 
 pub(crate) mod execute;
 mod keys;

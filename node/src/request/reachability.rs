@@ -1,4 +1,4 @@
-//! Whether a member hears another one. The leader asks the voters before it takes a silent node for dead.
+//! Checks whether this member can reach another. The leader asks the voters before it declares a node dead.
 
 use openraft_engine::Replica as Store;
 
@@ -7,7 +7,7 @@ use crate::host::Host;
 use crate::host::role::ReplicaRole;
 use crate::peers::whois::{self, Found};
 
-/// Answers `LeaderRequest::Hears`. An empty process with the id of the node is not that store.
+/// Answers `LeaderRequest::Hears`. A process with the same node id but another store does not count.
 pub(crate) async fn can_reach(raft: &dyn AnyRaft, host: &Host, store: Store<u64>) -> bool {
     let members = raft.metrics().membership;
     let Some(member) = members.membership.nodes().get(&store.node_id) else { return false };

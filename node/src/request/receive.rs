@@ -15,12 +15,12 @@ use openraft_engine::ClusterId;
 use super::execute::{Calls, execute};
 use crate::base::answers::{only_for_nodes, unreadable_body};
 use crate::base::bodies::BodyError;
-use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome};
+use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome, Proposal};
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
 
-/// Carries out a request that another node has forwarded, because it takes this node for the leader.
+/// Executes a request that another node has forwarded, believing this node to be the leader.
 pub(crate) async fn handle_request(
     node: Weak<Replica>,
     largest: usize,
@@ -34,7 +34,7 @@ pub(crate) async fn handle_request(
     let outcome = match node.upgrade() {
         Some(node) => match node.read_body(request.into_body(), largest as u64).await {
             Ok(body) => in_group(&node, group, &caller, &body).await,
-            // As an outcome, because followers of all releases understand that.
+            // Report this as an outcome, which followers of all releases understand.
             Err(BodyError::Overloaded { reason }) => Outcome::Overloaded(reason),
             Err(error @ BodyError::TooLarge { .. }) => {
                 let message = "the request is too large: split it, or raise max_proposal_bytes on all nodes";
@@ -49,7 +49,7 @@ pub(crate) async fn handle_request(
     answer
 }
 
-/// Passes the request in `body` to the replica of `group`, or of the node's own group.
+/// Passes the request in `body` to the replica of `group`, which defaults to group 0.
 async fn in_group(
     node: &Replica,
     group: Option<String>,
@@ -68,7 +68,7 @@ async fn in_group(
     }
 }
 
-/// Carries out the request in `body`, if it is meant for this node and for the group with the id `cluster_id`,
+/// Executes the request in `body`, if it is addressed to this node and to the group with the id `cluster_id`,
 /// whose replica is `raft`.
 async fn check_and_execute(
     host: &Arc<Host>,
@@ -78,16 +78,16 @@ async fn check_and_execute(
     caller: &(dyn Display + Sync),
     body: &[u8],
 ) -> Outcome {
-    let not_understood = |cause: String| Outcome::Refused(raft.foreign_command(&cause));
     let (address, leader_request) = match Address::split(body) {
         Ok(taken) => taken,
-        Err(cause) => return not_understood(cause),
+        Err(cause) => return Outcome::Refused(raft.foreign_command(&cause)),
     };
     let me = raft.replica().node_id;
     if address.to != me || Some(address.cluster_id) != cluster_id {
-        let found = match address.to == me {
-            true => format!("node {me} of another cluster"),
-            false => format!("node {me} instead of node {}", address.to),
+        let found = if address.to == me {
+            format!("node {me} of another cluster")
+        } else {
+            format!("node {me} instead of node {}", address.to)
         };
         return Outcome::NotTaken(format!(
             "the node at {} is {found}: check the members' addresses",
@@ -103,20 +103,25 @@ async fn check_and_execute(
                 .await
         }
         Ok(leader_request) => {
-            if !matches!(
-                leader_request,
-                LeaderRequest::Write(_)
-                    | LeaderRequest::WriteInSession(..)
-                    | LeaderRequest::OpenSession(_)
-                    | LeaderRequest::IsRemoved(_)
-                    | LeaderRequest::ChangePlan(_)
-                    | LeaderRequest::Hears(_)
-            ) {
+            if is_admin_request(&leader_request) {
                 tracing::info!(id = me, group, order = ?leader_request, by = %caller, "an admin request was forwarded");
             }
             let within = Duration::from_millis(address.within_ms);
             execute(raft, host, group, leader_request, body.len(), within).await
         }
-        Err(cause) => not_understood(cause),
+        Err(cause) => Outcome::Refused(raft.foreign_command(&cause)),
     }
+}
+
+/// Whether the request is logged as an operator's, as opposed to routine traffic.
+fn is_admin_request(request: &LeaderRequest<Proposal>) -> bool {
+    !matches!(
+        request,
+        LeaderRequest::Write(_)
+            | LeaderRequest::WriteInSession(..)
+            | LeaderRequest::OpenSession(_)
+            | LeaderRequest::IsRemoved(_)
+            | LeaderRequest::ChangePlan(_)
+            | LeaderRequest::Hears(_)
+    )
 }

@@ -16,9 +16,10 @@ use crate::peers::whois;
 
 pub(crate) const EARLIER_RELEASE: &str = "it runs an earlier release, which sends no token: upgrade it first";
 
-/// Carries out `LeaderRequest::SetTokenRequired` on the leader `raft`, in about `within`.
+/// Executes `LeaderRequest::SetTokenRequired` on the leader `raft`, taking about `within` at most.
 pub(crate) async fn execute(raft: &dyn AnyRaft, host: &Host, required: bool, within: Duration) -> Outcome {
-    let (started, me) = (host.env.now(), raft.replica().node_id);
+    let started = host.env.now();
+    let me = raft.replica().node_id;
     let metrics = raft.metrics();
     let stored = &metrics.membership;
     if required {
@@ -29,27 +30,40 @@ pub(crate) async fn execute(raft: &dyn AnyRaft, host: &Host, required: bool, wit
             }
             None => return Outcome::NotTaken("the node has stopped".to_owned()),
         };
-        let (members, timeout) = (stored.membership.nodes(), whois::TIMEOUT.min(within / 2));
-        let ask = |id, _| objection(&*network, id, &members[&id]);
-        let answers = ask_each(&host.env, metrics.other_members(), Some(timeout), ask).await;
-        let late = |id| Some(format!("node {id}: it did not respond within {}", HumanTime(timeout)));
-        let objections: Vec<String> =
-            answers.into_iter().filter_map(|(id, objection)| objection.unwrap_or_else(|| late(id))).collect();
+        let members = stored.membership.nodes();
+        let timeout = whois::TIMEOUT.min(within / 2);
+        let answers = ask_each(&host.env, metrics.other_members(), Some(timeout), |id, _| {
+            objection(&*network, id, &members[&id])
+        })
+        .await;
+        let mut objections = Vec::new();
+        for (id, answer) in answers {
+            match answer {
+                Some(None) => {}
+                Some(Some(objection)) => objections.push(objection),
+                None => {
+                    objections.push(format!("node {id}: it did not respond within {}", HumanTime(timeout)))
+                }
+            }
+        }
         if !objections.is_empty() {
             return Outcome::Refused(token_not_confirmed(&objections));
         }
     }
-    // A node that has joined meanwhile was not asked.
+    // Require an unchanged membership, because a node that joined in the meantime was not asked.
     let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
     match before(&host.env, started + within, raft.set_token_required(required, unchanged)).await {
         Ok(Err(CallError::Refused(changed @ ChangeRefused::Precondition { .. }))) => {
             Outcome::NotTaken(changed.to_string())
         }
-        result => changed(result, within).map_or_else(|outcome| outcome, |_| Outcome::done(&())),
+        result => match changed(result, within) {
+            Ok(_) => Outcome::done(&()),
+            Err(failure) => failure,
+        },
     }
 }
 
-/// Why the member `id` has not shown that it sends the token of this node; `None` if it has.
+/// Returns `None` if member `id` has shown that it sends this node's token, and otherwise the reason.
 async fn objection(
     network: &dyn AnyTokenNetwork,
     id: u64,
@@ -59,7 +73,7 @@ async fn objection(
         Ok(Some(found)) if found == (Replica { node_id: id, store_id: member.store_id }) => return None,
         Ok(Some(found)) => format!("{found} responds at its address"),
         Ok(None) => EARLIER_RELEASE.to_owned(),
-        // It names the node.
+        // The error already names the node.
         Err(error) => return Some(error.to_string()),
     };
     Some(format!("node {id}: {reason}"))

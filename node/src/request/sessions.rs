@@ -1,4 +1,4 @@
-//! The node's own client sessions. In one of them, a write can be retried when the leader changes and still takes effect once.
+//! The node's own client sessions, which let it retry a write after a leader change without applying it twice.
 //!
 //! A session is for one write at a time, so a node opens as many as it has concurrent writes to a group, and reuses them.
 
@@ -24,7 +24,8 @@ pub(crate) type GroupName = (u64, Option<ClusterId>);
 #[derive(Default)]
 pub(crate) struct SessionPool(Mutex<BTreeMap<GroupName, Vec<(ClientSession, Timestamp)>>>);
 
-/// Returns its session to the pool even if the caller gives up. That write then takes effect before the session's next one, or never.
+/// Returns its session to the pool even if the caller is cancelled. The abandoned write then takes effect before
+/// the session's next one, or never.
 struct SessionGuard<'a> {
     pool: &'a SessionPool,
     group: GroupName,
@@ -39,25 +40,34 @@ impl Drop for SessionGuard<'_> {
 
 impl SessionPool {
     fn take(&self, group: GroupName, now: Timestamp) -> Option<ClientSession> {
-        let (mut groups, is_fresh) = (self.0.lock(), |(_, used): &(_, Timestamp)| now < *used + MAX_IDLE);
-        let idle = groups.get_mut(&group).and_then(Vec::pop).filter(is_fresh);
+        let mut groups = self.0.lock();
+        let idle =
+            groups.get_mut(&group).and_then(Vec::pop).filter(|(_, last_used)| is_fresh(*last_used, now));
         if idle.is_none() {
-            groups.retain(|_, sessions| sessions.last().is_some_and(is_fresh));
+            groups.retain(|_, sessions| {
+                sessions.last().is_some_and(|(_, last_used)| is_fresh(*last_used, now))
+            });
         }
         idle.map(|(session, _)| session)
     }
 }
 
+fn is_fresh(last_used: Timestamp, now: Timestamp) -> bool {
+    now < last_used + MAX_IDLE
+}
+
 pub(crate) type Writing<'a, T> = BoxFuture<'a, Result<T, WriteError>>;
 
-/// Calls `write` with the next sequence number of an idle session of `group`, or of one from `open`. `write` makes its own retries.
+/// Calls `write` with the next sequence number of an idle session of `group`, or of a new one from `open`.
+/// `write` handles its own retries.
 pub(crate) async fn in_session<'a, T>(
     host: &Host,
     group: GroupName,
     open: impl Fn() -> Writing<'a, ClientSession>,
     write: impl Fn(ClientSession) -> Writing<'a, T>,
 ) -> Result<T, WriteError> {
-    let (env, pool) = (&host.env, host.features.get::<SessionPool>());
+    let env = &host.env;
+    let pool = host.features.get::<SessionPool>();
     let end = env.now() + deadline::cap_timeout_ms(host.config.write_timeout_ms);
     loop {
         let session = match pool.take(group, env.now()) {
@@ -69,7 +79,7 @@ pub(crate) async fn in_session<'a, T>(
                 let session = ClientSession { sequence: session.sequence + 1, ..session };
                 let mut guard = SessionGuard { pool, group, session: Some((session, env.now())) };
                 match write(session).await {
-                    // If an attempt had been in doubt, the outcome would be unknown instead.
+                    // Safe to retry: if any attempt had been in doubt, the error would be `OutcomeUnknown`.
                     Err(WriteError::SessionOver { reason }) => {
                         guard.session = None;
                         pool.0.lock().remove(&group);
@@ -78,7 +88,7 @@ pub(crate) async fn in_session<'a, T>(
                     written => return written,
                 }
             }
-            // The command was not sent. Another session is as good, and a lost one expires.
+            // The command was not sent yet. Any other session will do, and a leaked one expires.
             Err(WriteError::OutcomeUnknown { reason }) => reason,
             Err(error) => return Err(error),
         };

@@ -1,4 +1,4 @@
-//! Gets a request to the leader, whichever node that is, and repeats it while that is safe.
+//! Delivers a request to the current leader, and retries it as long as that is safe.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::report::addresses_of;
 
-/// Nearly all requests are answered sooner, so only a few watch who leads.
+/// Nearly all requests are answered sooner than this, so only the slow ones watch for a leader change.
 const LEADER_WATCH_DELAY: Duration = Duration::from_millis(250);
 
 /// Writes `data`, in `session` if there is one. `C` must be the types of this replica.
@@ -61,7 +61,7 @@ pub(crate) async fn open_session(node: &Replica) -> Result<ClientSession, WriteE
     Ok(session)
 }
 
-/// Lets the leader carry out a request, and returns its answer.
+/// Has the leader execute a request, and returns its answer.
 pub(crate) async fn request<T: DeserializeOwned>(
     node: &Replica,
     leader_request: LeaderRequest,
@@ -70,8 +70,7 @@ pub(crate) async fn request<T: DeserializeOwned>(
     decode::<T, T>(&submit(node, leader_request.erased(), &encoded).await?)
 }
 
-/// Repeats a request until it is carried out, is refused, may not be repeated, or its time is over.
-/// Returns the answer.
+/// Retries a request until it succeeds, is refused, cannot safely be retried, or times out. Returns the answer.
 fn submit<'a>(
     node: &'a Replica,
     leader_request: LeaderRequest<Proposal>,
@@ -82,7 +81,8 @@ fn submit<'a>(
         let is_idempotent = leader_request.is_idempotent();
         let mut leader_request = Some(leader_request);
         let env = &node.host.env;
-        let (end, mut attempts) = (env.now() + limit, Attempts::new(limit));
+        let end = env.now() + limit;
+        let mut attempts = Attempts::new(limit);
         let mut left = limit;
         loop {
             let error = match try_request(node, &mut leader_request, encoded, left, is_idempotent)
@@ -103,7 +103,7 @@ fn submit<'a>(
     })
 }
 
-/// Makes one attempt. If this node leads, it carries out the request itself, otherwise it sends it to the
+/// Makes one attempt. If this node leads, it executes the request itself; otherwise it forwards it to the
 /// leader. The first attempt on this node takes `leader_request`; later ones decode it again from `encoded`.
 async fn try_request(
     node: &Replica,
@@ -148,10 +148,11 @@ async fn try_request(
     })
 }
 
-/// Sends a request to the leader, which the membership has at `listed`.
+/// Sends a request to the leader, whose address in the membership is `listed`.
 async fn forward(node: &Replica, listed: &str, address: Address, encoded: &[u8]) -> Outcome {
     let Host { env, forwarder, .. } = &*node.host;
-    let (end, mut refusal) = (env.now() + Duration::from_millis(address.within_ms), None);
+    let end = env.now() + Duration::from_millis(address.within_ms);
+    let mut refusal = None;
     let (first, second) = addresses_of(node, address.to, listed);
     for target in [first].into_iter().chain(second) {
         if target != listed
@@ -174,22 +175,24 @@ async fn forward(node: &Replica, listed: &str, address: Address, encoded: &[u8])
     Outcome::NotTaken(refusal.expect("the listed address is always tried"))
 }
 
-/// Whether the store of the member `id` is at `address`. Any other program may have taken a former address, even a duplicate.
+/// Whether member `id`'s store answers at `address`. Any other process may have taken over a former address,
+/// even a split-brain duplicate.
 async fn answers_at(node: &Replica, id: u64, address: &str) -> bool {
     let store_id =
         node.raft.metrics().membership.membership.nodes().get(&id).map(|member| member.store_id.to_string());
     matches!(node.host.forwarder.whois(address).await, Found::Node(status) if Some(&status.store_id) == store_id.as_ref())
 }
 
-/// Completes when another node than `leader` leads. A paused one would keep a request waiting for seconds more.
+/// Completes when a node other than `leader` leads. A paused leader would otherwise keep the request waiting
+/// for several more seconds.
 async fn is_replaced(node: &Replica, leader: u64) {
     node.host.env.sleep(LEADER_WATCH_DELAY).await;
     let replaced =
-        node.raft.wait_for_event(|metrics| metrics.current_leader.is_some_and(|now| now != leader));
+        node.raft.wait_for_event(|metrics| metrics.current_leader.is_some_and(|current| current != leader));
     if Box::pin(replaced).await.is_err() {
         std::future::pending().await
     }
-    // A leader that has handed over answers in a moment.
+    // A leader that has just transferred leadership will answer shortly, so give it time.
     node.host.env.sleep(LEADER_WATCH_DELAY).await;
 }
 
@@ -204,8 +207,9 @@ fn decode<T: DeserializeOwned, Named>(answer: &[u8]) -> Result<T, WriteError> {
         .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<Named>(&cause) })
 }
 
-/// Refuses a write that no leader could accept. It may be too large. Or it cannot be decoded again, and such
-/// a proposal must never get into a log. Returns it as followers will decode it, so that a lossy encoding cannot make the leader diverge.
+/// Refuses a write that no leader could accept: one that is too large, or one that cannot be decoded again and
+/// so must never enter a log. Returns the write as followers will decode it, so that a lossy encoding cannot
+/// make the leader diverge.
 fn check_write<C: NodeTypeConfig>(encoded: &[u8], limit: u64) -> Result<LeaderRequest<C::D>, WriteError> {
     let size = encoded.len() as u64;
     if size > limit.saturating_add(REQUEST_OVERHEAD_BYTES as u64) {

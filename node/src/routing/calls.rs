@@ -61,7 +61,7 @@ pub(crate) fn to_slot<'a>(
                 }
                 Some(Route { group, id: None, .. }) => incomplete(group),
                 Some(route @ Route { group, id: Some(id), .. }) => {
-                    // This node may be cut off for good, so the client should ask another one now.
+                    // This node may be cut off permanently, so the client should try another one now.
                     known.check(plan, group, id).map_err(|reason| WriteError::NotWritten { reason })?;
                     match to_group(node, plan, route, call, end.since(env.now())).await.into_result() {
                         Err(WriteError::NotWritten { reason } | WriteError::Moved { reason }) => reason,
@@ -77,7 +77,7 @@ pub(crate) fn to_slot<'a>(
     })
 }
 
-/// Fails if this node has stopped or left its cluster, so that its plan says nothing.
+/// Fails if this node has stopped or left its cluster, in which case its plan is meaningless.
 pub(crate) fn check_may_serve(node: &Replica) -> Result<(), WriteError> {
     let metrics = node.raft.metrics();
     if let Some(fatal) = node.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
@@ -99,7 +99,8 @@ pub(crate) fn to_group<'a>(
     limit: Duration,
 ) -> BoxFuture<'a, Outcome> {
     Box::pin(async move {
-        let (group, me) = (route.group, node.raft.replica().node_id);
+        let group = route.group;
+        let me = node.raft.replica().node_id;
         let Some(id) = route.id else { return Outcome::NotTaken(incomplete(group)) };
         plan.failures().sort(&mut route, me, node.host.env.now());
         if call.is_stale_read {
@@ -111,7 +112,7 @@ pub(crate) fn to_group<'a>(
             Ok(outcome) => return outcome,
             Err(Unanswered { errors, .. }) => errors,
         };
-        // A replica that may come back says more than a refusal by an old release.
+        // A replica that may recover is more informative than a refusal by an old release.
         match errors.into_iter().max_by_key(|outcome| !matches!(outcome, Outcome::Refused(_))) {
             Some(Outcome::Unknown(reason)) if call.sent == Sent::Read => Outcome::NotTaken(reason),
             Some(outcome) => outcome,

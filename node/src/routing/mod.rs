@@ -1,4 +1,4 @@
-//! Takes a request to a replica of its group, on this node or another. Every entry point goes through here.
+//! Routes a request to a replica of its group, on this node or another. Every entry point goes through here.
 //!
 //! - `replicas` tries the replicas of one group in turn, and remembers which have failed.
 //! - `calls` sends an encoded call that way, and follows a slot when it moves.

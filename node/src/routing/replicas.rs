@@ -13,27 +13,29 @@ use super::{Route, Target};
 use crate::base::deadline::RETRY_PAUSE;
 use crate::host::replica::Replica;
 
-/// How long a failure counts.
+/// How long a replica is avoided after a failure.
 const FAILURE_TTL: Duration = Duration::from_secs(10);
 
-/// Recent failures: of a replica, by node and group, and of any replica on another node.
+/// The times of recent failures, by node and group. An entry without a group covers any replica on another node.
 #[derive(Default)]
 pub(crate) struct Failures(Mutex<BTreeMap<(u64, Option<u64>), Timestamp>>);
 
 impl Failures {
     /// Records how a request to the replica of `group` on `node` has failed. `me` is this node.
     pub(crate) fn record(&self, me: u64, (node, group): (u64, u64), effect: Effect, now: Timestamp) {
-        // A refusal is about the request, and an overloaded leader is the same behind every replica.
+        // A refusal concerns the request, and every replica would forward to the same overloaded leader.
         if matches!(effect, Effect::NotTaken | Effect::Unknown) {
             let mut failures = self.0.lock();
             failures.insert((node, Some(group)), now);
-            failures.extend((node != me).then_some(((node, None), now)));
+            if node != me {
+                failures.insert((node, None), now);
+            }
         }
     }
 
     /// When the replica last failed, if that was recently.
     pub(crate) fn of(&self, node: u64, group: Option<u64>, now: Timestamp) -> Option<Timestamp> {
-        self.0.lock().get(&(node, group)).copied().filter(|at| now < *at + FAILURE_TTL)
+        self.0.lock().get(&(node, group)).copied().filter(|failed_at| now < *failed_at + FAILURE_TTL)
     }
 
     /// Puts the local replica first and those that have failed last, even the local one. The latest failure comes last.
@@ -45,18 +47,18 @@ impl Failures {
     }
 }
 
-/// One try of one replica.
+/// One attempt on one replica.
 pub(crate) struct Attempt<'a> {
     pub(crate) target: &'a Target,
     /// How many replicas were tried before.
     pub(crate) number: usize,
-    /// The time that is left for this and all later tries.
+    /// The time that is left for this and all later attempts.
     pub(crate) left: Duration,
 }
 
 /// No replica has answered for the group.
 pub(crate) struct Unanswered<E> {
-    /// What the tries may have done.
+    /// What effect the attempts may have had.
     #[cfg_attr(not(any(feature = "routes", test)), expect(dead_code))]
     pub(crate) sent: Sent,
     /// In order. Empty if there was no replica, or no time.
@@ -72,8 +74,10 @@ pub(crate) async fn try_each<'a, T, E>(
     limit: Duration,
     ask: impl Fn(Attempt<'a>) -> BoxFuture<'a, Result<T, (Effect, E)>>,
 ) -> Result<T, Unanswered<E>> {
-    let (env, me) = (&node.host.env, node.raft.replica().node_id);
-    let (end, mut errors) = (env.now() + limit, Vec::new());
+    let env = &node.host.env;
+    let me = node.raft.replica().node_id;
+    let end = env.now() + limit;
+    let mut errors = Vec::new();
     for (number, target) in route.targets.iter().enumerate() {
         let left = end.since(env.now());
         if !attempts::has_time(sent, limit, left) {

@@ -19,15 +19,17 @@ pub(crate) async fn next_page<A: Protocol>(
     request: &FeedRequest,
     timeout: Option<Duration>,
 ) -> Result<FeedAnswer, ReadError> {
-    let (env, gauges) = (&replica.host.env, state.gauges());
-    let (end, mut is_confirmed) = (timeout.map(|timeout| env.now() + timeout), false);
+    let env = &replica.host.env;
+    let gauges = state.gauges();
+    let end = timeout.map(|timeout| env.now() + timeout);
+    let mut is_confirmed = false;
     loop {
         state.check()?;
         let applied = gauges.applied().unwrap_or(0);
         let page = query_tables(state, TableQuery::Feed(request.clone())).await?;
-        // This follows the read, so it knows of every cut that the page does.
+        // Check the history after the read, so that it includes every cut that the page reflects.
         let (version_offset, cut) = history(gauges, request)?;
-        // The record of a loss may cover versions whose rows have come back.
+        // A loss record may cover versions whose rows have since been recovered.
         if let Some(cut) = cut
             && !query_tables::<A, bool>(state, TableQuery::FeedHas(request.clone())).await?
         {
@@ -53,7 +55,7 @@ pub(crate) async fn next_page<A: Protocol>(
             None => waiting.await?,
             Some(end) => match env.timeout(end.since(env.now()), waiting).await {
                 Ok(applied) if env.now() < end => applied?,
-                // "Nothing new" must not come from a replica that is cut off.
+                // A replica that is cut off must not report that nothing is new.
                 _ => return replica.confirmed(Consistency::Linearizable).await.map(|_| page),
             },
         };
@@ -68,15 +70,19 @@ async fn query_tables<A: Protocol, T: DeserializeOwned>(
         .map_err(|reason| ReadError::Refused { reason })
 }
 
-/// By how much a version exceeds its log index in this group, and the cut that has lost the consumer's position.
+/// Returns the offset from log indexes to versions in this group, and the history cut that lost the consumer's
+/// position, if any.
 fn history(gauges: &Gauges, request: &FeedRequest) -> Result<(u64, Option<HistoryCut>), ReadError> {
     let Some(gate) = gauges.gate() else {
         return Ok((0, gauges.cuts().into_iter().find(|cut| cut.has_lost(request.after))));
     };
     let served = gate.slots_for(None).ok_or_else(moved)?;
-    // A plain table keeps all slots in their group, so any of them has the group's cuts.
-    let first = || served.ranges().next().map(|range| *range.start());
-    match request.routing_key.as_deref().map(slot_of).or_else(first) {
+    let slot = match &request.routing_key {
+        Some(key) => Some(slot_of(key)),
+        // A plain table pins all slots to their group, so any served slot has the group's cuts.
+        None => served.ranges().next().map(|range| *range.start()),
+    };
+    match slot {
         Some(slot) if served.contains(slot) => Ok((gate.version_offset(), gate.cut(slot, request.after))),
         _ => Err(moved()),
     }

@@ -58,7 +58,7 @@ impl<A: Protocol> GroupStates<A> {
         self.states.lock().iter().filter_map(|(group, state)| Some((*group, state.upgrade()?))).collect()
     }
 
-    /// Makes the state machine of each other group, and keeps its state here.
+    /// Returns the factory for the other groups' state machines, which registers each new state here.
     pub(crate) fn machines(
         &self,
         kind: Arc<dyn StateKind<A>>,

@@ -1,4 +1,4 @@
-//! The typed ends of requests that find their group by their keys.
+//! The typed layer of requests that are routed by key: it encodes and decodes the application's values.
 
 use std::any::Any;
 use std::path::PathBuf;
@@ -54,7 +54,8 @@ pub(crate) async fn write_once_in<A: Protocol>(
             .map_err(|cause| WriteError::Refused { reason: values::unreadable::<A::Command>(&cause) });
         async move { Ok(write_in::<A>(replica, Some(session), command?).await?.reply) }.boxed()
     };
-    let (host, group) = (&replica.host, (replica.group().unwrap_or(0), replica.cluster_id()));
+    let host = &replica.host;
+    let group = (replica.group().unwrap_or(0), replica.cluster_id());
     let writing = in_session(host, group, || submit::open_session(replica).boxed(), write);
     deadline::with_timeout(&host.env, Duration::from_millis(host.config.write_timeout_ms), writing).await
 }
@@ -88,13 +89,18 @@ fn slot_of_command<A: Protocol>(named: Option<u16>, command: &A::Command) -> Res
 }
 
 fn encode_command<A: Protocol>(command: A::Command) -> Result<Bytes, WriteError> {
-    let refused = |error| WriteError::Refused { reason: format!("the command cannot be encoded: {error}") };
-    postcard::to_stdvec(&command).map(Bytes::from).map_err(refused)
+    postcard::to_stdvec(&command)
+        .map(Bytes::from)
+        .map_err(|error| WriteError::Refused { reason: format!("the command cannot be encoded: {error}") })
 }
 
 fn decode_reply<A: Protocol>(reply: &[u8]) -> Result<A::Reply, WriteError> {
     values::decode(reply)
         .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<A::Reply>(&cause) })
+}
+
+fn read_refused(reason: String) -> ReadError {
+    ReadError::Refused { reason }
 }
 
 /// Like [`write_by_key`], for a query.
@@ -105,13 +111,13 @@ pub(crate) async fn read_by_key<A: Protocol>(
     query: A::Query,
     consistency: Consistency,
 ) -> Result<Answered<A::Answer>, ReadError> {
-    let (keys, refused) = (keys::<A>(), |reason: String| ReadError::Refused { reason });
-    let slot = one_slot(named, keys.of_query(&query)).map_err(refused)?;
-    let slot = slot.ok_or_else(|| refused(NAMES_NO_GROUP.to_owned()))?;
-    let encoded = (keys.codecs().0.encode)(&query).map_err(refused)?;
+    let keys = keys::<A>();
+    let slot = one_slot(named, keys.of_query(&query)).map_err(read_refused)?;
+    let slot = slot.ok_or_else(|| read_refused(NAMES_NO_GROUP.to_owned()))?;
+    let encoded = (keys.codecs().0.encode)(&query).map_err(read_refused)?;
     let answer = calls::read(node, (slot, known), encoded.into(), consistency).await?;
-    let unreadable = |cause: String| refused(values::unreadable::<A::Answer>(&cause));
-    answer.try_map(|answer| (keys.codecs().1.decode)(&answer).map_err(unreadable))
+    let decoded = answer.try_map(|answer| (keys.codecs().1.decode)(&answer));
+    decoded.map_err(|cause| read_refused(values::unreadable::<A::Answer>(&cause)))
 }
 
 impl<A: Protocol> GroupStates<A> {
@@ -131,9 +137,9 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         session: Option<ClientSession>,
         command: &[u8],
     ) -> Result<Vec<u8>, WriteError> {
-        let foreign =
-            |cause: String| WriteError::Refused { reason: values::foreign_command::<A::Command>(&cause) };
-        let written = write_in::<A>(replica, session, values::decode(command).map_err(foreign)?).await?;
+        let command = values::decode(command)
+            .map_err(|cause| WriteError::Refused { reason: values::foreign_command::<A::Command>(&cause) })?;
+        let written = write_in::<A>(replica, session, command).await?;
         postcard::to_stdvec(&written.reply).map_err(|error| WriteError::OutcomeUnknown {
             reason: format!("it took effect, but the reply cannot be encoded: {error}"),
         })
@@ -145,13 +151,13 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         query: &[u8],
         consistency: Consistency,
     ) -> Result<Vec<u8>, ReadError> {
-        let (keys, state) = (keys::<A>(), self.usable(replica.group().unwrap_or(0))?);
-        let unreadable =
-            |cause: String| ReadError::Refused { reason: values::unreadable::<A::Query>(&cause) };
-        let query = (keys.codecs().0.decode)(query).map_err(unreadable)?;
+        let keys = keys::<A>();
+        let state = self.usable(replica.group().unwrap_or(0))?;
+        let query = (keys.codecs().0.decode)(query)
+            .map_err(|cause| read_refused(values::unreadable::<A::Query>(&cause)))?;
         replica.confirmed(consistency).await?;
         let answer = state.query(query).await?;
-        (keys.codecs().1.encode)(&answer).map_err(|reason| ReadError::Refused { reason })
+        (keys.codecs().1.encode)(&answer).map_err(read_refused)
     }
 
     async fn follow(
@@ -191,7 +197,7 @@ impl<A: Protocol> Keyed for GroupStates<A> {
 
     #[cfg(feature = "sled")]
     async fn set_aside_entries(&self, group: u64, first: u64) -> Result<(), String> {
-        // The replica of `group` may have been unable to start.
+        // Go through group 0, because the replica of `group` may have failed to start.
         self.get(0).ok_or("the node has stopped")?.set_aside_entries(group, first).await
     }
 }

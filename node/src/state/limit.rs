@@ -1,7 +1,7 @@
 //! The sizes of a node's states, and the limit on them.
 //!
-//! The leader judges a write before it appends it, by the size of its own state. Sizes differ between nodes, so
-//! `apply` must not depend on them. Writes that are under way can take the state beyond the limit.
+//! The leader checks a write against the size of its own state before appending it. Sizes differ between nodes,
+//! so `apply` must not depend on them. Writes in flight can push the state past the limit.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use openraft_client::Protocol;
 use openraft_engine::Timestamp;
 
 use super::groups::GroupStates;
-use super::{Gauges, SharedState, StateSettings};
+use super::{SharedState, StateSettings};
 use crate::host::group_info::GroupLoad;
 use crate::safeguards::space::{Estimate, StateSizes};
 
@@ -53,11 +53,13 @@ impl<A: Protocol> StateSizes for Sizes<A> {
     }
 
     fn loads(&self, started: Timestamp, now: Timestamp) -> BTreeMap<u64, GroupLoad> {
-        let load = |gauges: &Gauges| {
+        let mut loads = BTreeMap::new();
+        for (group, state) in &self.states.all() {
+            let gauges = state.gauges();
             let [writes_per_s, reads_per_s] = gauges.traffic.rates(started, now);
-            GroupLoad { bytes: gauges.size(), writes_per_s, reads_per_s }
-        };
-        self.states.all().iter().map(|(group, state)| (*group, load(state.gauges()))).collect()
+            loads.insert(*group, GroupLoad { bytes: gauges.size(), writes_per_s, reads_per_s });
+        }
+        loads
     }
 
     fn limit(&self) -> Option<u64> {
@@ -65,8 +67,8 @@ impl<A: Protocol> StateSizes for Sizes<A> {
     }
 
     fn adds_data(&self, command: &dyn Any) -> bool {
-        let command = || command.downcast_ref().expect("a node has one type of commands");
-        self.adds_data.is_some_and(|adds_data| adds_data(command()))
+        let Some(adds_data) = self.adds_data else { return false };
+        adds_data(command.downcast_ref().expect("a node has one type of commands"))
     }
 
     fn estimate(&self, group: u64, command: &dyn Any) -> Option<Estimate> {

@@ -1,7 +1,10 @@
-//! The state of an application, in `memory` or on `disk`. This file has what handles and builder need of both kinds.
+//! The application's state, in `memory` or on `disk`. This file has what the handles and the builder need from
+//! both kinds.
 //!
-//! `groups` has the states of all groups, `limit` their sizes, and `traffic` their requests. `watching` waits until one has
-//! applied an entry, and `following` until a feed has events. `keyed` writes and reads by the keys of the application. `screen` judges writes through the bare handle.
+//! - `groups` holds the states of all groups, `limit` tracks their sizes, and `traffic` their request rates.
+//! - `watching` waits until a state has applied an entry, and `following` until a feed has events.
+//! - `keyed` routes writes and reads by the application's keys.
+//! - `screen` checks writes that go directly through the Raft handle.
 
 #[cfg(feature = "sled")]
 pub(crate) mod disk;
@@ -39,7 +42,7 @@ use crate::safeguards::comparison::Comparisons;
 pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
     fn gauges(&self) -> &Gauges;
 
-    /// Fails if a query would, so that a read need not wait for its confirmation.
+    /// Fails if a query would, so that a read can fail without waiting for its confirmation.
     fn check(&self) -> Result<(), ReadError>;
 
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError>;
@@ -57,7 +60,7 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
         Ok(())
     }
 
-    /// The same for the log entries of any group on this node, from an index on.
+    /// Like [`set_aside`](Self::set_aside), for the log entries of any group on this node, from an index onward.
     #[cfg(feature = "sled")]
     async fn set_aside_entries(&self, _group: u64, _first: u64) -> Result<(), String> {
         Ok(())
@@ -66,13 +69,13 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
 
 pub(crate) type SharedState<A> = Arc<dyn AnyState<A>>;
 
-/// Gives a state its type back.
+/// Downcasts a type-erased state.
 pub(crate) fn downcast<A: Protocol, T: AnyState<A>>(state: SharedState<A>) -> Arc<T> {
     let state: Arc<dyn Any + Send + Sync> = state;
     state.downcast().unwrap_or_else(|_| panic!("{OTHER_KIND}"))
 }
 
-/// Only a type that implements both traits can meet this.
+/// This can only happen to a type that implements both traits.
 pub(crate) const OTHER_KIND: &str = "an App method was called on a DiskApp node, or vice versa";
 
 /// Fails while `fence` is raised.
@@ -94,18 +97,18 @@ pub(crate) struct Pages {
     pub(crate) reusable_bytes: u64,
 }
 
-/// How far a state is, and how large. Its state machine notes both when readers can see the change.
+/// The progress and size of a state. Its state machine updates them once readers can see a change.
 #[derive(Default)]
 pub(crate) struct Gauges {
     /// The index after the last applied entry.
     applied_end: AtomicU64,
     /// The size in bytes, plus one. 0 if it is not known.
     size: AtomicU64,
-    /// Whether the state applies nothing until its disk has room.
+    /// Whether the state has paused applying until its disk has free space.
     is_waiting: AtomicBool,
-    /// Whether its database waits for room on a thread of its own.
+    /// Whether its database is waiting for free space on its own thread.
     is_database_waiting: AtomicBool,
-    /// How many bytes of new data its database can take without a larger file.
+    /// How many bytes of new data its database can store without growing its file.
     reusable_bytes: AtomicU64,
     /// What a rewrite of its tables' file would free.
     unused_bytes: AtomicU64,
@@ -113,10 +116,10 @@ pub(crate) struct Gauges {
     page_bytes: AtomicU64,
     changed: Notify,
     plan: Mutex<PlanTable>,
-    /// Is told when `plan` changes.
+    /// Notified when `plan` changes.
     plan_changed: Notify,
     cuts: Mutex<Box<[HistoryCut]>>,
-    /// Unset if the node fences nothing.
+    /// Unset if fencing is disabled.
     fence: OnceLock<Arc<StateFence<u64>>>,
     pub(crate) traffic: traffic::Traffic,
 }
@@ -132,7 +135,8 @@ impl Gauges {
         self.gate().map_or(Ok(()), |gate| gate.slots_for(key).map(drop).ok_or_else(moved))
     }
 
-    /// The same for a query, whose key it returns. Call this after the read is confirmed.
+    /// Like [`check_slot`](Self::check_slot), for a query, and returns its key. Call this after the read is
+    /// confirmed.
     pub(crate) fn admit<A: Protocol>(&self, query: &A::Query) -> Result<Option<Key>, ReadError> {
         let Some(key) = A::keys().map(|keys| keys.of_query(query)) else { return Ok(None) };
         self.check_slot(key).map(|()| key)
@@ -171,9 +175,11 @@ impl Gauges {
         self.size.store(bytes.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// With `None`, the last size stays.
+    /// If `size` is `None`, the previous size is kept.
     pub(crate) fn record_applied(&self, applied_end: u64, size: Option<u64>) {
-        size.inspect(|size| self.record_size(*size));
+        if let Some(size) = size {
+            self.record_size(size);
+        }
         self.applied_end.store(applied_end, Ordering::SeqCst);
         self.changed.notify_waiters();
     }
@@ -211,7 +217,7 @@ impl Gauges {
         }
     }
 
-    /// Notes whether the state waits for room. Returns whether it did before.
+    /// Records whether the state is waiting for free space, and returns the previous value.
     #[cfg(feature = "sled")]
     pub(crate) fn record_waiting(&self, is_waiting: bool) -> bool {
         self.is_waiting.swap(is_waiting, Ordering::Relaxed)
@@ -254,7 +260,7 @@ impl Gauges {
         self.applied_end.load(Ordering::SeqCst).checked_sub(1)
     }
 
-    /// Waits until the entry at `index` is applied, and returns the last one that is.
+    /// Waits until the entry at `index` is applied, and returns the last applied index.
     pub(crate) async fn reaches(&self, index: u64) -> u64 {
         loop {
             let changed = self.changed.notified();
@@ -294,7 +300,7 @@ pub(crate) struct Context<A: Protocol> {
     pub(crate) budget: Arc<crate::budget::Budget>,
     #[cfg(feature = "sled")]
     pub(crate) departures: Arc<crate::plan::local::departures::Departures>,
-    /// It leads nowhere if the node has stores of its own.
+    /// Cannot be upgraded if the node uses custom stores.
     #[cfg(feature = "sled")]
     pub(crate) store: std::sync::Weak<openraft_storage_sled::SledStore<NodeTypes<A>>>,
 }
@@ -310,7 +316,7 @@ pub(crate) struct StateSettings<A: Protocol> {
     pub(crate) table_memory: Option<u64>,
     pub(crate) adds_data: Option<fn(&A::Command) -> bool>,
     pub(crate) cost: Option<limit::CostOf<A>>,
-    /// False only in tests that stand for an earlier release.
+    /// False only in tests that simulate an earlier release.
     pub(crate) passes_cuts: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The node's rules for writes, for a program that writes through [`Node::raft`](crate::Node::raft).
+//! Enforces the node's rules on writes that an application makes through [`Node::raft`](crate::Node::raft).
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use crate::plan::local::Planning;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::space::StateSizes;
 
-/// Lets `raft` refuse a command that needs a later version of the application, belongs to another group, or passes the limit.
+/// Makes `raft` refuse a command that needs a later application version, belongs to another group, or adds data
+/// to a state that has reached its limit.
 pub(crate) fn screen_writes<A: Protocol>(
     raft: &Raft<NodeTypes<A>>,
     group: u64,
@@ -21,7 +22,9 @@ pub(crate) fn screen_writes<A: Protocol>(
     if sizes.limit().is_none() && !version.has_rule() && A::keys().is_none() {
         return;
     }
-    let (sizes, version, planning) = (sizes.clone(), version.clone(), planning.cloned());
+    let sizes = sizes.clone();
+    let version = version.clone();
+    let planning = planning.cloned();
     raft.screen_writes(Box::new(move |command, stated| {
         version.screen(command, stated).map_err(Objection::ToAppending)?;
         if let Some((planning, key)) =

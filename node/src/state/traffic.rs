@@ -1,4 +1,4 @@
-//! `Traffic`: counts the commands and queries of one replica, and makes rates of them when somebody looks.
+//! `Traffic`: counts the commands and queries of one replica, and computes their rates on demand.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,17 +6,17 @@ use std::time::Duration;
 use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
-/// A rate is the average over this time at least, unless the node has started since.
+/// Rates are averaged over at least this long, unless the node started more recently.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// A moment, with the commands and the queries up to then.
+/// A sample: a time, and the counts of commands and queries up to then.
 type Mark = (Timestamp, [u64; 2]);
 
 #[derive(Default)]
 pub(crate) struct Traffic {
     commands: AtomicU64,
     queries: AtomicU64,
-    /// Two looks that are a window apart or more, the older first.
+    /// Two samples that are at least a window apart, the older first.
     marks: Mutex<Option<[Mark; 2]>>,
 }
 
@@ -29,7 +29,7 @@ impl Traffic {
         self.queries.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Commands and queries in a second.
+    /// Commands per second and queries per second.
     pub(super) fn rates(&self, started: Timestamp, now: Timestamp) -> [u64; 2] {
         let mut marks = self.marks.lock();
         let counts = [&self.commands, &self.queries].map(|count| count.load(Ordering::Relaxed));
@@ -38,7 +38,7 @@ impl Traffic {
             *older = std::mem::replace(newer, (now, counts));
         }
         let seconds = now.since(older.0).as_secs_f64().max(1.0);
-        [0, 1].map(|at| ((counts[at] - older.1[at]) as f64 / seconds).round() as u64)
+        [0, 1].map(|kind| ((counts[kind] - older.1[kind]) as f64 / seconds).round() as u64)
     }
 }
 

@@ -10,9 +10,10 @@ use crate::plan::local::keyed::moved;
 #[cfg(feature = "routes")]
 use crate::plan::stored::owned_slots::Gate;
 
-/// Waits until the state with these gauges has the entry at `index`, and returns the last one that it has.
-/// Fails if this node should no longer be waited for: another one may have the entry long before. Also fails
-/// if the entry before `index`, which the caller has seen, is lost.
+/// Waits until the state with these gauges has applied the entry at `index`, and returns the last applied index.
+///
+/// Fails if there is no point in waiting on this node, because another may get the entry much sooner. Also fails
+/// if the entry before `index`, which the caller has seen, was lost.
 pub(crate) async fn await_applied(node: &Replica, gauges: &Gauges, index: u64) -> Result<u64, ReadError> {
     tokio::select! {
         biased;
@@ -26,7 +27,7 @@ pub(crate) async fn await_applied(node: &Replica, gauges: &Gauges, index: u64) -
     }
 }
 
-/// Returns when the replica has stopped or was removed, or finds no leader within the time of a read.
+/// Returns when the replica has stopped or was removed, or finds no leader within the read timeout.
 async fn until_cut_off(node: &Replica) -> ReadError {
     loop {
         if let Err(fatal) = node.raft.wait_for_event(|metrics| metrics.current_leader.is_none()).await {

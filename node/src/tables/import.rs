@@ -68,7 +68,7 @@ fn check_is_new(file: &Path) -> Result<(), StateError> {
     }
 }
 
-/// A new directory, which is removed with this value.
+/// A temporary directory, which is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -88,7 +88,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // The next import of this file reports a directory that stays.
+        // If this fails, the next import of the same file reports the leftover directory.
         drop(fs::remove_dir_all(&self.0));
     }
 }

@@ -14,7 +14,7 @@ use crate::state::disk::error::StateError;
 
 const CACHE_BYTES: usize = 1 << 20;
 
-/// Stands for any application.
+/// A placeholder for an unknown application.
 struct Unknown;
 
 impl Protocol for Unknown {
@@ -33,14 +33,14 @@ impl TableApp for Unknown {
         Ok(())
     }
 
-    /// The application may have a form of its own. Every page was verified before this call.
+    /// Writes nothing, because the application may use its own format. Every page was verified before this call.
     fn snapshot(_: &View, _: &mut dyn Write) -> Result<(), StateError> {
         Ok(())
     }
 }
 
 impl StateOpener {
-    /// Opens any tables in their place, and changes no byte. It serves only to examine them.
+    /// Opens any application's tables in place and read-only, for inspection.
     pub(crate) fn of_any_tables() -> Self {
         let inspect = |opening: &Opening| {
             let tables =

@@ -1,7 +1,8 @@
 //! Moves the state of a former [`DiskApp`](crate::DiskApp) into tables.
 //!
-//! The tables are filled in a subdirectory. When they are durable and verified, the former file gets another name, so that no older
-//! program can go on with it. From then on, whatever has the former name does not count. Then the tables move up.
+//! The tables are built in a subdirectory. Once they are durable and verified, the old file is renamed, so that
+//! an older version of the application cannot continue with it. From then on, any file with the old name is
+//! ignored. Finally, the tables move up into the state's directory.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -44,7 +45,8 @@ impl Migration {
     }
 
     pub(super) fn run_if_due(self, opening: &Opening) -> Result<(), StateError> {
-        let (dir, unfinished) = (&opening.directory, opening.directory.join(UNFINISHED));
+        let dir = &opening.directory;
+        let unfinished = dir.join(UNFINISHED);
         if !Store::is_in(dir)? {
             match (length_of(&dir.join(self.file))?, length_of(&self.kept_in(dir))?) {
                 (Some(bytes), None) => self.prepare(opening, bytes)?,
@@ -58,7 +60,7 @@ impl Migration {
                 _ => {}
             }
             if Store::is_in(&unfinished)? {
-                // A killed process may have renamed the former file.
+                // A killed process may have renamed the old file without syncing the directory.
                 fs::sync_dir(dir)?;
                 Store::relocate(&unfinished, dir)?;
             }
@@ -70,15 +72,17 @@ impl Migration {
         dir.join(format!("{}.{MIGRATED}", self.file))
     }
 
-    /// Fills the subdirectory from the former file, which has `bytes`, and puts that aside.
+    /// Builds the tables in the subdirectory from the old file, whose size is `bytes`, and renames that file.
     fn prepare(self, Opening { group, directory, reporter }: &Opening, bytes: u64) -> Result<(), StateError> {
-        let (former, unfinished) = (directory.join(self.file), directory.join(UNFINISHED));
-        // Otherwise groups would count on the same room.
+        let former = directory.join(self.file);
+        let unfinished = directory.join(UNFINISHED);
+        // Migrate one group at a time, or several would count on the same free space.
         let _turn = reporter.turn_to_migrate();
         remove(&unfinished)?;
-        // A tool has no node that knows its disk.
+        // Also ask the file system, because an offline tool has no node that tracks the disk.
         if !reporter.has_room(bytes) || StatePlace::room_in(directory) < bytes {
-            let (file, mib) = (self.file, bytes.div_ceil(1 << 20));
+            let file = self.file;
+            let mib = bytes.div_ceil(1 << 20);
             return Err(StateError::no_room(format!(
                 "migrating {file} into tables needs up to {mib} MiB, but the disk does not have that much \
                  free space"
@@ -87,7 +91,7 @@ impl Migration {
         tracing::info!(group, file = %former.display(), bytes, "migrating the state into tables");
         fs::create_dir(&unfinished, 0o700)?;
         fs::sync_dir(directory)?;
-        // If they stay, the next attempt removes them.
+        // If the cleanup fails, the next attempt removes the files.
         self.fill(&former, &unfinished, reporter.pool()).inspect_err(|_| drop(remove(&unfinished)))?;
         let kept = self.kept_in(directory);
         fs::rename(&former, &kept)?;
@@ -99,11 +103,18 @@ impl Migration {
     }
 
     fn fill(self, former: &Path, dir: &Path, pool: &Pool) -> Result<(), StateError> {
-        let (store, mut copied) = (Store::open(dir, pool, CACHE_BYTES).map_err(of_new_file)?, Ok(()));
+        let store = Store::open(dir, pool, CACHE_BYTES).map_err(of_new_file)?;
+        // Keep the errors of `copy` separate, because they concern the old file.
+        let mut copied = Ok(());
         let loaded = store.load(|tables| {
-            let records = (self.copy)(former, tables);
-            copied = records
-                .map(|records| records.iter().for_each(|(key, value)| tables.put(RECORDS, key, value)));
+            match (self.copy)(former, tables) {
+                Ok(records) => {
+                    for (key, value) in &records {
+                        tables.put(RECORDS, key, value);
+                    }
+                }
+                Err(error) => copied = Err(error),
+            }
             Ok(())
         });
         loaded.map_err(of_new_file).and(copied)?;
@@ -111,7 +122,7 @@ impl Migration {
     }
 }
 
-/// Damage of the new file says nothing about the state.
+/// Converts an error of the new tables. Corruption in them does not mean that the state is corrupt.
 fn of_new_file(error: Error) -> StateError {
     match error.kind() {
         TableErrorKind::Damaged => {
@@ -136,10 +147,14 @@ fn remove(dir: &Path) -> Result<(), StateError> {
     }
 }
 
-/// Fails if `dir` has the files of another database, and no tables. New ones would hide those from a later migration.
+fn is_foreign(path: &Path) -> bool {
+    path.extension().is_none_or(|extension| extension != MIGRATED && extension != "new")
+}
+
+/// Fails if `dir` has another database's files but no tables. Creating tables there would hide those files from a
+/// later migration.
 pub(super) fn check_nothing_is_left(dir: &Path) -> Result<(), StateError> {
-    let is_foreign = |path: &PathBuf| path.extension().is_none_or(|end| end != MIGRATED && end != "new");
-    match fs::list(dir)?.into_iter().find(is_foreign) {
+    match fs::list(dir)?.into_iter().find(|path| is_foreign(path)) {
         Some(file) if !Store::is_in(dir)? => Err(StateError::new(format!(
             "it has no tables, but contains {}: run the application that wrote this file, or one with a \
              TableApp::migration for it",

@@ -25,8 +25,9 @@ use crate::state::disk::rehash;
 use crate::state::disk::reporter::StateReporter;
 use crate::state::disk::slots::owned_slots_in;
 
-/// The caches of the group 0 and of each other group. The system's page cache is the one that they share.
-const CACHE_BYTES: [usize; 2] = [32 << 20, 512 << 10];
+const GROUP_0_CACHE_BYTES: usize = 32 << 20;
+/// The cache of each other group. They also share the operating system's page cache.
+const GROUP_CACHE_BYTES: usize = 512 << 10;
 const FLUSH_RESERVE_BYTES: u64 = 16 << 20;
 
 /// The state of one replica of `A`. Use it as the node's type parameter, as in `Node<Store<A>>` or
@@ -36,14 +37,14 @@ pub struct Store<A> {
     tables: openraft_tables::Store,
     reporter: StateReporter,
     is_in_service: AtomicBool,
-    /// It is locked from a commit until the application has seen that.
+    /// Held from a commit until the application has been notified of it.
     published: SlowMutex<Published>,
 }
 
-/// What goes with the last commit.
+/// What is known about the last commit.
 #[derive(Default)]
 struct Published {
-    /// Whether the application has been shown these tables.
+    /// Whether [`TableApp::published`] has been called for these tables.
     is_published: bool,
     /// The slots that the group serves, if it checks keys. `None` until they are read.
     served: Option<Option<SlotSet>>,
@@ -64,7 +65,8 @@ impl<A: TableApp> Store<A> {
     /// # Errors
     /// Fails if the tables are corrupt or the disk returns an error.
     pub fn of(app: A, opening: &Opening) -> Result<Self, StateError> {
-        Self::with_cache(app, opening, CACHE_BYTES[usize::from(opening.group != 0)])
+        let cache_bytes = if opening.group == 0 { GROUP_0_CACHE_BYTES } else { GROUP_CACHE_BYTES };
+        Self::with_cache(app, opening, cache_bytes)
     }
 
     /// Like [`of`](Self::of), but with a cache of `cache_bytes` bytes. The node's
@@ -73,7 +75,9 @@ impl<A: TableApp> Store<A> {
     /// # Errors
     /// The same as for [`of`](Self::of).
     pub fn with_cache(app: A, opening: &Opening, cache_bytes: usize) -> Result<Self, StateError> {
-        app.migration().map_or(Ok(()), |migration| migration.run_if_due(opening))?;
+        if let Some(migration) = app.migration() {
+            migration.run_if_due(opening)?;
+        }
         check_nothing_is_left(&opening.directory)?;
         let cache_bytes = opening.reporter.take_cache(opening.group, cache_bytes);
         let tables = openraft_tables::Store::open(&opening.directory, opening.reporter.pool(), cache_bytes)?;
@@ -82,8 +86,13 @@ impl<A: TableApp> Store<A> {
     }
 
     pub(super) fn on(app: A, opening: &Opening, tables: openraft_tables::Store) -> Self {
-        let (is_in_service, published) = (AtomicBool::new(false), SlowMutex::new(Published::default()));
-        Self { app, tables, reporter: opening.reporter(), is_in_service, published }
+        Self {
+            app,
+            tables,
+            reporter: opening.reporter(),
+            is_in_service: AtomicBool::new(false),
+            published: SlowMutex::new(Published::default()),
+        }
     }
 
     /// Like [`with_cache`](Self::with_cache), but uses the default value of `A`, for an application without
@@ -129,7 +138,7 @@ impl<A: TableApp> Store<A> {
             .unwrap_or_default())
     }
 
-    /// [`DiskApp::apply`], for a type of your own that passes all its calls on to this one.
+    /// [`DiskApp::apply`], for a wrapper type that delegates all its calls to this one.
     ///
     /// # Errors
     /// Like [`TableApp::apply`].
@@ -148,11 +157,11 @@ impl<A: TableApp> Store<A> {
             });
             reply.transpose()
         };
-        // At a cut this is the only member, so it needs no log entry to agree with the others on a hash.
+        // At a cut, this is the only member, so it can rehash without agreeing on that through the log.
         let needs_hash = batch.history_cut().is_some() && Self::needs_rehash(&self.tables.view());
         let (mut published, has_owned_slots) = self.tables.write(|tables| {
             if let Some(cut) = batch.history_cut() {
-                // The target of its copy may have writes that the cut has lost.
+                // The target of a slot copy may have received writes that the cut has lost.
                 tables.end_journal()?;
                 let arriving =
                     owned_slots_in(tables)?.map(|owned_slots| owned_slots.arriving()).unwrap_or_default();
@@ -174,14 +183,16 @@ impl<A: TableApp> Store<A> {
             }
             Ok::<_, StateError>((self.published.lock(), has_owned_slots))
         })?;
-        published.served.take_if(|_| has_owned_slots);
+        if has_owned_slots {
+            published.served = None;
+        }
         self.publish(&mut published.is_published)
     }
 
-    /// Shows the tables to the application, if they are in service.
+    /// Calls [`TableApp::published`], if the tables are in service.
     fn publish(&self, is_published: &mut bool) -> Result<(), StateError> {
         if self.is_in_service.load(Ordering::Relaxed) {
-            // What the application has seen must count, also if a fold has failed meanwhile.
+            // Once the application has seen a change, it must stand, even if a flush has failed meanwhile.
             let view = self.tables.view();
             let published = self.app.published(&view).or_else(|error| checked(&view, |_| Err(error)));
             published.inspect_err(|error| self.reporter.failed(error.duplicate()))?;
@@ -213,11 +224,13 @@ fn change_rows(
     if !deleted.is_empty() {
         tables.delete_slots(&deleted)?;
     }
-    piece.map_or(Ok(()), |(bytes, is_last)| tables.import_piece(&bytes, is_last))?;
+    if let Some((bytes, is_last)) = piece {
+        tables.import_piece(&bytes, is_last)?;
+    }
     Ok(true)
 }
 
-/// Damage counts, whatever `read` has made of its error.
+/// Calls `read`, and fails on corruption even if `read` has ignored or converted the error.
 fn checked<T>(view: &View, read: impl FnOnce(&View) -> Result<T, StateError>) -> Result<T, StateError> {
     let result = read(view);
     view.check()?;
@@ -319,7 +332,8 @@ impl<A: TableApp> DiskApp for Store<A> {
     }
 }
 
-/// Folds need some of the unused room for their own copies of pages, and not every gap fits a large row.
+/// Reports only part of the free pages as reusable: flushes need some for copy-on-write, and not every gap fits
+/// a large row.
 fn report_pages(reporter: &StateReporter, view: &View) {
     let Sizes { allocated, in_use, free, .. } = view.sizes();
     reporter.has_pages(Pages {
@@ -342,7 +356,7 @@ impl<A: TableApp> Observer for Reporting<A> {
 
     fn resized(&self, view: &View) {
         report_pages(&self.0, view);
-        // A read that fails has reported that.
+        // A failed read has already been reported.
         let _ = A::size(view).map(|bytes| self.0.resized(bytes));
     }
 

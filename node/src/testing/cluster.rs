@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use crate::{DiskApp, Node, NodeBuilder, NodeTypes, OfApp, Opening, StateError};
 
 const PORT: u16 = 7000;
-/// How often a call that waits looks again.
+/// How often a waiting call checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long it waits before it fails the test.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -90,17 +90,17 @@ struct Machines<A: Protocol> {
 /// The machine of one node.
 struct Place<A: Protocol> {
     machine: Machine,
-    /// Whether the node is started with `join`, and not with the list of the founders.
+    /// Whether the node is started with `join` rather than with the list of founders.
     joins: bool,
     incarnation: Arc<Incarnation<A>>,
-    /// That of `incarnation`. The machine may run a tool by now.
+    /// The program of `incarnation`. The machine may be running a tool instead by now.
     program: Option<Program>,
 }
 
 /// One run of a node's program.
 struct Incarnation<A: Protocol> {
     node: Mutex<Option<Node<A>>>,
-    /// Why it has ended by itself.
+    /// Why the node stopped on its own.
     cause: Mutex<Option<String>>,
     terminate: Notify,
 }
@@ -197,8 +197,14 @@ impl<A: Protocol> TestCluster<A> {
     ) -> Self {
         let nodes: BTreeMap<_, _> = founders.into_iter().map(|id| (id, Place::new(&world, false))).collect();
         let founders = nodes.iter().map(|(id, place)| (*id, place.address().to_string())).collect();
-        let (build, nodes, clients) = (Arc::new(build), Mutex::new(nodes), world.machine());
-        Self(Arc::new(Machines { world, founders, create: Arc::new(create), build, nodes, clients }))
+        Self(Arc::new(Machines {
+            clients: world.machine(),
+            world,
+            founders,
+            create: Arc::new(create),
+            build: Arc::new(build),
+            nodes: Mutex::new(nodes),
+        }))
     }
 
     /// Starts all nodes, and waits until they are ready.
@@ -263,15 +269,17 @@ impl<A: Protocol> TestCluster<A> {
     /// # Panics
     /// Panics if that takes more than five minutes of simulated time.
     pub async fn leader(&self) -> u64 {
-        let standing = |node: &Node<A>| {
-            let metrics = node.raft().metrics().borrow().clone();
-            (metrics.vote.term, metrics.state == ServerState::Leader, metrics.id)
-        };
-        let leader = || match self.ids().into_iter().filter_map(|id| self.look(id, standing).ok()).max()? {
-            (_, true, id) => Some(id),
-            _ => None,
-        };
-        self.until("led", leader).await
+        self.until("led", || self.current_leader()).await
+    }
+
+    /// The leader of the highest term that any running node has reached.
+    fn current_leader(&self) -> Option<u64> {
+        let standings = self.ids().into_iter().filter_map(|id| {
+            let metrics = self.look(id, |node| node.raft().metrics().borrow().clone()).ok()?;
+            Some((metrics.vote.term, metrics.state == ServerState::Leader, metrics.id))
+        });
+        let (_, is_leader, id) = standings.max()?;
+        is_leader.then_some(id)
     }
 
     /// Cuts a node's power. Any part of its unsynced data may survive on its disk.
@@ -359,7 +367,9 @@ impl<A: Protocol> TestCluster<A> {
             place.incarnation = incarnation.clone();
             (place.machine.clone(), place.address().to_string(), place.joins)
         });
-        let (founders, build, program) = (self.0.founders.clone(), self.0.build.clone(), machine.start());
+        let founders = self.0.founders.clone();
+        let build = self.0.build.clone();
+        let program = machine.start();
         self.with_place(id, |place| place.program = Some(program.clone()));
         let create = self.0.create.clone();
         let builder = move || {
@@ -375,11 +385,11 @@ impl<A: Protocol> TestCluster<A> {
     }
 
     async fn started(&self, id: u64) -> Result<(), NodeDown> {
-        let started = || match self.look(id, |_| ()) {
+        self.until("started", || match self.look(id, |_| ()) {
             Err(_) if self.machine(id).program().is_some() => None,
             started => Some(started),
-        };
-        self.until("started", started).await
+        })
+        .await
     }
 
     async fn until<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
@@ -427,9 +437,9 @@ impl<A: Protocol> Incarnation<A> {
         Self { node: Mutex::new(None), cause: Mutex::new(None), terminate: Notify::new() }
     }
 
-    /// Does what the program of a server does. Returns why the node has ended, unless it was told to.
+    /// Runs the node like a server's `main`. Returns why it stopped, unless that was a clean shutdown.
     async fn serve(&self, builder: impl Fn() -> Builder<A>) -> Option<String> {
-        /// Drops the node in its own program, also if that is killed.
+        /// Drops the node inside its own program, even if that is killed.
         struct NodeGuard<'a, A: Protocol>(&'a Incarnation<A>);
         impl<A: Protocol> Drop for NodeGuard<'_, A> {
             fn drop(&mut self) {

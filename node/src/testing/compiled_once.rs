@@ -1,6 +1,5 @@
-//! A node with the smallest application. In builds without optimization, the compiler takes generic code from
-//! a library that has it already. So this library has what is the same for every application, and programs
-//! are compiled faster.
+//! A node with a minimal application. In unoptimized builds, the compiler reuses generic code that a dependency
+//! has already instantiated. Instantiating the shared code here therefore makes applications compile faster.
 
 use openraft_client::App;
 use openraft_engine::LogId;
@@ -26,7 +25,7 @@ impl App for Sum {
     }
 }
 
-/// Calls what most programs call. Nobody runs it.
+/// Instantiates the methods that most applications call. It is never run.
 #[cfg(all(debug_assertions, feature = "sled", not(test)))]
 pub fn program() -> futures::future::BoxFuture<'static, Option<()>> {
     use crate::{Consistency, Node};

@@ -40,19 +40,22 @@ const BACKUP: Decoder = Decoder {
     memory_per_byte: 10,
 };
 
-/// A whole backup, decoded and written again.
+/// Decodes a whole backup, and encodes it again.
 fn backup(input: &[u8]) -> Result<Vec<u8>, String> {
     let mut contents = BTreeMap::<u64, Vec<u8>>::new();
     let heads = read(input, &mut |head, piece| contents.entry(head.group).or_default().write_all(piece));
     let heads = heads.map_err(|error| error.to_string())??;
-    let content = |head: &Head| contents.get(&head.group).map_or(&[][..], |content| content);
     Ok(if input.starts_with(b"openraft backup 3") {
-        bundle_of(&heads.iter().map(|head| file_of(head, content(head))).collect::<Vec<_>>())
+        bundle_of(&heads.iter().map(|head| file_of(head, content_of(&contents, head))).collect::<Vec<_>>())
     } else if input.starts_with(b"openraft backup 2") {
-        in_pieces(heads[0].clone(), content(&heads[0]))
+        in_pieces(heads[0].clone(), content_of(&contents, &heads[0]))
     } else {
-        file_of(&heads[0], content(&heads[0]))
+        file_of(&heads[0], content_of(&contents, &heads[0]))
     })
+}
+
+fn content_of<'a>(contents: &'a BTreeMap<u64, Vec<u8>>, head: &Head) -> &'a [u8] {
+    contents.get(&head.group).map_or(&[], Vec::as_slice)
 }
 
 fn bundle_of(parts: &[Vec<u8>]) -> Vec<u8> {
@@ -60,23 +63,25 @@ fn bundle_of(parts: &[Vec<u8>]) -> Vec<u8> {
     [&bytes, last_line(Sha256::digest(&bytes).into()).as_bytes()].concat()
 }
 
+/// A backup file. One without content also sets the optional fields of the header.
+fn sample(cluster: &str, content: &[u8]) -> Vec<u8> {
+    let head = Head {
+        cluster_ids: Vec::new(),
+        cluster: cluster.to_owned(),
+        group: 0,
+        cluster_version: ClusterVersion::NEWEST.0,
+        requires_token: content.is_empty(),
+        app_version: u16::from(content.is_empty()),
+        taken_at: content.is_empty().then_some(1_800_000_000),
+        is_stale: content.is_empty(),
+        last_log_id: LogId::new(4, 3, u64::MAX),
+        bytes: content.len() as u64,
+    };
+    file_of(&head, content)
+}
+
 /// Backups that this release writes.
 fn backup_seeds() -> Vec<Vec<u8>> {
-    let sample = |cluster: &str, content: &[u8]| {
-        let head = Head {
-            cluster_ids: Vec::new(),
-            cluster: cluster.to_owned(),
-            group: 0,
-            cluster_version: ClusterVersion::NEWEST.0,
-            requires_token: content.is_empty(),
-            app_version: u16::from(content.is_empty()),
-            taken_at: content.is_empty().then_some(1_800_000_000),
-            is_stale: content.is_empty(),
-            last_log_id: LogId::new(4, 3, u64::MAX),
-            bytes: content.len() as u64,
-        };
-        file_of(&head, content)
-    };
     let whole = sample("shop", b"some state");
     let head = read(&whole[..], &mut |_, _| Ok(())).expect("it is in memory").expect("it is whole").remove(0);
     let groups = bundle_of(&[whole.clone(), file_of(&Head { group: 7, bytes: 5, ..head.clone() }, b"seven")]);
@@ -108,7 +113,7 @@ const FORWARDED_REQUESTS: Decoder = Decoder {
 
 type ForwardedRequest = LeaderRequest<<Types as RaftTypeConfig>::D>;
 
-/// The body of an order between nodes, or of its answer. The first byte selects which.
+/// The body of a forwarded request, or of its response. The first byte selects which.
 fn request(input: &[u8]) -> Result<Vec<u8>, String> {
     let (&kind, body) = input.split_first().ok_or("no body")?;
     let encoded = match kind {
@@ -123,26 +128,30 @@ fn request(input: &[u8]) -> Result<Vec<u8>, String> {
     Ok([&[kind], &encoded[..]].concat())
 }
 
-fn request_seeds() -> Vec<Vec<u8>> {
+fn request_seed(request: &ForwardedRequest) -> Vec<u8> {
     let address = Address { to: 3, cluster_id: ClusterId(u128::MAX), within_ms: u64::MAX };
-    let request = |request: &ForwardedRequest| {
-        [&[0], &codec::encode_value(&address)[..], &codec::encode_value(request)].concat()
-    };
-    let outcome = |outcome: &Outcome| [&[1], &codec::encode_value(outcome)[..]].concat();
+    [&[0], &codec::encode_value(&address)[..], &codec::encode_value(request)].concat()
+}
+
+fn outcome_seed(outcome: &Outcome) -> Vec<u8> {
+    [&[1], &codec::encode_value(outcome)[..]].concat()
+}
+
+fn request_seeds() -> Vec<Vec<u8>> {
     let new = NewNode { store_id: StoreId(1 << 70), node: BasicNode::new("10.0.0.4:7000"), promote: true };
     vec![
-        request(&LeaderRequest::Write(("key".to_owned(), vec![1; 50], Some(1)))),
-        request(&LeaderRequest::Change(removal(300))),
-        request(&LeaderRequest::ForceChange(removal(3))),
-        request(&LeaderRequest::ChangeIf {
+        request_seed(&LeaderRequest::Write(("key".to_owned(), vec![1; 50], Some(1)))),
+        request_seed(&LeaderRequest::Change(removal(300))),
+        request_seed(&LeaderRequest::ForceChange(removal(3))),
+        request_seed(&LeaderRequest::ChangeIf {
             change: removal(3),
             force: false,
             membership: Default::default(),
         }),
-        request(&LeaderRequest::Change(MembershipChange::AddLearners(BTreeMap::from([(4, new)])))),
-        request(&LeaderRequest::Transfer(Some(2))),
-        outcome(&Outcome::Done(vec![3; 20])),
-        outcome(&Outcome::Unknown("no answer came".to_owned())),
+        request_seed(&LeaderRequest::Change(MembershipChange::AddLearners(BTreeMap::from([(4, new)])))),
+        request_seed(&LeaderRequest::Transfer(Some(2))),
+        outcome_seed(&Outcome::Done(vec![3; 20])),
+        outcome_seed(&Outcome::Unknown("no answer came".to_owned())),
     ]
 }
 
@@ -206,21 +215,20 @@ const STATE: Decoder = Decoder {
         state.snapshot(&mut encoded).map_err(|error| error.to_string())?;
         Ok(encoded)
     },
-    seeds: || {
-        let of = |notes: u64| {
-            let mut state = Notes::default();
-            for note in 0..notes {
-                state.apply(LogId::new(1, 1, note), &(note, format!("note {note}")));
-            }
-            codec::encode_value(&state)
-        };
-        vec![of(0), of(1), of(130)]
-    },
+    seeds: || vec![state_seed(0), state_seed(1), state_seed(130)],
     guarded: false,
     cut: Cut::Refused,
     memory_base: SERDE_BASE_BYTES,
     memory_per_byte: 150,
 };
+
+fn state_seed(notes: u64) -> Vec<u8> {
+    let mut state = Notes::default();
+    for note in 0..notes {
+        state.apply(LogId::new(1, 1, note), &(note, format!("note {note}")));
+    }
+    codec::encode_value(&state)
+}
 
 /// An application that leaves its snapshots to serde.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

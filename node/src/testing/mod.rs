@@ -1,4 +1,4 @@
-//! Code that is there for tests, and to make their builds faster.
+//! Support for tests, and for faster test builds.
 
 #[cfg(feature = "testing")]
 pub(crate) mod cluster;

@@ -1,4 +1,4 @@
-//! `DiskSuite`: checks that an implementation of `DiskApp` keeps the promises of the trait.
+//! `DiskSuite`: checks that an implementation of `DiskApp` honours the trait's contract.
 
 use std::fmt::Debug;
 use std::io::{self, Read, Write};
@@ -23,9 +23,9 @@ use crate::state::disk::records::{Meta, Position, Stored};
 
 const OWNER: StateOwner = StateOwner { group: 7, store_id: StoreId(1) };
 const BATCHES: u64 = 12;
-/// Every batch with such a number is followed by a sync.
+/// The suite syncs after every this many batches.
 const SYNC_EVERY: u64 = 4;
-/// Only an implementation that waits for itself takes so long.
+/// Only an implementation that deadlocks takes this long.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A conformance test suite for a [`DiskApp`]. Requires the `testing` feature.
@@ -84,12 +84,12 @@ struct Observation {
     answers: Vec<String>,
 }
 
-/// What a run without a crash has shown.
+/// The results of a run without a crash.
 #[derive(Default)]
 struct Reference {
     /// Before the first batch, and after each.
     states: Vec<Observation>,
-    /// Those of each batch.
+    /// The replies of each batch.
     replies: Vec<String>,
     /// Copies of the directory, each with its moment and the number of batches that were synced then.
     crashes: Vec<(&'static str, usize, Files)>,
@@ -157,7 +157,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         self.check_snapshots(&reference)
     }
 
-    /// The entries of the batch with this number. Sessions are opened, repeat writes, and expire.
+    /// The entries of the batch with this number. They open sessions, retry writes, and let sessions expire.
     fn batch(&self, number: u64) -> EntryRange<NodeTypes<A>> {
         const ENTRIES: u64 = 6;
         let id = |at| LogId::new(1, 1, number * ENTRIES + at);
@@ -218,7 +218,8 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
     }
 
     fn run_without_crash(&self) -> Checked<(Trial<A>, Reference)> {
-        let (mut trial, mut reference) = (self.create(None)?, Reference::default());
+        let mut trial = self.create(None)?;
+        let mut reference = Reference::default();
         reference.states.push(self.observe(&*trial.database)?);
         let mut synced = 0;
         for number in 0..BATCHES {
@@ -245,9 +246,12 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         reference: &mut Reference,
     ) -> Checked {
         let Trial { database, ledger, dir } = trial;
-        let (app, before) = (database.typed::<A>(), reference.states[number as usize].clone());
-        let (old_view, is_over) = (DiskApp::view(app)?, AtomicBool::new(false));
-        let (mut during, mut crash) = (Vec::new(), None);
+        let app = database.typed::<A>();
+        let before = reference.states[number as usize].clone();
+        let old_view = DiskApp::view(app)?;
+        let is_over = AtomicBool::new(false);
+        let mut during = Vec::new();
+        let mut crash = None;
         let (results, beside) = std::thread::scope(|scope| {
             let beside = scope.spawn(|| {
                 let mut seen = Vec::new();
@@ -277,12 +281,13 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         for seen in during {
             ensure(or_panic(seen)? == before, "a view shows part of an uncommitted batch")?;
         }
-        let is_whole = |seen: &Observation| *seen == before || *seen == after;
         ensure(
-            or_panic(beside)?.iter().all(is_whole),
+            or_panic(beside)?.iter().all(|seen| *seen == before || *seen == after),
             "a view mixes commands and records from different batches",
         )?;
-        reference.crashes.extend(crash.transpose()?.map(|files| ("in a batch", synced, files)));
+        if let Some(files) = crash {
+            reference.crashes.push(("in a batch", synced, files?));
+        }
         reference.states.push(after);
         Ok(())
     }
@@ -331,10 +336,11 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
                 continue;
             }
             let (meta, content) = self.snapshot_beside_a_write(&trial, number + 1)?;
-            let restored = self.create(Some((&meta, &mut Trickle(&content, true))))?;
+            let restored = self.create(Some((&meta, &mut Trickle { rest: &content, ends_cleanly: true })))?;
             let checked = self.check_and_resume(restored, number as usize + 1, reference);
             checked.map_err(|broken| BrokenPromise(format!("after a restore: {broken}")))?;
-            let cut = self.create(Some((&meta, &mut Trickle(&content[..content.len() - 1], false))));
+            let mut truncated = Trickle { rest: &content[..content.len() - 1], ends_cleanly: false };
+            let cut = self.create(Some((&meta, &mut truncated)));
             ensure(cut.is_err(), "restore does not return the error of its input")?;
         }
         Ok(())
@@ -344,7 +350,9 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
     fn snapshot_beside_a_write(&self, trial: &Trial<A>, next: u64) -> Checked<(Meta, Vec<u8>)> {
         trial.database.sync()?;
         let Trial { database, mut ledger, dir: _dir } = self.reopen(&pack_when_stable(trial.dir.path())?)?;
-        let (export, mut first, mut second) = (Export::of(&*database)?, Vec::new(), Vec::new());
+        let export = Export::of(&*database)?;
+        let mut first = Vec::new();
+        let mut second = Vec::new();
         ensure(export.position.applied.next_index() > 0, "synced batches were lost")?;
         export.write(&mut first)?;
         ledger.apply(database.typed(), &self.batch(next))?;
@@ -360,19 +368,24 @@ fn or_panic<T>(joined: std::thread::Result<T>) -> T {
     joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Gives a few bytes at a time. Then it ends if the flag is set, and otherwise fails.
-struct Trickle<'a>(&'a [u8], bool);
+/// A reader that returns a few bytes at a time.
+struct Trickle<'a> {
+    rest: &'a [u8],
+    /// Whether it reports the end of the input after the last byte, rather than an error.
+    ends_cleanly: bool,
+}
 
 impl Read for Trickle<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.0.is_empty() && !self.1 {
+        if self.rest.is_empty() && !self.ends_cleanly {
             return Err(io::Error::other("planted by the suite"));
         }
-        Read::take(&mut self.0, 3).read(out)
+        Read::take(&mut self.rest, 3).read(out)
     }
 }
 
-/// A database may write on threads of its own. What is read meanwhile is nothing that a crash could leave.
+/// Copies `dir` until two consecutive copies agree. A database may write on its own threads, and a copy made
+/// meanwhile is not something that a crash could leave behind.
 fn pack_when_stable(dir: &std::path::Path) -> std::io::Result<Files> {
     let mut before = pack(dir).map_err(|error| error.kind());
     loop {

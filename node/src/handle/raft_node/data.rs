@@ -1,4 +1,4 @@
-//! The calls of `RaftNode` that write and read.
+//! The methods of `RaftNode` for writes, reads and backups.
 
 use bytes::Bytes;
 use futures::stream::BoxStream;

@@ -1,4 +1,4 @@
-//! The calls of `RaftNode` that change the members, the leader and the settings of the cluster.
+//! The methods of `RaftNode` that change the cluster's members, leader and settings.
 
 #[cfg(feature = "sled")]
 use std::path::PathBuf;

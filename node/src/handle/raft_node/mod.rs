@@ -1,7 +1,7 @@
 //! `RaftNode`: the handle of a running node with any log store, state machine and network.
 //!
-//! It has the application's types, the public calls and their documentation. The work is done by its
-//! `Replica`.
+//! It carries the application's types, and holds the public methods and their documentation. Its `Replica`
+//! does the work.
 
 mod data;
 mod members;
@@ -62,7 +62,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         Self { replica, types: PhantomData }
     }
 
-    /// `None` after the node was shut down.
+    /// Returns `None` after shutdown.
     fn with_bootstrap<T>(&self, get: impl FnOnce(&Bootstrap<C>) -> T) -> Option<T> {
         self.replica.host.open().as_ref().map(|open| get(typed(&*open.bootstrap as &dyn Any)))
     }
@@ -203,7 +203,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     }
 }
 
-/// Gives a part of the node its type back.
+/// Downcasts a type-erased part of the node.
 fn typed<T: Any>(part: &dyn Any) -> &T {
     part.downcast_ref().expect("all parts of a node have the types of its handle")
 }

@@ -1,4 +1,4 @@
-//! The calls of `RaftNode` that say how the node and its cluster are.
+//! The methods of `RaftNode` that report on the node and its cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

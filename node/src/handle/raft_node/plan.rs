@@ -1,4 +1,4 @@
-//! The calls of `RaftNode` for the plan of groups.
+//! The methods of `RaftNode` for the group plan.
 
 use openraft_client::WriteError;
 

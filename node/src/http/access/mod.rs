@@ -1,8 +1,8 @@
-//! Who may do what. `docs/security.md` has the rules for operators.
+//! Authentication and authorization. `docs/security.md` explains the rules to operators.
 //!
-//! A request passes two checks. [`Gate::admit`] finds out who sends it, before anything else looks at it.
-//! [`Gate::permit`] compares that with the role that its route needs, refuses what a foreign web page sends
-//! (`origins`), and logs the orders of operators. `probes` is all that is answered without credentials.
+//! A request passes two checks. [`Gate::admit`] identifies the sender before anything else sees the request.
+//! [`Gate::permit`] compares the sender's role with the one that the route needs, refuses requests from foreign
+//! web pages (`origins`), and logs admin requests. Only the `probes` are answered without credentials.
 
 pub(crate) mod origins;
 pub(crate) mod probes;
@@ -26,7 +26,7 @@ use self::probes::{Probe, ProbePaths};
 use crate::base::answers::refusal;
 use crate::host::Host;
 
-/// How long the rest of a refused request is read.
+/// How long to keep reading the body of a refused request.
 const DISCARD_BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sender of a request. Application routes can extract it with axum's `Extension<Caller>`. Its `Display`
@@ -45,7 +45,8 @@ impl Caller {
         self.role
     }
 
-    /// Whether it came at the address that the other nodes use. If not, it may be unable to reach theirs.
+    /// Whether the caller connected to the address for peers. If not, it may be unable to reach the other nodes'
+    /// peer addresses.
     pub(crate) fn is_at_address_for_peers(&self) -> bool {
         self.visitor.address_serves() == Role::Node
     }
@@ -73,10 +74,10 @@ impl fmt::Display for Caller {
     }
 }
 
-/// A request that is answered.
+/// A request that has passed authentication.
 pub(crate) enum Admitted {
     Caller(Caller),
-    /// It has no credentials, and the application does not see it.
+    /// A request without credentials. The application never sees it.
     Probe(Probe),
 }
 
@@ -87,13 +88,13 @@ pub(crate) enum Denied {
     Forbidden(String),
 }
 
-/// The settings of a node that decide who may do what.
+/// The node's access control settings.
 pub(crate) struct Gate {
     pub(crate) env: Env,
     pub(crate) token: Option<Token>,
     pub(crate) probes: ProbePaths,
     pub(crate) origins: Origins,
-    /// The largest body that is read before a refusal, in bytes.
+    /// How many bytes of a body to read before a refusal.
     pub(crate) largest: usize,
 }
 
@@ -102,16 +103,16 @@ impl Gate {
         host.features.get()
     }
 
-    /// Finds out who sends `request`.
+    /// Identifies the sender of `request`.
     pub(crate) fn admit<B>(&self, request: &Request<B>) -> Result<Admitted, Denied> {
         let visitor = request.extensions().get::<Visitor>().expect("the server names every visitor");
         let token = self.token.as_ref().and_then(|token| token.holder(request.headers()));
         let lacks_token = self.token.is_some() && token.is_none();
-        if let Some(role) = visitor.role().filter(|_| !lacks_token) {
+        if !lacks_token && let Some(role) = visitor.role() {
             let role = token.as_ref().map_or(role, |token| role.at_most(token.role()));
             return Ok(Admitted::Caller(Caller { visitor: visitor.clone(), token, role }));
         }
-        // Whoever checks a node with a wrong token wants to learn that.
+        // A wrong token fails even a probe, so that whoever checks the node notices the mistake.
         let has_wrong_token = lacks_token && request.headers().contains_key(AUTHORIZATION);
         match self.probes.probe(request.method(), request.uri().path()) {
             Some(probe) if !has_wrong_token => Ok(Admitted::Probe(probe)),
@@ -131,8 +132,8 @@ impl Gate {
         }
     }
 
-    /// Checks `request` for a route that needs this role. If the application has taken it from a server of
-    /// its own, it has no [`Caller`], and the credentials are that server's matter.
+    /// Authorizes `request` for a route that needs this role. A request from the application's own server has no
+    /// [`Caller`]; that server is responsible for checking credentials.
     pub(crate) fn permit<B>(&self, request: &Request<B>, needed: Role) -> Result<(), Denied> {
         let caller = request.extensions().get::<Caller>();
         let server = if caller.is_some() { Server::OfNode } else { Server::OfApplication };
@@ -143,19 +144,19 @@ impl Gate {
             let by = caller
                 .map_or_else(|| "a client of the application's own server".to_owned(), Caller::to_string);
             let path = request.uri().path_and_query().map_or("", |path| path.as_str());
-            let order = format!("{} {path}", request.method());
+            let summary = format!("{} {path}", request.method());
             match &decision {
                 Err(Denied::Forbidden(reason)) => {
-                    tracing::warn!(order, by, reason, "admin request refused");
+                    tracing::warn!(order = summary, by, reason, "admin request refused");
                 }
-                _ => tracing::info!(order, by, "admin request received"),
+                _ => tracing::info!(order = summary, by, "admin request received"),
             }
         }
         decision
     }
 
-    /// Reads a part of a request that is answered without it. If the connection closed with a part unread,
-    /// the client might not get the answer.
+    /// Reads and discards the body of a request that is answered without it. If the connection were closed with
+    /// unread data, the client might not receive the response.
     pub(crate) async fn read_rest(&self, mut body: impl Body<Data = Bytes> + Unpin) {
         let rest = async {
             let mut read = 0;

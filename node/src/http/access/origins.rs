@@ -1,8 +1,9 @@
-//! Refuses changes that a web page of another origin sends, and keeps the data from a page that only seems to be the node's own.
+//! Protects against cross-site request forgery and DNS rebinding: foreign web pages may not make changes, and a
+//! page that only appears to be the node's own may not read data.
 //!
-//! A browser sends a `POST` of any page to any address without asking first, and shows its client certificate
-//! there. It names the page in `Origin`, and says in `Sec-Fetch-Site` whether that is the server's own. Other
-//! programs send neither header.
+//! A browser lets any page send a `POST` to any address without a preflight, and presents its client certificate
+//! there. It names the page in `Origin`, and says in `Sec-Fetch-Site` whether the page is the server's own.
+//! Other clients send neither header.
 
 use std::net::IpAddr;
 
@@ -10,24 +11,24 @@ use hyper::Request;
 use hyper::header::{ACCEPT_LANGUAGE, HOST, ORIGIN, USER_AGENT};
 use openraft_network_http::Role;
 
-/// The pages that may change something, besides the node's own.
+/// The origins that may make changes, besides the node's own.
 #[derive(Default)]
 pub(crate) struct Origins {
     /// As browsers write them: `https://host` or `https://host:port`.
     pub(crate) trusted: Vec<String>,
-    /// The node's own address, if it asks for no credentials.
+    /// The node's own address, if it does not require credentials.
     ///
-    /// The owner of a name can point it to such a node after a page was loaded, and the browser then takes
-    /// the node for the page's own server (DNS rebinding). So a browser in plain text has more than the role
-    /// monitor only under a name that no stranger controls.
+    /// The owner of a DNS name can point it to such a node after a page has loaded, and the browser then treats
+    /// the node as the page's own server (DNS rebinding). So a browser that uses plain text gets more than the
+    /// monitor role only under a name that no attacker controls.
     pub(crate) unguarded_at: Option<String>,
 }
 
-/// The server that has taken a request.
+/// The server that received a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Server {
     OfNode,
-    /// The node knows neither its names nor the credentials that it asks for.
+    /// The node knows neither this server's names nor the credentials that it requires.
     OfApplication,
 }
 
@@ -38,14 +39,15 @@ impl Origins {
     /// The reason for a refusal.
     pub(crate) fn judge<B>(&self, request: &Request<B>, needed: Role, server: Server) -> Result<(), String> {
         let is_name_checked = server == Server::OfNode && needed.includes(Role::Client);
-        let check_name = |name| if is_name_checked { self.check_name(request, name) } else { Ok(()) };
-        check_name(requested_host(request))?;
+        if is_name_checked {
+            self.check_name(request, requested_host(request))?;
+        }
         if request.method().is_safe() {
             return Ok(());
         }
         let origin = header(request, ORIGIN.as_str());
         let is_same_origin = match (header(request, "sec-fetch-site"), origin) {
-            // This holds also behind a proxy that changes `Host`.
+            // This works even behind a proxy that rewrites `Host`.
             (Some(site), _) => matches!(site, "same-origin" | "none"),
             (None, Some(origin)) => origin
                 .split_once("://")
@@ -57,8 +59,11 @@ impl Origins {
         let is_trusted =
             self.trusted.iter().any(|trusted| trusted.trim_end_matches('/').eq_ignore_ascii_case(origin));
         if is_trusted || is_same_origin {
-            // A proxy may have changed `Host`.
-            return check_name(origin.strip_prefix("http://"));
+            if is_name_checked {
+                // Check the origin's name too, because a proxy may have rewritten `Host`.
+                self.check_name(request, origin.strip_prefix("http://"))?;
+            }
+            return Ok(());
         }
         Err(format!(
             "this request came from a web page at {origin}, which may not make changes here; if the page is \
@@ -66,21 +71,22 @@ impl Origins {
         ))
     }
 
-    /// Refuses a browser that may have come by DNS rebinding of the name `requested_host`.
+    /// Whether no attacker controls the host in `address`: it is an IP address, a trusted origin, the node's own
+    /// name or `localhost`.
+    fn is_known(&self, address: &str, own_address: &str) -> bool {
+        let trusted =
+            self.trusted.iter().filter_map(|origin| Some(origin.split_once("://")?.1.trim_end_matches('/')));
+        let mut known = trusted.chain([own_address, "localhost"]);
+        host(address).parse::<IpAddr>().is_ok()
+            || known.any(|known| host(known).eq_ignore_ascii_case(host(address)))
+    }
+
+    /// Refuses a browser that may have reached the node by DNS rebinding of `requested_host`.
     fn check_name<B>(&self, request: &Request<B>, requested_host: Option<&str>) -> Result<(), String> {
-        let Some(own) = &self.unguarded_at else { return Ok(()) };
-        let is_known = |address: &str| {
-            let trusted = self
-                .trusted
-                .iter()
-                .filter_map(|origin| Some(origin.split_once("://")?.1.trim_end_matches('/')));
-            let mut known = trusted.chain([own, "localhost"]);
-            host(address).parse::<IpAddr>().is_ok()
-                || known.any(|it| host(it).eq_ignore_ascii_case(host(address)))
-        };
+        let Some(own_address) = &self.unguarded_at else { return Ok(()) };
         let may_be_foreign_page =
             match header(request, ORIGIN.as_str()).map(|origin| origin.split_once("://")) {
-                Some(Some((scheme, page))) => scheme == "http" && !is_known(page),
+                Some(Some((scheme, page))) => scheme == "http" && !self.is_known(page, own_address),
                 // `null`, which any page can have its browser send.
                 Some(None) => true,
                 None => is_plain_text_browser_request(request),
@@ -88,7 +94,7 @@ impl Origins {
         if !may_be_foreign_page {
             return Ok(());
         }
-        match requested_host.filter(|requested_host| !is_known(requested_host)) {
+        match requested_host.filter(|name| !self.is_known(name, own_address)) {
             Some(requested_host) => Err(format!(
                 "a browser sent this request in plain text to {requested_host}, a name that an attacker's web page \
                  could be using (DNS rebinding): use the node's IP address, or allow the name with \
@@ -99,26 +105,24 @@ impl Origins {
     }
 }
 
-/// A page's `GET` to its own server has no `Origin`. In some browsers a page can change `User-Agent`, so either sign is enough.
-/// It cannot add `Sec-Fetch-*`, which browsers send only to `https` and `localhost`, and Node's `fetch` everywhere.
+/// Detects a browser without relying on `Origin`, which a page's `GET` to its own server lacks.
+///
+/// Some browsers let a page change `User-Agent`, so either sign is enough. A page cannot add `Sec-Fetch-*`, which
+/// browsers send only to `https` and `localhost`, and Node's `fetch` sends everywhere.
 fn is_plain_text_browser_request<B>(request: &Request<B>) -> bool {
-    let has = |name: &str| request.headers().contains_key(name);
-    let is_browser = has(ACCEPT_LANGUAGE.as_str())
-        || header(request, USER_AGENT.as_str()).is_some_and(|it| it.contains("Gecko"));
-    is_browser && !has("sec-fetch-mode") && !has("sec-fetch-site")
+    let headers = request.headers();
+    let is_browser = headers.contains_key(ACCEPT_LANGUAGE)
+        || header(request, USER_AGENT.as_str()).is_some_and(|agent| agent.contains("Gecko"));
+    is_browser && !headers.contains_key("sec-fetch-mode") && !headers.contains_key("sec-fetch-site")
 }
 
 fn header<'a, B>(request: &'a Request<B>, name: &str) -> Option<&'a str> {
     request.headers().get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
-/// The host and the port under which the client has asked.
+/// The host and port that the client addressed.
 fn requested_host<B>(request: &Request<B>) -> Option<&str> {
-    request
-        .uri()
-        .authority()
-        .map(|requested_host| requested_host.as_str())
-        .or_else(|| header(request, HOST.as_str()))
+    request.uri().authority().map(|authority| authority.as_str()).or_else(|| header(request, HOST.as_str()))
 }
 
 /// The host in `host`, `host:port` or `[host]:port`.

@@ -1,5 +1,5 @@
-//! The two questions that anybody may ask: whether the node runs, and whether it is ready. The answer is yes
-//! or no, and nothing else. Anybody may also have the empty page, which then asks for the token.
+//! The liveness and readiness probes, which need no credentials and reveal nothing but yes or no. The empty
+//! status page needs none either; it asks for the token once it has loaded.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -20,7 +20,7 @@ pub(crate) enum Probe {
     Root,
 }
 
-/// The paths of the application that say what those of the admin routes say.
+/// The application's own paths for the health, readiness and status routes.
 #[derive(Clone)]
 pub(crate) struct ProbePaths {
     pub(crate) health: String,
@@ -57,7 +57,7 @@ impl ProbePaths {
 }
 
 impl Probe {
-    /// The answer of a node that runs, and `is_ready` or not.
+    /// The response from a running node.
     pub(crate) fn answer(self, is_ready: bool) -> Response<Full<Bytes>> {
         match self {
             Self::Health => json(&serde_json::json!({ "status": "ok" })),

@@ -1,4 +1,4 @@
-//! What the admin routes answer if they succeed.
+//! The success responses of the admin routes.
 
 use serde::{Deserialize, Serialize};
 

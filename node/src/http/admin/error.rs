@@ -1,4 +1,4 @@
-//! The errors with which the routes of a node answer.
+//! The error responses of a node's routes.
 
 use axum::Json;
 use axum::http::{Method, Uri};

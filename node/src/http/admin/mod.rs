@@ -1,4 +1,4 @@
-//! The admin routes: what an operator asks a node for, over HTTP and in JSON. `docs/routes.md` has the table.
+//! The admin routes: the JSON API for operators. `docs/routes.md` lists them.
 
 pub(crate) mod answers;
 pub(crate) mod error;
@@ -53,8 +53,11 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/require-token", post(operator::require_token).delete(operator::require_token))
         .route("/snapshot", post(operator::snapshot))
         .route("/backup", get(operator::backup).post(operator::backup_stored));
-    let guarded = |role, routes: Router<WeakNode>| {
-        needing(role, Gate::on(&node.host), routes.with_state(WeakNode::of(node)))
-    };
-    guarded(Role::Monitor, monitor_routes).merge(guarded(Role::Operator, operator_routes)).reset_fallback()
+    let monitor_routes = guarded(node, Role::Monitor, monitor_routes);
+    let operator_routes = guarded(node, Role::Operator, operator_routes);
+    monitor_routes.merge(operator_routes).reset_fallback()
+}
+
+fn guarded(node: &Arc<Replica>, role: Role, routes: Router<WeakNode>) -> Router {
+    needing(role, Gate::on(&node.host), routes.with_state(WeakNode::of(node)))
 }

@@ -1,4 +1,4 @@
-//! The admin routes that only look, which a monitor may use.
+//! The read-only admin routes, which need only the monitor role.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub(super) async fn cluster(State(weak): State<WeakNode>) -> Result<Json<Vec<Fou
     Ok(Json(cluster_status(&*weak.node()?).await))
 }
 
-/// The verdict on the cluster, and the state of the groups of all members.
+/// The cluster's health status, and the state of every member's groups.
 pub(super) async fn groups_health(
     State(weak): State<WeakNode>,
     uri: Uri,
@@ -97,12 +97,12 @@ pub(super) async fn metrics(State(weak): State<WeakNode>) -> Result<Response, Ad
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response())
 }
 
-/// The process runs and answers.
+/// The liveness probe: the process is running and responsive.
 pub(super) async fn health() -> Json<HealthAnswer> {
     Json(HealthAnswer { status: "ok".to_owned() })
 }
 
-/// The node can serve reads and writes.
+/// The readiness probe: the node can serve reads and writes.
 pub(super) async fn ready(State(weak): State<WeakNode>) -> Result<Json<HealthAnswer>, AdminError> {
     let node = weak.node()?;
     match check_ready(&node).await {

@@ -40,7 +40,8 @@ use crate::request::submit;
 
 /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
 fn admin_error(node: &Replica, error: WriteError, refused: AdminErrorCode) -> AdminError {
-    let (code, reason) = (error.code(), error.into_reason());
+    let code = error.code();
+    let reason = error.into_reason();
     let (code, message) = match code {
         Code::NotProposed | Code::Overloaded => (
             AdminErrorCode::NotProposed,
@@ -69,7 +70,7 @@ pub(super) async fn add(
     change(&weak, MembershipChange::AddLearners(BTreeMap::from([(id, new)])), VoterCheck::Ask).await
 }
 
-/// Removes a node, a voter or not.
+/// Removes a voter or a learner.
 pub(super) async fn remove(
     State(weak): State<WeakNode>,
     id: Id,
@@ -83,7 +84,7 @@ pub(super) async fn remove(
     Ok(Json(MembersAnswer { log_index }))
 }
 
-/// Lets a node come back with a new store.
+/// Lets a node rejoin with a new store.
 pub(super) async fn replace(
     State(weak): State<WeakNode>,
     id: Id,
@@ -96,7 +97,7 @@ pub(super) async fn replace(
     replaced.map(Json).map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
 }
 
-/// Moves all replicas away from a node, takes that back, or only shows the progress.
+/// Starts draining a node (`POST`), cancels that (`DELETE`), or shows the progress (`GET`).
 pub(super) async fn drain(
     State(weak): State<WeakNode>,
     method: Method,
@@ -111,7 +112,7 @@ pub(super) async fn drain(
     progress.map(Json).map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
 }
 
-/// Changes the number of groups, stops that, or only shows the progress.
+/// Starts a resize (`POST`), stops it (`DELETE`), or shows the progress (`GET`).
 pub(super) async fn resize(
     State(weak): State<WeakNode>,
     method: Method,
@@ -119,8 +120,10 @@ pub(super) async fn resize(
 ) -> Result<Json<Resize>, AdminError> {
     let request = match method {
         Method::POST => ResizeRequest::To(query::<ResizeQuery>(&uri, "?groups=N, from 1 to 16384")?.groups),
-        _ => check_no_query(&uri)
-            .map(|()| if method.is_safe() { ResizeRequest::Status } else { ResizeRequest::Stop })?,
+        _ => {
+            check_no_query(&uri)?;
+            if method.is_safe() { ResizeRequest::Status } else { ResizeRequest::Stop }
+        }
     };
     let node = weak.node()?;
     resize::resize(&node, request)
@@ -129,26 +132,30 @@ pub(super) async fn resize(
         .map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
 }
 
-/// Moves a replica or the leadership of one group, and shows the group as the plan has it then.
+/// Moves a replica or the leadership of one group, and returns the group's updated plan.
 pub(super) async fn move_group(
     State(weak): State<WeakNode>,
     group: Id,
     uri: Uri,
 ) -> Result<Json<Option<PlannedGroup>>, AdminError> {
-    let ((group, request), node) = (group_move(group, &uri)?, weak.node()?);
+    let (group, request) = group_move(group, &uri)?;
+    let node = weak.node()?;
     pins::move_group(&node, group, request)
         .await
         .map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))?;
-    Ok(Json(plan_status(&node).and_then(|plan| plan.groups.into_iter().find(|it| it.group == group))))
+    Ok(Json(
+        plan_status(&node).and_then(|plan| plan.groups.into_iter().find(|planned| planned.group == group)),
+    ))
 }
 
-/// Recovers groups that have lost their majority. With `GET`, it only looks.
+/// Recovers groups that have lost their majority. `GET` only inspects them.
 pub(super) async fn recover_groups(
     State(weak): State<WeakNode>,
     method: Method,
     uri: Uri,
 ) -> Result<Json<Vec<LostGroup>>, AdminError> {
-    let (request, node) = (group_recovery(&uri, !method.is_safe())?, weak.node()?);
+    let request = group_recovery(&uri, !method.is_safe())?;
+    let node = weak.node()?;
     recover::recover_groups(&node, request)
         .await
         .map(Json)
@@ -156,13 +163,11 @@ pub(super) async fn recover_groups(
 }
 
 fn check_no_query(uri: &Uri) -> Result<(), AdminError> {
-    let refusal = || {
-        AdminError::new(
-            AdminErrorCode::BadQuery,
-            "this route takes no query string; use DELETE to undo the request",
-        )
-    };
-    uri.query().map_or(Ok(()), |_| Err(refusal()))
+    if uri.query().is_some() {
+        let message = "this route takes no query string; use DELETE to undo the request";
+        return Err(AdminError::new(AdminErrorCode::BadQuery, message));
+    }
+    Ok(())
 }
 
 /// Drops this node's replica of a group.
@@ -196,7 +201,7 @@ pub(super) async fn discard(_: State<WeakNode>) -> AdminError {
     AdminError::new(AdminErrorCode::ChangeRefused, crate::host::APPLICATION_MUST_DISCARD)
 }
 
-/// Makes a voter of a learner that has caught up.
+/// Promotes a learner that has caught up to voter.
 pub(super) async fn promote(
     State(weak): State<WeakNode>,
     id: Id,
@@ -247,7 +252,8 @@ pub(super) async fn raise_app_version(
     State(weak): State<WeakNode>,
     uri: Uri,
 ) -> Result<Json<serde_json::Value>, AdminError> {
-    let (to, node) = (to(&uri, "VERSION")?, weak.node()?);
+    let to = to(&uri, "VERSION")?;
+    let node = weak.node()?;
     match submit::request::<u16>(&node, LeaderRequest::RaiseAppVersion(to)).await {
         Ok(version) => Ok(Json(serde_json::json!({ "app_version": version }))),
         Err(error) => Err(admin_error(&node, error, AdminErrorCode::ChangeRefused)),
@@ -260,14 +266,15 @@ pub(super) async fn require_token(
     uri: Uri,
 ) -> Result<Json<TokenAnswer>, AdminError> {
     check_no_query(&uri)?;
-    let (node, required) = (weak.node()?, method == Method::POST);
+    let node = weak.node()?;
+    let required = method == Method::POST;
     match set_token_required(&node, required).await {
         Ok(()) => Ok(Json(TokenAnswer { required })),
         Err(error) => Err(admin_error(&node, error, AdminErrorCode::ChangeRefused)),
     }
 }
 
-/// The state of the application in all groups.
+/// Streams a backup of the application's state in all groups.
 pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Response, AdminError> {
     let BackupQuery { stale, group, group_id } = query(&uri, "?stale=true")?;
     let node = weak.node()?;
@@ -288,34 +295,31 @@ pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Res
             let group = group.map(|group| [(GROUP_HEADER, group.to_string())]);
             Ok((kind, group, Body::from_stream(pieces)).into_response())
         }
-        Err(error) => {
-            let code = match &error {
-                BackupError::Read(ReadError::Stopped(_)) => AdminErrorCode::Stopped,
-                BackupError::Read(_) | BackupError::NoSnapshot { .. } => AdminErrorCode::NotReady,
-                // No other node would give one either.
-                _ => AdminErrorCode::Refused,
-            };
-            let message = match error {
-                BackupError::Read(ReadError::NotConfirmed { reason, .. }) => {
-                    format!(
-                        "this node could not confirm that it is up to date: {reason}; a stale backup needs \
-                         no leader"
-                    )
-                }
-                BackupError::Read(ReadError::NoMember { reason }) => {
-                    format!(
-                        "this node is not a member of its cluster: {reason}; a stale backup saves the data \
-                         that it still has"
-                    )
-                }
-                error => error.to_string(),
-            };
-            Err(AdminError { code, message, leader: leader_elsewhere(&node) })
-        }
+        Err(error) => Err(backup_error(&node, error)),
     }
 }
 
-/// Notes for the metrics that a backup is in its file. Only its receiver knows that.
+fn backup_error(node: &Replica, error: BackupError) -> AdminError {
+    let code = match &error {
+        BackupError::Read(ReadError::Stopped(_)) => AdminErrorCode::Stopped,
+        BackupError::Read(_) | BackupError::NoSnapshot { .. } => AdminErrorCode::NotReady,
+        // Any other node would fail too.
+        _ => AdminErrorCode::Refused,
+    };
+    let message = match error {
+        BackupError::Read(ReadError::NotConfirmed { reason, .. }) => format!(
+            "this node could not confirm that it is up to date: {reason}; a stale backup needs no leader"
+        ),
+        BackupError::Read(ReadError::NoMember { reason }) => format!(
+            "this node is not a member of its cluster: {reason}; a stale backup saves the data that it still \
+             has"
+        ),
+        error => error.to_string(),
+    };
+    AdminError { code, message, leader: leader_elsewhere(node) }
+}
+
+/// Records for the metrics that a backup has been stored, which only its receiver can know.
 pub(super) async fn backup_stored(
     State(weak): State<WeakNode>,
     uri: Uri,
@@ -327,17 +331,18 @@ pub(super) async fn backup_stored(
     Ok(Json(serde_json::json!({ "stored": stored })))
 }
 
-/// Starts a snapshot on this node only. Answers at once; the status shows when the snapshot is done.
+/// Starts a snapshot on this node only. Responds immediately; the status shows when the snapshot is done.
 pub(super) async fn snapshot(State(weak): State<WeakNode>) -> Result<Json<SnapshotAnswer>, AdminError> {
     let node = weak.node()?;
     let ordered = node.raft.trigger_snapshot().await;
     let ordered = ordered.map_err(|fatal| AdminError::new(AdminErrorCode::Stopped, fatal.to_string()))?;
     let metrics = node.raft.metrics();
-    let (applied, held) = (metrics.applied.index(), metrics.snapshot.index());
-    let message = match (ordered, held) {
+    let applied_index = metrics.applied.index();
+    let snapshot_index = metrics.snapshot.index();
+    let message = match (ordered, snapshot_index) {
         (true, _) => "a snapshot is being built; the status shows when it is done".to_owned(),
-        (false, Some(held)) if applied == Some(held) => {
-            format!("nothing has been applied since the snapshot at log index {held}")
+        (false, Some(index)) if applied_index == Some(index) => {
+            format!("nothing has been applied since the snapshot at log index {index}")
         }
         (false, _) => {
             "a snapshot is already being built or received, or nothing has been applied yet".to_owned()
@@ -347,7 +352,7 @@ pub(super) async fn snapshot(State(weak): State<WeakNode>) -> Result<Json<Snapsh
         node: node.raft.replica().node_id,
         ordered,
         message,
-        applied_index: applied,
-        snapshot_index: held,
+        applied_index,
+        snapshot_index,
     }))
 }

@@ -1,6 +1,7 @@
 //! The paths and query strings of the admin routes.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query};
@@ -35,7 +36,7 @@ pub(super) fn id_of(id: Id) -> Result<u64, AdminError> {
     }
 }
 
-/// The query string of the health of groups.
+/// The query string of `cluster/groups`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct WithinQuery {
@@ -71,12 +72,12 @@ pub(super) struct ReplaceQuery {
 pub(super) struct BackupQuery {
     #[serde(default)]
     pub(super) stale: bool,
-    /// With these, another member asks for one part of a backup.
+    /// Another member sets these two to request one group's part of a backup.
     pub(super) group: Option<u64>,
     pub(super) group_id: Option<String>,
 }
 
-/// The query string of the note that a backup is stored.
+/// The query string of the report that a backup has been stored.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StoredQuery {
@@ -84,14 +85,14 @@ pub(super) struct StoredQuery {
     pub(super) stored: u64,
 }
 
-/// The query string of a change of the number of groups.
+/// The query string of a resize.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ResizeQuery {
     pub(super) groups: u16,
 }
 
-/// The query string of the move of a group.
+/// The query string of a group move.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct MoveQuery {
@@ -101,7 +102,7 @@ struct MoveQuery {
     release: bool,
 }
 
-/// The group in the path, and what is to become of it.
+/// Parses the group in the path, and the requested move.
 pub(super) fn group_move(group: Id, uri: &Uri) -> Result<(u64, GroupMove), AdminError> {
     let usage = "groups/GROUP/move with ?from=ID&to=ID, ?leader=ID or ?release=true";
     let MoveQuery { from, to, leader, release } = query(uri, usage)?;
@@ -113,7 +114,7 @@ pub(super) fn group_move(group: Id, uri: &Uri) -> Result<(u64, GroupMove), Admin
     }
 }
 
-/// The query string of the recovery of groups.
+/// The query string of a group recovery.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RecoveryQuery {
@@ -125,7 +126,7 @@ struct RecoveryQuery {
     lost_nodes_are_off: bool,
 }
 
-/// The order in the query of a request that `changes` something, or only looks.
+/// Parses a recovery request. `changes` is false if the request only inspects the groups.
 pub(super) fn group_recovery(uri: &Uri, changes: bool) -> Result<GroupRecovery, AdminError> {
     let usage = "?groups=7,8 to check; a POST needs ?groups=7,8&accept_loss=true, and may add &empty=true";
     let RecoveryQuery { groups, accept_loss, empty, at_least, lost_nodes_are_off } = query(uri, usage)?;
@@ -134,8 +135,10 @@ pub(super) fn group_recovery(uri: &Uri, changes: bool) -> Result<GroupRecovery, 
         groups.iter().flat_map(|list| list.split(',')).map(str::parse).collect();
     match (groups, at_least) {
         (Ok(groups), Ok(at_least)) if accept_loss == changes && !(changes && groups.is_empty()) => {
-            let entry = |[group, term, node, index]: [u64; 4]| (group, LogId::new(term, node, index));
-            let at_least = at_least.into_iter().map(entry).collect();
+            let at_least = at_least
+                .into_iter()
+                .map(|[group, term, node, index]| (group, LogId::new(term, node, index)))
+                .collect();
             Ok(GroupRecovery {
                 groups,
                 accepts_loss: accept_loss,
@@ -160,23 +163,24 @@ struct AddQuery {
 
 /// The node that the query of an addition describes.
 pub(crate) fn new_node(uri: &Uri) -> Result<NewNode<BasicNode>, AdminError> {
-    let not_understood = |what: String| {
-        let query = uri.query().unwrap_or_default();
-        let message = format!(
-            "invalid query `{query}` ({what}); the parameters are address=HOST:PORT, store_id=STORE and \
-             learner=true"
-        );
-        AdminError::new(AdminErrorCode::BadQuery, message)
-    };
     let Query(query): Query<AddQuery> =
-        Query::try_from_uri(uri).map_err(|error| not_understood(error.to_string()))?;
-    check::reachable("the node", &query.address).map_err(|error| not_understood(error.to_string()))?;
+        Query::try_from_uri(uri).map_err(|error| invalid_addition(uri, &error))?;
+    check::reachable("the node", &query.address).map_err(|error| invalid_addition(uri, &error))?;
     let store_id =
-        u128::from_str_radix(&query.store_id, 16).map_err(|error| not_understood(error.to_string()))?;
+        u128::from_str_radix(&query.store_id, 16).map_err(|error| invalid_addition(uri, &error))?;
     Ok(NewNode { store_id: StoreId(store_id), node: BasicNode::new(query.address), promote: !query.learner })
 }
 
-/// The query string of a transfer, and of a raised version.
+fn invalid_addition(uri: &Uri, cause: &dyn Display) -> AdminError {
+    let query = uri.query().unwrap_or_default();
+    let message = format!(
+        "invalid query `{query}` ({cause}); the parameters are address=HOST:PORT, store_id=STORE and \
+         learner=true"
+    );
+    AdminError::new(AdminErrorCode::BadQuery, message)
+}
+
+/// The query string of a leadership transfer or a version raise.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ToQuery<T> {

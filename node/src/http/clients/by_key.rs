@@ -1,4 +1,4 @@
-//! The requests of clients that leave it to the node to find their group, by the keys of the application.
+//! Client requests that the node routes to a group by the application's keys.
 
 use axum::response::Response;
 use openraft_client::Consistency;
@@ -13,14 +13,15 @@ use crate::plan::local::routes::slot_map;
 use crate::routing::calls::Answered;
 
 impl Named {
-    /// Whether `node` finds the group of a request without a session, and follows its slot. Members with an earlier program take
-    /// no such call, so a named slot goes its old way until slots may move.
+    /// Whether `node` routes a request without a session by its key, following the slot if it moves. Members on
+    /// an earlier release do not accept such calls, so a request that names a slot is forwarded over HTTP until
+    /// slots may move.
     pub(super) fn is_routed_by(&self, node: &Replica) -> bool {
         self.group.is_none() && routes_by_key(node) && (self.slot.is_none() || slots_may_move(node))
     }
 
-    /// Where a write goes whose session was opened in the group `opened_in`. Only that session knows what has become of an earlier
-    /// attempt, so the plan does not turn it away.
+    /// The target of a write whose session was opened in group `opened_in`. Only that session knows the outcome
+    /// of an earlier attempt, so the write goes there regardless of what the plan says about its slot.
     pub(super) async fn for_session(
         self,
         node: &Replica,
@@ -34,7 +35,7 @@ impl Named {
         {
             return Ok(named);
         }
-        // A plan that lags must not send the client on: a proxy may have brought the write to its group before.
+        // Do not redirect the client based on a stale plan: a proxy may already have delivered the write.
         let confirmed = node.confirm(Consistency::Linearizable).await;
         confirmed.map_err(|error| AdminError::new(AdminErrorCode::NotReady, error.to_string()))?;
         self.by_plan(node, opened_in)
@@ -61,7 +62,7 @@ impl Named {
     }
 }
 
-/// The answer of `node`, which is the replica of group 0, on behalf of another group.
+/// The response that `node`, the replica of group 0, sends on behalf of another group.
 pub(super) fn answer(
     encoding: Encoding,
     node: &Replica,

@@ -1,5 +1,5 @@
-//! The id of the cluster in requests and answers. A client that has used one cluster is not served by another one
-//! without its knowledge.
+//! The cluster id in requests and responses. It keeps a client that has used one cluster from being served by
+//! another without noticing.
 
 use std::sync::OnceLock;
 
@@ -14,7 +14,7 @@ use crate::host::Host;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
 use crate::http::admin::weak_node::WeakNode;
 
-/// The id of the cluster as a header, once an answer has needed it.
+/// The cluster id as a header value, cached on first use.
 #[derive(Default)]
 pub(crate) struct ClusterHeader(OnceLock<HeaderValue>);
 
@@ -27,7 +27,7 @@ fn header(host: &Host) -> Option<&HeaderValue> {
     })
 }
 
-/// As an argument of a route, it refuses the clients of other clusters.
+/// An extractor that rejects clients of other clusters.
 pub(super) struct OfThisCluster;
 
 impl<A: Send + Sync> FromRequestParts<(WeakNode, A)> for OfThisCluster {
@@ -39,7 +39,7 @@ impl<A: Send + Sync> FromRequestParts<(WeakNode, A)> for OfThisCluster {
     }
 }
 
-/// Names the cluster of `host` in an answer.
+/// Adds the cluster id of `host` to a response.
 pub(super) fn name(host: &Host, answer: &mut Response) {
     if let Some(own) = header(host) {
         answer.headers_mut().insert(CLUSTER_ID_HEADER, own.clone());
@@ -47,10 +47,13 @@ pub(super) fn name(host: &Host, answer: &mut Response) {
 }
 
 fn refusal(host: &Host, headers: &HeaderMap) -> Option<Response> {
-    let (stated, own) = (headers.get(CLUSTER_ID_HEADER), header(host));
-    // A client of release 0.3.0 names its cluster only in the id of a group.
-    let of_group = || headers.get(GROUP_ID_HEADER)?.as_bytes().split(|byte| *byte == b'.').next();
-    let theirs = stated.map(HeaderValue::as_bytes).or_else(of_group)?;
+    let stated = headers.get(CLUSTER_ID_HEADER);
+    let own = header(host);
+    let theirs = match stated {
+        Some(stated) => stated.as_bytes(),
+        // A client of release 0.3.0 names its cluster only as the prefix of a group id.
+        None => headers.get(GROUP_ID_HEADER)?.as_bytes().split(|byte| *byte == b'.').next()?,
+    };
     if Some(theirs) == own.map(HeaderValue::as_bytes) {
         return None;
     }
@@ -59,13 +62,14 @@ fn refusal(host: &Host, headers: &HeaderMap) -> Option<Response> {
             format!("the header {CLUSTER_ID_HEADER} must contain a cluster id that a node returned");
         return stated.map(|_| AdminError::new(AdminErrorCode::BadQuery, message).into_response());
     };
-    let (address, is_replaced) = (&host.address, host.replaced_clusters().contains(&theirs));
+    let address = &host.address;
+    let is_replaced = host.replaced_clusters().contains(&theirs);
     let message = match host.cluster_id() {
         None => {
             format!("the client has used cluster {theirs}, but the node at {address} is not in any cluster")
         }
         Some(own) if own == theirs => return None,
-        // That client takes the new id of its group from the answer.
+        // A client of release 0.3.0 learns its group's new id from the response.
         Some(_) if is_replaced && stated.is_none() => return None,
         Some(own) if is_replaced => {
             format!("cluster {own} has replaced cluster {theirs} in a restore or recovery")
@@ -77,7 +81,7 @@ fn refusal(host: &Host, headers: &HeaderMap) -> Option<Response> {
     };
     let mut refusal = AdminError::new(AdminErrorCode::NotReady, message).into_response();
     name(host, &mut refusal);
-    if let Some(stated) = stated.filter(|_| is_replaced) {
+    if is_replaced && let Some(stated) = stated {
         refusal.headers_mut().insert(REPLACES_HEADER, stated.clone());
     }
     Some(refusal)

@@ -1,4 +1,4 @@
-//! Passes the HTTP request of a client on to another node that has a replica of its group.
+//! Forwards a client's HTTP request to another node that has a replica of its group.
 
 use std::time::Duration;
 
@@ -23,22 +23,19 @@ use crate::peers::forward::ProxiedKind;
 use crate::routing::Route;
 use crate::routing::replicas::{Attempt, Failures, Unanswered, try_each};
 
-/// Marks a request that a node has passed on. It has the id of the cluster, because another one may have a node at
-/// that address by now. The request is not passed on again.
+/// Marks a forwarded request, which is never forwarded again. It holds the cluster id, because the address may
+/// belong to a node of another cluster by now.
 pub(super) const FORWARDED_HEADER: &str = "openraft-forwarded";
 
-/// Refuses a request that a node of another cluster has passed on.
+/// Refuses a request that was forwarded by a node of another cluster.
 pub(super) fn check_cluster(node: &Replica, headers: &HeaderMap) -> Result<(), AdminError> {
-    match headers
-        .get(FORWARDED_HEADER)
-        .filter(|theirs| node.cluster_id().is_none_or(|id| **theirs != id.to_string()))
+    if let Some(theirs) = headers.get(FORWARDED_HEADER)
+        && node.cluster_id().is_none_or(|id| *theirs != id.to_string())
     {
-        None => Ok(()),
-        Some(_) => {
-            let message = format!("the node at {} belongs to another cluster", node.host.address);
-            Err(AdminError::new(AdminErrorCode::NotReady, message))
-        }
+        let message = format!("the node at {} belongs to another cluster", node.host.address);
+        return Err(AdminError::new(AdminErrorCode::NotReady, message));
     }
+    Ok(())
 }
 
 /// A request that goes to the targets of `route`.
@@ -52,14 +49,16 @@ pub(super) struct Forwarded<'a> {
 }
 
 impl Forwarded<'_> {
-    /// Returns the first answer that a node gives for the group. It takes `limit_ms` at most.
+    /// Returns the first response that a node gives on behalf of the group, within `limit_ms`.
     pub(super) async fn send(&self, failures: &Failures, limit_ms: u64) -> Result<Response, AdminError> {
-        let (limit, ask) = (deadline::cap_timeout_ms(limit_ms), |attempt| self.ask(attempt).boxed());
-        let Unanswered { sent, mut errors } =
-            match try_each(self.node, failures, self.route, self.sent, limit, ask).await {
-                Ok(answer) => return Ok(answer),
-                Err(unanswered) => unanswered,
-            };
+        let limit = deadline::cap_timeout_ms(limit_ms);
+        let result =
+            try_each(self.node, failures, self.route, self.sent, limit, |attempt| self.ask(attempt).boxed())
+                .await;
+        let Unanswered { sent, mut errors } = match result {
+            Ok(answer) => return Ok(answer),
+            Err(unanswered) => unanswered,
+        };
         let mut failure = errors.pop().unwrap_or_else(|| no_replica(self.route.group));
         failure.code = match (sent, failure.code) {
             (Sent::Read, AdminErrorCode::OutcomeUnknown) => AdminErrorCode::NotReady,
@@ -73,7 +72,8 @@ impl Forwarded<'_> {
         &self,
         Attempt { target, number, left }: Attempt<'_>,
     ) -> Result<Response, (Effect, AdminError)> {
-        let (host, target) = (&self.node.host, target.address.as_str());
+        let host = &self.node.host;
+        let target = target.address.as_str();
         let kind = match self.sent {
             _ if self.uri.path().ends_with("/applied") => ProxiedKind::LongPoll,
             Sent::Read => ProxiedKind::Read,
@@ -91,7 +91,7 @@ impl Forwarded<'_> {
         }
         let (effect, error) = refusal(target, &answer);
         match answer.headers.get(HISTORY_CUT_HEADER).cloned() {
-            // It holds for the attempts before it too.
+            // A final refusal also settles the earlier attempts.
             _ if answer.headers.contains_key(FINAL_HEADER) => Ok(final_refusal(error)),
             Some(cut) => Ok(([(HISTORY_CUT_HEADER, cut)], error).into_response()),
             None => Err((effect, error)),
@@ -101,23 +101,22 @@ impl Forwarded<'_> {
     fn request(&self, within: Duration) -> Request {
         let cluster = self.node.cluster_id().unwrap_or_default().to_string();
         let call = self.uri.path().trim_start_matches('/');
-        let request =
+        let mut request =
             Request::new(Method::POST, format!("{APP_PATH}{call}?{}", self.uri.query().unwrap_or_default()))
                 .header(FORWARDED_HEADER, cluster.parse().expect("hexadecimal digits are a valid header"))
                 .header(WITHIN_HEADER, HeaderValue::from(within.as_millis() as u64));
-        // The client knows no later id of this group than the route's. Release 0.4.0 would misread those of other groups.
-        let of_route = || self.route.id.and_then(|id| group_id::header(&self.node.host, id));
-        let id = self
-            .headers
-            .get(GROUP_ID_HEADER)
-            .map(|sent| (GROUP_ID_HEADER, of_route().unwrap_or_else(|| sent.clone())));
-        let passed =
-            ["content-type", CLUSTER_ID_HEADER].map(|name| Some((name, self.headers.get(name)?.clone())));
-        passed
-            .into_iter()
-            .flatten()
-            .chain(id)
-            .fold(request, |request, (name, value)| request.header(name, value))
+        for name in ["content-type", CLUSTER_ID_HEADER] {
+            if let Some(value) = self.headers.get(name) {
+                request = request.header(name, value.clone());
+            }
+        }
+        if let Some(sent) = self.headers.get(GROUP_ID_HEADER) {
+            // Send the route's id instead of the client's. The client knows no later id of this group, and
+            // release 0.4.0 would misread the ids of other groups.
+            let of_route = self.route.id.and_then(|id| group_id::header(&self.node.host, id));
+            request = request.header(GROUP_ID_HEADER, of_route.unwrap_or_else(|| sent.clone()));
+        }
+        request
     }
 }
 
@@ -135,11 +134,11 @@ fn failed(effect: Effect, reason: String) -> AdminError {
     AdminError::new(code, reason)
 }
 
-/// What an answer means that is no success.
+/// Interprets an error response from `target`.
 fn refusal(target: &str, answer: &Answer) -> (Effect, AdminError) {
     let (effect, reason) = match ErrorBody::of(&answer.body) {
         _ if answer.requires_tls() => (Effect::NotTaken, format!("{target} accepts only TLS connections")),
-        // This is about the two nodes, and not about the client.
+        // These errors concern the two nodes, not the client.
         Some(error)
             if matches!(error.code.into(), AdminErrorCode::Unauthorized | AdminErrorCode::UnknownRoute) =>
         {
@@ -157,15 +156,20 @@ fn refusal(target: &str, answer: &Answer) -> (Effect, AdminError) {
     (effect, failed(effect, reason))
 }
 
-/// The answer of `target` for the client. It names the leader, so that the client may go there the next time.
+/// Converts the response of `target` for the client. It names the leader, so that the client can go there
+/// directly next time.
 fn relay_answer(target: &str, Answer { mut headers, body, .. }: Answer) -> Response {
     let mut answer = body.into_response();
-    let leader = headers.remove(LEADER_HEADER).or_else(|| target.parse().ok()).filter(|_| may_name_peers());
-    answer
-        .headers_mut()
-        .extend(leader.map(|leader| (header::HeaderName::from_static(LEADER_HEADER), leader)));
+    let leader = headers.remove(LEADER_HEADER).or_else(|| target.parse().ok());
+    if let Some(leader) = leader
+        && may_name_peers()
+    {
+        answer.headers_mut().append(LEADER_HEADER, leader);
+    }
     for name in ["content-type", GROUP_HEADER, GROUP_ID_HEADER].map(header::HeaderName::from_static) {
-        answer.headers_mut().extend(headers.remove(&name).map(|value| (name, value)));
+        if let Some(value) = headers.remove(&name) {
+            answer.headers_mut().append(name, value);
+        }
     }
     answer
 }

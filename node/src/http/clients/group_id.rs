@@ -17,7 +17,7 @@ pub(super) fn of(replica: &Replica) -> Option<ClusterId> {
     Planning::on(&replica.host)?.is_open(group).then(|| replica.cluster_id())?
 }
 
-/// Generations can be compared only within one cluster, so the header has its id too.
+/// Group ids are comparable only within one cluster, so the header includes the cluster id.
 pub(super) fn header(host: &Host, id: ClusterId) -> Option<HeaderValue> {
     format!("{}.{id}", host.cluster_id()?).parse().ok()
 }
@@ -26,14 +26,18 @@ pub(super) fn parse(hex: &str) -> Option<ClusterId> {
     u128::from_str_radix(hex, 16).ok().map(ClusterId)
 }
 
-/// The ids of groups in the cluster of `host` that a client has sent.
+/// The group ids that a client has sent, ignoring those of other clusters.
 pub(super) fn known(host: &Host, headers: &HeaderMap) -> Known {
     let lists = headers.get_all(GROUP_ID_HEADER).into_iter().filter_map(|list| list.to_str().ok());
-    let own = |value: &str| {
-        let (cluster, id) = value.trim().split_once('.')?;
-        parse(id).filter(|_| parse(cluster) == host.cluster_id())
-    };
-    Known { ids: lists.flat_map(|list| list.split(',')).filter_map(own).collect(), group: None }
+    let ids = lists.flat_map(|list| list.split(',')).filter_map(|value| parse_if_local(host, value));
+    Known { ids: ids.collect(), group: None }
+}
+
+/// Parses `CLUSTER.GROUP`, and returns the group id if the cluster is that of `host`.
+fn parse_if_local(host: &Host, value: &str) -> Option<ClusterId> {
+    let (cluster, id) = value.trim().split_once('.')?;
+    let id = parse(id)?;
+    (parse(cluster) == host.cluster_id()).then_some(id)
 }
 
 /// Refuses a client that knows a later id of `group` than `serving`.
@@ -44,12 +48,18 @@ pub(super) fn check_not_replaced(
     serving: impl FnOnce() -> Option<ClusterId>,
 ) -> Result<(), AdminError> {
     let known = known(host, headers);
-    let Some(planning) = Planning::on(host).filter(|_| !known.ids.is_empty()) else { return Ok(()) };
-    let checked = serving().map_or(Ok(()), |serving| known.check(&**planning, group, serving));
-    checked.map_err(|reason| AdminError::new(AdminErrorCode::NotReady, reason))
+    if !known.ids.is_empty()
+        && let Some(planning) = Planning::on(host)
+        && let Some(serving) = serving()
+    {
+        known
+            .check(&**planning, group, serving)
+            .map_err(|reason| AdminError::new(AdminErrorCode::NotReady, reason))?;
+    }
+    Ok(())
 }
 
-/// Ends a session that was opened in a group with the id `opened_in`, if `replica` has another one.
+/// Fails if a session was opened in a group with the id `opened_in`, but `replica` has a different id.
 pub(super) fn check_session(replica: &Replica, opened_in: Option<ClusterId>) -> Result<(), AdminError> {
     match opened_in.and_then(|opened_in| Some(opened_in == replica.cluster_id()?)) {
         Some(false) => Err(AdminError::new(

@@ -1,5 +1,5 @@
-//! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the
-//! other side, and `docs/clients.md` describes them for other languages.
+//! The routes through which external clients use the application. [`Client`](crate::Client) is the other side,
+//! and `docs/clients.md` describes them for other languages.
 
 mod by_key;
 pub(crate) mod cluster_id;
@@ -45,8 +45,8 @@ use crate::state::groups::GroupStates;
 use crate::state::keyed::{read_by_key, write_by_key, write_in};
 use crate::state::watching::{await_applied, watched_slot};
 
-/// The part of these routes that knows the application's types. A write or read takes a body and the slot that its client has
-/// named, and returns the body of the answer.
+/// The part of these routes that knows the application's types. A write or read takes the request body and the
+/// slot that the client named, and returns the response body.
 #[async_trait]
 pub(crate) trait ServedApp: Send + Sync {
     async fn write(
@@ -67,7 +67,7 @@ pub(crate) trait ServedApp: Send + Sync {
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError>;
 
-    /// A write in the group of its key, or with a `consistency` a read.
+    /// Routes a request to the group of its key. It is a read if `consistency` is set, and otherwise a write.
     async fn by_key(
         &self,
         node: &Replica,
@@ -81,8 +81,9 @@ pub(crate) trait ServedApp: Send + Sync {
     /// Whether clients may list the table with this name.
     fn is_listed(&self, table: &str) -> bool;
 
-    /// Waits until an entry after `index` is applied, or a while has passed. Returns the last one that is, or the cut
-    /// that has lost the entry at `index`. For a `slot`, it counts in versions, which go on rising when the slot moves.
+    /// Waits until an entry after `index` is applied, or the long poll times out. Returns the last applied index,
+    /// or the history cut that lost the entry at `index`. With a `slot`, it uses versions instead of indexes,
+    /// because those keep increasing when the slot moves.
     async fn applied(
         &self,
         node: &Replica,
@@ -91,8 +92,8 @@ pub(crate) trait ServedApp: Send + Sync {
     ) -> Result<Result<u64, HistoryCut>, AdminError>;
 }
 
-/// The longest time for which `/applied` waits for an entry. It waits at most half of the client's time, so that
-/// the client can still ask another node.
+/// The time limit for `/applied`. It waits for at most half of this or of the client's timeout, so that the
+/// client can still try another node.
 const LONG_POLL_MS: u64 = 60_000;
 
 impl<A: Protocol> GroupStates<A> {
@@ -176,27 +177,31 @@ where
         slot: Option<u16>,
         index: u64,
     ) -> Result<Result<u64, HistoryCut>, AdminError> {
-        let (state, within) = (self.readable(node)?, deadline::cap_timeout_ms(LONG_POLL_MS) / 2);
-        let (gauges, failed) = (state.gauges(), |error| read_failed(node, &error));
-        let watched = || watched_slot(gauges, slot).map_err(failed);
-        let version_offset = watched()?.map_or(0, |(gate, _)| gate.version_offset());
+        let state = self.readable(node)?;
+        let within = deadline::cap_timeout_ms(LONG_POLL_MS) / 2;
+        let gauges = state.gauges();
+        let version_offset = watched_slot(gauges, slot)
+            .map_err(|error| read_failed(node, &error))?
+            .map_or(0, |(gate, _)| gate.version_offset());
         let waiting = await_applied(node, gauges, index.saturating_sub(version_offset).saturating_add(1));
         let applied = match node.host.env.timeout(within, waiting).await {
             Ok(applied) => applied,
-            // "Nothing new" must not come from a node that is cut off.
+            // A node that is cut off must not report that nothing is new.
             Err(_) => node.confirmed(Consistency::Linearizable).await.map(|_| gauges.applied().unwrap_or(0)),
         };
         let (applied, cut) = match applied {
             Err(ReadError::HistoryCut(cut)) => (gauges.applied().unwrap_or(0), Some(cut)),
-            applied => (applied.map_err(failed)?, None),
+            applied => (applied.map_err(|error| read_failed(node, &error))?, None),
         };
-        let Some((gate, slot)) = watched()? else { return Ok(cut.map_or(Ok(applied), Err)) };
-        // The client may have its number from another group.
+        let watched = watched_slot(gauges, slot).map_err(|error| read_failed(node, &error))?;
+        let Some((gate, slot)) = watched else { return Ok(cut.map_or(Ok(applied), Err)) };
+        // The client's version may come from another group.
         Ok(gate.cut(slot, index).map_or(Ok(applied + gate.version_offset()), Err))
     }
 }
 
-/// The log has only the command. So its own key must say what the client has `named`, or `apply` could not check that.
+/// Checks that the command's key matches the slot that the client `named`. The log holds only the command, so
+/// `apply` could not check the slot otherwise.
 fn check_slot<A: Protocol>(
     node: &Replica,
     named: Option<u16>,
@@ -216,7 +221,7 @@ fn no_replica(group: u64) -> AdminError {
     AdminError::new(AdminErrorCode::NotReady, format!("this node has no replica of group {group}"))
 }
 
-/// Decodes the query string. `usage` says what it may have besides the group.
+/// Decodes the query string. `usage` describes its parameters, apart from those that select the group.
 fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<(Named, T), AdminError> {
     let split = Named::split(uri.query().unwrap_or_default());
     let decoded = split.and_then(|(named, rest)| Some((named, serde_urlencoded::from_str(&rest).ok()?)));
@@ -286,8 +291,8 @@ impl Encoding {
         self.encode(answer).map_err(|cause| refused(format!("the answer cannot be encoded: {cause}")))
     }
 
-    /// The answer of `node` with this body. It names the leader, so that the client may go there the next
-    /// time.
+    /// Builds the response of `node` with this body. It names the leader, so that the client can go there
+    /// directly next time.
     fn answer(self, node: &Replica, encoded: Vec<u8>) -> Response {
         let kind = match self {
             Self::Json => "application/json",
@@ -308,7 +313,7 @@ impl Encoding {
     }
 }
 
-/// The whole body, if it is as small as a command must be.
+/// Reads the body, up to the size limit of a command.
 async fn read_whole_body(node: &Replica, body: Body) -> Result<Bytes, AdminError> {
     let read = node.read_body(body, node.host.config.max_proposal_bytes).await;
     read.map_err(|error| AdminError::new(error.code().into(), error.to_string()))
@@ -330,7 +335,6 @@ async fn open_session(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
-    // It may be repeated like a read: a session that nobody uses expires.
     let (named, SessionQuery {}) = query(&uri, "no query for group 0")?;
     let own = weak.node()?;
     let (sent, limit_ms) = (Sent::Read, own.host.config.write_timeout_ms);
@@ -350,12 +354,17 @@ async fn open_session(
     let encoding = Encoding::of(&headers);
     let opened = submit::open_session(&node).await.map_err(|error| write_failed(&node, error));
     let opened = opened.inspect_err(|error| record_failure(&node, error))?;
-    let mut in_group = group_id::of(&node).map(|id| format!(".{id}")).unwrap_or_default();
-    if let Some(group) = node.group().filter(|_| !in_group.is_empty() && slots_may_move(&node)) {
-        in_group += &format!(".{group}");
+    let mut session = format!("{:032x}", opened.client_id);
+    if let Some(id) = group_id::of(&node) {
+        session += &format!(".{id}");
+        if let Some(group) = node.group()
+            && slots_may_move(&node)
+        {
+            session += &format!(".{group}");
+        }
     }
-    let encoded = encoding.encode(&SessionAnswer { session: format!("{:032x}{in_group}", opened.client_id) });
-    Ok(encoding.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+    let encoded = encoding.encode(&SessionAnswer { session }).map_err(refused)?;
+    Ok(encoding.answer(&node, encoded))
 }
 
 /// The query string of a write.
@@ -366,7 +375,7 @@ struct WriteQuery {
     number: Option<u64>,
 }
 
-/// The session of a write, with the number of the write in it.
+/// The session of a write, including the write's sequence number.
 #[derive(Clone, Copy)]
 struct InSession {
     write: ClientSession,
@@ -375,28 +384,40 @@ struct InSession {
     group: Option<u64>,
 }
 
+impl InSession {
+    /// Parses `CLIENT_ID[.GROUP_ID[.GROUP]]`, as `/session` returns it.
+    fn parse(session: &str, sequence: u64) -> Option<Self> {
+        let mut parts = session.splitn(3, '.');
+        let client_id = u128::from_str_radix(parts.next()?, 16).ok()?;
+        if client_id == ClientSession::TIME {
+            return None;
+        }
+        let group_id = match parts.next() {
+            Some(id) => Some(group_id::parse(id)?),
+            None => None,
+        };
+        let group = parts.next().map(str::parse).transpose().ok()?;
+        Some(Self { write: ClientSession { client_id, sequence }, group_id, group })
+    }
+}
+
 /// The group in the query of a write, and its session if it has one.
 fn session(uri: &Uri) -> Result<(Named, Option<InSession>), AdminError> {
     let usage = "?session=SESSION&number=N, where SESSION comes from POST session and N numbers its writes, \
         starting at 1";
     let (named, WriteQuery { session, number }) = query(uri, usage)?;
-    let parse = |session: &str, sequence| {
-        let mut parts = session.splitn(3, '.');
-        let client_id =
-            u128::from_str_radix(parts.next()?, 16).ok().filter(|id| *id != ClientSession::TIME)?;
-        let group_id = parts.next().map_or(Some(None), |id| group_id::parse(id).map(Some))?;
-        let group = parts.next().map(str::parse).transpose().ok()?;
-        Some(InSession { write: ClientSession { client_id, sequence }, group_id, group })
+    let session = match (session, number) {
+        (None, None) => None,
+        (Some(session), Some(sequence @ 1..)) => {
+            Some(InSession::parse(&session, sequence).ok_or_else(|| not_understood(uri, usage))?)
+        }
+        _ => return Err(not_understood(uri, usage)),
     };
-    let parsed = match (session, number) {
-        (None, None) => Some(None),
-        (Some(session), Some(sequence @ 1..)) => parse(&session, sequence).map(Some),
-        _ => None,
-    };
-    parsed.map(|session| (named, session)).ok_or_else(|| not_understood(uri, usage))
+    Ok((named, session))
 }
 
-/// Serves a request that [is left](Named::is_left_to) to `node`. In a box, so that the futures of all other requests do not grow.
+/// Serves a request that `node` [routes by key](Named::is_routed_by). The future is boxed so that those of all
+/// other requests stay small.
 fn serve_by_key<'a>(
     node: Arc<Replica>,
     app: &'a dyn ServedApp,
@@ -408,7 +429,8 @@ fn serve_by_key<'a>(
     Box::pin(async move {
         forwarding::check_cluster(&node, headers)?;
         let known = group_id::known(&node.host, headers);
-        let (encoding, body) = (Encoding::of(headers), read_whole_body(&node, body).await?);
+        let encoding = Encoding::of(headers);
+        let body = read_whole_body(&node, body).await?;
         Ok(by_key::answer(
             encoding,
             &node,
@@ -428,7 +450,8 @@ async fn write(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let ((named, session), own) = (session(&uri)?, weak.node()?);
+    let (named, session) = session(&uri)?;
+    let own = weak.node()?;
     let slot = named.slot;
     let named = match session {
         None if named.is_routed_by(&own) => {
@@ -498,7 +521,8 @@ async fn read(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let ((named, consistency), own) = (consistency(&uri)?, weak.node()?);
+    let (named, consistency) = consistency(&uri)?;
+    let own = weak.node()?;
     if named.is_routed_by(&own) {
         return serve_by_key(own, &*app, &headers, Some(consistency), named.slot, body).await;
     }
@@ -552,18 +576,14 @@ async fn applied(
         Place::Elsewhere(answer) => return Ok(answer),
     };
     let encoding = Encoding::of(&headers);
-    let encoded = match app
-        .applied(&node, named.slot, beyond)
-        .await
-        .inspect_err(|error| record_failure(&node, error))?
-    {
-        Ok(applied) => encoding.encode(&applied),
+    let result = app.applied(&node, named.slot, beyond).await;
+    match result.inspect_err(|error| record_failure(&node, error))? {
+        Ok(applied) => Ok(encoding.answer(&node, encoding.encode(&applied).map_err(refused)?)),
         Err(cut) => {
-            let named = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
-            return Ok((named, read_failed(&node, &ReadError::HistoryCut(cut))).into_response());
+            let header = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
+            Ok((header, read_failed(&node, &ReadError::HistoryCut(cut))).into_response())
         }
-    };
-    Ok(encoding.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+    }
 }
 
 async fn slots(
@@ -571,12 +591,10 @@ async fn slots(
     _: OfThisCluster,
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
-    let (node, encoding) = (weak.node()?, Encoding::of(&headers));
+    let node = weak.node()?;
+    let encoding = Encoding::of(&headers);
     let slots = slot_map(&node).map_err(|error| AdminError::new(error.code.into(), error.message))?;
-    Ok(encoding.answer(
-        &node,
-        encoding.encode(&slots).map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?,
-    ))
+    Ok(encoding.answer(&node, encoding.encode(&slots).map_err(refused)?))
 }
 
 async fn list(
@@ -586,7 +604,8 @@ async fn list(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (node, encoding) = (weak.node()?, Encoding::of(&headers));
+    let node = weak.node()?;
+    let encoding = Encoding::of(&headers);
     let listing: Listing = encoding.decode(&read_whole_body(&node, body).await?)?;
     if !app.is_listed(&listing.table) {
         return Err(refused(format!(
@@ -594,7 +613,7 @@ async fn list(
             listing.table
         )));
     }
-    // Release 0.4.0 ignores the query, so one that is not valid is not refused.
+    // Release 0.4.0 ignores the query, so an invalid one is ignored here too.
     let group = Named::split(uri.query().unwrap_or_default()).and_then(|(named, _)| named.group);
     let known = Known { group, ..group_id::known(&node.host, &headers) };
     let page = calls::list(&node, listing, &known).await.map_err(|error| read_failed(&node, &error))?;

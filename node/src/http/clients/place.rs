@@ -1,4 +1,4 @@
-//! Finds the group that a client's request names, and decides whether this node's replica or another one serves it.
+//! Finds the group that a client's request names, and decides whether to serve it locally or forward it.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::plan::local::guards::serving_replica;
 use crate::plan::local::routes::slot_map;
 use crate::routing::Directory;
 
-/// What the query of a request says about its group.
+/// The group or slot that a request's query string names.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Named {
     pub(super) group: Option<u64>,
@@ -26,9 +26,11 @@ pub(super) struct Named {
 }
 
 impl Named {
-    /// Also returns the rest of the query. `None` if a value is not valid, or is there twice.
+    /// Parses a query string, and also returns its other parameters. Returns `None` if a value is invalid or
+    /// given twice.
     pub(super) fn split(query: &str) -> Option<(Self, String)> {
-        let (mut named, mut rest) = (Self::default(), Vec::new());
+        let mut named = Self::default();
+        let mut rest = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let was_there = match pair.split_once('=') {
                 Some(("group", group)) => named.group.replace(group.parse().ok()?).is_some(),
@@ -74,7 +76,7 @@ pub(super) struct GroupRequest<'a> {
     pub(super) uri: &'a Uri,
     pub(super) headers: &'a HeaderMap,
     pub(super) sent: Sent,
-    /// It needs no leader, so the local replica serves it even if that has just failed another request.
+    /// A stale read needs no leader, so the local replica serves it even if it has just failed another request.
     pub(super) is_stale_read: bool,
     /// How long other nodes may take.
     pub(super) limit_ms: u64,
@@ -89,7 +91,8 @@ pub(super) enum Place {
 
 impl GroupRequest<'_> {
     pub(super) async fn find(self, body: Body) -> Result<Place, AdminError> {
-        let (node, host) = (self.node, &self.node.host);
+        let node = self.node;
+        let host = &node.host;
         check_cluster(node, self.headers)?;
         let group = self.named.group(node)?;
         if group == 0 {
@@ -97,19 +100,23 @@ impl GroupRequest<'_> {
         }
         let local = serving_replica(host, group).map(Arc::new);
         group_id::check_not_replaced(host, self.headers, group, || local.as_ref()?.cluster_id())?;
-        let me = node.raft.replica().node_id;
-        let is_preferred = |planning: &Planning| {
-            local.as_deref().is_some_and(can_serve)
-                && (self.is_stale_read || planning.failures().of(me, Some(group), host.env.now()).is_none())
-        };
-        match Planning::on(host)
-            .filter(|it| !is_preferred(it) && !self.headers.contains_key(FORWARDED_HEADER))
+        if let Some(planning) = Planning::on(host)
+            && !self.prefers_local(planning, group, local.as_deref())
+            && !self.headers.contains_key(FORWARDED_HEADER)
         {
-            // In a box, so that the futures of all other requests do not grow.
-            Some(planning) => Box::pin(self.try_others(planning, group, local, body)).await,
-            // A replica that does not serve says why.
-            None => Ok(Place::Here(local.ok_or_else(|| no_replica(group))?, body)),
+            // Boxed, so that the futures of all other requests stay small.
+            return Box::pin(self.try_others(planning, group, local, body)).await;
         }
+        // If the replica cannot serve, it will explain why.
+        Ok(Place::Here(local.ok_or_else(|| no_replica(group))?, body))
+    }
+
+    /// Whether to use the `local` replica without trying any other first.
+    fn prefers_local(&self, planning: &Planning, group: u64, local: Option<&Replica>) -> bool {
+        let me = self.node.raft.replica().node_id;
+        local.is_some_and(can_serve)
+            && (self.is_stale_read
+                || planning.failures().of(me, Some(group), self.node.host.env.now()).is_none())
     }
 
     /// Tries the replicas that come before the `local` one.
@@ -121,11 +128,12 @@ impl GroupRequest<'_> {
         body: Body,
     ) -> Result<Place, AdminError> {
         let Self { node, uri, headers, sent, .. } = *self;
-        let (me, mut route) = (node.raft.replica().node_id, planning.route(node, group).unwrap_or_default());
+        let me = node.raft.replica().node_id;
+        let mut route = planning.route(node, group).unwrap_or_default();
         planning.failures().sort(&mut route, me, node.host.env.now());
         let is_usable = local.as_deref().is_some_and(can_serve);
-        if let Some(at) = route.targets.iter().position(|target| target.node == me).filter(|_| is_usable) {
-            route.targets.truncate(at);
+        if is_usable && let Some(position) = route.targets.iter().position(|target| target.node == me) {
+            route.targets.truncate(position);
         }
         route.targets.retain(|target| target.node != me);
         if route.targets.is_empty() {

@@ -1,4 +1,4 @@
-//! The page that shows the cluster in a browser. It is the same text on every node, and asks for all that it shows.
+//! The status page for browsers. It is static, and fetches everything that it displays.
 
 use bytes::Bytes;
 use http_body_util::{Either, Full};
@@ -16,7 +16,7 @@ const PAGE: &str = concat!(
     include_str!("page.js"),
     "</script>\n</html>\n"
 );
-/// It loads nothing and sends nothing, except to this node.
+/// The content security policy: the page may not contact anything but this node.
 const POLICY: &str = "default-src 'none'; connect-src 'self'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -25,9 +25,9 @@ pub(super) fn is_page_request<B>(request: &Request<B>) -> bool {
 }
 
 pub(super) fn is_root_in_a_browser<B>(request: &Request<B>) -> bool {
-    let takes_html =
-        || request.headers().get(ACCEPT).is_some_and(|kinds| kinds.as_bytes().starts_with(b"text/html"));
-    request.uri().path() == "/" && request.method() == Method::GET && takes_html()
+    request.uri().path() == "/"
+        && request.method() == Method::GET
+        && request.headers().get(ACCEPT).is_some_and(|kinds| kinds.as_bytes().starts_with(b"text/html"))
 }
 
 pub(super) fn page() -> Response<Full<Bytes>> {
@@ -45,7 +45,8 @@ pub(super) fn redirect_to_page() -> Response<Full<Bytes>> {
         .expect("the header is valid")
 }
 
-/// The application's `answer` to a browser that asks for `/`. If it has none for this caller, the way to the page.
+/// Passes on the application's `answer` to a browser's request for `/`. If the application has nothing for this
+/// caller, redirects to the status page instead.
 pub(super) fn redirect_unless_served(answer: axum::response::Response) -> NodeResponse {
     match answer.status() {
         StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => redirect_to_page().map(Either::Left),

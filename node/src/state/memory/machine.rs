@@ -1,11 +1,10 @@
 //! `AppMachine`: the state machine for an [`App`], with its snapshots in a store.
 //!
-//! The state is only in memory. The log and the current snapshot are durable: a start restores the snapshot,
-//! and the core applies the entries after it again. The snapshot also contains the log id up to which it is
-//! applied. So after a crash, the two always fit together.
+//! The state is only in memory, while the log and the current snapshot are durable. On startup, the snapshot is
+//! restored and the core reapplies the entries after it. The snapshot records its last applied log id, so the
+//! two are always consistent after a crash.
 //!
-//! In front of the application's state, a snapshot has the client sessions, if the version of the cluster
-//! knows them.
+//! If the cluster version supports client sessions, a snapshot stores them before the application's state.
 
 use std::any::Any;
 use std::convert::Infallible;
@@ -37,7 +36,7 @@ use crate::plan::stored::owned_slots::{Gate, NEEDS_TABLES, OWNED_SLOTS, admit};
 use crate::safeguards::comparison::gaps::Gap;
 use crate::state::{Context, SharedState, StateKind};
 
-/// The states of a node are values of `A`.
+/// The kind of state that is an in-memory value of `A`.
 pub(crate) struct InMemory;
 
 impl<A: App> StateKind<A> for InMemory {
@@ -69,18 +68,18 @@ struct AppMachine<A: App> {
     last_applied: Option<LogIdOf<NodeTypes<A>>>,
     lineage: Lineage<u64>,
     sessions: ClientSessions<NodeTypes<A>>,
-    /// Whether this process has restored a snapshot that it wrote itself, as a test. The types of a program
-    /// do not change while it runs, so one test is enough. Each builder of a snapshot has a reference.
+    /// Whether this process has verified that it can restore one of its own snapshots. Once is enough, because
+    /// the application's types do not change while it runs. Every snapshot builder holds a reference.
     read_back: Arc<AtomicBool>,
     /// The settings of its node, and its group.
     of_node: OfNode<A>,
-    /// Whether the present state is fenced, and its copy is written.
+    /// Whether the current state is fenced, and a copy of it has been saved.
     is_set_aside: bool,
 }
 
 type OfNode<A> = Option<(Arc<Context<A>>, u64)>;
 
-/// Gives a new state what the program has passed in.
+/// Runs the application's `attach` hook on a new state.
 fn attach<A: App>(of_node: &OfNode<A>, state: &mut A) {
     if let Some((context, group)) = of_node
         && let Some(attach) = &context.settings.attach
@@ -108,8 +107,9 @@ impl<A: App> AppMachine<A> {
         self.of_node.as_ref()?.0.settings.size
     }
 
-    /// Returns whether a snapshot has lacked room, and has it now. Stores of the program's own do not say. Another group
-    /// than the group 0 fails instead, because it would hold up the start and the end of all others.
+    /// After a failed snapshot: if the disk is full, waits for free space and returns `true`. Custom stores do not
+    /// report their space. Only group 0 waits, because any other group would block the startup and shutdown of
+    /// all the others.
     async fn wait_if_full(&mut self) -> bool {
         #[cfg(feature = "sled")]
         if let Some((context, group @ 0)) = self.of_node.clone() {
@@ -123,11 +123,11 @@ impl<A: App> AppMachine<A> {
     async fn set_aside(&mut self) -> Result<(), StorageError> {
         const ACTION: &str = "moving the fenced state aside";
         if Arc::strong_count(&self.read_back) > 1 {
-            // If that ends at the same entry, it would replace the new one in the store.
+            // If that snapshot ended at the same entry, it would replace the new one in the store.
             return Err(StorageError::message(ACTION, "a snapshot of it is still being written"));
         }
         let is_needed = !self.is_set_aside && self.last_applied.is_some();
-        if let Some((context, group)) = self.of_node.clone().filter(|_| is_needed) {
+        if is_needed && let Some((context, group)) = self.of_node.clone() {
             // An attempt that fills the disk would stop the logs of all groups.
             #[cfg(feature = "sled")]
             if let Some(lacking) =
@@ -156,7 +156,9 @@ impl<A: App> AppMachine<A> {
         attach(&self.of_node, &mut restored);
         let size = self.size().map(|size| size(&restored));
         self.state.replace(restored).await;
-        (self.sessions, self.last_applied, self.is_set_aside) = (sessions, last, false);
+        self.sessions = sessions;
+        self.last_applied = last;
+        self.is_set_aside = false;
         self.state.gauges().record_plan(self.sessions.plan());
         self.state.gauges().record_cuts(self.sessions.cuts());
         self.state.gauges().record_applied(last.next_index(), size);
@@ -170,7 +172,8 @@ impl<A: App> AppMachine<A> {
     ) -> Vec<T> {
         self.lineage.record_entries(entries.runs());
         // If this panics, the state machine is not used again.
-        let (mut sessions, mut last_applied) = (std::mem::take(&mut self.sessions), self.last_applied);
+        let mut sessions = std::mem::take(&mut self.sessions);
+        let mut last_applied = self.last_applied;
         let size = self.size();
         let applying = self.state.change(move |state| {
             let mut results = Vec::with_capacity(entries.len());
@@ -180,8 +183,9 @@ impl<A: App> AppMachine<A> {
             }
             (results, sessions, last_applied, size.map(|size| size(state)))
         });
-        let (results, size);
-        (results, self.sessions, self.last_applied, size) = applying.await;
+        let (results, sessions, last_applied, size) = applying.await;
+        self.sessions = sessions;
+        self.last_applied = last_applied;
         self.state.gauges().record_plan(self.sessions.plan());
         self.state.gauges().record_applied(self.last_applied.next_index(), size);
         self.state.gauges().traffic.record_commands(results.len());
@@ -189,8 +193,8 @@ impl<A: App> AppMachine<A> {
     }
 }
 
-/// Keeps `cut` with the sessions, if snapshots of the version in `meta` have any. Otherwise other replicas would not
-/// know it.
+/// Records `cut` with the sessions, but only if snapshots of the version in `meta` include sessions. Otherwise
+/// other replicas would never learn of it.
 pub(crate) fn record_cut<C: RaftTypeConfig>(
     sessions: &mut ClientSessions<C>,
     cut: HistoryCut,
@@ -206,7 +210,7 @@ pub(crate) fn record_cut<C: RaftTypeConfig>(
 /// Applies one entry, and returns its result if it has one.
 type Apply<A, T> = fn(&mut ClientSessions<NodeTypes<A>>, &mut A, &Entry<NodeTypes<A>>) -> Option<T>;
 
-/// Applies one entry, unless its session or the check of its key speaks against that.
+/// Applies one entry, unless its session or its key check rejects it.
 fn apply_in_session<A: App>(
     sessions: &mut ClientSessions<NodeTypes<A>>,
     state: &mut A,
@@ -214,7 +218,8 @@ fn apply_in_session<A: App>(
 ) -> Option<SessionResult<NodeTypes<A>>> {
     let moves_rows = entry.plan_change().is_some_and(|change| sessions.plan().attachment(change).is_some());
     assert!(!moves_rows, "{NEEDS_TABLES}");
-    let (gate, log_id) = (Gate::of(sessions.plan(), || sessions.cuts()), entry.log_id);
+    let gate = Gate::of(sessions.plan(), || sessions.cuts());
+    let log_id = entry.log_id;
     let Ok(result) = sessions.apply_or_refuse(entry, |command| {
         Ok::<_, Infallible>(admit::<A>(gate.as_ref(), log_id.index, command).map(|scope| {
             assert!(scope.slots.is_none(), "{NEEDS_TABLES}");
@@ -229,7 +234,7 @@ fn execute<A: App>(state: &mut A, log_id: LogIdOf<NodeTypes<A>>, command: &A::Co
     execute_with("App", log_id, command, |log_id, command| state.apply(log_id, command))
 }
 
-/// Calls `execute`, which is a part of `apply` of the trait with this name.
+/// Calls `execute`, and adds context if it panics. `name` is the trait whose `apply` is running.
 pub(crate) fn execute_with<D: Debug, T>(
     name: &str,
     log_id: LogId<u64>,
@@ -240,7 +245,7 @@ pub(crate) fn execute_with<D: Debug, T>(
     applied.unwrap_or_else(|panic| fail_apply(name, log_id, command, &*panic))
 }
 
-/// Continues the panic of `apply`, with a message that names the entry and says what to do.
+/// Resumes a panic from `apply`, with a message that names the entry and says what to do.
 fn fail_apply(name: &str, log_id: impl Display, command: &impl Debug, panic: &(dyn Any + Send)) -> ! {
     let mut shown = format!("{command:?}");
     if let Some((end, _)) = shown.char_indices().nth(MAX_COMMAND_CHARS) {
@@ -344,7 +349,8 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         });
         let size = notifying.await;
         record_cut(&mut self.sessions, cut, meta);
-        (self.last_applied, self.lineage) = (meta.last_log_id, Lineage::of(meta));
+        self.last_applied = meta.last_log_id;
+        self.lineage = Lineage::of(meta);
         while let Err(error) = self.snapshot_builder(meta.membership.clone()).await?.build().await {
             if !self.wait_if_full().await {
                 return Err(error);
@@ -411,8 +417,11 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         // Restore the snapshot before it becomes the current one. Otherwise, if it cannot be restored, the
         // next start would fail too.
         let fence = self.state.gauges().raised_fence();
-        let own = || self.snapshots.current().filter(|current| current.meta == *meta && fence.is_none());
-        let received = self.snapshots.received(meta).or_else(own).ok_or_else(|| not_received(meta))?;
+        let received = self.snapshots.received(meta).or_else(|| {
+            // The current snapshot will do if it is the same one, unless the state is fenced.
+            self.snapshots.current().filter(|current| current.meta == *meta && fence.is_none())
+        });
+        let received = received.ok_or_else(|| not_received(meta))?;
         let restored = read(&received).await?;
         if fence.is_some() {
             self.set_aside().await?;
@@ -420,7 +429,9 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         self.snapshots.install(meta).await?;
         self.adopt(restored, meta.last_log_id).await;
         self.lineage = Lineage::of(meta);
-        fence.inspect(|fence| fence.lift());
+        if let Some(fence) = fence {
+            fence.lift();
+        }
         Ok(())
     }
 }
@@ -466,7 +477,8 @@ impl<A: App> SnapshotAccess<NodeTypes<A>> for Access<A> {
         entries: EntryRange<NodeTypes<A>>,
     ) -> Result<SnapshotMetaOf<NodeTypes<A>>, StorageError> {
         let received = self.snapshots.received(meta).ok_or_else(|| not_received(meta))?;
-        let ((mut sessions, mut state), mut meta) = (read(&received).await?, meta.clone());
+        let (mut sessions, mut state) = read(&received).await?;
+        let mut meta = meta.clone();
         attach(&self.of_node, &mut state);
         let mut lineage = Lineage::of(&meta);
         lineage.record_entries(entries.runs());

@@ -1,6 +1,7 @@
 //! Runs an [`App`](crate::App): an application that keeps its state in memory.
 //!
-//! `machine` is the state machine. It keeps the state in `shared`, and writes `snapshots`. `space` waits for a full disk.
+//! `machine` is the state machine. It keeps the state in `shared`, and writes `snapshots`. `space` waits for
+//! free space on a full disk.
 
 pub(crate) mod machine;
 pub(crate) mod shared;

@@ -1,7 +1,7 @@
-//! `SharedApp`: the application's state, as its state machine shares it with those who read it.
+//! `SharedApp`: the application's state, shared between its state machine and its readers.
 //!
-//! The threads of the runtime send the heartbeats of all groups. So the application's code runs on other
-//! threads, unless it says that it is quick, and whoever has to wait for it holds no thread meanwhile.
+//! The runtime's threads send the heartbeats of all groups. So the application's code runs on other threads
+//! unless it declares itself quick, and tasks that wait for it do not block a thread.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -120,18 +120,20 @@ impl<A: App> SharedApp<A> {
         if Self::IS_QUICK {
             return read(&self.read());
         }
-        let (shared, turns) = (self.clone(), self.0.turns.clone());
-        // The work holds the turn, because it goes on if the caller gives up.
+        let shared = self.clone();
+        let turns = self.0.turns.clone();
+        // The work owns the turn, because it continues even if the caller is cancelled.
         let work = move |_turn| read(&shared.read());
         if let Ok(turn) = turns.clone().try_read_owned() {
             return self.0.lane.run(is_quick, move || work(Some(turn))).await;
         }
-        // A task waits for the turn. A caller that is not polled would get it and keep it, and nothing could
-        // be applied.
+        // Wait for the turn on a separate task. A caller that is no longer polled would acquire the turn and
+        // never release it, which would block `apply`.
         let Some(runtime) = self.0.runtime.get() else {
             return self.0.lane.run(is_quick, move || work(None)).await;
         };
-        let ((mut result_tx, result_rx), lane) = (oneshot::channel(), self.0.lane.clone());
+        let (mut result_tx, result_rx) = oneshot::channel();
+        let lane = self.0.lane.clone();
         let waiting = async move {
             let turn = tokio::select! {
                 biased;
@@ -165,8 +167,7 @@ impl<A: App> SharedApp<A> {
         APPLY.run(A::APPLY_IS_QUICK, work).await
     }
 
-    /// Puts `new` in the place of the state. Dropping a large state takes long, so that happens outside the
-    /// lock.
+    /// Replaces the state with `new`. Dropping a large state is slow, so that happens outside the lock.
     pub(crate) async fn replace(&self, new: A) {
         let old = self.change(|state| std::mem::replace(state, new)).await;
         APPLY.run(false, move || drop(old)).await;

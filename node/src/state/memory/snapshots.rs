@@ -1,4 +1,4 @@
-//! Streams a snapshot between a store and the application's code, which blocks.
+//! Streams a snapshot between a store and the application's blocking code.
 
 use std::io::{self, Read, Write};
 
@@ -39,9 +39,8 @@ pub(super) fn store(
             sink.write_at(offset, chunk).await?;
             offset += length;
         }
-        let action = || format!("writing snapshot {id:?}");
-        let written = writing.await.map_err(|panic| StorageError::new(action(), &panic))?;
-        written.map_err(|error| StorageError::new(action(), &error))?;
+        let written = writing.await.map_err(|panic| StorageError::new(writing_action(id), &panic))?;
+        written.map_err(|error| StorageError::new(writing_action(id), &error))?;
         if let Some((chunks, reading)) = reading {
             drop(chunks);
             let restored = reading.await.map_err(|panic| StorageError::new(unrestorable(), &panic))?;
@@ -66,7 +65,7 @@ pub(crate) async fn load<T: Send + 'static>(
     restored.map_err(|error| StorageError::new(remedy(id), &error))
 }
 
-/// Sends the content of `source` to a reader, until that has enough.
+/// Sends the content of `source` to a reader, until it ends or the reader stops.
 fn feed<'a>(
     id: &'a str,
     source: &'a dyn SnapshotSource,
@@ -92,11 +91,15 @@ fn feed<'a>(
                 return Ok(());
             }
         };
-        // Let `restore` fail too, so that it does not take the first part of the content for all of it.
+        // Make `restore` fail too, so that it does not mistake the partial content for the whole.
         // Sending fails if it has already returned.
         let _ = chunks.send(Err(io::Error::other("the snapshot cannot be read to its end"))).await;
         Err(error)
     })
+}
+
+fn writing_action(id: &str) -> String {
+    format!("writing snapshot {id:?}")
 }
 
 fn remedy(id: &str) -> String {

@@ -1,5 +1,5 @@
-//! Whether the disk has room for a state from memory: for the copy of a fenced one, and for the snapshot after a cut of the
-//! history, without which a replica cannot start.
+//! Checks whether the disk has enough free space to save an in-memory state. That is needed for the copy of a
+//! fenced state, and for the snapshot after a history cut, without which a replica cannot start.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -11,12 +11,13 @@ use openraft_client::App;
 use crate::budget::Budget;
 use crate::budget::disk::Purpose;
 
-/// The pause before the disk is looked at again.
+/// The pause between two checks of the disk.
 const PAUSE: Duration = Duration::from_secs(1);
 /// For the sessions and the checksums in a snapshot's file.
 const MARGIN_BYTES: u64 = 1 << 20;
 
-/// A function that says how many bytes the disk lacks for a snapshot of `view`. `None` if that cannot be written.
+/// Returns a function that computes how many bytes the disk lacks for a snapshot of `view`, or `None` if `view`
+/// cannot be serialized.
 pub(super) async fn space_shortfall<A: App>(view: A, budget: &Budget) -> Option<impl Fn() -> u64> {
     let counting = spawn_blocking(move || {
         let mut counter = Counter(0);
@@ -26,8 +27,8 @@ pub(super) async fn space_shortfall<A: App>(view: A, budget: &Budget) -> Option<
     Some(move || budget.shortfall(Purpose::Checkpoint, bytes + MARGIN_BYTES))
 }
 
-/// Call this when a snapshot of `view` has failed. Returns `true` when there is room for it, and `false` at once if
-/// room is not what it lacks.
+/// Call this after a snapshot of `view` has failed. Returns `true` once there is enough free space, or `false`
+/// immediately if space was not the problem.
 pub(super) async fn wait_if_full<A: App>(view: A, group: u64, budget: &Budget, env: &Env) -> bool {
     let Some(lacking) = space_shortfall(view, budget).await else { return false };
     let lacking_bytes @ 1.. = lacking() else { return false };
