@@ -19,7 +19,6 @@ use axum::routing::post;
 use bytes::Bytes;
 use openraft_adapters::{ClientSession, HistoryCut};
 use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, HISTORY_CUT_HEADER, LEADER_HEADER, POSTCARD};
-use openraft_client::shared::attempts::Sent;
 use openraft_client::shared::{one_slot, values};
 use openraft_client::{Consistency, Listing, Protocol, ReadError, WriteError};
 use openraft_engine::ClusterId;
@@ -27,7 +26,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::cluster_id::OfThisCluster;
-use self::place::{GroupRequest, Named, Place, record_failure};
+use self::place::{GroupRequest, Named, Place, RequestKind, record_failure};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
 use crate::base::deadline;
@@ -336,17 +335,8 @@ async fn open_session(
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
     let (named, SessionQuery {}) = query(&uri, "no query for group 0")?;
-    let own = weak.node()?;
-    let (sent, limit_ms) = (Sent::Read, own.host.config.write_timeout_ms);
-    let request = GroupRequest {
-        node: &own,
-        named: &named,
-        uri: &uri,
-        headers: &headers,
-        sent,
-        is_stale_read: false,
-        limit_ms,
-    };
+    let group_0 = weak.node()?;
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, RequestKind::OpenSession);
     let node = match request.find(Body::empty()).await? {
         Place::Here(replica, _) => replica,
         Place::Elsewhere(answer) => return Ok(answer),
@@ -451,25 +441,17 @@ async fn write(
     body: Body,
 ) -> Result<Response, AdminError> {
     let (named, session) = session(&uri)?;
-    let own = weak.node()?;
+    let group_0 = weak.node()?;
     let slot = named.slot;
     let named = match session {
-        None if named.is_routed_by(&own) => {
-            return serve_by_key(own, &*app, &headers, None, slot, body).await;
+        None if named.is_routed_by(&group_0) => {
+            return serve_by_key(group_0, &*app, &headers, None, slot, body).await;
         }
         None => named,
-        Some(session) => named.for_session(&own, session.group).await?,
+        Some(session) => named.for_session(&group_0, session.group).await?,
     };
-    let (sent, limit_ms) = (Sent::write(session.is_some(), false), own.host.config.write_timeout_ms);
-    let request = GroupRequest {
-        node: &own,
-        named: &named,
-        uri: &uri,
-        headers: &headers,
-        sent,
-        is_stale_read: false,
-        limit_ms,
-    };
+    let kind = RequestKind::Write { in_session: session.is_some() };
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, kind);
     let (node, body) = match request.find(body).await? {
         Place::Here(replica, body) => (replica, body),
         Place::Elsewhere(answer) => return Ok(answer),
@@ -522,20 +504,11 @@ async fn read(
     body: Body,
 ) -> Result<Response, AdminError> {
     let (named, consistency) = consistency(&uri)?;
-    let own = weak.node()?;
-    if named.is_routed_by(&own) {
-        return serve_by_key(own, &*app, &headers, Some(consistency), named.slot, body).await;
+    let group_0 = weak.node()?;
+    if named.is_routed_by(&group_0) {
+        return serve_by_key(group_0, &*app, &headers, Some(consistency), named.slot, body).await;
     }
-    let (sent, limit_ms) = (Sent::Read, own.host.config.read_timeout_ms);
-    let request = GroupRequest {
-        node: &own,
-        named: &named,
-        uri: &uri,
-        headers: &headers,
-        sent,
-        is_stale_read: consistency == Consistency::Stale,
-        limit_ms,
-    };
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, RequestKind::Read(consistency));
     let (node, body) = match request.find(body).await? {
         Place::Here(replica, body) => (replica, body),
         Place::Elsewhere(answer) => return Ok(answer),
@@ -560,17 +533,8 @@ async fn applied(
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
     let (named, AppliedQuery { beyond }) = query(&uri, "?beyond=INDEX")?;
-    let own = weak.node()?;
-    let (sent, limit_ms) = (Sent::Read, LONG_POLL_MS);
-    let request = GroupRequest {
-        node: &own,
-        named: &named,
-        uri: &uri,
-        headers: &headers,
-        sent,
-        is_stale_read: false,
-        limit_ms,
-    };
+    let group_0 = weak.node()?;
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, RequestKind::LongPoll);
     let node = match request.find(Body::empty()).await? {
         Place::Here(replica, _) => replica,
         Place::Elsewhere(answer) => return Ok(answer),

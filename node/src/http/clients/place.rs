@@ -7,10 +7,10 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use openraft_client::api::{Code, Effect};
 use openraft_client::shared::attempts::Sent;
-use openraft_client::{SLOTS, slot_of};
+use openraft_client::{Consistency, SLOTS, slot_of};
 
 use super::forwarding::{FORWARDED_HEADER, Forwarded, check_cluster};
-use super::{group_id, no_replica, read_whole_body};
+use super::{LONG_POLL_MS, group_id, no_replica, read_whole_body};
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
 use crate::plan::local::Planning;
@@ -69,17 +69,26 @@ impl Named {
     }
 }
 
+/// What a request does, which determines how it may be forwarded and retried.
+#[derive(Clone, Copy)]
+pub(super) enum RequestKind {
+    OpenSession,
+    Write { in_session: bool },
+    Read(Consistency),
+    LongPoll,
+}
+
 /// A request that names its group.
 pub(super) struct GroupRequest<'a> {
-    pub(super) node: &'a Arc<Replica>,
-    pub(super) named: &'a Named,
-    pub(super) uri: &'a Uri,
-    pub(super) headers: &'a HeaderMap,
-    pub(super) sent: Sent,
+    node: &'a Arc<Replica>,
+    named: &'a Named,
+    uri: &'a Uri,
+    headers: &'a HeaderMap,
+    sent: Sent,
     /// A stale read needs no leader, so the local replica serves it even if it has just failed another request.
-    pub(super) is_stale_read: bool,
+    is_stale_read: bool,
     /// How long other nodes may take.
-    pub(super) limit_ms: u64,
+    limit_ms: u64,
 }
 
 pub(super) enum Place {
@@ -89,7 +98,27 @@ pub(super) enum Place {
     Elsewhere(Response),
 }
 
-impl GroupRequest<'_> {
+impl<'a> GroupRequest<'a> {
+    /// `node` is the replica of group 0.
+    pub(super) fn new(
+        node: &'a Arc<Replica>,
+        named: &'a Named,
+        uri: &'a Uri,
+        headers: &'a HeaderMap,
+        kind: RequestKind,
+    ) -> Self {
+        let config = &node.host.config;
+        let (sent, limit_ms) = match kind {
+            // This may be retried like a read, because a session that nobody uses expires.
+            RequestKind::OpenSession => (Sent::Read, config.write_timeout_ms),
+            RequestKind::Write { in_session } => (Sent::write(in_session, false), config.write_timeout_ms),
+            RequestKind::Read(_) => (Sent::Read, config.read_timeout_ms),
+            RequestKind::LongPoll => (Sent::Read, LONG_POLL_MS),
+        };
+        let is_stale_read = matches!(kind, RequestKind::Read(Consistency::Stale));
+        Self { node, named, uri, headers, sent, is_stale_read, limit_ms }
+    }
+
     pub(super) async fn find(self, body: Body) -> Result<Place, AdminError> {
         let node = self.node;
         let host = &node.host;
