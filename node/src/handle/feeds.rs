@@ -25,24 +25,26 @@ const PLAN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Changes<E> {
-    /// Pass it to [`Node::follow`] to resume after these events. It is the command's [version](crate::tables::Writer::version),
-    /// except for the last commands [before a recovery](Feed).
+    /// Pass it to [`Node::follow`] to resume after these events. It is the command's
+    /// [version](crate::tables::Writer::version), except for the last commands [before a recovery](Feed).
     pub position: u64,
     /// The events. Never empty.
     pub events: Vec<E>,
 }
 
 impl<A: TableApp> Node<Store<A>> {
-    /// Streams the events of `feed` after the position `after`, with no gaps or duplicates, and then waits for more. Start from 0,
-    /// from [`Feed::position`], or from the last position that the consumer has seen on any node.
+    /// Streams the events of `feed` after the position `after`, with no gaps or duplicates, and then waits
+    /// for more. Start from 0, from [`Feed::position`], or from the last position that the consumer has seen
+    /// on any node.
     ///
-    /// Events are read from the feed's table as the stream is polled, so a slow consumer holds one page: about 256 KiB, or
-    /// one command's events if those are more. With
-    /// [keys](crate::Protocol::keys) and a plan, the feed must be that of a routing key, and the stream follows it between groups.
+    /// Events are read from the feed's table as the stream is polled, so a slow consumer holds one page:
+    /// about 256 KiB, or one command's events if those are more. With [keys](crate::Protocol::keys) and a
+    /// plan, the feed must be that of a routing key, and the stream follows it between groups.
     ///
     /// # Errors
-    /// The stream ends with its first error. After [`ReadError::FellBehind`] or [`ReadError::HistoryCut`], the consumer must read
-    /// the state again. After most others, such as a shutdown or a lost quorum, it can resume on another node.
+    /// The stream ends with its first error. After [`ReadError::FellBehind`] or [`ReadError::HistoryCut`],
+    /// the consumer must read the state again. After most others, such as a shutdown or a lost quorum, it can
+    /// resume on another node.
     #[doc(alias("watch", "subscribe"))]
     pub fn follow<E>(
         &self,
@@ -75,7 +77,8 @@ impl<A: TableApp> Group<Store<A>> {
     /// Like [`Node::follow`], for the feed of this group.
     ///
     /// # Errors
-    /// The same as for [`Node::follow`]. The stream also ends if this replica is removed, or the feed's slot moves.
+    /// The same as for [`Node::follow`]. The stream also ends if this replica is removed, or the feed's slot
+    /// moves.
     pub fn follow<E>(
         &self,
         feed: Feed<'_, E>,

@@ -117,15 +117,17 @@ impl<A: Protocol> Node<A> {
         }
     }
 
-    /// Like [`write`](Self::write), but also retries a command that may have been proposed, for example when the leader dies. The
-    /// command still takes effect only once. Call this from any number of handlers at the same time.
+    /// Like [`write`](Self::write), but also retries a command that may have been proposed, for example when
+    /// the leader dies. The command still takes effect only once. Call this from any number of handlers at
+    /// the same time.
     ///
-    /// The node keeps a pool of client sessions for this, as a [`Client`](crate::Client) does. Each call is a new write, so if *your*
-    /// caller retries, the command is applied again.
+    /// The node keeps a pool of client sessions for this, as a [`Client`](crate::Client) does. Each call is a
+    /// new write, so if *your* caller retries, the command is applied again.
     ///
     /// # Errors
-    /// The same as for [`write`](Self::write). The outcome can still be unknown, mainly if no leader answers within
-    /// `write_timeout_ms` or this node stops. A reply that is too large for a session to keep may be [dropped](WriteError::ReplyDropped).
+    /// The same as for [`write`](Self::write). The outcome can still be unknown, mainly if no leader answers
+    /// within `write_timeout_ms` or this node stops. A reply that is too large for a session to keep may be
+    /// [dropped](WriteError::ReplyDropped).
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.

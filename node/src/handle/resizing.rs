@@ -27,8 +27,8 @@ impl<A: Protocol> Node<A> {
         resize(&self.raft_node().replica, ResizeRequest::To(groups)).await
     }
 
-    /// Cancels the rest of a [`resize`](Self::resize). A move whose slots are already frozen still completes. Any other is
-    /// cancelled, and its partial copy is deleted.
+    /// Cancels the rest of a [`resize`](Self::resize). A move whose slots are already frozen still completes.
+    /// Any other is cancelled, and its partial copy is deleted.
     ///
     /// # Errors
     /// The same as for [`write`](Self::write).

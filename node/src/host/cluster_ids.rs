@@ -25,7 +25,8 @@ impl Host {
         self.bootstrap().map(|bootstrap| bootstrap.replaced_clusters()).unwrap_or_default()
     }
 
-    /// The replaced ids followed by the current one. A cluster restored from this one's backup replaces them all.
+    /// The replaced ids followed by the current one. A cluster restored from this one's backup replaces them
+    /// all.
     pub(crate) fn cluster_ids(&self) -> Vec<ClusterId> {
         self.replaced_clusters().into_iter().chain(self.cluster_id()).collect()
     }

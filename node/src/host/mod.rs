@@ -1,4 +1,5 @@
-//! `Host`: what the replicas of one process share: its settings, its clock, its connections, its groups and its phase.
+//! `Host`: what the replicas of one process share: its settings, its clock, its connections, its groups and
+//! its phase.
 //!
 //! A `replica` is a node's part in one group. It has only the methods that all features need: `reads`, and the
 //! `reasons` why it cannot serve. Features in higher layers are functions that take a replica, and keep their
@@ -103,7 +104,8 @@ pub(crate) struct OpenParts {
     pub(crate) server: Option<ServerTask>,
 }
 
-/// The server's task, and a receiver that completes when the task has ended. Every call of `shutdown` waits for it.
+/// The server's task, and a receiver that completes when the task has ended. Every call of `shutdown` waits
+/// for it.
 pub(crate) struct ServerTask {
     pub(crate) task: TaskHandle,
     pub(crate) ended: Shared<oneshot::Receiver<()>>,

@@ -29,8 +29,8 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    /// Combines these routes with the admin routes, which do not keep the node alive. `has_monitors` says whether
-    /// a caller may have less than the client role.
+    /// Combines these routes with the admin routes, which do not keep the node alive. `has_monitors` says
+    /// whether a caller may have less than the client role.
     pub(crate) fn router(self, node: &Arc<Replica>, has_monitors: bool) -> Router {
         let gate = Gate::on(&node.host);
         let mut application = self.application.map(|make| make(node)).unwrap_or_default();

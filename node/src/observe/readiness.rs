@@ -116,13 +116,13 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
     })
 }
 
-/// Whether this node's replicas of the other groups have caught up since it started. They are not checked again after that,
-/// so that a burst of writes cannot make a serving node unready.
+/// Whether this node's replicas of the other groups have caught up since it started. They are not checked
+/// again after that, so that a burst of writes cannot make a serving node unready.
 #[derive(Default)]
 pub(crate) struct HasCaughtUp(Mutex<bool>);
 
-/// Fails while a replica that runs and has a leader is catching up after the start. A rolling restart that stopped the next
-/// node now would leave its group without a working majority.
+/// Fails while a replica that runs and has a leader is catching up after the start. A rolling restart that
+/// stopped the next node now would leave its group without a working majority.
 async fn check_groups(node: &Replica) -> Result<(), String> {
     if node.group().is_some() {
         return Ok(());

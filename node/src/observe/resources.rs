@@ -42,8 +42,8 @@ pub struct DiskResources {
     pub log_share_bytes: u64,
     /// The free space that new data must leave, so that the node can still apply, checkpoint and delete.
     pub reserve_bytes: u64,
-    /// The space left for new data, including reusable space in the states' files once the disk is nearly full. At 0,
-    /// this node no longer counts towards the quorum that a command needs to add data.
+    /// The space left for new data, including reusable space in the states' files once the disk is nearly
+    /// full. At 0, this node no longer counts towards the quorum that a command needs to add data.
     pub for_new_data_bytes: u64,
     /// The space left for splits and rebalancing.
     pub for_background_bytes: u64,
@@ -68,8 +68,9 @@ pub struct MemoryResources {
     pub table_bytes: u64,
     /// The limit for `table_bytes`, or `None` if the node has no tables.
     pub table_share_bytes: Option<u64>,
-    /// The most that the memory limit allows for sled's cache and the open tables' page caches together. Their own settings
-    /// may allow less, and their actual size is not measured. `None` without a memory limit.
+    /// The most that the memory limit allows for sled's cache and the open tables' page caches together.
+    /// Their own settings may allow less, and their actual size is not measured. `None` without a memory
+    /// limit.
     pub cache_share_bytes: Option<u64>,
 }
 
@@ -84,7 +85,8 @@ pub struct FileResources {
     pub open: Option<u64>,
     /// The node's replicas, excluding group 0.
     pub replicas: u64,
-    /// New groups are refused beyond this many replicas. `None` if replicas keep no files open, or there is no limit.
+    /// New groups are refused beyond this many replicas. `None` if replicas keep no files open, or there is
+    /// no limit.
     pub replica_limit: Option<u64>,
     /// How many connections the node may accept.
     pub connection_limit: u64,

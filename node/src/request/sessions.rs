@@ -1,6 +1,7 @@
 //! The node's own client sessions, which let it retry a write after a leader change without applying it twice.
 //!
-//! A session is for one write at a time, so a node opens as many as it has concurrent writes to a group, and reuses them.
+//! A session is for one write at a time, so a node opens as many as it has concurrent writes to a group, and
+//! reuses them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,8 @@ const MAX_IDLE: Duration = Duration::from_secs(30 * 60);
 /// A group's number and id.
 pub(crate) type GroupName = (u64, Option<ClusterId>);
 
-/// The idle sessions of each group, with when they were last used. The most recent comes last, so the others can expire.
+/// The idle sessions of each group, with when they were last used. The most recent comes last, so the others
+/// can expire.
 #[derive(Default)]
 pub(crate) struct SessionPool(Mutex<BTreeMap<GroupName, Vec<(ClientSession, Timestamp)>>>);
 

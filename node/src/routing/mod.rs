@@ -3,8 +3,9 @@
 //! - `replicas` tries the replicas of one group in turn, and remembers which have failed.
 //! - `calls` sends an encoded call that way, and follows a slot when it moves.
 //!
-//! There are two formats on the wire, and nodes of release 0.4.0 send both: a client's HTTP request as it arrived
-//! (`http/clients/forwarding.rs`), and a call in a [`LeaderRequest`](crate::base::message::LeaderRequest).
+//! There are two formats on the wire, and nodes of release 0.4.0 send both: a client's HTTP request as it
+//! arrived (`http/clients/forwarding.rs`), and a call in a
+//! [`LeaderRequest`](crate::base::message::LeaderRequest).
 
 pub(crate) mod calls;
 pub(crate) mod replicas;

@@ -38,7 +38,8 @@ impl Failures {
         self.0.lock().get(&(node, group)).copied().filter(|failed_at| now < *failed_at + FAILURE_TTL)
     }
 
-    /// Puts the local replica first and those that have failed last, even the local one. The latest failure comes last.
+    /// Puts the local replica first and those that have failed last, even the local one. The latest failure
+    /// comes last.
     pub(crate) fn sort(&self, route: &mut Route, me: u64, now: Timestamp) {
         let group = Some(route.group);
         route.targets.sort_by_cached_key(|Target { node, .. }| {

@@ -235,7 +235,8 @@ impl Gauges {
         self.reusable_bytes.store(pages.reusable_bytes, Ordering::Relaxed);
     }
 
-    /// The size on disk. With small rows or indexes, that is several times the size that the application reports.
+    /// The size on disk. With small rows or indexes, that is several times the size that the application
+    /// reports.
     pub(crate) fn footprint(&self) -> Option<u64> {
         Some(self.size()?.max(self.page_bytes.load(Ordering::Relaxed)))
     }

@@ -39,7 +39,8 @@ async fn until_cut_off(node: &Replica) -> ReadError {
     }
 }
 
-/// The gate of the group, if a watcher names a `slot` and keys are checked. Fails unless the group serves the slot.
+/// The gate of the group, if a watcher names a `slot` and keys are checked. Fails unless the group serves the
+/// slot.
 #[cfg(feature = "routes")]
 pub(crate) fn watched_slot(gauges: &Gauges, slot: Option<u16>) -> Result<Option<(Gate, u16)>, ReadError> {
     match gauges.gate().zip(slot) {

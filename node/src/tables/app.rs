@@ -84,11 +84,12 @@ pub trait TableApp: Protocol + Sized {
     /// [hash of all writes](View::hash_of_writes), which needs no reads.
     ///
     /// A custom [`snapshot`](Self::snapshot) format does not carry that hash, so override this method too. A
-    /// [`migration`](Self::migration) also loses it. With the default format, the replicas hash their rows once every
-    /// member has migrated, so they must all have the same rows. Writes and linearizable reads wait meanwhile.
+    /// [`migration`](Self::migration) also loses it. With the default format, the replicas hash their rows
+    /// once every member has migrated, so they must all have the same rows. Writes and linearizable reads
+    /// wait meanwhile.
     ///
-    /// With any other hash, [large slots](crate::GroupPlan::move_at_once) cannot move. Copying them relies on all replicas
-    /// making the same writes, and not only ending up with the same rows.
+    /// With any other hash, [large slots](crate::GroupPlan::move_at_once) cannot move. Copying them relies on
+    /// all replicas making the same writes, and not only ending up with the same rows.
     ///
     /// # Errors
     /// Return an error if a read fails.

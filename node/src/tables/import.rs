@@ -13,11 +13,13 @@ use crate::state::disk::error::StateError;
 const CACHE_BYTES: usize = 32 << 20;
 
 impl Backup {
-    /// Writes a backup `file` of the application `A`, whose state is whatever `fill` writes into empty tables. [Restore](Self::restore)
-    /// it to start a cluster named `cluster` with data from another system. This call blocks.
+    /// Writes a backup `file` of the application `A`, whose state is whatever `fill` writes into empty
+    /// tables. [Restore](Self::restore) it to start a cluster named `cluster` with data from another system.
+    /// This call blocks.
     ///
-    /// The data need not fit in memory, and `fill` can read its own writes. It is fastest if it writes each table in key order. The
-    /// tables are built in the directory `FILE.importing`, so the disk needs space for the data twice.
+    /// The data need not fit in memory, and `fill` can read its own writes. It is fastest if it writes each
+    /// table in key order. The tables are built in the directory `FILE.importing`, so the disk needs space
+    /// for the data twice.
     ///
     /// ```no_run
     /// # use openraft_node::tables::{TableApp, TypedTable};
@@ -32,8 +34,8 @@ impl Backup {
     /// ```
     ///
     /// # Errors
-    /// Fails if `file` exists, if `fill` or the disk fails, or if `A` has [keys](crate::Protocol::keys), whose rows belong in planned
-    /// groups. No file is left behind.
+    /// Fails if `file` exists, if `fill` or the disk fails, or if `A` has [keys](crate::Protocol::keys),
+    /// whose rows belong in planned groups. No file is left behind.
     pub fn import<A: TableApp>(
         file: impl AsRef<Path>,
         cluster: &str,

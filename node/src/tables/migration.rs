@@ -151,8 +151,8 @@ fn is_foreign(path: &Path) -> bool {
     path.extension().is_none_or(|extension| extension != MIGRATED && extension != "new")
 }
 
-/// Fails if `dir` has another database's files but no tables. Creating tables there would hide those files from a
-/// later migration.
+/// Fails if `dir` has another database's files but no tables. Creating tables there would hide those files
+/// from a later migration.
 pub(super) fn check_nothing_is_left(dir: &Path) -> Result<(), StateError> {
     match fs::list(dir)?.into_iter().find(|path| is_foreign(path)) {
         Some(file) if !Store::is_in(dir)? => Err(StateError::new(format!(

@@ -5,7 +5,8 @@
 //! reads, waits for free space if the disk fills up, and provides snapshots and a hash. For a tutorial, see
 //! `docs/tables.md`.
 //!
-//! On top of those, a [`TypedTable`] has typed keys and values, [`Deadlines`] let keys expire, and a [`Feed`] serves watches.
+//! On top of those, a [`TypedTable`] has typed keys and values, [`Deadlines`] let keys expire, and a [`Feed`]
+//! serves watches.
 //!
 //! ```
 //! use openraft_node::tables::{Table, TableApp, View, Writer};

@@ -118,7 +118,8 @@ impl<A: TableApp> Store<A> {
         &self.app
     }
 
-    /// The slots that the group serves in `view`, if it checks keys. The simulator recognizes the steps of a move by them.
+    /// The slots that the group serves in `view`, if it checks keys. The simulator recognizes the steps of a
+    /// move by them.
     ///
     /// # Errors
     /// Fails if the tables cannot be read.

@@ -52,8 +52,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// Like [`why_not_ready`](Self::why_not_ready), but checks with the leader. The node is ready if, within
     /// one second, it has everything that was committed when you made the call.
     ///
-    /// After a start, it also waits for the node's voters in other groups to catch up, unless they have failed or have no
-    /// leader. Once they have, those groups no longer affect the result.
+    /// After a start, it also waits for the node's voters in other groups to catch up, unless they have
+    /// failed or have no leader. Once they have, those groups no longer affect the result.
     ///
     /// # Errors
     /// Returns a message for operators that explains why the node is not ready.
@@ -83,11 +83,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         shortages::spare_bytes(&self.replica.host)
     }
 
-    /// Keeps at least `bytes` of this node's disk free for commands that are never refused, such as the expiry of a large
-    /// lease. New data is refused that much earlier. Each call replaces the previous value, and a restart forgets it.
+    /// Keeps at least `bytes` of this node's disk free for commands that are never refused, such as the
+    /// expiry of a large lease. New data is refused that much earlier. Each call replaces the previous value,
+    /// and a restart forgets it.
     ///
-    /// The node already reserves half the size of its on-disk states, up to 500 MiB. Call this, on every node, only if such a
-    /// command can need more.
+    /// The node already reserves half the size of its on-disk states, up to 500 MiB. Call this, on every
+    /// node, only if such a command can need more.
     pub fn reserve_disk(&self, bytes: u64) {
         self.replica.host.budget.reserve_for_application(bytes);
     }
@@ -116,8 +117,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         status::leader_elsewhere(&self.replica)
     }
 
-    /// Returns the [state limit](crate::NodeBuilder::state_limit) of the member `id`, as it reported it within the last few seconds
-    /// or before it went down. Returns `None` if it has no limit, has not answered yet, or runs release 0.4.0.
+    /// Returns the [state limit](crate::NodeBuilder::state_limit) of the member `id`, as it reported it
+    /// within the last few seconds or before it went down. Returns `None` if it has no limit, has not
+    /// answered yet, or runs release 0.4.0.
     pub fn state_limit_of(&self, id: u64) -> Option<u64> {
         crate::safeguards::dials::report::state_limit_of(&self.replica, id)
     }

@@ -107,8 +107,8 @@ impl Origins {
 
 /// Detects a browser without relying on `Origin`, which a page's `GET` to its own server lacks.
 ///
-/// Some browsers let a page change `User-Agent`, so either sign is enough. A page cannot add `Sec-Fetch-*`, which
-/// browsers send only to `https` and `localhost`, and Node's `fetch` sends everywhere.
+/// Some browsers let a page change `User-Agent`, so either sign is enough. A page cannot add `Sec-Fetch-*`,
+/// which browsers send only to `https` and `localhost`, and Node's `fetch` sends everywhere.
 fn is_plain_text_browser_request<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
     let is_browser = headers.contains_key(ACCEPT_LANGUAGE)

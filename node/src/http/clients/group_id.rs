@@ -1,5 +1,5 @@
-//! The id of a planned group in answers, requests and sessions. A recovery gives a group a new id, and its history may
-//! then lack acknowledged writes.
+//! The id of a planned group in answers, requests and sessions. A recovery gives a group a new id, and its
+//! history may then lack acknowledged writes.
 
 use axum::http::{HeaderMap, HeaderValue};
 use openraft_client::api::GROUP_ID_HEADER;

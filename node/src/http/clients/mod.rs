@@ -80,9 +80,9 @@ pub(crate) trait ServedApp: Send + Sync {
     /// Whether clients may list the table with this name.
     fn is_listed(&self, table: &str) -> bool;
 
-    /// Waits until an entry after `index` is applied, or the long poll times out. Returns the last applied index,
-    /// or the history cut that lost the entry at `index`. With a `slot`, it uses versions instead of indexes,
-    /// because those keep increasing when the slot moves.
+    /// Waits until an entry after `index` is applied, or the long poll times out. Returns the last applied
+    /// index, or the history cut that lost the entry at `index`. With a `slot`, it uses versions instead of
+    /// indexes, because those keep increasing when the slot moves.
     async fn applied(
         &self,
         node: &Replica,

@@ -107,9 +107,9 @@ impl<A: App> AppMachine<A> {
         self.of_node.as_ref()?.0.settings.size
     }
 
-    /// After a failed snapshot: if the disk is full, waits for free space and returns `true`. Custom stores do not
-    /// report their space. Only group 0 waits, because any other group would block the startup and shutdown of
-    /// all the others.
+    /// After a failed snapshot: if the disk is full, waits for free space and returns `true`. Custom stores
+    /// do not report their space. Only group 0 waits, because any other group would block the startup and
+    /// shutdown of all the others.
     async fn wait_if_full(&mut self) -> bool {
         #[cfg(feature = "sled")]
         if let Some((context, group @ 0)) = self.of_node.clone() {
