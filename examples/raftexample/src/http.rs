@@ -1,4 +1,4 @@
-//! What clients ask for: values by `PUT` and `GET /key`, members by `POST` and `DELETE /id`.
+//! The client API: `PUT` and `GET /key` for values, `POST` and `DELETE /id` for members.
 
 use bytes::Bytes;
 use openraft_node::api::Effect;
@@ -38,7 +38,7 @@ impl From<WriteError> for ApiError {
 
 impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
-        let words = match error {
+        let message = match error {
             ReadError::NotConfirmed { reason, .. } => {
                 format!("no leader confirmed the read: {reason}; ?consistency=stale needs no leader")
             }
@@ -50,12 +50,12 @@ impl From<ReadError> for ApiError {
             }
             error => error.to_string(),
         };
-        Self(StatusCode::SERVICE_UNAVAILABLE, words)
+        Self(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 }
 
-fn bad_request(sentence: String) -> ApiError {
-    ApiError(StatusCode::BAD_REQUEST, sentence)
+fn bad_request(message: String) -> ApiError {
+    ApiError(StatusCode::BAD_REQUEST, message)
 }
 
 /// Every path is a key, so requests are routed only by their method.
@@ -115,22 +115,22 @@ async fn get(node: &Node<Store>, uri: &Uri) -> Result<Response, ApiError> {
     }
 }
 
-/// What follows `?consistency=`, which is no part of a key.
-fn asked_consistency(uri: &Uri) -> Option<&str> {
+/// The value of `?consistency=`, which is not part of the key.
+fn requested_consistency(uri: &Uri) -> Option<&str> {
     uri.query()?.strip_prefix("consistency=")
 }
 
-/// The path with its query, as in the original.
+/// The key is the path including its query, as in etcd's example.
 pub(crate) fn key_of(uri: &Uri) -> String {
     match uri.query() {
-        Some(query) if asked_consistency(uri).is_none() => format!("{}?{query}", uri.path()),
+        Some(query) if requested_consistency(uri).is_none() => format!("{}?{query}", uri.path()),
         _ => uri.path().to_owned(),
     }
 }
 
 /// How fresh a read must be.
 pub(crate) fn consistency_of(uri: &Uri) -> Result<Consistency, ApiError> {
-    match asked_consistency(uri) {
+    match requested_consistency(uri) {
         None | Some("linearizable") => Ok(Consistency::Linearizable),
         Some("stale") => Ok(Consistency::Stale),
         Some(other) => Err(bad_request(format!(
@@ -170,10 +170,10 @@ pub(crate) fn announced(uri: &Uri, body: &[u8]) -> Result<(u64, String), ApiErro
     Ok((id, parse_url(url.trim()).map_err(bad_request)?))
 }
 
-/// Removes a member. Succeeds too if the node is no member.
+/// Removes a member. Also succeeds if the node is not a member.
 async fn remove(node: &Node<Store>, uri: &Uri) -> Result<Response, ApiError> {
     let id = id_of(uri)?;
-    // Withdraw its announcement first. Otherwise it could join again at once.
+    // Withdraw its announcement first. Otherwise it could rejoin immediately.
     node.write(Command::Withdraw { id }).await?;
     node.remove_member(id).await?;
     done()

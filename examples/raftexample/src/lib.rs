@@ -3,7 +3,7 @@
 //! # Layout
 //!
 //! - [`flags`]: the command line. [`store`]: the replicated state. [`http`]: the clients' interface.
-//! - Here: a node starts, serves, and ends: when it is told to, or when it was removed from its cluster.
+//! - This file: starts a node, and serves until it is told to stop or is removed from its cluster.
 
 // These lints are for code that runs in the simulation. This program uses real clocks, threads and sockets.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -33,7 +33,7 @@ use tokio::sync::oneshot;
 use flags::Flags;
 use store::Store;
 
-/// How long requests under way are waited for at the end: longer than a write may take.
+/// How long shutdown waits for requests in flight. This exceeds the write timeout.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Runs the program with the arguments of the process.
@@ -56,8 +56,8 @@ async fn run(flags: &Flags, service: &Service) -> Result<(), Failure> {
 
 /// Starts the node, and the server for its clients.
 async fn start(flags: &Flags) -> Result<Running<'static, Store>, Failure> {
-    let own = flags.own_address().map_err(Failure::Error)?;
-    let host = own.rsplit_once(':').map_or(own.as_str(), |(host, _)| host);
+    let peer_address = flags.own_address().map_err(Failure::Error)?;
+    let host = peer_address.rsplit_once(':').map_or(peer_address.as_str(), |(host, _)| host);
     let clients = format!("{host}:{}", flags.port);
     // Fall back to IPv4 on machines without IPv6.
     let listener = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, flags.port)).await {
@@ -69,26 +69,26 @@ async fn start(flags: &Flags) -> Result<Running<'static, Store>, Failure> {
     let listener = listener.map_err(|error| {
         Failure::error(format!("--port for clients: {}", cannot_listen(&clients, &error)))
     })?;
-    let node = start_node(flags, own).await?;
+    let node = start_node(flags, peer_address).await?;
     tracing::info!(port = flags.port, "serving clients on all addresses");
-    let (end, ended) = oneshot::channel::<()>();
+    let (shutdown_tx, shutdown_rx) = oneshot::channel::<()>();
     let serving = axum::serve(listener, http::router(node.clone())).with_graceful_shutdown(async {
         // Stop too if the sender was dropped.
-        let _ = ended.await;
+        let _ = shutdown_rx.await;
     });
     let server = tokio::spawn(serving.into_future());
     Ok(Running::new(node.clone()).until(until_end(node)).before_shutdown(async move {
-        drop(end);
+        drop(shutdown_tx);
         if tokio::time::timeout(GRACE, server).await.is_err() {
             tracing::warn!("a client request did not finish within {GRACE:?}; cutting it off");
         }
     }))
 }
 
-async fn start_node(flags: &Flags, own: String) -> Result<Node<Store>, Failure> {
+async fn start_node(flags: &Flags, peer_address: String) -> Result<Node<Store>, Failure> {
     let builder = Node::<Store>::builder(flags.id, format!("raftexample-{}", flags.id))
         .name("raftexample")
-        .listen(own)
+        .listen(peer_address)
         .admit_if(Store::admits)
         .state_hash(openraft_node::hash_of)
         .fence_differing_states()

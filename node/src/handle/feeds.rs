@@ -1,4 +1,4 @@
-//! The calls of `Node` and `Group` that follow a change feed.
+//! The methods of `Node` and `Group` that follow a change feed.
 
 use std::time::Duration;
 
@@ -19,30 +19,32 @@ use crate::plan::stored::messages::{FeedAnswer, FeedRequest};
 use crate::state::following::next_page;
 use crate::tables::{Store, TableApp};
 
-const PLAN_CHECKED_EVERY: Duration = Duration::from_secs(5);
+const PLAN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The events that one command has emitted to a [`Feed`], in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Changes<E> {
-    /// Pass it to [`Node::follow`] to resume after these events. It is the command's [version](crate::tables::Writer::version),
-    /// except for the last commands [before a recovery](Feed).
+    /// Pass it to [`Node::follow`] to resume after these events. It is the command's
+    /// [version](crate::tables::Writer::version), except for the last commands [before a recovery](Feed).
     pub position: u64,
-    /// There is at least one.
+    /// The events. Never empty.
     pub events: Vec<E>,
 }
 
 impl<A: TableApp> Node<Store<A>> {
-    /// Streams the events of `feed` after the position `after`, with no gaps or duplicates, and then waits for more. Start from 0,
-    /// from [`Feed::position`], or from the last position that the consumer has seen on any node.
+    /// Streams the events of `feed` after the position `after`, with no gaps or duplicates, and then waits
+    /// for more. Start from 0, from [`Feed::position`], or from the last position that the consumer has seen
+    /// on any node.
     ///
-    /// Events are read from the feed's table as the stream is polled, so a slow consumer holds one page: about 256 KiB, or
-    /// one command's events if those are more. With
-    /// [keys](crate::Protocol::keys) and a plan, the feed must be that of a routing key, and the stream follows it between groups.
+    /// Events are read from the feed's table as the stream is polled, so a slow consumer holds one page:
+    /// about 256 KiB, or one command's events if those are more. With [keys](crate::Protocol::keys) and a
+    /// plan, the feed must be that of a routing key, and the stream follows it between groups.
     ///
     /// # Errors
-    /// The stream ends with its first error. After [`ReadError::FellBehind`] or [`ReadError::HistoryCut`], the consumer must read
-    /// the state again. After most others, such as a shutdown or a lost quorum, it can resume on another node.
+    /// The stream ends with its first error. After [`ReadError::FellBehind`] or [`ReadError::HistoryCut`],
+    /// the consumer must read the state again. After most others, such as a shutdown or a lost quorum, it can
+    /// resume on another node.
     #[doc(alias("watch", "subscribe"))]
     pub fn follow<E>(
         &self,
@@ -57,8 +59,8 @@ impl<A: TableApp> Node<Store<A>> {
             let node = node.clone();
             async move {
                 let Some(replica) = node.by_key() else {
-                    // A plan may begin later, and take the feed's key to another group.
-                    return node.own().next_page(request, A::keys().map(|_| PLAN_CHECKED_EVERY)).await;
+                    // A plan may start later and move the feed's key to another group.
+                    return node.group_0().next_page(request, A::keys().map(|_| PLAN_CHECK_INTERVAL)).await;
                 };
                 tokio::select! {
                     biased;
@@ -75,7 +77,8 @@ impl<A: TableApp> Group<Store<A>> {
     /// Like [`Node::follow`], for the feed of this group.
     ///
     /// # Errors
-    /// The same as for [`Node::follow`]. The stream also ends if this replica is removed, or the feed's slot moves.
+    /// The same as for [`Node::follow`]. The stream also ends if this replica is removed, or the feed's slot
+    /// moves.
     pub fn follow<E>(
         &self,
         feed: Feed<'_, E>,
@@ -103,12 +106,12 @@ impl<A: TableApp> Group<Store<A>> {
 fn changes<E: Serialize + DeserializeOwned + Send + 'static>(
     feed: Feed<'_, E>,
     after: u64,
-    ask: impl Fn(FeedRequest) -> BoxFuture<'static, Result<FeedAnswer, ReadError>> + Send + 'static,
+    fetch_page: impl Fn(FeedRequest) -> BoxFuture<'static, Result<FeedAnswer, ReadError>> + Send + 'static,
 ) -> BoxStream<'static, Result<Changes<E>, ReadError>> {
     let (table, routing_key) = feed.address();
     let first = FeedRequest { table: table.to_owned(), routing_key: routing_key.map(<[u8]>::to_vec), after };
     let pages = stream::try_unfold(first, move |mut request| {
-        ask(request.clone()).map(move |answer| match answer? {
+        fetch_page(request.clone()).map(move |answer| match answer? {
             FeedAnswer::Trimmed(trimmed) => Err(ReadError::FellBehind { trimmed }),
             FeedAnswer::Cut { last_kept, resumed_at } => {
                 Err(ReadError::HistoryCut(HistoryCut::new(last_kept, resumed_at)))
@@ -126,11 +129,11 @@ fn decode<E: Serialize + DeserializeOwned>(
     table: &str,
     page: Vec<(u64, Vec<Vec<u8>>)>,
 ) -> Result<Vec<Changes<E>>, ReadError> {
-    let event = |bytes: &Vec<u8>| {
-        Feed::decode(table, bytes).map_err(|error| ReadError::Refused { reason: error.to_string() })
-    };
-    let changes = |(position, events): (u64, Vec<_>)| {
-        Ok(Changes { position, events: events.iter().map(event).collect::<Result<_, _>>()? })
-    };
-    page.into_iter().map(changes).collect()
+    let mut changes = Vec::with_capacity(page.len());
+    for (position, encoded) in page {
+        let events = encoded.iter().map(|bytes| Feed::decode(table, bytes)).collect::<Result<_, _>>();
+        let events = events.map_err(|error| ReadError::Refused { reason: error.to_string() })?;
+        changes.push(Changes { position, events });
+    }
+    Ok(changes)
 }

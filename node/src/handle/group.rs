@@ -1,5 +1,5 @@
 //! `Group`: writes to one group and reads from it, through this node's replica. [`Node`](crate::Node) uses it
-//! for the group 0.
+//! for group 0.
 
 use std::fmt;
 
@@ -88,7 +88,7 @@ impl<A: Protocol> Group<A> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write_and_apply(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        self.applied_here(self.submit(None, command).await?).await
+        self.await_local_apply(self.submit(None, command).await?).await
     }
 
     /// Like [`write_and_apply`](Self::write_and_apply), but in a client session. See
@@ -104,7 +104,7 @@ impl<A: Protocol> Group<A> {
         session: ClientSession,
         command: A::Command,
     ) -> Result<A::Reply, WriteError> {
-        self.applied_here(self.submit(Some(session), command).await?).await
+        self.await_local_apply(self.submit(Some(session), command).await?).await
     }
 
     async fn submit(
@@ -115,11 +115,11 @@ impl<A: Protocol> Group<A> {
         write_in::<A>(&self.node.replica, session, command).await
     }
 
-    async fn applied_here(&self, written: WriteReply<NodeTypes<A>>) -> Result<A::Reply, WriteError> {
+    async fn await_local_apply(&self, written: WriteReply<NodeTypes<A>>) -> Result<A::Reply, WriteError> {
         tokio::select! {
             biased;
             _ = self.state.gauges().reaches(written.log_id.index) => {}
-            // A leader tells a follower that reads at once what is committed.
+            // A read makes the leader send its commit index to this follower immediately.
             confirmed = self.confirm(Consistency::Linearizable) => confirmed.map_err(|error| {
                 WriteError::OutcomeUnknown {
                     reason: format!("the write took effect, but this node has not applied it yet: {error}"),
@@ -144,7 +144,10 @@ impl<A: Protocol> Group<A> {
     pub(crate) async fn confirm(&self, consistency: Consistency) -> Result<(), ReadError> {
         self.state.check()?;
         self.node.confirm_read(consistency).await?;
-        A::keys().map_or(Ok(()), |_| self.state.gauges().check_slot(None))
+        if A::keys().is_some() {
+            self.state.gauges().check_slot(None)?;
+        }
+        Ok(())
     }
 
     /// Waits until this replica has applied an entry after `index`, and returns the last applied index. Every
@@ -262,9 +265,9 @@ impl<A: Protocol> Group<A> {
 }
 
 impl<A: App> Group<A> {
-    /// Calls `look` with this replica's current state, which may be stale. Like
+    /// Calls `inspect` with this replica's current state, which may be stale. Like
     /// [`Node::peek`](crate::Node::peek), this blocks the thread while commands are being applied.
-    pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
-        look(&shared::read(&self.state))
+    pub fn peek<T>(&self, inspect: impl FnOnce(&A) -> T) -> T {
+        inspect(&shared::read(&self.state))
     }
 }

@@ -1,4 +1,4 @@
-//! The calls of `Node` that move slots, replicas and leaders.
+//! The methods of `Node` that move slots, replicas and leaders.
 
 use openraft_client::{Protocol, WriteError};
 
@@ -27,8 +27,8 @@ impl<A: Protocol> Node<A> {
         resize(&self.raft_node().replica, ResizeRequest::To(groups)).await
     }
 
-    /// Cancels the rest of a [`resize`](Self::resize). A move whose slots are already frozen still completes. Any other is
-    /// cancelled, and its partial copy is deleted.
+    /// Cancels the rest of a [`resize`](Self::resize). A move whose slots are already frozen still completes.
+    /// Any other is cancelled, and its partial copy is deleted.
     ///
     /// # Errors
     /// The same as for [`write`](Self::write).
@@ -63,7 +63,7 @@ impl<A: Protocol> Node<A> {
     ///
     /// # Cancellation
     /// If the future is dropped, the move may still happen.
-    pub async fn move_group(&self, group: u64, order: GroupMove) -> Result<(), WriteError> {
-        pins::move_group(&self.raft_node().replica, group, order).await
+    pub async fn move_group(&self, group: u64, request: GroupMove) -> Result<(), WriteError> {
+        pins::move_group(&self.raft_node().replica, group, request).await
     }
 }

@@ -18,23 +18,27 @@ use crate::host::reasons::waits_for_state;
 use crate::host::replica::Replica;
 use crate::safeguards::dials::report::why_cut_off;
 
-/// How many committed entries may wait to be applied on a node that calls itself ready.
+/// How many committed entries may be unapplied on a node that reports itself as ready.
 const READY_LAG_ENTRIES: u64 = 1_000;
 
 /// The time limit of the readiness check, in which the node must reach the leader and apply the committed
 /// entries.
-const READY_WITHIN: Duration = Duration::from_secs(1);
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the other members may take to report their groups. Many probes time out after a second.
-const GROUPS_WITHIN: Duration = Duration::from_millis(500);
-/// For how long after the start a leader that does not report in time keeps the node unready. It may always be that slow.
-const SILENT_LEADERS_FOR: Duration = Duration::from_secs(60);
+const GROUPS_TIMEOUT: Duration = Duration::from_millis(500);
+/// For how long after the start a leader that does not report in time keeps the node unready. This is limited,
+/// because the leader may always be that slow.
+const SILENT_LEADER_GRACE: Duration = Duration::from_secs(60);
+
+/// Whether [`ready`] can stop waiting.
+fn is_decided(metrics: &Metrics) -> bool {
+    metrics.fatal.is_some() || metrics.removed || metrics.current_leader.is_some()
+}
 
 /// See [`RaftNode::ready`](crate::RaftNode::ready).
 pub(crate) async fn ready(node: &Replica) -> Result<(), ReadyError> {
     let mut standing = node.standing.clone();
-    let is_decided =
-        |metrics: &Metrics| metrics.fatal.is_some() || metrics.removed || metrics.current_leader.is_some();
     loop {
         standing.borrow_and_update();
         let metrics = node.raft.metrics();
@@ -85,7 +89,8 @@ pub(crate) fn why_not_ready(node: &Replica) -> Option<String> {
     if let Some(reason) = why_cut_off(node, &metrics) {
         return Some(reason);
     }
-    let (committed, applied) = (metrics.committed.next_index(), metrics.applied.next_index());
+    let committed = metrics.committed.next_index();
+    let applied = metrics.applied.next_index();
     (committed > applied + READY_LAG_ENTRIES).then(|| {
         format!("the node has {} committed entries to apply before it is up to date", committed - applied)
     })
@@ -98,7 +103,7 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
             return Err(reason);
         }
         let read = node.raft.ensure_linearizable(ReadPolicy::Follower);
-        match node.host.env.timeout(READY_WITHIN, read).await {
+        match node.host.env.timeout(READY_TIMEOUT, read).await {
             // An overloaded node counts as ready: it tells its clients to wait.
             Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => check_groups(node).await,
             Ok(Err(error)) => Err(node.with_unreachable_members(format!("cannot reach the leader: {error}"))),
@@ -111,21 +116,21 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
     })
 }
 
-/// Whether this node's replicas of the other groups have caught up since it started. They are not checked again after that,
-/// so that a burst of writes cannot make a serving node unready.
+/// Whether this node's replicas of the other groups have caught up since it started. They are not checked
+/// again after that, so that a burst of writes cannot make a serving node unready.
 #[derive(Default)]
 pub(crate) struct HasCaughtUp(Mutex<bool>);
 
-/// Fails while a replica that runs and has a leader is catching up after the start. A rolling restart that stopped the next
-/// node now would leave its group without a working majority.
+/// Fails while a replica that runs and has a leader is catching up after the start. A rolling restart that
+/// stopped the next node now would leave its group without a working majority.
 async fn check_groups(node: &Replica) -> Result<(), String> {
     if node.group().is_some() {
         return Ok(());
     }
     let mut has_caught_up = node.host.features.get::<HasCaughtUp>().0.lock().await;
     if !*has_caught_up && node.host.running_groups().next().is_some() {
-        let inventory = take_with_lag(node, GROUPS_WITHIN).await;
-        let is_early = node.host.env.now().since(node.host.started) < SILENT_LEADERS_FOR;
+        let inventory = take_with_lag(node, GROUPS_TIMEOUT).await;
+        let is_early = node.host.env.now().since(node.host.started) < SILENT_LEADER_GRACE;
         let behind = inventory.awaited_by(node.raft.replica().node_id, is_early);
         if !behind.is_empty() {
             return Err(format!(

@@ -42,8 +42,8 @@ pub struct DiskResources {
     pub log_share_bytes: u64,
     /// The free space that new data must leave, so that the node can still apply, checkpoint and delete.
     pub reserve_bytes: u64,
-    /// The space left for new data, including reusable space in the states' files once the disk is nearly full. At 0,
-    /// this node no longer counts towards the quorum that a command needs to add data.
+    /// The space left for new data, including reusable space in the states' files once the disk is nearly
+    /// full. At 0, this node no longer counts towards the quorum that a command needs to add data.
     pub for_new_data_bytes: u64,
     /// The space left for splits and rebalancing.
     pub for_background_bytes: u64,
@@ -68,8 +68,9 @@ pub struct MemoryResources {
     pub table_bytes: u64,
     /// The limit for `table_bytes`, or `None` if the node has no tables.
     pub table_share_bytes: Option<u64>,
-    /// The most that the memory limit allows for sled's cache and the open tables' page caches together. Their own settings
-    /// may allow less, and their actual size is not measured. `None` without a memory limit.
+    /// The most that the memory limit allows for sled's cache and the open tables' page caches together.
+    /// Their own settings may allow less, and their actual size is not measured. `None` without a memory
+    /// limit.
     pub cache_share_bytes: Option<u64>,
 }
 
@@ -84,7 +85,8 @@ pub struct FileResources {
     pub open: Option<u64>,
     /// The node's replicas, excluding group 0.
     pub replicas: u64,
-    /// New groups are refused beyond this many replicas. `None` if replicas keep no files open, or there is no limit.
+    /// New groups are refused beyond this many replicas. `None` if replicas keep no files open, or there is
+    /// no limit.
     pub replica_limit: Option<u64>,
     /// How many connections the node may accept.
     pub connection_limit: u64,
@@ -92,7 +94,8 @@ pub struct FileResources {
 
 /// See [`RaftNode::resources`](crate::RaftNode::resources).
 pub(crate) fn resources(node: &Replica) -> Resources {
-    let (files, replicas) = (node.host.budget.files, node.host.replica_count());
+    let files = node.host.budget.files;
+    let replicas = node.host.replica_count();
     Resources {
         id: node.raft.replica().node_id,
         disk: disk(&node.host),
@@ -112,7 +115,8 @@ pub(crate) fn resources(node: &Replica) -> Resources {
 pub(crate) async fn resources_of_all(node: &Replica) -> Vec<Resources> {
     use crate::peers::whois::Found;
 
-    let (members, within) = (node.raft.metrics().other_members(), Some(super::status::STATUS_TIMEOUT));
+    let members = node.raft.metrics().other_members();
+    let within = Some(super::status::STATUS_TIMEOUT);
     let answers = node.host.forwarder.ask_members::<Resources>(members, "/node/v1/resources", within).await;
     let others = answers.into_iter().filter_map(|(id, found)| match found {
         Found::Node(resources) if resources.id == id => Some(*resources),
@@ -122,7 +126,8 @@ pub(crate) async fn resources_of_all(node: &Replica) -> Vec<Resources> {
 }
 
 fn disk(host: &Host) -> Option<DiskResources> {
-    let (disk, space) = (host.budget.disk()?, shortages::space(host)?);
+    let disk = host.budget.disk()?;
+    let space = shortages::space(host)?;
     Some(DiskResources {
         free_bytes: disk.free,
         state_bytes: Capacity::on(host).states.iter().flat_map(|states| states.sizes()).sum(),

@@ -20,7 +20,7 @@ use crate::offline::backup::format::{Head, first_lines, framed, last_line};
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
-    ORDERS,
+    FORWARDED_REQUESTS,
     #[cfg(feature = "routes")]
     ADMIN_QUERIES,
     STATE,
@@ -40,19 +40,22 @@ const BACKUP: Decoder = Decoder {
     memory_per_byte: 10,
 };
 
-/// A whole backup, decoded and written again.
+/// Decodes a whole backup, and encodes it again.
 fn backup(input: &[u8]) -> Result<Vec<u8>, String> {
     let mut contents = BTreeMap::<u64, Vec<u8>>::new();
     let heads = read(input, &mut |head, piece| contents.entry(head.group).or_default().write_all(piece));
     let heads = heads.map_err(|error| error.to_string())??;
-    let content = |head: &Head| contents.get(&head.group).map_or(&[][..], |content| content);
     Ok(if input.starts_with(b"openraft backup 3") {
-        bundle_of(&heads.iter().map(|head| file_of(head, content(head))).collect::<Vec<_>>())
+        bundle_of(&heads.iter().map(|head| file_of(head, content_of(&contents, head))).collect::<Vec<_>>())
     } else if input.starts_with(b"openraft backup 2") {
-        in_pieces(heads[0].clone(), content(&heads[0]))
+        in_pieces(heads[0].clone(), content_of(&contents, &heads[0]))
     } else {
-        file_of(&heads[0], content(&heads[0]))
+        file_of(&heads[0], content_of(&contents, &heads[0]))
     })
+}
+
+fn content_of<'a>(contents: &'a BTreeMap<u64, Vec<u8>>, head: &Head) -> &'a [u8] {
+    contents.get(&head.group).map_or(&[], Vec::as_slice)
 }
 
 fn bundle_of(parts: &[Vec<u8>]) -> Vec<u8> {
@@ -60,23 +63,25 @@ fn bundle_of(parts: &[Vec<u8>]) -> Vec<u8> {
     [&bytes, last_line(Sha256::digest(&bytes).into()).as_bytes()].concat()
 }
 
+/// A backup file. One without content also sets the optional fields of the header.
+fn sample(cluster: &str, content: &[u8]) -> Vec<u8> {
+    let head = Head {
+        cluster_ids: Vec::new(),
+        cluster: cluster.to_owned(),
+        group: 0,
+        cluster_version: ClusterVersion::NEWEST.0,
+        requires_token: content.is_empty(),
+        app_version: u16::from(content.is_empty()),
+        taken_at: content.is_empty().then_some(1_800_000_000),
+        is_stale: content.is_empty(),
+        last_log_id: LogId::new(4, 3, u64::MAX),
+        bytes: content.len() as u64,
+    };
+    file_of(&head, content)
+}
+
 /// Backups that this release writes.
 fn backup_seeds() -> Vec<Vec<u8>> {
-    let sample = |cluster: &str, content: &[u8]| {
-        let head = Head {
-            cluster_ids: Vec::new(),
-            cluster: cluster.to_owned(),
-            group: 0,
-            cluster_version: ClusterVersion::NEWEST.0,
-            requires_token: content.is_empty(),
-            app_version: u16::from(content.is_empty()),
-            taken_at: content.is_empty().then_some(1_800_000_000),
-            is_stale: content.is_empty(),
-            last_log_id: LogId::new(4, 3, u64::MAX),
-            bytes: content.len() as u64,
-        };
-        file_of(&head, content)
-    };
     let whole = sample("shop", b"some state");
     let head = read(&whole[..], &mut |_, _| Ok(())).expect("it is in memory").expect("it is whole").remove(0);
     let groups = bundle_of(&[whole.clone(), file_of(&Head { group: 7, bytes: 5, ..head.clone() }, b"seven")]);
@@ -94,12 +99,12 @@ fn file_of(head: &Head, content: &[u8]) -> Vec<u8> {
     [first.as_bytes(), content, last_line(hasher.finalize().into()).as_bytes()].concat()
 }
 
-const ORDERS: Decoder = Decoder {
+const FORWARDED_REQUESTS: Decoder = Decoder {
     // Reads forwarded requests and their results.
     // Limits: `max_proposal_bytes`; 64 MiB for a reply.
     name: "orders",
-    decode: order,
-    seeds: order_seeds,
+    decode: request,
+    seeds: request_seeds,
     guarded: false,
     cut: Cut::Refused,
     memory_base: SERDE_BASE_BYTES,
@@ -108,37 +113,45 @@ const ORDERS: Decoder = Decoder {
 
 type ForwardedRequest = LeaderRequest<<Types as RaftTypeConfig>::D>;
 
-/// The body of an order between nodes, or of its answer. The first byte selects which.
-fn order(input: &[u8]) -> Result<Vec<u8>, String> {
-    let (&which, body) = input.split_first().ok_or("no body")?;
-    let again = match which {
+/// The body of a forwarded request, or of its response. The first byte selects which.
+fn request(input: &[u8]) -> Result<Vec<u8>, String> {
+    let (&kind, body) = input.split_first().ok_or("no body")?;
+    let encoded = match kind {
         0 => {
-            let (address, order) = Address::split(body)?;
-            let order = codec::decode_value::<ForwardedRequest>(order)?;
-            [codec::encode_value(&address), codec::encode_value(&order)].concat()
+            let (address, request) = Address::split(body)?;
+            let request = codec::decode_value::<ForwardedRequest>(request)?;
+            [codec::encode_value(&address), codec::encode_value(&request)].concat()
         }
         1 => codec::encode_value(&codec::decode_value::<Outcome>(body)?),
         _ => return Err("no such body".to_owned()),
     };
-    Ok([&[which], &again[..]].concat())
+    Ok([&[kind], &encoded[..]].concat())
 }
 
-fn order_seeds() -> Vec<Vec<u8>> {
+fn request_seed(request: &ForwardedRequest) -> Vec<u8> {
     let address = Address { to: 3, cluster_id: ClusterId(u128::MAX), within_ms: u64::MAX };
-    let order = |order: &ForwardedRequest| {
-        [&[0], &codec::encode_value(&address)[..], &codec::encode_value(order)].concat()
-    };
-    let outcome = |outcome: &Outcome| [&[1], &codec::encode_value(outcome)[..]].concat();
+    [&[0], &codec::encode_value(&address)[..], &codec::encode_value(request)].concat()
+}
+
+fn outcome_seed(outcome: &Outcome) -> Vec<u8> {
+    [&[1], &codec::encode_value(outcome)[..]].concat()
+}
+
+fn request_seeds() -> Vec<Vec<u8>> {
     let new = NewNode { store_id: StoreId(1 << 70), node: BasicNode::new("10.0.0.4:7000"), promote: true };
     vec![
-        order(&LeaderRequest::Write(("key".to_owned(), vec![1; 50], Some(1)))),
-        order(&LeaderRequest::Change(removal(300))),
-        order(&LeaderRequest::ForceChange(removal(3))),
-        order(&LeaderRequest::ChangeIf { change: removal(3), force: false, membership: Default::default() }),
-        order(&LeaderRequest::Change(MembershipChange::AddLearners(BTreeMap::from([(4, new)])))),
-        order(&LeaderRequest::Transfer(Some(2))),
-        outcome(&Outcome::Done(vec![3; 20])),
-        outcome(&Outcome::Unknown("no answer came".to_owned())),
+        request_seed(&LeaderRequest::Write(("key".to_owned(), vec![1; 50], Some(1)))),
+        request_seed(&LeaderRequest::Change(removal(300))),
+        request_seed(&LeaderRequest::ForceChange(removal(3))),
+        request_seed(&LeaderRequest::ChangeIf {
+            change: removal(3),
+            force: false,
+            membership: Default::default(),
+        }),
+        request_seed(&LeaderRequest::Change(MembershipChange::AddLearners(BTreeMap::from([(4, new)])))),
+        request_seed(&LeaderRequest::Transfer(Some(2))),
+        outcome_seed(&Outcome::Done(vec![3; 20])),
+        outcome_seed(&Outcome::Unknown("no answer came".to_owned())),
     ]
 }
 
@@ -171,14 +184,14 @@ const ADMIN_QUERIES: Decoder = Decoder {
 #[cfg(feature = "routes")]
 fn admin_query(input: &[u8]) -> Result<Vec<u8>, String> {
     let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;
-    let (which, query) = text.split_at_checked(1).ok_or("no query")?;
+    let (kind, query) = text.split_at_checked(1).ok_or("no query")?;
     let uri: axum::http::Uri = format!("/{query}").parse().map_err(|error| format!("{error}"))?;
-    let again = match which {
+    let encoded = match kind {
         "a" => queries::new_node(&uri).map(|new| addition(&new)),
         "t" => queries::transfer_target(&uri).map(transfer),
         _ => return Err("no such query".to_owned()),
     };
-    again.map(String::into_bytes).map_err(|error| error.message)
+    encoded.map(String::into_bytes).map_err(|error| error.message)
 }
 
 #[cfg(feature = "routes")]
@@ -198,25 +211,24 @@ const STATE: Decoder = Decoder {
     name: "state",
     decode: |input| {
         let state = Notes::restore(&mut &*input).map_err(|error| error.to_string())?;
-        let mut again = Vec::new();
-        state.snapshot(&mut again).map_err(|error| error.to_string())?;
-        Ok(again)
+        let mut encoded = Vec::new();
+        state.snapshot(&mut encoded).map_err(|error| error.to_string())?;
+        Ok(encoded)
     },
-    seeds: || {
-        let of = |notes: u64| {
-            let mut state = Notes::default();
-            for note in 0..notes {
-                state.apply(LogId::new(1, 1, note), &(note, format!("note {note}")));
-            }
-            codec::encode_value(&state)
-        };
-        vec![of(0), of(1), of(130)]
-    },
+    seeds: || vec![state_seed(0), state_seed(1), state_seed(130)],
     guarded: false,
     cut: Cut::Refused,
     memory_base: SERDE_BASE_BYTES,
     memory_per_byte: 150,
 };
+
+fn state_seed(notes: u64) -> Vec<u8> {
+    let mut state = Notes::default();
+    for note in 0..notes {
+        state.apply(LogId::new(1, 1, note), &(note, format!("note {note}")));
+    }
+    codec::encode_value(&state)
+}
 
 /// An application that leaves its snapshots to serde.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

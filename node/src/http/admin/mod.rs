@@ -1,4 +1,4 @@
-//! The admin routes: what an operator asks a node for, over HTTP and in JSON. `docs/routes.md` has the table.
+//! The admin routes: the JSON API for operators. `docs/routes.md` lists them.
 
 pub(crate) mod answers;
 pub(crate) mod error;
@@ -20,7 +20,7 @@ use crate::host::replica::Replica;
 
 /// See [`RaftNode::admin_routes`](crate::RaftNode::admin_routes).
 pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
-    let reading = Router::new()
+    let monitor_routes = Router::new()
         .route("/status", get(monitor::status))
         .route("/members", get(monitor::list))
         .route("/groups", get(monitor::groups))
@@ -38,7 +38,7 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/metrics", get(monitor::metrics))
         .route("/health", get(monitor::health))
         .route("/ready", get(monitor::ready));
-    let orders = Router::new()
+    let operator_routes = Router::new()
         .route("/groups/{group}/discard", post(operator::discard))
         .route("/groups/{group}/move", post(operator::move_group))
         .route("/plan/resize", post(operator::resize).delete(operator::resize))
@@ -53,8 +53,11 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/require-token", post(operator::require_token).delete(operator::require_token))
         .route("/snapshot", post(operator::snapshot))
         .route("/backup", get(operator::backup).post(operator::backup_stored));
-    let guarded = |role, routes: Router<WeakNode>| {
-        needing(role, Gate::on(&node.host), routes.with_state(WeakNode::of(node)))
-    };
-    guarded(Role::Monitor, reading).merge(guarded(Role::Operator, orders)).reset_fallback()
+    let monitor_routes = guarded(node, Role::Monitor, monitor_routes);
+    let operator_routes = guarded(node, Role::Operator, operator_routes);
+    monitor_routes.merge(operator_routes).reset_fallback()
+}
+
+fn guarded(node: &Arc<Replica>, role: Role, routes: Router<WeakNode>) -> Router {
+    needing(role, Gate::on(&node.host), routes.with_state(WeakNode::of(node)))
 }

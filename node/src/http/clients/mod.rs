@@ -1,5 +1,5 @@
-//! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the
-//! other side, and `docs/clients.md` describes them for other languages.
+//! The routes through which external clients use the application. [`Client`](crate::Client) is the other side,
+//! and `docs/clients.md` describes them for other languages.
 
 mod by_key;
 pub(crate) mod cluster_id;
@@ -19,7 +19,6 @@ use axum::routing::post;
 use bytes::Bytes;
 use openraft_adapters::{ClientSession, HistoryCut};
 use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, HISTORY_CUT_HEADER, LEADER_HEADER, POSTCARD};
-use openraft_client::shared::attempts::Sent;
 use openraft_client::shared::{one_slot, values};
 use openraft_client::{Consistency, Listing, Protocol, ReadError, WriteError};
 use openraft_engine::ClusterId;
@@ -27,7 +26,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::cluster_id::OfThisCluster;
-use self::place::{Located, Named, Place, record_failure};
+use self::place::{GroupRequest, Named, Place, RequestKind, record_failure};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
 use crate::base::deadline;
@@ -45,14 +44,14 @@ use crate::state::groups::GroupStates;
 use crate::state::keyed::{read_by_key, write_by_key, write_in};
 use crate::state::watching::{await_applied, watched_slot};
 
-/// The part of these routes that knows the application's types. A write or read takes a body and the slot that its client has
-/// named, and returns the body of the answer.
+/// The part of these routes that knows the application's types. A write or read takes the request body and the
+/// slot that the client named, and returns the response body.
 #[async_trait]
 pub(crate) trait ServedApp: Send + Sync {
     async fn write(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         session: Option<ClientSession>,
         slot: Option<u16>,
         body: Bytes,
@@ -61,17 +60,17 @@ pub(crate) trait ServedApp: Send + Sync {
     async fn read(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         consistency: Consistency,
         slot: Option<u16>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError>;
 
-    /// A write in the group of its key, or with a `consistency` a read.
+    /// Routes a request to the group of its key. It is a read if `consistency` is set, and otherwise a write.
     async fn by_key(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         consistency: Option<Consistency>,
         slot: Option<u16>,
         known: &Known,
@@ -81,8 +80,9 @@ pub(crate) trait ServedApp: Send + Sync {
     /// Whether clients may list the table with this name.
     fn is_listed(&self, table: &str) -> bool;
 
-    /// Waits until an entry after `index` is applied, or a while has passed. Returns the last one that is, or the cut
-    /// that has lost the entry at `index`. For a `slot`, it counts in versions, which go on rising when the slot moves.
+    /// Waits until an entry after `index` is applied, or the long poll times out. Returns the last applied
+    /// index, or the history cut that lost the entry at `index`. With a `slot`, it uses versions instead of
+    /// indexes, because those keep increasing when the slot moves.
     async fn applied(
         &self,
         node: &Replica,
@@ -91,8 +91,8 @@ pub(crate) trait ServedApp: Send + Sync {
     ) -> Result<Result<u64, HistoryCut>, AdminError>;
 }
 
-/// The longest time for which `/applied` waits for an entry. It waits at most half of the client's time, so that
-/// the client can still ask another node.
+/// The time limit for `/applied`. It waits for at most half of this or of the client's timeout, so that the
+/// client can still try another node.
 const LONG_POLL_MS: u64 = 60_000;
 
 impl<A: Protocol> GroupStates<A> {
@@ -113,34 +113,34 @@ where
     async fn write(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         session: Option<ClientSession>,
         slot: Option<u16>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError> {
-        let command: A::Command = form.decode(&body)?;
+        let command: A::Command = encoding.decode(&body)?;
         drop(body);
         check_slot::<A>(node, slot, &command)?;
         let written =
             write_in::<A>(node, session, command).await.map_err(|error| write_failed(node, error))?;
-        form.encode_reply(&written.reply)
+        encoding.encode_reply(&written.reply)
     }
 
     async fn read(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         consistency: Consistency,
         slot: Option<u16>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError> {
-        let query: A::Query = form.decode(&body)?;
+        let query: A::Query = encoding.decode(&body)?;
         drop(body);
         one_slot(slot, A::keys().and_then(|keys| keys.of_query(&query))).map_err(refused)?;
         let state = self.readable(node)?;
         node.confirmed(consistency).await.map_err(|error| read_failed(node, &error))?;
         let answer = state.query(query).await.map_err(|error| read_failed(node, &error))?;
-        form.encode(&answer).map_err(|cause| {
+        encoding.encode(&answer).map_err(|cause| {
             AdminError::new(AdminErrorCode::Refused, format!("the answer cannot be encoded: {cause}"))
         })
     }
@@ -148,22 +148,22 @@ where
     async fn by_key(
         &self,
         node: &Replica,
-        form: Encoding,
+        encoding: Encoding,
         consistency: Option<Consistency>,
         slot: Option<u16>,
         known: &Known,
         body: Bytes,
     ) -> Result<Answered<Vec<u8>>, AdminError> {
         let Some(consistency) = consistency else {
-            let command = form.decode(&body)?;
+            let command = encoding.decode(&body)?;
             check_slot::<A>(node, slot, &command)?;
             let written = write_by_key::<A>(node, slot, known, command).await;
             let reply = written.map_err(|error| AdminError::new(error.code().into(), error.into_reason()))?;
-            return reply.try_map(|reply| form.encode_reply(&reply));
+            return reply.try_map(|reply| encoding.encode_reply(&reply));
         };
-        let read = read_by_key::<A>(node, slot, known, form.decode(&body)?, consistency).await;
+        let read = read_by_key::<A>(node, slot, known, encoding.decode(&body)?, consistency).await;
         let answer = read.map_err(|error| AdminError { leader: None, ..read_failed(node, &error) })?;
-        answer.try_map(|answer| form.encode_answer(&answer))
+        answer.try_map(|answer| encoding.encode_answer(&answer))
     }
 
     fn is_listed(&self, table: &str) -> bool {
@@ -176,27 +176,31 @@ where
         slot: Option<u16>,
         index: u64,
     ) -> Result<Result<u64, HistoryCut>, AdminError> {
-        let (state, within) = (self.readable(node)?, deadline::cap_timeout_ms(LONG_POLL_MS) / 2);
-        let (gauges, failed) = (state.gauges(), |error| read_failed(node, &error));
-        let watched = || watched_slot(gauges, slot).map_err(failed);
-        let lead = watched()?.map_or(0, |(gate, _)| gate.version_offset());
-        let waiting = await_applied(node, gauges, index.saturating_sub(lead).saturating_add(1));
+        let state = self.readable(node)?;
+        let within = deadline::cap_timeout_ms(LONG_POLL_MS) / 2;
+        let gauges = state.gauges();
+        let version_offset = watched_slot(gauges, slot)
+            .map_err(|error| read_failed(node, &error))?
+            .map_or(0, |(gate, _)| gate.version_offset());
+        let waiting = await_applied(node, gauges, index.saturating_sub(version_offset).saturating_add(1));
         let applied = match node.host.env.timeout(within, waiting).await {
             Ok(applied) => applied,
-            // "Nothing new" must not come from a node that is cut off.
+            // A node that is cut off must not report that nothing is new.
             Err(_) => node.confirmed(Consistency::Linearizable).await.map(|_| gauges.applied().unwrap_or(0)),
         };
         let (applied, cut) = match applied {
             Err(ReadError::HistoryCut(cut)) => (gauges.applied().unwrap_or(0), Some(cut)),
-            applied => (applied.map_err(failed)?, None),
+            applied => (applied.map_err(|error| read_failed(node, &error))?, None),
         };
-        let Some((gate, slot)) = watched()? else { return Ok(cut.map_or(Ok(applied), Err)) };
-        // The client may have its number from another group.
+        let watched = watched_slot(gauges, slot).map_err(|error| read_failed(node, &error))?;
+        let Some((gate, slot)) = watched else { return Ok(cut.map_or(Ok(applied), Err)) };
+        // The client's version may come from another group.
         Ok(gate.cut(slot, index).map_or(Ok(applied + gate.version_offset()), Err))
     }
 }
 
-/// The log has only the command. So its own key must say what the client has `named`, or `apply` could not check that.
+/// Checks that the command's key matches the slot that the client `named`. The log holds only the command, so
+/// `apply` could not check the slot otherwise.
 fn check_slot<A: Protocol>(
     node: &Replica,
     named: Option<u16>,
@@ -216,7 +220,7 @@ fn no_replica(group: u64) -> AdminError {
     AdminError::new(AdminErrorCode::NotReady, format!("this node has no replica of group {group}"))
 }
 
-/// Decodes the query string. `usage` says what it may have besides the group.
+/// Decodes the query string. `usage` describes its parameters, apart from those that select the group.
 fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<(Named, T), AdminError> {
     let split = Named::split(uri.query().unwrap_or_default());
     let decoded = split.and_then(|(named, rest)| Some((named, serde_urlencoded::from_str(&rest).ok()?)));
@@ -286,8 +290,8 @@ impl Encoding {
         self.encode(answer).map_err(|cause| refused(format!("the answer cannot be encoded: {cause}")))
     }
 
-    /// The answer of `node` with this body. It names the leader, so that the client may go there the next
-    /// time.
+    /// Builds the response of `node` with this body. It names the leader, so that the client can go there
+    /// directly next time.
     fn answer(self, node: &Replica, encoded: Vec<u8>) -> Response {
         let kind = match self {
             Self::Json => "application/json",
@@ -308,8 +312,8 @@ impl Encoding {
     }
 }
 
-/// The whole body, if it is as small as a command must be.
-async fn whole(node: &Replica, body: Body) -> Result<Bytes, AdminError> {
+/// Reads the body, up to the size limit of a command.
+async fn read_whole_body(node: &Replica, body: Body) -> Result<Bytes, AdminError> {
     let read = node.read_body(body, node.host.config.max_proposal_bytes).await;
     read.map_err(|error| AdminError::new(error.code().into(), error.to_string()))
 }
@@ -330,32 +334,27 @@ async fn open_session(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
-    // It may be repeated like a read: a session that nobody uses expires.
     let (named, SessionQuery {}) = query(&uri, "no query for group 0")?;
-    let own = weak.node()?;
-    let (sent, limit_ms) = (Sent::Read, own.host.config.write_timeout_ms);
-    let request = Located {
-        node: &own,
-        named: &named,
-        uri: &uri,
-        headers: &headers,
-        sent,
-        is_stale_read: false,
-        limit_ms,
-    };
+    let group_0 = weak.node()?;
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, RequestKind::OpenSession);
     let node = match request.find(Body::empty()).await? {
         Place::Here(replica, _) => replica,
         Place::Elsewhere(answer) => return Ok(answer),
     };
-    let form = Encoding::of(&headers);
+    let encoding = Encoding::of(&headers);
     let opened = submit::open_session(&node).await.map_err(|error| write_failed(&node, error));
     let opened = opened.inspect_err(|error| record_failure(&node, error))?;
-    let mut in_group = group_id::of(&node).map(|id| format!(".{id}")).unwrap_or_default();
-    if let Some(group) = node.group().filter(|_| !in_group.is_empty() && slots_may_move(&node)) {
-        in_group += &format!(".{group}");
+    let mut session = format!("{:032x}", opened.client_id);
+    if let Some(id) = group_id::of(&node) {
+        session += &format!(".{id}");
+        if let Some(group) = node.group()
+            && slots_may_move(&node)
+        {
+            session += &format!(".{group}");
+        }
     }
-    let encoded = form.encode(&SessionAnswer { session: format!("{:032x}{in_group}", opened.client_id) });
-    Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+    let encoded = encoding.encode(&SessionAnswer { session }).map_err(refused)?;
+    Ok(encoding.answer(&node, encoded))
 }
 
 /// The query string of a write.
@@ -366,7 +365,7 @@ struct WriteQuery {
     number: Option<u64>,
 }
 
-/// The session of a write, with the number of the write in it.
+/// The session of a write, including the write's sequence number.
 #[derive(Clone, Copy)]
 struct InSession {
     write: ClientSession,
@@ -375,28 +374,40 @@ struct InSession {
     group: Option<u64>,
 }
 
+impl InSession {
+    /// Parses `CLIENT_ID[.GROUP_ID[.GROUP]]`, as `/session` returns it.
+    fn parse(session: &str, sequence: u64) -> Option<Self> {
+        let mut parts = session.splitn(3, '.');
+        let client_id = u128::from_str_radix(parts.next()?, 16).ok()?;
+        if client_id == ClientSession::TIME {
+            return None;
+        }
+        let group_id = match parts.next() {
+            Some(id) => Some(group_id::parse(id)?),
+            None => None,
+        };
+        let group = parts.next().map(str::parse).transpose().ok()?;
+        Some(Self { write: ClientSession { client_id, sequence }, group_id, group })
+    }
+}
+
 /// The group in the query of a write, and its session if it has one.
 fn session(uri: &Uri) -> Result<(Named, Option<InSession>), AdminError> {
     let usage = "?session=SESSION&number=N, where SESSION comes from POST session and N numbers its writes, \
         starting at 1";
     let (named, WriteQuery { session, number }) = query(uri, usage)?;
-    let parse = |session: &str, sequence| {
-        let mut parts = session.splitn(3, '.');
-        let client_id =
-            u128::from_str_radix(parts.next()?, 16).ok().filter(|id| *id != ClientSession::TIME)?;
-        let group_id = parts.next().map_or(Some(None), |id| group_id::parse(id).map(Some))?;
-        let group = parts.next().map(str::parse).transpose().ok()?;
-        Some(InSession { write: ClientSession { client_id, sequence }, group_id, group })
+    let session = match (session, number) {
+        (None, None) => None,
+        (Some(session), Some(sequence @ 1..)) => {
+            Some(InSession::parse(&session, sequence).ok_or_else(|| not_understood(uri, usage))?)
+        }
+        _ => return Err(not_understood(uri, usage)),
     };
-    let parsed = match (session, number) {
-        (None, None) => Some(None),
-        (Some(session), Some(sequence @ 1..)) => parse(&session, sequence).map(Some),
-        _ => None,
-    };
-    parsed.map(|session| (named, session)).ok_or_else(|| not_understood(uri, usage))
+    Ok((named, session))
 }
 
-/// Serves a request that [is left](Named::is_left_to) to `node`. In a box, so that the futures of all other requests do not grow.
+/// Serves a request that `node` [routes by key](Named::is_routed_by). The future is boxed so that those of all
+/// other requests stay small.
 fn serve_by_key<'a>(
     node: Arc<Replica>,
     app: &'a dyn ServedApp,
@@ -408,8 +419,13 @@ fn serve_by_key<'a>(
     Box::pin(async move {
         forwarding::check_cluster(&node, headers)?;
         let known = group_id::known(&node.host, headers);
-        let (form, body) = (Encoding::of(headers), whole(&node, body).await?);
-        Ok(by_key::answer(form, &node, app.by_key(&node, form, consistency, slot, &known, body).await?))
+        let encoding = Encoding::of(headers);
+        let body = read_whole_body(&node, body).await?;
+        Ok(by_key::answer(
+            encoding,
+            &node,
+            app.by_key(&node, encoding, consistency, slot, &known, body).await?,
+        ))
     })
 }
 
@@ -424,35 +440,28 @@ async fn write(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let ((named, session), own) = (session(&uri)?, weak.node()?);
+    let (named, session) = session(&uri)?;
+    let group_0 = weak.node()?;
     let slot = named.slot;
     let named = match session {
-        None if named.is_left_to(&own) => {
-            return serve_by_key(own, &*app, &headers, None, slot, body).await;
+        None if named.is_routed_by(&group_0) => {
+            return serve_by_key(group_0, &*app, &headers, None, slot, body).await;
         }
         None => named,
-        Some(session) => named.for_session(&own, session.group).await?,
+        Some(session) => named.for_session(&group_0, session.group).await?,
     };
-    let (sent, limit_ms) = (Sent::write(session.is_some(), false), own.host.config.write_timeout_ms);
-    let request = Located {
-        node: &own,
-        named: &named,
-        uri: &uri,
-        headers: &headers,
-        sent,
-        is_stale_read: false,
-        limit_ms,
-    };
+    let kind = RequestKind::Write { in_session: session.is_some() };
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, kind);
     let (node, body) = match request.find(body).await? {
         Place::Here(replica, body) => (replica, body),
         Place::Elsewhere(answer) => return Ok(answer),
     };
-    let form = Encoding::of(&headers);
-    let body = whole(&node, body).await?;
+    let encoding = Encoding::of(&headers);
+    let body = read_whole_body(&node, body).await?;
     group_id::check_session(&node, session.and_then(|session| session.group_id))?;
-    match app.write(&node, form, session.map(|session| session.write), slot, body).await {
+    match app.write(&node, encoding, session.map(|session| session.write), slot, body).await {
         Err(error) if error.code == AdminErrorCode::Moved => Ok(forwarding::final_refusal(error)),
-        written => Ok(form.answer(&node, written.inspect_err(|error| record_failure(&node, error))?)),
+        written => Ok(encoding.answer(&node, written.inspect_err(|error| record_failure(&node, error))?)),
     }
 }
 
@@ -494,28 +503,20 @@ async fn read(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let ((named, consistency), own) = (consistency(&uri)?, weak.node()?);
-    if named.is_left_to(&own) {
-        return serve_by_key(own, &*app, &headers, Some(consistency), named.slot, body).await;
+    let (named, consistency) = consistency(&uri)?;
+    let group_0 = weak.node()?;
+    if named.is_routed_by(&group_0) {
+        return serve_by_key(group_0, &*app, &headers, Some(consistency), named.slot, body).await;
     }
-    let (sent, limit_ms) = (Sent::Read, own.host.config.read_timeout_ms);
-    let request = Located {
-        node: &own,
-        named: &named,
-        uri: &uri,
-        headers: &headers,
-        sent,
-        is_stale_read: consistency == Consistency::Stale,
-        limit_ms,
-    };
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, RequestKind::Read(consistency));
     let (node, body) = match request.find(body).await? {
         Place::Here(replica, body) => (replica, body),
         Place::Elsewhere(answer) => return Ok(answer),
     };
-    let form = Encoding::of(&headers);
-    let body = whole(&node, body).await?;
-    let answer = app.read(&node, form, consistency, named.slot, body).await;
-    Ok(form.answer(&node, answer.inspect_err(|error| record_failure(&node, error))?))
+    let encoding = Encoding::of(&headers);
+    let body = read_whole_body(&node, body).await?;
+    let answer = app.read(&node, encoding, consistency, named.slot, body).await;
+    Ok(encoding.answer(&node, answer.inspect_err(|error| record_failure(&node, error))?))
 }
 
 /// The query string of `/applied`.
@@ -532,34 +533,21 @@ async fn applied(
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
     let (named, AppliedQuery { beyond }) = query(&uri, "?beyond=INDEX")?;
-    let own = weak.node()?;
-    let (sent, limit_ms) = (Sent::Read, LONG_POLL_MS);
-    let request = Located {
-        node: &own,
-        named: &named,
-        uri: &uri,
-        headers: &headers,
-        sent,
-        is_stale_read: false,
-        limit_ms,
-    };
+    let group_0 = weak.node()?;
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, RequestKind::LongPoll);
     let node = match request.find(Body::empty()).await? {
         Place::Here(replica, _) => replica,
         Place::Elsewhere(answer) => return Ok(answer),
     };
-    let form = Encoding::of(&headers);
-    let encoded = match app
-        .applied(&node, named.slot, beyond)
-        .await
-        .inspect_err(|error| record_failure(&node, error))?
-    {
-        Ok(applied) => form.encode(&applied),
+    let encoding = Encoding::of(&headers);
+    let result = app.applied(&node, named.slot, beyond).await;
+    match result.inspect_err(|error| record_failure(&node, error))? {
+        Ok(applied) => Ok(encoding.answer(&node, encoding.encode(&applied).map_err(refused)?)),
         Err(cut) => {
-            let named = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
-            return Ok((named, read_failed(&node, &ReadError::HistoryCut(cut))).into_response());
+            let header = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
+            Ok((header, read_failed(&node, &ReadError::HistoryCut(cut))).into_response())
         }
-    };
-    Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+    }
 }
 
 async fn slots(
@@ -567,10 +555,10 @@ async fn slots(
     _: OfThisCluster,
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
-    let (node, form) = (weak.node()?, Encoding::of(&headers));
+    let node = weak.node()?;
+    let encoding = Encoding::of(&headers);
     let slots = slot_map(&node).map_err(|error| AdminError::new(error.code.into(), error.message))?;
-    Ok(form
-        .answer(&node, form.encode(&slots).map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+    Ok(encoding.answer(&node, encoding.encode(&slots).map_err(refused)?))
 }
 
 async fn list(
@@ -580,19 +568,20 @@ async fn list(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (node, form) = (weak.node()?, Encoding::of(&headers));
-    let listing: Listing = form.decode(&whole(&node, body).await?)?;
+    let node = weak.node()?;
+    let encoding = Encoding::of(&headers);
+    let listing: Listing = encoding.decode(&read_whole_body(&node, body).await?)?;
     if !app.is_listed(&listing.table) {
         return Err(refused(format!(
             "the application does not allow clients to list the table {:?} (`Keys::listed`)",
             listing.table
         )));
     }
-    // Release 0.4.0 ignores the query, so one that is not valid is not refused.
+    // Release 0.4.0 ignores the query, so an invalid one is ignored here too.
     let group = Named::split(uri.query().unwrap_or_default()).and_then(|(named, _)| named.group);
     let known = Known { group, ..group_id::known(&node.host, &headers) };
     let page = calls::list(&node, listing, &known).await.map_err(|error| read_failed(&node, &error))?;
-    Ok(by_key::answer(form, &node, page.try_map(|page| form.encode_answer(&page))?))
+    Ok(by_key::answer(encoding, &node, page.try_map(|page| encoding.encode_answer(&page))?))
 }
 
 #[cfg(test)]

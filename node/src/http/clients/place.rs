@@ -1,4 +1,4 @@
-//! Finds the group that a client's request names, and decides whether this node's replica or another one serves it.
+//! Finds the group that a client's request names, and decides whether to serve it locally or forward it.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use openraft_client::api::{Code, Effect};
 use openraft_client::shared::attempts::Sent;
-use openraft_client::{SLOTS, slot_of};
+use openraft_client::{Consistency, SLOTS, slot_of};
 
 use super::forwarding::{FORWARDED_HEADER, Forwarded, check_cluster};
-use super::{group_id, no_replica, whole};
+use super::{LONG_POLL_MS, group_id, no_replica, read_whole_body};
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
 use crate::plan::local::Planning;
@@ -18,7 +18,7 @@ use crate::plan::local::guards::serving_replica;
 use crate::plan::local::routes::slot_map;
 use crate::routing::Directory;
 
-/// What the query of a request says about its group.
+/// The group or slot that a request's query string names.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Named {
     pub(super) group: Option<u64>,
@@ -26,9 +26,11 @@ pub(super) struct Named {
 }
 
 impl Named {
-    /// Also returns the rest of the query. `None` if a value is not valid, or is there twice.
+    /// Parses a query string, and also returns its other parameters. Returns `None` if a value is invalid or
+    /// given twice.
     pub(super) fn split(query: &str) -> Option<(Self, String)> {
-        let (mut named, mut rest) = (Self::default(), Vec::new());
+        let mut named = Self::default();
+        let mut rest = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let was_there = match pair.split_once('=') {
                 Some(("group", group)) => named.group.replace(group.parse().ok()?).is_some(),
@@ -67,17 +69,26 @@ impl Named {
     }
 }
 
+/// What a request does, which determines how it may be forwarded and retried.
+#[derive(Clone, Copy)]
+pub(super) enum RequestKind {
+    OpenSession,
+    Write { in_session: bool },
+    Read(Consistency),
+    LongPoll,
+}
+
 /// A request that names its group.
-pub(super) struct Located<'a> {
-    pub(super) node: &'a Arc<Replica>,
-    pub(super) named: &'a Named,
-    pub(super) uri: &'a Uri,
-    pub(super) headers: &'a HeaderMap,
-    pub(super) sent: Sent,
-    /// It needs no leader, so the local replica serves it even if that has just failed another request.
-    pub(super) is_stale_read: bool,
+pub(super) struct GroupRequest<'a> {
+    node: &'a Arc<Replica>,
+    named: &'a Named,
+    uri: &'a Uri,
+    headers: &'a HeaderMap,
+    sent: Sent,
+    /// A stale read needs no leader, so the local replica serves it even if it has just failed another request.
+    is_stale_read: bool,
     /// How long other nodes may take.
-    pub(super) limit_ms: u64,
+    limit_ms: u64,
 }
 
 pub(super) enum Place {
@@ -87,9 +98,30 @@ pub(super) enum Place {
     Elsewhere(Response),
 }
 
-impl Located<'_> {
+impl<'a> GroupRequest<'a> {
+    /// `node` is the replica of group 0.
+    pub(super) fn new(
+        node: &'a Arc<Replica>,
+        named: &'a Named,
+        uri: &'a Uri,
+        headers: &'a HeaderMap,
+        kind: RequestKind,
+    ) -> Self {
+        let config = &node.host.config;
+        let (sent, limit_ms) = match kind {
+            // This may be retried like a read, because a session that nobody uses expires.
+            RequestKind::OpenSession => (Sent::Read, config.write_timeout_ms),
+            RequestKind::Write { in_session } => (Sent::write(in_session, false), config.write_timeout_ms),
+            RequestKind::Read(_) => (Sent::Read, config.read_timeout_ms),
+            RequestKind::LongPoll => (Sent::Read, LONG_POLL_MS),
+        };
+        let is_stale_read = matches!(kind, RequestKind::Read(Consistency::Stale));
+        Self { node, named, uri, headers, sent, is_stale_read, limit_ms }
+    }
+
     pub(super) async fn find(self, body: Body) -> Result<Place, AdminError> {
-        let (node, host) = (self.node, &self.node.host);
+        let node = self.node;
+        let host = &node.host;
         check_cluster(node, self.headers)?;
         let group = self.named.group(node)?;
         if group == 0 {
@@ -97,19 +129,23 @@ impl Located<'_> {
         }
         let local = serving_replica(host, group).map(Arc::new);
         group_id::check_not_replaced(host, self.headers, group, || local.as_ref()?.cluster_id())?;
-        let me = node.raft.replica().node_id;
-        let is_preferred = |planning: &Planning| {
-            local.as_deref().is_some_and(takes_part)
-                && (self.is_stale_read || planning.failures().of(me, Some(group), host.env.now()).is_none())
-        };
-        match Planning::on(host)
-            .filter(|it| !is_preferred(it) && !self.headers.contains_key(FORWARDED_HEADER))
+        if let Some(planning) = Planning::on(host)
+            && !self.prefers_local(planning, group, local.as_deref())
+            && !self.headers.contains_key(FORWARDED_HEADER)
         {
-            // In a box, so that the futures of all other requests do not grow.
-            Some(planning) => Box::pin(self.try_others(planning, group, local, body)).await,
-            // A replica that does not serve says why.
-            None => Ok(Place::Here(local.ok_or_else(|| no_replica(group))?, body)),
+            // Boxed, so that the futures of all other requests stay small.
+            return Box::pin(self.try_others(planning, group, local, body)).await;
         }
+        // If the replica cannot serve, it will explain why.
+        Ok(Place::Here(local.ok_or_else(|| no_replica(group))?, body))
+    }
+
+    /// Whether to use the `local` replica without trying any other first.
+    fn prefers_local(&self, planning: &Planning, group: u64, local: Option<&Replica>) -> bool {
+        let me = self.node.raft.replica().node_id;
+        local.is_some_and(can_serve)
+            && (self.is_stale_read
+                || planning.failures().of(me, Some(group), self.node.host.env.now()).is_none())
     }
 
     /// Tries the replicas that come before the `local` one.
@@ -121,18 +157,20 @@ impl Located<'_> {
         body: Body,
     ) -> Result<Place, AdminError> {
         let Self { node, uri, headers, sent, .. } = *self;
-        let (me, mut route) = (node.raft.replica().node_id, planning.route(node, group).unwrap_or_default());
+        let me = node.raft.replica().node_id;
+        let mut route = planning.route(node, group).unwrap_or_default();
         planning.failures().sort(&mut route, me, node.host.env.now());
-        let is_usable = local.as_deref().is_some_and(takes_part);
-        if let Some(at) = route.targets.iter().position(|target| target.node == me).filter(|_| is_usable) {
-            route.targets.truncate(at);
+        let is_usable = local.as_deref().is_some_and(can_serve);
+        if is_usable && let Some(position) = route.targets.iter().position(|target| target.node == me) {
+            route.targets.truncate(position);
         }
         route.targets.retain(|target| target.node != me);
         if route.targets.is_empty() {
             return Ok(Place::Here(local.ok_or_else(|| no_replica(group))?, body));
         }
         group_id::check_not_replaced(&node.host, headers, group, || route.id)?;
-        let forwarded = Forwarded { node, route: &route, uri, headers, body: whole(node, body).await?, sent };
+        let forwarded =
+            Forwarded { node, route: &route, uri, headers, body: read_whole_body(node, body).await?, sent };
         match (forwarded.send(planning.failures(), self.limit_ms).await, local) {
             (Err(error), Some(local)) if is_usable && Code::from(error.code).effect() == Effect::NotTaken => {
                 Ok(Place::Here(local, forwarded.body.into()))
@@ -142,7 +180,7 @@ impl Located<'_> {
     }
 }
 
-fn takes_part(replica: &Replica) -> bool {
+fn can_serve(replica: &Replica) -> bool {
     let metrics = replica.raft.metrics();
     !metrics.is_broken()
         && !metrics.removed

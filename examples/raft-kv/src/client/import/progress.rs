@@ -1,4 +1,4 @@
-//! What is counted while an import runs, and how it is shown.
+//! Counts and displays the progress of an import.
 
 use std::fmt;
 use std::io::{IsTerminal, Write};
@@ -14,7 +14,7 @@ use crate::output::OutputOptions;
 use crate::progress::AGAIN;
 use crate::spoken;
 
-/// What is counted while the import runs.
+/// The counters of a running import.
 pub(super) struct ImportCounters {
     pub(super) total: u64,
     started: Instant,
@@ -66,7 +66,7 @@ impl ImportCounters {
     }
 }
 
-/// What was counted until now.
+/// A snapshot of the counters.
 #[derive(Serialize)]
 struct Summary {
     keys: u64,
@@ -89,7 +89,7 @@ impl fmt::Display for Summary {
 }
 
 /// Shows the progress. On a terminal it updates one line; otherwise it prints a line now and then.
-pub(super) async fn show(run: Arc<ImportCounters>) {
+pub(super) async fn show(counters: Arc<ImportCounters>) {
     let terminal = std::io::stderr().is_terminal();
     let mut interval =
         tokio::time::interval(if terminal { Duration::from_millis(200) } else { Duration::from_secs(2) });
@@ -97,21 +97,26 @@ pub(super) async fn show(run: Arc<ImportCounters>) {
     loop {
         interval.tick().await;
         if terminal {
-            let seconds = run.started.elapsed().as_secs_f64();
-            eprint!("{AGAIN}{} of {} keys acknowledged in {seconds:.1} s", run.acknowledged(), run.total);
+            let seconds = counters.started.elapsed().as_secs_f64();
+            eprint!(
+                "{AGAIN}{} of {} keys acknowledged in {seconds:.1} s",
+                counters.acknowledged(),
+                counters.total
+            );
             let _ = std::io::stderr().flush(); // Progress that cannot be shown is no reason to stop.
         } else {
-            eprintln!("{}", run.summary());
+            eprintln!("{}", counters.summary());
         }
     }
 }
 
 /// Prints the result: as text on standard error, or as JSON on standard output.
-pub(super) fn show_end(run: &ImportCounters, output: OutputOptions) -> Result<(), Failure> {
-    let summary = run.summary();
-    match std::io::stderr().is_terminal() {
-        true => eprint!("{AGAIN}{}", spoken::wrapped(&summary.to_string())),
-        false => eprintln!("{summary}"),
+pub(super) fn show_end(counters: &ImportCounters, output: OutputOptions) -> Result<(), Failure> {
+    let summary = counters.summary();
+    if std::io::stderr().is_terminal() {
+        eprint!("{AGAIN}{}", spoken::wrapped(&summary.to_string()));
+    } else {
+        eprintln!("{summary}");
     }
     output.show(&summary, "")
 }

@@ -10,13 +10,12 @@ use super::{Input, LineError, csv, parse_as};
 
 pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
     let Some((first_number, first)) = numbered(text).next() else { return Ok(Input::default()) };
-    let has_tab = |line: &[u8]| line.contains(&b'\t');
     let tabs_everywhere = numbered(text).all(|(_, line)| has_tab(line));
     // The first line that can only belong to one format.
-    let telling = numbered(text)
+    let decisive = numbered(text)
         .filter(|(_, line)| !has_tab(line))
         .find_map(|(number, line)| Some((number, format_of(line)?)));
-    if let Some((number, format)) = telling {
+    if let Some((number, format)) = decisive {
         if number == first_number {
             return parse_as(format, text);
         }
@@ -28,15 +27,16 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
         return parse_as(InputFormat::Dpkg, text);
     }
     match lines::parse(text) {
-        Ok(pairs) => Ok(Input { pairs, notes: doubts(text)? }),
+        Ok(pairs) => Ok(Input { pairs, warnings: warnings(text)? }),
         Err(error) if tabs_everywhere => Err(error),
         // If both formats fail, report the error of the one that read more of the input.
-        Err(error) => {
-            csv::parse(text).map_err(|other| match other.line >= error.line && has_separator(first) {
-                true => LineError::new(other.line, format!("read as CSV, {}", other.reason)),
-                false => error,
-            })
-        }
+        Err(error) => csv::parse(text).map_err(|csv_error| {
+            if csv_error.line >= error.line && has_separator(first) {
+                LineError::new(csv_error.line, format!("read as CSV, {}", csv_error.reason))
+            } else {
+                error
+            }
+        }),
     }
 }
 
@@ -51,6 +51,10 @@ fn format_of(line: &[u8]) -> Option<InputFormat> {
     }
 }
 
+fn has_tab(line: &[u8]) -> bool {
+    line.contains(&b'\t')
+}
+
 fn has_separator(text: &[u8]) -> bool {
     text.contains(&b',') || text.contains(&b';')
 }
@@ -60,9 +64,14 @@ fn has_separator(text: &[u8]) -> bool {
 fn looks_like_json(line: &[u8]) -> bool {
     let line = line.trim_ascii_start();
     let word = line.split(|byte| *byte == b' ').next().unwrap_or_default();
-    let count = |wanted: &[u8]| word.iter().filter(|byte| wanted.contains(byte)).count();
     matches!(line.first(), Some(b'{' | b'['))
-        && (word.len() == line.len() || count(b"\"'") > 0 || count(b"{[") != count(b"}]"))
+        && (word.len() == line.len()
+            || count_any(word, b"\"'") > 0
+            || count_any(word, b"{[") != count_any(word, b"}]"))
+}
+
+fn count_any(text: &[u8], wanted: &[u8]) -> usize {
+    text.iter().filter(|byte| wanted.contains(byte)).count()
 }
 
 /// A line that is read as a pair.
@@ -75,10 +84,10 @@ struct Pair<'a> {
 }
 
 /// A test for lines that the user may have meant differently, and the warning about them.
-type Doubt = (fn(&Pair<'_>) -> bool, &'static str);
+type Heuristic = (fn(&Pair<'_>) -> bool, &'static str);
 
 /// These are only warnings: the user may mean such a line, and an export may contain it.
-const DOUBTS: [Doubt; 8] = [
+const HEURISTICS: [Heuristic; 8] = [
     (
         |pair| {
             pair.number == 1
@@ -120,7 +129,7 @@ const DOUBTS: [Doubt; 8] = [
     ),
 ];
 
-/// Whether it is a field as CSV writes one that has quotes in it.
+/// Whether this looks like a quoted CSV field that contains escaped quotes.
 fn is_quoted(field: &[u8]) -> bool {
     field.len() > 3
         && field.starts_with(b"\"")
@@ -128,47 +137,53 @@ fn is_quoted(field: &[u8]) -> bool {
         && field.windows(2).any(|two| two == b"\"\"")
 }
 
-/// Whether there are several lines, and all have the same number of commas or of semicolons. One that a space
-/// follows is prose, and one in brackets belongs to a value.
+/// Whether there are several lines, and all have the same number of commas or of semicolons. Text with
+/// brackets does not count, because a separator in brackets belongs to a value.
 fn has_columns(text: &[u8]) -> bool {
-    let is_even = |separator: u8| {
-        let count = |line: &[u8]| line.windows(2).filter(|two| two[0] == separator && two[1] != b' ').count();
-        let mut counts = numbered(text).map(|(_, line)| count(line));
-        matches!((counts.next(), counts.next()), (Some(first @ 1..), Some(second)) if first == second && counts.all(|count| count == first))
-    };
-    !text.iter().any(|byte| b"{[".contains(byte)) && (is_even(b',') || is_even(b';'))
+    !text.iter().any(|byte| b"{[".contains(byte))
+        && (has_columns_at(text, b',') || has_columns_at(text, b';'))
 }
 
-/// Returns a warning for the first line that each doubt applies to. Fails if a line is probably not a pair at
-/// all.
-fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
+fn has_columns_at(text: &[u8], separator: u8) -> bool {
+    // A separator that is followed by a space is prose.
+    let mut counts = numbered(text)
+        .map(|(_, line)| line.windows(2).filter(|two| two[0] == separator && two[1] != b' ').count());
+    let Some(first) = counts.next() else { return false };
+    first > 0 && counts.next() == Some(first) && counts.all(|count| count == first)
+}
+
+/// Returns a warning for the first line that each heuristic applies to. Fails if a line is probably not a pair
+/// at all.
+fn warnings(text: &[u8]) -> Result<Vec<String>, LineError> {
     let mut found: Vec<(usize, &str)> = Vec::new();
+    let mut has_tabs = false;
+    // The first line whose key ends at a space, and the first such line with a separator in its key.
+    let mut spaced = None;
     let mut comma = None;
-    let (mut tabs, mut spaced) = (false, None);
     for (number, line) in numbered(text) {
-        let fail = |reason: &str| Err(LineError::new(number, reason));
         let Some((key, value)) = split(line) else { continue };
         let pair = Pair { number, key, value, tab: line[key.len()] == b'\t' };
         if line.contains(&b'\r') {
-            return fail(
+            return Err(LineError::new(
+                number,
                 "the line contains a carriage return; write \\r if it is part of the value, and use \
                  consistent line endings",
-            );
+            ));
         }
-        tabs |= pair.tab;
+        has_tabs |= pair.tab;
         if !pair.tab {
             spaced.get_or_insert(number);
         }
         if !pair.tab && comma.is_none() && has_separator(key) {
             comma = Some(number);
         }
-        for (applies, words) in DOUBTS {
-            if applies(&pair) && !found.iter().any(|(_, known)| *known == words) {
-                found.push((number, words));
+        for (applies, message) in HEURISTICS {
+            if applies(&pair) && !found.iter().any(|(_, known)| *known == message) {
+                found.push((number, message));
             }
         }
     }
-    if let Some(number) = spaced.filter(|_| tabs) {
+    if has_tabs && let Some(number) = spaced {
         found.push((
             number,
             "the key ends at a space, though other lines have a tab; if this is a title, remove it",
@@ -182,11 +197,14 @@ fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
             ));
         }
         found.push((number, "the comma is imported as part of the key, which ends at the space"));
-    } else if let Some(number) = spaced.filter(|_| !tabs && has_columns(text)) {
+    } else if let Some(number) = spaced
+        && !has_tabs
+        && has_columns(text)
+    {
         found.push((
             number,
             "the key ends at the space, though all lines have columns; if this is CSV, use --format csv",
         ));
     }
-    Ok(found.iter().map(|(number, words)| format!("line {number}: {words}")).collect())
+    Ok(found.iter().map(|(number, message)| format!("line {number}: {message}")).collect())
 }
