@@ -27,11 +27,11 @@ use crate::plan::local::guards::serving_replica;
 use crate::plan::local::own_groups::may_have_own_groups;
 
 /// How long a group may be without a node that gives its backup. An election or a move takes less.
-const MISSING_FOR: Duration = Duration::from_secs(10);
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before the members are asked again.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How often a client that waits for the next group gets a sign of life.
-const SIGN_EVERY: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The largest error that is read from another node.
 const MAX_ERROR_BYTES: usize = 16 << 10;
 
@@ -169,22 +169,22 @@ pub(crate) fn backup(
         let own = backup_up_to(replica, confirmed, taken_at).await?;
         let counts_from = confirmed.map(|_| taken_at);
         if sources.is_empty() {
-            return Ok(noting_its_end(replica, own, counts_from));
+            return Ok(record_on_completion(replica, own, counts_from));
         }
         let (node, parts) = (replica.borrowed(), 1 + sources.len());
         let failed = FailedNodes::default();
         let others = stream::iter(sources)
             .flat_map(move |(group, source)| {
-                part(node.borrowed(), group, source, consistency, failed.clone())
+                group_part(node.borrowed(), group, source, consistency, failed.clone())
             })
-            .chain(checking(replica.borrowed(), hold))
+            .chain(check_hold(replica.borrowed(), hold))
             .inspect_err(|error| tracing::warn!(%error, "a backup is incomplete"));
-        Ok(noting_its_end(replica, bundle::encoded(parts, own.chain(others).boxed()), counts_from))
+        Ok(record_on_completion(replica, bundle::encoded(parts, own.chain(others).boxed()), counts_from))
     })
 }
 
 /// Has no piece, and an error if slots have moved in spite of the `hold`.
-fn checking(node: Replica, hold: Option<Hold>) -> Pieces {
+fn check_hold(node: Replica, hold: Option<Hold>) -> Pieces {
     let check = async move { hold?.check(&node).await.err() };
     let failure = |reason| {
         futures::future::ready(Option::map(reason, |it| {
@@ -195,7 +195,7 @@ fn checking(node: Replica, hold: Option<Hold>) -> Pieces {
 }
 
 /// When all `pieces` are read without an error, they count as this node's last backup. A stale one has no `taken_at`.
-fn noting_its_end(node: &Replica, pieces: Pieces, taken_at: Option<u64>) -> Pieces {
+fn record_on_completion(node: &Replica, pieces: Pieces, taken_at: Option<u64>) -> Pieces {
     let Some(taken_at) = taken_at else { return pieces };
     let noting = (pieces, node.host.counters.clone(), node.host.env.clone());
     let next = move |(mut pieces, counters, env): (Pieces, Arc<Counters>, Env)| async move {
@@ -214,7 +214,7 @@ async fn find_sources(
     consistency: Consistency,
 ) -> Result<BTreeMap<u64, Source>, BackupError> {
     let mut search = SourceSearch::new(consistency, node.host.groups().is_some());
-    let end = node.host.env.now() + MISSING_FOR;
+    let end = node.host.env.now() + SOURCE_TIMEOUT;
     loop {
         let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
         let error = match search.decide(&inventory, may_have_own_groups(node)) {
@@ -224,12 +224,18 @@ async fn find_sources(
         if node.host.env.now() >= end {
             return Err(error);
         }
-        node.host.env.sleep(PAUSE).await;
+        node.host.env.sleep(RETRY_PAUSE).await;
     }
 }
 
 /// The part of a bundle for `group`, and the empty lines before it.
-fn part(node: Replica, group: u64, source: Source, consistency: Consistency, nodes: FailedNodes) -> Pieces {
+fn group_part(
+    node: Replica,
+    group: u64,
+    source: Source,
+    consistency: Consistency,
+    nodes: FailedNodes,
+) -> Pieces {
     let env = node.host.env.clone();
     let opening = async move { open_anywhere(&node, group, source, consistency, &nodes).await }.boxed();
     let waiting = stream::unfold(Some(opening), move |opening| {
@@ -237,7 +243,7 @@ fn part(node: Replica, group: u64, source: Source, consistency: Consistency, nod
         async move {
             let mut opening = opening?;
             let one = |piece| stream::iter([piece]).boxed();
-            Some(match env.timeout(SIGN_EVERY, &mut opening).await {
+            Some(match env.timeout(KEEPALIVE_INTERVAL, &mut opening).await {
                 Ok(Ok(pieces)) => (pieces, None),
                 Ok(Err(reason)) => (one(Err(failed(group, reason))), None),
                 Err(_) => (one(Ok(EMPTY_LINE)), Some(opening)),
@@ -272,10 +278,10 @@ async fn open_anywhere(
             }
             failed.lock().insert(id);
         }
-        if env.now() >= *end.get_or_insert(env.now() + MISSING_FOR) {
+        if env.now() >= *end.get_or_insert(env.now() + SOURCE_TIMEOUT) {
             return Err(reason);
         }
-        env.sleep(PAUSE).await;
+        env.sleep(RETRY_PAUSE).await;
         let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
         let found = inventory.groups().into_iter().find(|it| (it.number, it.id) == (group, Some(group_id)));
         nodes.extend(

@@ -14,9 +14,9 @@ use crate::offline::backup::bundle::Pieces;
 use crate::offline::backup::format::{Head, encoded};
 
 /// How long to wait before looking again whether a snapshot is done.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a snapshot is ordered before its failure is reported: the first may have been begun too early.
-const TRIES: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 /// The backup of this replica, with all entries up to `confirmed`. Without that, it has what is applied now.
 /// `taken_at` is a time before the confirmation.
@@ -70,22 +70,22 @@ async fn end_of_stale_backup(node: &Replica) -> Result<u64, BackupError> {
 /// Waits for a snapshot that covers the entries before `end`, which are applied.
 async fn snapshot_up_to(node: &Replica, end: u64) -> Result<Option<AnySnapshot>, BackupError> {
     let raft = &*node.raft;
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
         let snapshot = raft.current_snapshot().await?;
         if end_of(snapshot.as_ref()) >= end {
             return Ok(snapshot);
         }
         drop(snapshot);
-        tries += u32::from(raft.trigger_snapshot().await?);
-        if tries > TRIES {
+        attempts += u32::from(raft.trigger_snapshot().await?);
+        if attempts > MAX_ATTEMPTS {
             let reason = "it failed to write one; see its log for the cause".to_owned();
             return Err(BackupError::NoSnapshot { reason });
         }
         // New metrics only shorten the pause. If the node has ended, the next order reports it.
         let shown = raft.metrics().snapshot;
         let changed = raft.wait_for(|metrics| metrics.snapshot != shown);
-        let _ = node.host.env.timeout(PAUSE, changed).await;
+        let _ = node.host.env.timeout(POLL_INTERVAL, changed).await;
     }
 }
 

@@ -28,8 +28,8 @@ impl Serialize for AnyCommand {
 
 impl<'de> Deserialize<'de> for AnyCommand {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Rest;
-        impl<'de> Visitor<'de> for Rest {
+        struct RemainingBytes;
+        impl<'de> Visitor<'de> for RemainingBytes {
             type Value = AnyCommand;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -45,7 +45,7 @@ impl<'de> Deserialize<'de> for AnyCommand {
                 Ok(AnyCommand(rest))
             }
         }
-        deserializer.deserialize_tuple(usize::MAX, Rest)
+        deserializer.deserialize_tuple(usize::MAX, RemainingBytes)
     }
 }
 

@@ -135,22 +135,22 @@ pub(crate) fn members(own: &str, members: &[BasicNode]) -> Result<(), StartError
     Ok(())
 }
 
-/// Checks that other nodes can connect to `address`. `whom` names its owner in the error.
+/// Checks that other nodes can connect to `address`. `owner` names its owner in the error.
 ///
 /// # Errors
 /// If it is not.
-pub(crate) fn reachable(whom: &str, address: &str) -> Result<(), StartError> {
-    let (host, port) = parts(whom, address)?;
+pub(crate) fn reachable(owner: &str, address: &str) -> Result<(), StartError> {
+    let (host, port) = split_host_port(owner, address)?;
     if port == 0 {
         return refused(format!(
-            "the address of {whom} is {address}, but other nodes cannot connect to port 0: specify the \
+            "the address of {owner} is {address}, but other nodes cannot connect to port 0: specify the \
              port that it listens on"
         ));
     }
     let host = host.trim_start_matches('[').trim_end_matches(']');
     if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
         return refused(format!(
-            "the address of {whom} is {address}, but other nodes cannot connect to {host}: specify an \
+            "the address of {owner} is {address}, but other nodes cannot connect to {host}: specify an \
              address that they can reach, in the list of nodes or, for a joining node, as the advertised \
              address. Use {address} only for listening"
         ));
@@ -163,11 +163,11 @@ pub(crate) fn reachable(whom: &str, address: &str) -> Result<(), StartError> {
 /// # Errors
 /// If it has not.
 pub(crate) fn listens(address: &str) -> Result<(), StartError> {
-    parts("the listener", address).map(drop)
+    split_host_port("the listener", address).map(drop)
 }
 
 /// Host and port.
-fn parts<'a>(whom: &str, address: &'a str) -> Result<(&'a str, u16), StartError> {
+fn split_host_port<'a>(owner: &str, address: &'a str) -> Result<(&'a str, u16), StartError> {
     let parted = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     match parted {
         Some((host, port))
@@ -178,14 +178,14 @@ fn parts<'a>(whom: &str, address: &'a str) -> Result<(&'a str, u16), StartError>
             Ok((host, port))
         }
         _ => refused(format!(
-            "the address of {whom} is {address:?}, which is not of the form host:port: use an address such \
+            "the address of {owner} is {address:?}, which is not of the form host:port: use an address such \
              as 10.0.0.1:7000, db1.example.org:7000 or [::1]:7000, without http:// or a path"
         )),
     }
 }
 
-fn refused<T>(words: String) -> Result<T, StartError> {
-    Err(StartError::Incomplete(words))
+fn refused<T>(message: String) -> Result<T, StartError> {
+    Err(StartError::Incomplete(message))
 }
 
 /// The error of the node `id`, which must be in a cluster already, and whose store in `dir` is in none.

@@ -20,7 +20,7 @@ const WAITING_PIECES: usize = 8;
 pub struct Checksum {
     stage: Stage,
     /// Small pieces gather here before they go to the thread.
-    held: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 enum Stage {
@@ -31,7 +31,7 @@ enum Stage {
 
 impl Default for Checksum {
     fn default() -> Self {
-        Self { stage: Stage::Inline(Context::new(&SHA256).into(), 0), held: Vec::new() }
+        Self { stage: Stage::Inline(Context::new(&SHA256).into(), 0), buffer: Vec::new() }
     }
 }
 
@@ -46,24 +46,24 @@ impl Checksum {
     /// Adds a piece. Waits while the thread is behind.
     pub async fn add(&mut self, piece: Bytes) {
         if !self.hash_inline(&piece) {
-            self.pass_on(piece).await;
+            self.send_to_thread(piece).await;
         }
     }
 
     /// Like [`add`](Self::add), but blocks.
     pub fn add_blocking(&mut self, piece: &[u8]) {
         if !self.hash_inline(piece) {
-            self.held.extend_from_slice(piece);
-            if self.held.len() >= CHUNK_BYTES / 2 {
+            self.buffer.extend_from_slice(piece);
+            if self.buffer.len() >= CHUNK_BYTES / 2 {
                 // A task that blocks here would never get a new budget from its runtime.
-                block_on(unconstrained(self.pass_on(Bytes::new())));
+                block_on(unconstrained(self.send_to_thread(Bytes::new())));
             }
         }
     }
 
     /// Returns the hash of all pieces.
     pub async fn finish(mut self) -> [u8; 32] {
-        self.pass_on(Bytes::new()).await;
+        self.send_to_thread(Bytes::new()).await;
         let context = match self.stage {
             Stage::Inline(context, _) => *context,
             Stage::Threaded(pieces, hashed) => {
@@ -95,9 +95,9 @@ impl Checksum {
     }
 
     /// Sends what is held, and then `piece`.
-    async fn pass_on(&mut self, piece: Bytes) {
+    async fn send_to_thread(&mut self, piece: Bytes) {
         let Stage::Threaded(pieces, _) = &self.stage else { return };
-        for piece in [mem::take(&mut self.held).into(), piece].into_iter().filter(|it| !it.is_empty()) {
+        for piece in [mem::take(&mut self.buffer).into(), piece].into_iter().filter(|it| !it.is_empty()) {
             // The thread runs until this channel is closed.
             let _ = pieces.send(piece).await;
         }

@@ -19,29 +19,29 @@ pub(crate) type Chunks = mpsc::Receiver<Bytes>;
 /// Returns a writer for a blocking thread, and the receiver of its chunks.
 pub(crate) fn writer() -> (ChunkWriter, Chunks) {
     let (chunks, out) = mpsc::channel(WAITING_CHUNKS);
-    (ChunkWriter { held: BytesMut::new(), chunks }, out)
+    (ChunkWriter { buffer: BytesMut::new(), chunks }, out)
 }
 
 /// Collects the written bytes in chunks, and sends these.
 pub(crate) struct ChunkWriter {
-    held: BytesMut,
+    buffer: BytesMut,
     chunks: mpsc::Sender<Bytes>,
 }
 
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.held.extend_from_slice(bytes);
-        if self.held.len() >= CHUNK_BYTES {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.held.is_empty() {
+        if self.buffer.is_empty() {
             return Ok(());
         }
-        let chunk = self.held.split().freeze();
+        let chunk = self.buffer.split().freeze();
         block_on(self.chunks.send(chunk))
             .map_err(|_| io::Error::other("the receiver of the snapshot has gone away"))
     }
@@ -56,27 +56,27 @@ pub(crate) fn reader() -> (mpsc::Sender<io::Result<Bytes>>, ChunkReader) {
 
 /// Reads the received chunks as a stream of bytes.
 pub(crate) struct ChunkReader {
-    held: Bytes,
+    buffer: Bytes,
     next: Box<dyn FnMut() -> io::Result<Option<Bytes>> + Send>,
 }
 
 impl ChunkReader {
     /// `next` blocks until there is a chunk. It returns `None` at the end, also if it is called again.
     pub(crate) fn new(next: impl FnMut() -> io::Result<Option<Bytes>> + Send + 'static) -> Self {
-        Self { held: Bytes::new(), next: Box::new(next) }
+        Self { buffer: Bytes::new(), next: Box::new(next) }
     }
 }
 
 impl Read for ChunkReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.held.is_empty() {
+        while self.buffer.is_empty() {
             match (self.next)()? {
-                Some(chunk) => self.held = chunk,
+                Some(chunk) => self.buffer = chunk,
                 None => return Ok(0),
             }
         }
-        let count = self.held.len().min(out.len());
-        self.held.copy_to_slice(&mut out[..count]);
+        let count = self.buffer.len().min(out.len());
+        self.buffer.copy_to_slice(&mut out[..count]);
         Ok(count)
     }
 }

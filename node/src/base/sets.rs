@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 /// How many groups a message names.
-const NAMED: usize = 20;
+const MAX_NAMED: usize = 20;
 
 /// Whether a majority of each set `votes`.
 pub(crate) fn is_quorum(voter_sets: &[BTreeSet<u64>], votes: impl Fn(u64) -> bool) -> bool {
@@ -12,10 +12,10 @@ pub(crate) fn is_quorum(voter_sets: &[BTreeSet<u64>], votes: impl Fn(u64) -> boo
 
 /// "group 7", "groups 7, 8", and so on. Of many, only the first are named.
 pub(crate) fn named(what: &str, numbers: &BTreeSet<u64>) -> String {
-    let first: Vec<String> = numbers.iter().take(NAMED).map(u64::to_string).collect();
+    let first: Vec<String> = numbers.iter().take(MAX_NAMED).map(u64::to_string).collect();
     match numbers.len() {
         1 => format!("{what} {}", first[0]),
-        ..=NAMED => format!("{what}s {}", first.join(", ")),
-        all => format!("{what}s {} and {} more", first.join(", "), all - NAMED),
+        ..=MAX_NAMED => format!("{what}s {}", first.join(", ")),
+        all => format!("{what}s {} and {} more", first.join(", "), all - MAX_NAMED),
     }
 }

@@ -29,7 +29,7 @@ pub(crate) static SNAPSHOTS: Pool = Pool(LazyLock::new(|| runtime_of("raft-look"
 /// For queries, through the [`Lane`] of each group.
 static QUERIES: Pool = Pool(LazyLock::new(|| runtime_of("raft-query", 2_048)));
 /// How many of those the groups may take together for queries beside their first.
-static FURTHER_THREADS: Semaphore = Semaphore::const_new(512);
+static EXTRA_QUERY_THREADS: Semaphore = Semaphore::const_new(512);
 
 type Work = Box<dyn FnOnce() + Send>;
 
@@ -74,7 +74,7 @@ struct LaneState {
 
 impl Lane {
     pub(crate) fn new() -> Self {
-        Self { spare: &FURTHER_THREADS, state: Arc::default() }
+        Self { spare: &EXTRA_QUERY_THREADS, state: Arc::default() }
     }
 
     /// Like [`Pool::run`].
@@ -120,10 +120,10 @@ async fn run<T: Send + 'static>(
         return work();
     }
     let Ok(runtime) = Handle::try_current() else { return work() };
-    let (tell, told) = oneshot::channel();
+    let (result_tx, result_rx) = oneshot::channel();
     // The caller may have given up.
-    hand_over(start, runtime, Box::new(move || drop(tell.send(catch_unwind(AssertUnwindSafe(work))))));
-    let done = told.await.expect("the pool is never shut down");
+    hand_over(start, runtime, Box::new(move || drop(result_tx.send(catch_unwind(AssertUnwindSafe(work))))));
+    let done = result_rx.await.expect("the pool is never shut down");
     done.unwrap_or_else(|panic| resume_unwind(panic))
 }
 

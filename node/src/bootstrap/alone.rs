@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 /// How long a node listens, unless its program says otherwise. With the default settings, a candidate calls a member
 /// once a second. A leader may take 1.5 s, if its last call went to a machine that was off: a time limit, and then a pause.
-pub(crate) const LISTENS_FOR: Duration = Duration::from_secs(2);
+pub(crate) const DEFAULT_LISTEN_TIME: Duration = Duration::from_secs(2);
 
 /// Completes when a member calls this node. Returns the caller's id, the id that it called, and its cluster.
 pub(crate) type Call = BoxFuture<'static, (u64, u64, ClusterId)>;

@@ -22,7 +22,7 @@ use crate::peers::whois::Found;
 /// How long a node may take to say in which cluster it is. A member that hangs must not keep others from joining.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The same for one that has refused this node, and may be in another cluster than the rest.
-const REFUSER_ASKED_WITHIN: Duration = Duration::from_secs(3);
+const REFUSER_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Such a node counts as gone when it has taken no connection for this time. A restart takes less.
 const GONE_AFTER: Duration = Duration::from_secs(30);
 
@@ -46,7 +46,7 @@ impl OneCluster {
     /// What the node at this address says of itself, if it is in a cluster that may have this `name`.
     async fn report_of(&self, node: &BasicNode, name: &str) -> Option<(ClusterId, Vec<ClusterId>)> {
         let asked = self.forwarder.as_ref()?.ask::<Report>(&node.addr, DIALS_PATH);
-        let within = if self.has_refused(node) { REFUSER_ASKED_WITHIN } else { STATUS_TIMEOUT };
+        let within = if self.has_refused(node) { REFUSER_STATUS_TIMEOUT } else { STATUS_TIMEOUT };
         let found = self.env.timeout(within, asked).await.unwrap_or(Found::Silent);
         self.record_presence(node, !matches!(found, Found::Nobody));
         let Found::Node(report) = found else { return None };
@@ -76,7 +76,7 @@ impl OneCluster {
 
     /// What the refusal of `member` means, if this node has taken the `cluster_id` in its request from other nodes. A
     /// member that was too slow to name its cluster may be in another one. Then this node must go on asking.
-    async fn weigh_refusal(
+    async fn classify_refusal(
         &self,
         member: &BasicNode,
         (name, cluster_id): (&str, ClusterId),
@@ -97,12 +97,12 @@ impl OneCluster {
         }
     }
 
-    /// Why this node waits while `stranger` is in the cluster `theirs`.
-    fn in_another_cluster(&self, stranger: &BasicNode, theirs: impl Display, ours: ClusterId) -> String {
+    /// Why this node waits while `outsider` is in the cluster `theirs`.
+    fn in_another_cluster(&self, outsider: &BasicNode, theirs: impl Display, ours: ClusterId) -> String {
         match self.wanted {
-            Some(_) => format!("{stranger} is in cluster {theirs}, but this node must join cluster {ours}"),
+            Some(_) => format!("{outsider} is in cluster {theirs}, but this node must join cluster {ours}"),
             None => format!(
-                "{stranger} is in cluster {theirs}, but another address leads to cluster {ours}: list only \
+                "{outsider} is in cluster {theirs}, but another address leads to cluster {ours}: list only \
                  addresses of the cluster that you want to join"
             ),
         }
@@ -125,10 +125,10 @@ impl AnyJoinNetwork for OneCluster {
         let found: Vec<_> = join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().collect();
         let cluster_id = wanted.or(found.first().map(|(_, (id, _))| *id));
         // If the directory belongs to a cluster, the member refuses it in its own words.
-        let stranger =
+        let outsider =
             found.iter().find(|(_, (id, _))| Some(*id) != cluster_id && request.cluster_id.is_none());
-        if let Some(((stranger, (theirs, _)), ours)) = stranger.zip(cluster_id) {
-            return Ok(JoinReply::NotNow { reason: self.in_another_cluster(stranger, theirs, ours) });
+        if let Some(((outsider, (theirs, _)), ours)) = outsider.zip(cluster_id) {
+            return Ok(JoinReply::NotNow { reason: self.in_another_cluster(outsider, theirs, ours) });
         }
         let is_silent = |node: &BasicNode| node != member && found.iter().all(|(other, _)| *other != node);
         if let Some(refuser) =
@@ -150,7 +150,7 @@ impl AnyJoinNetwork for OneCluster {
             if wanted.is_none() {
                 self.refusers.lock().insert(member.addr.clone(), None);
             }
-            return Ok(self.weigh_refusal(member, (&name, cluster_id), reason).await);
+            return Ok(self.classify_refusal(member, (&name, cluster_id), reason).await);
         }
         if let JoinReply::Admitted { cluster_id } = reply {
             let lists =

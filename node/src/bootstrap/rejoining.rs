@@ -48,11 +48,11 @@ impl RejoinMarker {
     /// The note in `dir`, if there is one. An error is a sentence for the operator.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, String> {
         let path = dir.join(MARKER_FILE);
-        let note = match read_marker::<Self>(dir, MARKER_FILE) {
-            Ok(Some(note)) if note.members.is_empty() => Err("it lists no members".to_owned()),
-            note => note.map_err(|error| error.to_string()),
+        let marker = match read_marker::<Self>(dir, MARKER_FILE) {
+            Ok(Some(marker)) if marker.members.is_empty() => Err("it lists no members".to_owned()),
+            marker => marker.map_err(|error| error.to_string()),
         };
-        note.map_err(|cause| {
+        marker.map_err(|cause| {
             format!(
                 "{} tells this node how to rejoin its cluster, but cannot be read ({cause}): move that file \
                  aside, start the node, and rerun `raftctl member replace`",
@@ -108,12 +108,12 @@ impl Rejoining {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Makes `note` durable. One that only says to wait does not replace an operator's order.
-    pub(crate) async fn save_marker(&self, note: RejoinMarker) -> Result<(), String> {
+    /// Makes `marker` durable. One that only says to wait does not replace an operator's order.
+    pub(crate) async fn save_marker(&self, marker: RejoinMarker) -> Result<(), String> {
         let written = self.dir.change_markers(move |dir| {
             let is_ordered =
                 || RejoinMarker::read(dir).is_ok_and(|known| known.is_some_and(|known| !known.waits));
-            if note.waits && is_ordered() { Ok(()) } else { note.write(dir) }
+            if marker.waits && is_ordered() { Ok(()) } else { marker.write(dir) }
         });
         written
             .await
@@ -123,7 +123,7 @@ impl Rejoining {
     /// Removes the note once the store `new` has joined. A later note, which moves this store aside, stays.
     pub(crate) async fn forget(&self, new: StoreId) {
         let removed = self.dir.change_markers(move |dir| match RejoinMarker::read(dir) {
-            Ok(Some(note)) if note.old_store != Some(new) => fs::remove_file(&dir.join(MARKER_FILE)),
+            Ok(Some(marker)) if marker.old_store != Some(new) => fs::remove_file(&dir.join(MARKER_FILE)),
             _ => Ok(()),
         });
         if let Err(error) = removed.await {
@@ -141,7 +141,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let rejoining = Rejoining::new(Some(dir.path().to_owned()), true);
         let old = StoreId(u128::MAX);
-        let note = RejoinMarker {
+        let marker = RejoinMarker {
             old_store: Some(old),
             members: vec!["host:1".to_owned()],
             promote: true,
@@ -149,10 +149,10 @@ mod tests {
             waits: false,
             member: None,
         };
-        rejoining.save_marker(note.clone()).await.unwrap();
-        rejoining.save_marker(RejoinMarker { waits: true, ..note.clone() }).await.unwrap();
+        rejoining.save_marker(marker.clone()).await.unwrap();
+        rejoining.save_marker(RejoinMarker { waits: true, ..marker.clone() }).await.unwrap();
         rejoining.forget(old).await;
-        assert_eq!(RejoinMarker::read(dir.path()), Ok(Some(note)));
+        assert_eq!(RejoinMarker::read(dir.path()), Ok(Some(marker)));
         rejoining.forget(StoreId(2)).await;
         assert_eq!(RejoinMarker::read(dir.path()), Ok(None));
     }

@@ -36,7 +36,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 const ADDRESS_PAUSE: Duration = Duration::from_millis(200);
 /// How often a node that waits to form a cluster asks whether that cluster exists already, and has removed
 /// it.
-const REMOVED_PAUSE: Duration = Duration::from_secs(1);
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a node with an empty directory becomes a member.
 pub(crate) enum Arrival {
@@ -67,7 +67,7 @@ pub(crate) struct ArrivalContext {
     pub(crate) given: Vec<BasicNode>,
     pub(crate) forwarder: Forwarder,
     /// Whether a node that waits to form its cluster joins it when it sees that it was removed.
-    pub(crate) rejoins_by_itself: bool,
+    pub(crate) rejoins_automatically: bool,
     pub(crate) groups: Option<Arc<dyn AnyGroups>>,
     pub(crate) rejoining: Arc<Rejoining>,
     pub(crate) versions: Arc<Versions>,
@@ -77,7 +77,7 @@ pub(crate) struct ArrivalContext {
     pub(crate) token_network: Option<Arc<dyn AnyTokenNetwork>>,
     /// What a node that is listed alone listens for, and for how long.
     pub(crate) call: Shared<Call>,
-    pub(crate) listens_for: Duration,
+    pub(crate) listen_time: Duration,
 }
 
 impl ArrivalContext {
@@ -111,7 +111,7 @@ impl ArrivalContext {
             }
         }
         let addresses = async {
-            self.keep_address().await;
+            self.update_address().await;
             // The other groups learn it once the cluster has found this node there.
             if let Some(groups) = &self.groups {
                 groups.announce_address().await;
@@ -122,16 +122,16 @@ impl ArrivalContext {
 
     /// Returns how the node has become a member. If it is told to join again meanwhile, it does that instead.
     async fn form_or_join(&self, mut arrival: Arrival, standing: &watch::Sender<Standing>) -> Arrival {
-        let mut told = self.rejoining.requested.subscribe();
+        let mut requested = self.rejoining.requested.subscribe();
         loop {
-            let note = tokio::select! {
+            let marker = tokio::select! {
                 biased;
                 () = self.arrive_by(&arrival, standing) => return arrival,
-                Ok(()) = told.changed() => told.borrow_and_update().clone(),
-                note = self.until_removed(), if matches!(arrival, Arrival::Bootstrapping) => Some(note),
+                Ok(()) = requested.changed() => requested.borrow_and_update().clone(),
+                marker = self.until_removed(), if matches!(arrival, Arrival::Bootstrapping) => Some(marker),
             };
-            if let Some(note) = note {
-                arrival = note.arrival(&*self.bootstrap, self.me.clone());
+            if let Some(marker) = marker {
+                arrival = marker.arrival(&*self.bootstrap, self.me.clone());
                 self.rejoining.waiting.send_replace(arrival.waiting());
                 self.rejoining.first_start_guard.begin(FirstStart::Done);
                 standing.send_replace(Standing::Arriving);
@@ -165,13 +165,13 @@ impl ArrivalContext {
     /// node's id. Then this node has lost its directory and was removed, and forming could never end. Returns
     /// the note by which it joins, which is durable.
     async fn until_removed(&self) -> RejoinMarker {
-        if !self.rejoining.is_possible() || !self.rejoins_by_itself {
+        if !self.rejoining.is_possible() || !self.rejoins_automatically {
             return std::future::pending().await;
         }
         let id = self.raft.replica().node_id;
         let list = formation::cluster_id(&self.bootstrap.identity().cluster_name, self.bootstrap.list());
         loop {
-            self.env.sleep(REMOVED_PAUSE).await;
+            self.env.sleep(REMOVAL_CHECK_INTERVAL).await;
             for listed in &self.given {
                 let Found::Node(status) = self.forwarder.whois(&listed.addr).await else {
                     continue;
@@ -187,7 +187,7 @@ impl ArrivalContext {
                     continue;
                 }
                 let members = status.members.into_iter().map(|member| member.address).collect();
-                let note = RejoinMarker {
+                let marker = RejoinMarker {
                     old_store: None,
                     members,
                     promote: self.rejoining.promote,
@@ -195,13 +195,13 @@ impl ArrivalContext {
                     waits: false,
                     member: None,
                 };
-                match self.rejoining.save_marker(note.clone()).await {
+                match self.rejoining.save_marker(marker.clone()).await {
                     Ok(()) => {
                         tracing::info!(
                             id,
                             "the listed cluster already exists and has removed this node: rejoining"
                         );
-                        return note;
+                        return marker;
                     }
                     Err(reason) => tracing::warn!(id, reason, "the node cannot rejoin its cluster"),
                 }
@@ -213,9 +213,11 @@ impl ArrivalContext {
     /// Without the note, a membership from before the admission would look like one after a removal.
     async fn forget_marker(&self) {
         let me = self.raft.replica();
-        let is_admitted = |m: &Metrics| {
-            let member = m.membership.membership.nodes().get(&me.node_id);
-            member.is_some_and(|member| member.store_id == me.store_id && Some(member.admitted) <= m.applied)
+        let is_admitted = |metrics: &Metrics| {
+            let member = metrics.membership.membership.nodes().get(&me.node_id);
+            member.is_some_and(|member| {
+                member.store_id == me.store_id && Some(member.admitted) <= metrics.applied
+            })
         };
         if self.rejoining.is_possible() && self.raft.wait_for(is_admitted).await.is_some() {
             self.rejoining.forget(me.store_id).await;
@@ -223,9 +225,9 @@ impl ArrivalContext {
     }
 
     /// Sends this node's address to the cluster, if the membership has another one.
-    async fn keep_address(&self) {
+    async fn update_address(&self) {
         let id = self.raft.replica().node_id;
-        let Some(known) = self.outdated(&self.raft.metrics()) else { return };
+        let Some(known) = self.outdated_member(&self.raft.metrics()) else { return };
         tracing::info!(
             id, known = %known.node, now = %self.me,
             "the node's address has changed: sending the new address to the cluster"
@@ -242,9 +244,9 @@ impl ArrivalContext {
             tokio::select! {
                 biased;
                 // The change may arrive in the log first, for example if an operator has made it.
-                _ = self.raft.wait_for(|metrics| self.outdated(metrics).is_none()) => return,
-                () = self.tell_as_leader() => {}
-                told = self.tell(known.promote, others.into_iter().collect()) => match told {
+                _ = self.raft.wait_for(|metrics| self.outdated_member(metrics).is_none()) => return,
+                () = self.set_address_as_leader() => {}
+                requested = self.send_address(known.promote, others.into_iter().collect()) => match requested {
                     Ok(_) => {}
                     Err(error) => {
                         let error = error.to_string();
@@ -261,7 +263,7 @@ impl ArrivalContext {
     }
 
     /// This node's record in the membership, if it has an old address.
-    fn outdated(&self, metrics: &Metrics) -> Option<Member<u64, BasicNode>> {
+    fn outdated_member(&self, metrics: &Metrics) -> Option<Member<u64, BasicNode>> {
         let membership = &metrics.membership.membership;
         let me = self.raft.replica();
         let known = membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me))?;
@@ -269,7 +271,7 @@ impl ArrivalContext {
     }
 
     /// Sends join requests with the new address to the members, until the leader has stored it.
-    async fn tell(&self, promote: bool, others: Vec<BasicNode>) -> Result<ClusterId, JoinError> {
+    async fn send_address(&self, promote: bool, others: Vec<BasicNode>) -> Result<ClusterId, JoinError> {
         if others.is_empty() {
             return std::future::pending().await;
         }
@@ -289,7 +291,7 @@ impl ArrivalContext {
     }
 
     /// Waits until this node leads, and then writes its own address into the membership.
-    async fn tell_as_leader(&self) {
+    async fn set_address_as_leader(&self) {
         let me = self.raft.replica();
         if self.raft.wait_for(Metrics::leads).await.is_none() {
             return std::future::pending().await;
@@ -302,7 +304,7 @@ impl ArrivalContext {
                     "this node is the leader but cannot reach itself at its new address; the next leader \
                      will check the address"
                 );
-                self.raft.wait_for(|m| !m.leads()).await;
+                self.raft.wait_for(|metrics| !metrics.leads()).await;
                 return;
             }
         }
@@ -315,7 +317,7 @@ impl ArrivalContext {
     async fn form(&self) -> Result<(), String> {
         let Identity { replica, cluster_name, .. } = self.bootstrap.identity();
         let call = self.call.clone().boxed();
-        self.rejoining.first_start_guard.listen(replica.node_id, call, &self.env, self.listens_for).await;
+        self.rejoining.first_start_guard.listen(replica.node_id, call, &self.env, self.listen_time).await;
         let network = Arc::new(AskVersions {
             bootstrap: self.bootstrap.clone(),
             forwarder: self.over_http.then(|| self.forwarder.clone()),
@@ -338,7 +340,7 @@ impl ArrivalContext {
     async fn join(&self, joining: &dyn AnyJoining, wanted: Option<ClusterId>) -> Result<(), String> {
         joining.join(self.network_to_join(wanted), &self.env).await.map_err(|error| error.to_string())?;
         // Wait for the membership, which comes with the leader's log. This also returns if the node ends.
-        self.raft.wait_for(|m| !m.membership.membership.is_empty()).await;
+        self.raft.wait_for(|metrics| !metrics.membership.membership.is_empty()).await;
         Ok(())
     }
 }

@@ -86,7 +86,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// [`replace_member`](crate::RaftNode::replace_member) instead. Increase the time if members retry less
     /// often than that, or are slow to discover a new process. Tests can set it to zero.
     pub fn listen_before_forming(mut self, time: std::time::Duration) -> Self {
-        self.settings.listens_for = time;
+        self.settings.listen_time = time;
         self
     }
 
@@ -148,7 +148,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// By default, a node that has lost its directory rejoins as soon as it learns that the cluster has
     /// removed it. With this setting, it rejoins only when `member replace` tells it to.
     pub fn rejoin_only_by_order(mut self) -> Self {
-        self.settings.rejoins_by_itself = false;
+        self.settings.rejoins_automatically = false;
         self
     }
 

@@ -41,11 +41,11 @@ pub(super) struct AnyNetwork {
 }
 
 impl<C: NodeTypeConfig> Network<C> {
-    /// Opens no connection yet. `own` is the network of the application, if it has one. A node in `list` is
+    /// Opens no connection yet. `custom` is the network of the application, if it has one. A node in `list` is
     /// also looked for at the address that it has there.
     pub(super) fn new(
         settings: &Settings,
-        own: Option<Arc<dyn NodeNetwork<C>>>,
+        custom: Option<Arc<dyn NodeNetwork<C>>>,
         identity: &Arc<dyn IdentityStore<C>>,
         list: &BTreeMap<u64, BasicNode>,
     ) -> Self {
@@ -55,9 +55,9 @@ impl<C: NodeTypeConfig> Network<C> {
         if let Some(token) = &settings.token {
             slot.set_tokens(TokenSet::clone(token));
         }
-        if let Some(own) = own {
+        if let Some(custom) = custom {
             slot.sends_no_token();
-            return Self { peers: own.clone(), http: None, strict: own, dialer, transfers, slot };
+            return Self { peers: custom.clone(), http: None, strict: custom, dialer, transfers, slot };
         }
         // With one dialer, a slow name is looked up once for all connections.
         let http =

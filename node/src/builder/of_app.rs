@@ -59,7 +59,7 @@ pub struct OfApp<A: Protocol> {
     states: GroupStates<A>,
     settings: StateSettings<A>,
     jobs: Vec<Job<A>>,
-    place: Storage<A>,
+    storage: Storage<A>,
 }
 
 #[cfg(feature = "sled")]
@@ -178,17 +178,24 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         Self::of_app(kind, Storage::Directory { dir, options: SledOptions::new(id, "openraft") })
     }
 
-    fn of_app(kind: Arc<dyn StateKind<A>>, place: Storage<A>) -> Self {
+    fn of_app(kind: Arc<dyn StateKind<A>>, storage: Storage<A>) -> Self {
         let (state, states) = (kind.new_state(), GroupStates::new());
         states.insert(0, &state);
-        Self::new(OfApp { kind, state, states, settings: StateSettings::default(), jobs: Vec::new(), place })
+        Self::new(OfApp {
+            kind,
+            state,
+            states,
+            settings: StateSettings::default(),
+            jobs: Vec::new(),
+            storage,
+        })
     }
 
     /// Stores the node's [other groups](Node::groups) in `store`. This has no effect on a node with a data
     /// directory, which stores its groups there.
     pub fn group_store(mut self, store: Arc<dyn GroupStore<NodeTypes<A>>>) -> Self {
-        match &mut self.machine.place {
-            Storage::Store(place) => place.groups = Some(store),
+        match &mut self.machine.storage {
+            Storage::Store(storage) => storage.groups = Some(store),
             #[cfg(feature = "sled")]
             Storage::Directory { .. } => {}
         }
@@ -207,7 +214,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// stores.
     #[cfg(feature = "sled")]
     pub fn sled(mut self, change: impl FnOnce(&mut SledOptions<u64>)) -> Self {
-        if let Storage::Directory { options, .. } = &mut self.machine.place {
+        if let Storage::Directory { options, .. } = &mut self.machine.storage {
             change(options);
         }
         self
@@ -401,7 +408,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         let settings = &self.settings.plan;
         settings.check().map_err(StartError::Incomplete)?;
         if self.network.is_none()
-            && !matches!(&self.machine.place, Storage::Store(Store { groups: None, .. }))
+            && !matches!(&self.machine.storage, Storage::Store(Store { groups: None, .. }))
         {
             let states = &self.machine.states;
             let keyed = A::keys().map(|_| Box::new(states.clone()) as _);
@@ -428,7 +435,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         if self.settings.fences {
             let needs = [
                 (
-                    matches!(self.machine.place, Storage::Store(_)),
+                    matches!(self.machine.storage, Storage::Store(_)),
                     "a data directory, to record the fence and keep the old state",
                 ),
                 (self.network.is_some(), "the built-in transport, to query the other members"),
@@ -453,15 +460,15 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         let env = self.settings.env.get_or_insert_with(Env::tokio).clone();
         let (comparisons, fences) = (self.settings.comparisons.clone(), self.settings.fences);
         let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
-        let id = match &self.machine.place {
+        let id = match &self.machine.storage {
             #[cfg(feature = "sled")]
             Storage::Directory { options, .. } => options.node_id,
             Storage::Store(store) => store.identity.identity().replica.node_id,
         };
         let is_existing = self.settings.is_existing;
         let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>, budget| {
-            let OfApp { kind, state, states, settings, jobs, place } = app;
-            let store = place.open(is_existing, budget.memory.store_cache).await?;
+            let OfApp { kind, state, states, settings, jobs, storage } = app;
+            let store = storage.open(is_existing, budget.memory.store_cache).await?;
             if let Some(dir) = store.dir.as_ref().filter(|_| fences) {
                 comparisons
                     .fences

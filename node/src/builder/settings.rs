@@ -14,7 +14,7 @@ use serde_json::Map;
 use tokio::net::TcpListener;
 
 use crate::base::status::Details;
-use crate::bootstrap::alone::LISTENS_FOR;
+use crate::bootstrap::alone::DEFAULT_LISTEN_TIME;
 use crate::budget::{Budget, Limits};
 use crate::cluster::expected::IsExpected;
 use crate::host::MemberNames;
@@ -42,7 +42,7 @@ pub(super) struct Settings {
     pub(super) join: Vec<BasicNode>,
     pub(super) promote: bool,
     pub(super) is_existing: bool,
-    pub(super) listens_for: Duration,
+    pub(super) listen_time: Duration,
     pub(super) first_version: ClusterVersion,
     pub(super) condition: Option<Condition>,
     pub(super) is_expected: Option<IsExpected>,
@@ -51,7 +51,7 @@ pub(super) struct Settings {
     pub(super) limits: ServerLimits,
     pub(super) max_streams: u32,
     pub(super) resources: Limits,
-    pub(super) rejoins_by_itself: bool,
+    pub(super) rejoins_automatically: bool,
     pub(super) tls: Option<Tls>,
     pub(super) server_tls: Option<ServerTls>,
     pub(super) token: Option<Token>,
@@ -76,7 +76,7 @@ pub(super) struct Settings {
 
 impl Settings {
     /// `None` if the node does not compare its states.
-    pub(super) fn pause_between_comparisons(&self) -> Option<Duration> {
+    pub(super) fn comparison_interval(&self) -> Option<Duration> {
         let is_implied = self.fences || self.config.state_hash_every.is_some();
         self.compares_every.or(is_implied.then_some(DEFAULT_INTERVAL))
     }
@@ -99,7 +99,7 @@ impl Settings {
             join: Vec::new(),
             promote: true,
             is_existing: false,
-            listens_for: LISTENS_FOR,
+            listen_time: DEFAULT_LISTEN_TIME,
             first_version: ClusterVersion::NEWEST,
             condition: None,
             is_expected: None,
@@ -108,7 +108,7 @@ impl Settings {
             limits: ServerLimits::default(),
             max_streams: Listeners::DEFAULT_MAX_STREAMS,
             resources: Limits::default(),
-            rejoins_by_itself: true,
+            rejoins_automatically: true,
             tls: None,
             server_tls: None,
             token: None,

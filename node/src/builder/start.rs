@@ -90,11 +90,11 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
         token,
     };
     let node = starting.assemble(running);
-    let listens_for = starting.settings.listens_for;
+    let listen_time = starting.settings.listen_time;
     serve(starting, &node, listeners, &bootstrap, network.slot);
     drop(bootstrap);
     // So the time of the program's first call is not spent on this.
-    let _ = node.host.env.timeout(listens_for, node.host.rejoining.first_start_guard.has_listened()).await;
+    let _ = node.host.env.timeout(listen_time, node.host.rejoining.first_start_guard.has_listened()).await;
     Ok(RaftNode::of(node))
 }
 

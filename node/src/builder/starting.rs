@@ -75,7 +75,7 @@ pub(super) struct Starting {
     pub(super) wrong_cluster: Arc<OnceLock<Fatal>>,
     cluster_name: String,
     /// If there is one, the node joins again.
-    note: Option<RejoinMarker>,
+    marker: Option<RejoinMarker>,
     /// By the note, or else by `join`.
     to_join: JoinTarget,
     /// The cluster that has replaced this one, if an operator has told the node to go on anyway.
@@ -112,7 +112,7 @@ impl Starting {
         cluster_name: String,
         dir: Option<PathBuf>,
     ) -> Result<Self, StartError> {
-        let note = read_marker(dir.as_deref())?;
+        let marker = read_marker(dir.as_deref())?;
         if let Some(tls) = &settings.tls {
             tls.check_cluster_name(&cluster_name)
                 .map_err(|error| StartError::Incomplete(error.to_string()))?;
@@ -120,11 +120,12 @@ impl Starting {
         }
         let env = settings.env.take().unwrap_or_else(Env::tokio);
         let (gate, rejoining) = (settings.gate(&env, &addresses), Rejoining::new(dir, settings.promote));
-        let members = match &note {
-            Some(note) => note.members.clone(),
+        let members = match &marker {
+            Some(marker) => marker.members.clone(),
             None => settings.join.iter().map(|member| member.addr.clone()).collect(),
         };
-        let to_join = JoinTarget { members, cluster_id: note.as_ref().and_then(|note| note.cluster_id) };
+        let to_join =
+            JoinTarget { members, cluster_id: marker.as_ref().and_then(|marker| marker.cluster_id) };
         Ok(Self {
             id,
             to_join,
@@ -134,7 +135,7 @@ impl Starting {
             dials: Dials::default(),
             wrong_cluster: Arc::default(),
             cluster_name,
-            note,
+            marker,
             resumed_beside: None,
             rejoining,
             gate,
@@ -144,7 +145,7 @@ impl Starting {
     /// Refuses a store whose cluster was replaced, and one that is in no cluster if the program has said that it is.
     pub(super) fn check_store(&mut self, identity: &Identity<u64>) -> Result<(), StartError> {
         let dir = self.rejoining.dir.path();
-        if self.settings.is_existing && identity.cluster_id.is_none() && self.note.is_none() {
+        if self.settings.is_existing && identity.cluster_id.is_none() && self.marker.is_none() {
             return Err(check::not_existing(self.id, dir));
         }
         if let Some(dir) = dir {
@@ -167,7 +168,7 @@ impl Starting {
 
     /// The nodes with which this one may form a cluster. A node that joins again helps nobody to form one.
     pub(super) fn founders(&self) -> BTreeMap<u64, BasicNode> {
-        if self.note.is_some() { BTreeMap::new() } else { self.addresses.list.clone() }
+        if self.marker.is_some() { BTreeMap::new() } else { self.addresses.list.clone() }
     }
 
     /// What answers while the start waits for a snapshot because of `cause`.
@@ -192,7 +193,7 @@ impl Starting {
         let versions =
             Arc::new(versions.with_first_version((!is_set_back).then_some(self.settings.first_version)));
         // A node without a membership may be told to join later.
-        let joins = self.note.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
+        let joins = self.marker.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
         let joins = joins
             && !crate::safeguards::token::removal::has_marker(
                 self.rejoining.dir.path(),
@@ -257,7 +258,7 @@ impl Starting {
             duplicates::start(&node);
             succession::start(&node, self.resumed_beside);
         }
-        if let Some(pause) = self.settings.pause_between_comparisons() {
+        if let Some(pause) = self.settings.comparison_interval() {
             start_comparing(&node, pause, network.is_http);
             #[cfg(feature = "sled")]
             if network.is_http {
@@ -293,7 +294,7 @@ impl Starting {
     /// Call this before the server starts, because the answers to forming peers depend on it.
     fn arrive(&mut self, running: &Running, forwarder: Forwarder) -> Arriving {
         let Running { raft, bootstrap, network, .. } = running;
-        let note = self.note.take();
+        let marker = self.marker.take();
         let (id, list, join) = (self.id, &self.addresses.list, &self.settings.join);
         if raft.is_initialized() {
             bootstrap.set_formed();
@@ -302,7 +303,7 @@ impl Starting {
             }
         }
         let is_new = !raft.is_initialized() && bootstrap.identity().cluster_id.is_none();
-        let first_start = match &note {
+        let first_start = match &marker {
             _ if raft.is_initialized() || !join.is_empty() => FirstStart::Done,
             Some(RejoinMarker { waits: true, cluster_id, member, .. }) => FirstStart::Waits {
                 cluster_id: cluster_id.unwrap_or_default(),
@@ -312,9 +313,9 @@ impl Starting {
             None if is_new && list.len() == 1 && network.is_http => FirstStart::Listens,
             _ => FirstStart::Done,
         };
-        let wanted = note.as_ref().and_then(|note| note.cluster_id);
-        let arrival = match note.filter(|note| !note.waits) {
-            Some(note) => note.arrival(&**bootstrap, self.me()),
+        let wanted = marker.as_ref().and_then(|marker| marker.cluster_id);
+        let arrival = match marker.filter(|marker| !marker.waits) {
+            Some(marker) => marker.arrival(&**bootstrap, self.me()),
             None if join.is_empty() => Arrival::Bootstrapping,
             None => {
                 Arrival::Joining(bootstrap.joining(self.me(), join.clone(), self.settings.promote), wanted)
@@ -333,17 +334,17 @@ impl Starting {
             me: self.me(),
             given: others.chain(join).cloned().collect(),
             forwarder,
-            rejoins_by_itself: self.settings.rejoins_by_itself,
+            rejoins_automatically: self.settings.rejoins_automatically,
             groups: running.groups.clone(),
             rejoining: self.rejoining.clone(),
             versions: running.versions.clone(),
             over_http: network.is_http,
             token_network: network.with_token.clone().ok(),
             call: network.call.clone(),
-            listens_for: self.settings.listens_for,
+            listen_time: self.settings.listen_time,
         };
         let (report, standing) = watch::channel(context.standing());
-        let arriving = or_end(
+        let arriving = shut_down_on_panic(
             raft.clone(),
             "the task that bootstraps or joins the cluster",
             context.arrive(arrival, report),
@@ -376,7 +377,7 @@ impl Starting {
         };
         env.spawn("enforcement", futures::future::join(token, stop_when_too_old(node)).map(drop));
         let (report, ended) = oneshot::channel();
-        let serving = or_end(node.raft.clone(), "the server", serving);
+        let serving = shut_down_on_panic(node.raft.clone(), "the server", serving);
         let task = env.spawn("server", async move {
             serving.await;
             // The receiver may have been dropped.
@@ -389,7 +390,7 @@ impl Starting {
             id, listen = %addresses.listens_at, address = %addresses.advertised,
             "the node is accepting connections"
         );
-        tracing::info!(id, "{}", open_to(settings.tls.as_ref(), settings.token.is_some()));
+        tracing::info!(id, "{}", describe_access(settings.tls.as_ref(), settings.token.is_some()));
     }
 }
 
@@ -414,7 +415,7 @@ fn read_marker(dir: Option<&Path>) -> Result<Option<RejoinMarker>, StartError> {
 }
 
 /// Describes who may use the node, for the log.
-fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
+fn describe_access(tls: Option<&Tls>, token: bool) -> &'static str {
     match (tls.map(Tls::present_mode), token) {
         (Some(TlsMode::Require), _) if tls.is_some_and(Tls::trusts_anyone) => match token {
             false => {
@@ -451,7 +452,7 @@ fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
 }
 
 /// Runs a task that the node needs. If it panics, the node is shut down.
-async fn or_end(raft: Arc<dyn AnyRaft>, what: &str, task: impl Future<Output = ()>) {
+async fn shut_down_on_panic(raft: Arc<dyn AnyRaft>, what: &str, task: impl Future<Output = ()>) {
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let (id, panic) = (raft.replica().node_id, panic_text(&*panic));
         tracing::error!(id, panic, "{what} panicked; shutting down the node");

@@ -111,7 +111,7 @@ fn open_unless_removed<C: NodeTypeConfig>(
 ) -> Result<Arc<SledStore<C>>, OpenError> {
     let store = SledStore::<C>::open(dir, options.clone())?;
     // The start reads the note again, and fails if it cannot.
-    let old_store = RejoinMarker::read(dir).ok().flatten().and_then(|note| note.old_store);
+    let old_store = RejoinMarker::read(dir).ok().flatten().and_then(|marker| marker.old_store);
     if old_store != Some(IdentityStore::identity(&*store).replica.store_id) {
         return Ok(store);
     }

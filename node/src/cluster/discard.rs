@@ -32,10 +32,10 @@ impl Discard {
 }
 
 /// See [`RaftNode::discard`](crate::RaftNode::discard).
-pub(crate) async fn drop_replica(node: &Replica, how: Discard) -> Result<PathBuf, GroupError> {
-    let group = how.group;
+pub(crate) async fn drop_replica(node: &Replica, request: Discard) -> Result<PathBuf, GroupError> {
+    let group = request.group;
     let groups = node.host.groups().ok_or(GroupError::Stopped)?;
-    let Some(mut copy) = copy_for(node, how) else {
+    let Some(mut copy) = copy_for(node, request) else {
         let reason = APPLICATION_MUST_DISCARD.to_owned();
         return Err(GroupError::Refused { group, reason });
     };

@@ -30,42 +30,42 @@ pub(crate) struct OnlyExpected<C: NodeTypeConfig> {
 #[async_trait]
 impl<C: NodeTypeConfig> JoinServer<C> for OnlyExpected<C> {
     async fn join(&self, request: JoinRequest<u64, BasicNode>) -> JoinReply<BasicNode> {
-        let asker = request.from;
+        let joiner = request.from;
         // A voter only tells its address. Strangers get the usual answer.
         let is_asked = |node: &Arc<Replica>| {
             node.raft.is_initialized()
                 && node.host.cluster_name == request.cluster_name
-                && !node.raft.metrics().membership.membership.is_voter(&asker.node_id)
+                && !node.raft.metrics().membership.membership.is_voter(&joiner.node_id)
         };
         let Some(node) = self.node.upgrade().filter(is_asked) else {
             return self.admission.join(request).await;
         };
-        if let Some(refusal) = objection(&self.is_expected, &node, asker).await {
+        if let Some(refusal) = objection(&self.is_expected, &node, joiner).await {
             return refusal;
         }
         match self.admission.join(request).await {
             admitted @ JoinReply::Admitted { .. } => {
-                objection(&self.is_expected, &node, asker).await.unwrap_or(admitted)
+                objection(&self.is_expected, &node, joiner).await.unwrap_or(admitted)
             }
             other => other,
         }
     }
 }
 
-/// The answer to `asker` if it is not expected. It is removed first if it was admitted, also by an earlier request. It
+/// The answer to `joiner` if it is not expected. It is removed first if it was admitted, also by an earlier request. It
 /// takes no entries before it knows of its admission, so it is only a learner.
 async fn objection(
     is_expected: &IsExpected,
     node: &Arc<Replica>,
-    asker: openraft_engine::Replica<u64>,
+    joiner: openraft_engine::Replica<u64>,
 ) -> Option<JoinReply<BasicNode>> {
-    let id = asker.node_id;
+    let id = joiner.node_id;
     match is_expected(node.clone(), id).await {
         Ok(true) => return None,
         Ok(false) => {}
         Err(error) => return Some(JoinReply::NotNow { reason: error.to_string() }),
     }
-    if node.raft.metrics().membership.membership.knows(&asker)
+    if node.raft.metrics().membership.membership.knows(&joiner)
         && let Err(error) =
             submit::request::<Option<u64>>(node, LeaderRequest::change(removal(id), VoterCheck::Ask)).await
     {

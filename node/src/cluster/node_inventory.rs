@@ -240,19 +240,19 @@ impl NodeInventory {
         let is_outvoted = self.differences.values().any(|difference| difference.is_outvoted());
         !self.stopped
             && !is_outvoted
-            && self.misfits().next().is_none()
+            && self.quarantined_groups().next().is_none()
             && !self.groups.iter().any(has_failed)
     }
 
     /// If a leader has contradicted the node in some group: why it must stay as it is.
     pub(crate) fn why_to_keep(&self) -> Option<String> {
         let (group, quarantine) =
-            self.misfits().find(|(_, quarantine)| *quarantine == Quarantine::Contradicted)?;
+            self.quarantined_groups().find(|(_, quarantine)| *quarantine == Quarantine::Contradicted)?;
         Some(quarantine.advice(self.id, &format!("group {group}"), false))
     }
 
     /// The groups in which the node takes no part, each with the reason. The group 0 is among them.
-    fn misfits(&self) -> impl Iterator<Item = (u64, Quarantine)> {
+    fn quarantined_groups(&self) -> impl Iterator<Item = (u64, Quarantine)> {
         let groups = self.groups.iter().filter_map(|held| Some((held.info.group, held.quarantine?)));
         self.quarantine.map(|quarantine| (0, quarantine)).into_iter().chain(groups)
     }

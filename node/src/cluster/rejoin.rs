@@ -66,15 +66,15 @@ async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, 
     if let Some(reason) = own.why_to_keep() {
         return Err(reason);
     }
-    let is_sound = own.is_intact();
+    let is_intact = own.is_intact();
     match is_removed(node, &request).await? {
         true => {}
         // It has joined by itself meanwhile.
-        false if is_sound => return Ok(ReplacedNode::TakesPart),
+        false if is_intact => return Ok(ReplacedNode::TakesPart),
         false => return Err("the leader still lists it as a member".to_owned()),
     }
-    let is_new = is_sound && !node.raft.is_initialized();
-    let note = RejoinMarker {
+    let is_new = is_intact && !node.raft.is_initialized();
+    let marker = RejoinMarker {
         old_store: (!is_new).then_some(own.store_id),
         members: request.members.into_values().collect(),
         promote: is_meant_to_vote(node),
@@ -82,9 +82,9 @@ async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, 
         waits: false,
         member: None,
     };
-    rejoining.save_marker(note.clone()).await?;
+    rejoining.save_marker(marker.clone()).await?;
     if is_new {
-        rejoining.requested.send_replace(Some(note));
+        rejoining.requested.send_replace(Some(marker));
         return Ok(ReplacedNode::Joins);
     }
     tracing::warn!(

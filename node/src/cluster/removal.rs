@@ -74,14 +74,14 @@ fn may_remove(change: &MembershipChange<u64, BasicNode>) -> bool {
 }
 
 /// See [`RaftNode::remove`](crate::RaftNode::remove).
-pub(crate) async fn remove(node: &Replica, how: Removal) -> Result<Option<u64>, WriteError> {
-    let check = VoterCheck::skipped_if(how.force);
-    match how.despite_groups {
+pub(crate) async fn remove(node: &Replica, request: Removal) -> Result<Option<u64>, WriteError> {
+    let check = VoterCheck::skipped_if(request.force);
+    match request.despite_groups {
         true => {
-            Box::pin(check_only_replicas(node, how.id)).await?;
-            submit::request(node, LeaderRequest::change(removal(how.id), check)).await
+            Box::pin(check_only_replicas(node, request.id)).await?;
+            submit::request(node, LeaderRequest::change(removal(request.id), check)).await
         }
-        false => change_unless_needed(node, removal(how.id), check).await,
+        false => change_unless_needed(node, removal(request.id), check).await,
     }
 }
 
@@ -125,9 +125,9 @@ pub(crate) fn change_unless_needed(
         if !may_remove(&change) || node.group().is_some() {
             return submit::request(node, LeaderRequest::change(change, check)).await;
         }
-        let _turn = turn_to_remove(node).await;
+        let _guard = lock_removals(node).await;
         let changing = async {
-            let mut is_repeated = false;
+            let mut is_retry = false;
             loop {
                 let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
                 let leaving = leaving(&inventory, &change);
@@ -136,39 +136,39 @@ pub(crate) fn change_unless_needed(
                         .map_err(|reason| WriteError::Refused { reason })?;
                 }
                 check_groups(&inventory, &leaving)?;
-                let changed = change_as_found(node, &inventory, change.clone(), check).await;
-                if let Changed::Done(index) = changed.map_err(|error| in_doubt_if(is_repeated, error))? {
+                let changed = change_if_unchanged(node, &inventory, change.clone(), check).await;
+                if let Changed::Done(index) = changed.map_err(|error| in_doubt_if(is_retry, error))? {
                     return Ok(index);
                 }
-                is_repeated = true;
+                is_retry = true;
             }
         };
-        while_an_inventory_holds(node, changing).await
+        with_inventory_deadline(node, changing).await
     })
 }
 
 /// Lets one removal of this node go on at a time. A leader of an earlier release does not compare the
 /// membership.
-async fn turn_to_remove(node: &Replica) -> MutexGuard<'_, ()> {
-    if let Ok(turn) = Removing::on(&node.host).0.try_lock() {
-        return turn;
+async fn lock_removals(node: &Replica) -> MutexGuard<'_, ()> {
+    if let Ok(guard) = Removing::on(&node.host).0.try_lock() {
+        return guard;
     }
-    let turn = Removing::on(&node.host).0.lock().await;
+    let guard = Removing::on(&node.host).0.lock().await;
     // A follower may not have the earlier removal yet. Without a leader, the change fails anyway.
     let _ = node.confirmed(Consistency::Linearizable).await;
-    turn
+    guard
 }
 
 /// Gives `work` the time for an inventory and a write. So no change begins by an inventory that is older, also if this
 /// process is paused in between.
-pub(crate) fn while_an_inventory_holds<F: Future>(node: &Replica, work: F) -> WithDeadline<F> {
+pub(crate) fn with_inventory_deadline<F: Future>(node: &Replica, work: F) -> WithDeadline<F> {
     let limit = INVENTORY_TIMEOUT + Duration::from_millis(node.host.config.write_timeout_ms);
     deadline::with_timeout(&node.host.env, limit, work)
 }
 
 /// Changes the members if they are still those of `inventory`: another node may have removed one since. If
 /// they are not, waits until this node knows that the other change is finished, or until the deadline.
-pub(crate) async fn change_as_found(
+pub(crate) async fn change_if_unchanged(
     replica: &Replica,
     inventory: &Inventory,
     change: MembershipChange<u64, BasicNode>,
@@ -203,11 +203,11 @@ pub(crate) async fn change_as_found(
     Ok(changed)
 }
 
-/// A request `is_repeated` if the members have changed since its inventory. An attempt of its own, whose answer was lost,
+/// A request `is_retry` if the members have changed since its inventory. An attempt of its own, whose answer was lost,
 /// may have changed them. So it must not say that nothing was written.
-pub(super) fn in_doubt_if(is_repeated: bool, error: WriteError) -> WriteError {
+pub(super) fn in_doubt_if(is_retry: bool, error: WriteError) -> WriteError {
     match error {
-        WriteError::NotWritten { reason } if is_repeated => WriteError::OutcomeUnknown { reason },
+        WriteError::NotWritten { reason } if is_retry => WriteError::OutcomeUnknown { reason },
         error => error,
     }
 }

@@ -26,7 +26,7 @@ use super::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory};
 use super::node_inventory::{HeldReplica, NodeInventory};
 use super::placement;
 use super::rejoin::{REJOIN_PATH, RejoinRequest, ReplacedNode};
-use super::removal::{Removing, change_as_found, in_doubt_if, while_an_inventory_holds};
+use super::removal::{Removing, change_if_unchanged, in_doubt_if, with_inventory_deadline};
 use crate::base::check;
 use crate::base::message::{Address, Changed, LeaderRequest, Outcome, VoterCheck, removal};
 use crate::base::sets::{is_quorum, named};
@@ -34,9 +34,9 @@ use crate::host::replica::Replica;
 use crate::peers::whois::Found;
 
 /// How many groups remove the old replica at the same time.
-const AT_ONCE: usize = 64;
+const REMOVAL_CONCURRENCY: usize = 64;
 /// The pause before the groups that have not done so are asked again.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The result of [`RaftNode::replace_member`](crate::RaftNode::replace_member).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,10 +53,10 @@ pub struct Replacement {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ReplacementPlan {
     /// The node is a sound member.
-    takes_part: bool,
+    is_healthy: bool,
     remove: bool,
     /// The store that is told to join again.
-    tell: Option<StoreId>,
+    store_to_rejoin: Option<StoreId>,
     replicas: Vec<OldReplica>,
 }
 
@@ -98,8 +98,8 @@ fn plan(inventory: &Inventory, id: u64) -> Result<ReplacementPlan, String> {
         return Err(reason);
     }
     let member = inventory.members.get(&id).map(|(store_id, _)| *store_id);
-    let takes_part = found.is_some_and(|node| is_sound(node) && node.is_intact());
-    if !takes_part {
+    let is_healthy = found.is_some_and(|node| is_sound(node) && node.is_intact());
+    if !is_healthy {
         if !is_quorum(&inventory.voter_sets, |voter| {
             voter != id && inventory.answers.get(&voter).is_some_and(is_sound)
         }) {
@@ -127,15 +127,15 @@ fn plan(inventory: &Inventory, id: u64) -> Result<ReplacementPlan, String> {
         }
     }
     Ok(ReplacementPlan {
-        takes_part,
-        remove: member.is_some() && !takes_part,
-        tell: found.filter(|node| node.can_rejoin && !takes_part).map(|node| node.store_id),
-        replicas: old_replicas(inventory, id, takes_part)?,
+        is_healthy,
+        remove: member.is_some() && !is_healthy,
+        store_to_rejoin: found.filter(|node| node.can_rejoin && !is_healthy).map(|node| node.store_id),
+        replicas: old_replicas(inventory, id, is_healthy)?,
     })
 }
 
-/// The replicas that groups name for the node `id`. If it `takes_part`, only those that it no longer has.
-fn old_replicas(inventory: &Inventory, id: u64, takes_part: bool) -> Result<Vec<OldReplica>, String> {
+/// The replicas that groups name for the node `id`. If it `is_healthy`, only those that it no longer has.
+fn old_replicas(inventory: &Inventory, id: u64, is_healthy: bool) -> Result<Vec<OldReplica>, String> {
     let (mut old, mut unnamed) = (Vec::new(), BTreeSet::new());
     // The leaders of planned groups remove void replicas by themselves.
     for group in inventory
@@ -151,7 +151,7 @@ fn old_replicas(inventory: &Inventory, id: u64, takes_part: bool) -> Result<Vec<
             _ => true,
         });
         match (group.id, store_id) {
-            _ if takes_part && still_has => {}
+            _ if is_healthy && still_has => {}
             (Some(group_id), Some(store_id)) => {
                 old.push(OldReplica { group: group.number, group_id, store_id })
             }
@@ -185,7 +185,7 @@ pub(crate) async fn replace_member(
     if let Some(Err(error)) = address.map(|address| check::reachable("the node", address)) {
         return Err(WriteError::Refused { reason: error.to_string() });
     }
-    let confirmed = remove_unless_sound(replica, id, address.map(str::to_owned)).await?;
+    let confirmed = remove_unless_healthy(replica, id, address.map(str::to_owned)).await?;
     let node = replica.clone();
     let finishing = async move { finish_replacement(&node, id, confirmed).await };
     let replaced = replica.host.detached("replacement", finishing).await;
@@ -193,16 +193,16 @@ pub(crate) async fn replace_member(
 }
 
 /// Takes the first step.
-fn remove_unless_sound(
+fn remove_unless_healthy(
     node: &Replica,
     id: u64,
     mut address: Option<String>,
 ) -> BoxFuture<'_, Result<Confirmed, WriteError>> {
     Box::pin(async move {
-        let _turn = Removing::on(&node.host).0.lock().await;
+        let _guard = Removing::on(&node.host).0.lock().await;
         let up_to_date = node.confirmed(Consistency::Linearizable).await;
         let deciding = async {
-            let mut is_repeated = false;
+            let mut is_retry = false;
             loop {
                 let also = address.as_deref().map(|address| (id, address));
                 let inventory = inventory::take(node, also, INVENTORY_TIMEOUT).await;
@@ -213,23 +213,23 @@ fn remove_unless_sound(
                 up_to_date.as_ref().map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
                 address = inventory.members.get(&id).map(|(_, known)| known.clone()).or(address.take());
                 let is_confirmed = match plan.remove {
-                    true => remove_as_found(node, &inventory, id).await,
+                    true => remove_if_unchanged(node, &inventory, id).await,
                     false => is_final(node, &inventory).await,
                 };
-                if is_confirmed.map_err(|error| in_doubt_if(is_repeated, error))? {
+                if is_confirmed.map_err(|error| in_doubt_if(is_retry, error))? {
                     return Ok(Confirmed { inventory, plan, address: address.take() });
                 }
-                is_repeated |= plan.remove;
+                is_retry |= plan.remove;
             }
         };
-        while_an_inventory_holds(node, deciding).await
+        with_inventory_deadline(node, deciding).await
     })
 }
 
 /// Returns `false` if the members are no longer those of `inventory`.
-async fn remove_as_found(replica: &Replica, inventory: &Inventory, id: u64) -> Result<bool, WriteError> {
-    let is_done =
-        change_as_found(replica, inventory, removal(id), VoterCheck::Ask).await? != Changed::OtherMembership;
+async fn remove_if_unchanged(replica: &Replica, inventory: &Inventory, id: u64) -> Result<bool, WriteError> {
+    let is_done = change_if_unchanged(replica, inventory, removal(id), VoterCheck::Ask).await?
+        != Changed::OtherMembership;
     if is_done {
         tracing::info!(node = id, "removed a node from the cluster so that it can rejoin with a new store");
     }
@@ -241,15 +241,15 @@ async fn remove_as_found(replica: &Replica, inventory: &Inventory, id: u64) -> R
 /// for its voters, and answers when a majority has confirmed that it leads.
 async fn is_final(node: &Replica, inventory: &Inventory) -> Result<bool, WriteError> {
     let unchanged =
-        change_as_found(node, inventory, MembershipChange::Batch(Vec::new()), VoterCheck::Ask).await?;
+        change_if_unchanged(node, inventory, MembershipChange::Batch(Vec::new()), VoterCheck::Ask).await?;
     Ok(unchanged == Changed::Done(inventory.membership.map(|stated| stated.index)))
 }
 
 async fn finish_replacement(own: &Replica, id: u64, confirmed: Confirmed) -> Result<Replacement, WriteError> {
     let Confirmed { inventory, plan, address } = confirmed;
-    let node = match plan.tell.zip(address) {
-        Some((store_id, address)) => tell_to_rejoin(own, &inventory, id, store_id, &address).await?,
-        None if plan.takes_part => ReplacedNode::TakesPart,
+    let node = match plan.store_to_rejoin.zip(address) {
+        Some((store_id, address)) => request_rejoin(own, &inventory, id, store_id, &address).await?,
+        None if plan.is_healthy => ReplacedNode::TakesPart,
         None => ReplacedNode::Removed,
     };
     let groups = plan.replicas.iter().map(|replica| replica.group).collect();
@@ -275,7 +275,7 @@ fn check_all_groups_seen(own: &Replica, inventory: &Inventory, id: u64) -> Resul
     )))
 }
 
-async fn tell_to_rejoin(
+async fn request_rejoin(
     node: &Replica,
     inventory: &Inventory,
     id: u64,
@@ -309,23 +309,23 @@ async fn remove_replicas(
     node: &Replica,
     mut inventory: Inventory,
     id: u64,
-    mut left: Vec<OldReplica>,
+    mut remaining: Vec<OldReplica>,
 ) -> Result<(), WriteError> {
-    let (env, patience) = (&node.host.env, Duration::from_millis(node.host.config.write_timeout_ms));
-    let mut end = env.now() + patience;
-    while !left.is_empty() {
-        let before = left.len();
-        left = ask_leaders(node, &inventory, id, left).await;
-        if left.len() < before {
-            end = env.now() + patience;
+    let (env, timeout) = (&node.host.env, Duration::from_millis(node.host.config.write_timeout_ms));
+    let mut end = env.now() + timeout;
+    while !remaining.is_empty() {
+        let before = remaining.len();
+        remaining = ask_leaders(node, &inventory, id, remaining).await;
+        if remaining.len() < before {
+            end = env.now() + timeout;
         } else if env.now() >= end {
-            let groups = named("group", &left.iter().map(|replica| replica.group).collect());
+            let groups = named("group", &remaining.iter().map(|replica| replica.group).collect());
             return Err(unfinished(format!(
                 "no leader has removed the old replica of node {id} from {groups}"
             )));
         }
-        if !left.is_empty() {
-            env.sleep(PAUSE).await;
+        if !remaining.is_empty() {
+            env.sleep(RETRY_PAUSE).await;
             inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
         }
     }
@@ -367,8 +367,8 @@ async fn ask_leaders(own: &Replica, inventory: &Inventory, id: u64, old: Vec<Old
         };
         asked.push(ask.boxed());
     }
-    let left: Vec<_> = stream::iter(asked).buffer_unordered(AT_ONCE).boxed().collect().await;
-    left.into_iter().flatten().collect()
+    let remaining: Vec<_> = stream::iter(asked).buffer_unordered(REMOVAL_CONCURRENCY).boxed().collect().await;
+    remaining.into_iter().flatten().collect()
 }
 
 #[cfg(test)]
@@ -392,10 +392,10 @@ mod tests {
     #[test]
     fn each_call_takes_the_steps_that_are_left() {
         let old = || vec![OldReplica { group: 7, group_id: ClusterId(1), store_id: store(3) }];
-        let steps = |remove, tell: Option<u64>| ReplacementPlan {
-            takes_part: false,
+        let steps = |remove, store_to_rejoin: Option<u64>| ReplacementPlan {
+            is_healthy: false,
             remove,
-            tell: tell.map(store),
+            store_to_rejoin: store_to_rejoin.map(store),
             replicas: old(),
         };
         let mut removed = sound().changed(3, set_back);
@@ -404,7 +404,7 @@ mod tests {
         let mut back = sound().changed(3, wiped);
         back.members.get_mut(&3).unwrap().0 = store(99);
         for (inventory, expected) in [
-            (sound(), ReplacementPlan { takes_part: true, ..ReplacementPlan::default() }),
+            (sound(), ReplacementPlan { is_healthy: true, ..ReplacementPlan::default() }),
             (sound().changed(3, set_back), steps(true, Some(3))),
             (
                 sound().changed(3, |node| node.groups[0].quarantine = Some(Quarantine::LostVote)),
@@ -414,7 +414,7 @@ mod tests {
             (sound().changed(3, wiped), steps(true, Some(99))),
             (cluster(3, &[1, 2]).with(7, &[1, 2, 3]), steps(true, None)),
             (removed, steps(false, Some(3))),
-            (back, ReplacementPlan { takes_part: true, ..steps(false, None) }),
+            (back, ReplacementPlan { is_healthy: true, ..steps(false, None) }),
         ] {
             assert_eq!(plan(&inventory, 3), Ok(expected), "{inventory:?}");
         }

@@ -82,17 +82,17 @@ fn read(dir: &Path) -> Result<FenceRecords, String> {
 /// For the tools: why the state of a replica in `dir` must not be used, if it is fenced.
 #[cfg(feature = "sled")]
 pub(crate) fn why_fenced(dir: &Path, group: u64, store_id: StoreId) -> Option<String> {
-    match read(dir).map(|mut notes| notes.remove(&group)) {
-        Ok(note) => {
-            note.filter(|note| note.store_id == store_id && note.stage != Stage::Replaced).map(|note| {
+    match read(dir).map(|mut records| records.remove(&group)) {
+        Ok(record) => record
+            .filter(|record| record.store_id == store_id && record.stage != Stage::Replaced)
+            .map(|record| {
                 format!(
                     "its state differs from the majority of voters as of entry {} (to use it anyway, move {} \
                  aside)",
-                    note.index,
+                    record.index,
                     dir.join(FILE).display()
                 )
-            })
-        }
+            }),
         Err(unreadable) => Some(unreadable),
     }
 }
@@ -101,7 +101,7 @@ pub(crate) fn why_fenced(dir: &Path, group: u64, store_id: StoreId) -> Option<St
 pub(crate) struct Fences {
     /// Unset if the node fences nothing.
     dir: OnceLock<PathBuf>,
-    notes: Mutex<FenceRecords>,
+    records: Mutex<FenceRecords>,
     /// What the file has.
     saved: Mutex<FenceRecords>,
     /// Whether the last attempt to write the file has failed.
@@ -111,8 +111,8 @@ pub(crate) struct Fences {
 impl Fences {
     /// Switches fencing on. Call this before the first replica starts. An error is a sentence for the operator.
     pub(crate) fn open(&self, dir: &Path) -> Result<(), String> {
-        let notes = read(dir)?;
-        (*self.notes.lock(), *self.saved.lock()) = (notes.clone(), notes);
+        let records = read(dir)?;
+        (*self.records.lock(), *self.saved.lock()) = (records.clone(), records);
         self.dir.get_or_init(|| dir.to_owned());
         Ok(())
     }
@@ -121,14 +121,14 @@ impl Fences {
     pub(crate) fn make(&self, group: u64, store_id: StoreId) -> Option<Arc<StateFence<u64>>> {
         self.dir.get()?;
         let fence = Arc::new(StateFence::default());
-        if let Some(fenced) = self.record_for(group, store_id).and_then(|note| note.fenced()) {
+        if let Some(fenced) = self.record_for(group, store_id).and_then(|record| record.fenced()) {
             fence.raise(fenced);
         }
         Some(fence)
     }
 
     pub(crate) fn record_for(&self, group: u64, store_id: StoreId) -> Option<FenceRecord> {
-        self.notes.lock().get(&group).filter(|note| note.store_id == store_id).cloned()
+        self.records.lock().get(&group).filter(|record| record.store_id == store_id).cloned()
     }
 
     /// The note of a fenced replica of the node in `dir`. One that has failed does not tell its store: then any note of its
@@ -140,16 +140,18 @@ impl Fences {
         group: u64,
         store_id: Option<StoreId>,
     ) -> Result<Option<FenceRecord>, String> {
-        let note = match self.dir.get() {
-            Some(_) => self.notes.lock().get(&group).cloned(),
+        let record = match self.dir.get() {
+            Some(_) => self.records.lock().get(&group).cloned(),
             // An earlier run may have fenced states.
             None => read(dir)?.remove(&group),
         };
-        Ok(note.filter(|note| note.stage != Stage::Replaced && store_id.is_none_or(|it| it == note.store_id)))
+        Ok(record.filter(|record| {
+            record.stage != Stage::Replaced && store_id.is_none_or(|it| it == record.store_id)
+        }))
     }
 
     pub(crate) fn groups(&self) -> Vec<u64> {
-        self.notes.lock().keys().copied().collect()
+        self.records.lock().keys().copied().collect()
     }
 
     /// Fences a state that differs from that of the `donors` after the entry at `index`.
@@ -162,9 +164,9 @@ impl Fences {
     ) {
         let stage =
             if self.record_for(group, store_id).is_some() { Stage::DiffersAgain } else { Stage::Fetches };
-        let note = FenceRecord { store_id, stage, index, donors };
-        self.notes.lock().insert(group, note.clone());
-        fence.raise(note.fenced().expect("both stages are fenced"));
+        let record = FenceRecord { store_id, stage, index, donors };
+        self.records.lock().insert(group, record.clone());
+        fence.raise(record.fenced().expect("both stages are fenced"));
     }
 
     /// The first donors may have left the group.
@@ -174,8 +176,8 @@ impl Fences {
         fence: &StateFence<u64>,
         more: impl Iterator<Item = Replica<u64>>,
     ) {
-        let mut notes = self.notes.lock();
-        let Some(FenceRecord { donors, .. }) = notes.get_mut(&group) else { return };
+        let mut records = self.records.lock();
+        let Some(FenceRecord { donors, .. }) = records.get_mut(&group) else { return };
         for donor in more {
             match donors.iter_mut().find(|known| known.node_id == donor.node_id) {
                 Some(known) => *known = donor,
@@ -188,14 +190,14 @@ impl Fences {
     /// Brings the note of a running replica up to date. Returns whether its state was replaced since the last call. If the
     /// node ends before this is saved, it counts as fenced again.
     pub(crate) fn follow(&self, group: u64, store_id: StoreId, is_raised: bool) -> bool {
-        let mut notes = self.notes.lock();
-        match notes.get_mut(&group) {
-            Some(note) if note.store_id != store_id => {
-                notes.remove(&group);
+        let mut records = self.records.lock();
+        match records.get_mut(&group) {
+            Some(record) if record.store_id != store_id => {
+                records.remove(&group);
                 false
             }
-            Some(note) if !is_raised => {
-                std::mem::replace(&mut note.stage, Stage::Replaced) != Stage::Replaced
+            Some(record) if !is_raised => {
+                std::mem::replace(&mut record.stage, Stage::Replaced) != Stage::Replaced
             }
             _ => false,
         }
@@ -203,15 +205,15 @@ impl Fences {
 
     /// Makes the notes durable, if they have changed.
     pub(crate) async fn save(&self, dir: &Arc<NodeDirectory>) {
-        let notes = self.notes.lock().clone();
-        if notes == *self.saved.lock() {
+        let records = self.records.lock().clone();
+        if records == *self.saved.lock() {
             return;
         }
-        let written = notes.clone();
+        let written = records.clone();
         let result = dir.change_markers(move |dir| write_marker(dir, FILE, &written)).await;
         let had_failed = self.has_failed.swap(result.is_err(), Ordering::Relaxed);
         match result {
-            Ok(()) => *self.saved.lock() = notes,
+            Ok(()) => *self.saved.lock() = records,
             Err(_) if had_failed => {}
             Err(error) => tracing::error!(
                 %error, "cannot write the file `{FILE}` yet. Do not restart this node: it would serve its \

@@ -7,14 +7,14 @@ use openraft_adapters::system::fs::{self, File};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Puts `note` durably in the place of the file `name` in `dir`. After a crash, the file is the old or the new one.
-pub(crate) fn write_marker(dir: &Path, name: &str, note: &impl Serialize) -> io::Result<()> {
+/// Puts `marker` durably in the place of the file `name` in `dir`. After a crash, the file is the old or the new one.
+pub(crate) fn write_marker(dir: &Path, name: &str, marker: &impl Serialize) -> io::Result<()> {
     let unfinished = dir.join(format!("{name}.new"));
     let mut file = File::create(&unfinished)?;
     // An operator may run a tool as root.
     #[cfg(feature = "sled")]
     super::files::give_to_owner(&unfinished);
-    file.write_all(&serde_json::to_vec(note)?)?;
+    file.write_all(&serde_json::to_vec(marker)?)?;
     file.sync_all()?;
     fs::rename(&unfinished, &dir.join(name))?;
     fs::sync_dir(dir)

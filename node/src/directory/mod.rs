@@ -20,12 +20,12 @@ use openraft_adapters::system::thread::{SlowMutex, spawn_blocking};
 pub(crate) struct NodeDirectory {
     path: Option<PathBuf>,
     /// Held while a note is written or removed.
-    note_lock: SlowMutex<()>,
+    marker_lock: SlowMutex<()>,
 }
 
 impl NodeDirectory {
     pub(crate) fn new(path: Option<PathBuf>) -> Arc<Self> {
-        Arc::new(Self { path, note_lock: SlowMutex::new(()) })
+        Arc::new(Self { path, marker_lock: SlowMutex::new(()) })
     }
 
     /// `None` if the program has stores of its own.
@@ -40,7 +40,7 @@ impl NodeDirectory {
     ) -> io::Result<()> {
         let this = self.clone();
         let done = spawn_blocking(move || {
-            let _held = this.note_lock.lock();
+            let _held = this.marker_lock.lock();
             work(this.path().ok_or_else(|| io::Error::other("it uses custom stores"))?)
         });
         done.await?

@@ -34,11 +34,11 @@ const MARGIN: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     /// All forwarded requests to a node share one connection, which stays open for later ones.
-    orders: Exchange,
+    requests: Exchange,
     /// For those that wait for events. They must not take the streams of the others.
     long_polls: Exchange,
     /// Each question has a connection of its own, because another process may listen at the address by now.
-    questions: Exchange,
+    queries: Exchange,
     /// Its connections stay open, so they work when no new one can be made. Unlike a shared one, an unused
     /// one does not delay the shutdown of the other node.
     regular: Exchange,
@@ -51,10 +51,10 @@ pub(crate) struct Forwarder {
     /// For those requests. A connection has a limited number of streams: clients must not take those of forwarded ones,
     /// nor long polls those of other clients.
     #[cfg(feature = "routes")]
-    passed_on: [Exchange; 3],
+    proxied: [Exchange; 3],
 }
 
-/// What a client's request is. This is an index of `Forwarder::passed_on`.
+/// What a client's request is. This is an index of `Forwarder::proxied`.
 #[cfg(feature = "routes")]
 #[derive(Clone, Copy)]
 pub(crate) enum ProxiedKind {
@@ -70,15 +70,15 @@ impl Forwarder {
         let connect: Arc<dyn Connect> = Arc::new(connect);
         let exchange = |kind| Exchange::new(env.clone(), connect.clone(), kind).with_token(token.clone());
         Self {
-            orders: exchange(Connections::Shared),
+            requests: exchange(Connections::Shared),
             long_polls: exchange(Connections::Shared),
-            questions: exchange(Connections::Fresh),
+            queries: exchange(Connections::Fresh),
             regular: exchange(Connections::Reused),
             downloads: exchange(Connections::Shared),
             #[cfg(feature = "routes")]
             suspects: Arc::default(),
             #[cfg(feature = "routes")]
-            passed_on: {
+            proxied: {
                 let (writes, budget) = (exchange(Connections::Shared), budget.clone());
                 let reads = writes.clone().with_answer_memory(move |bytes| budget.take_for_answer(bytes));
                 [writes, reads, exchange(Connections::Shared)]
@@ -96,19 +96,20 @@ impl Forwarder {
         budget: RequestBudget,
         raft: &dyn AnyRaft,
     ) -> Self {
-        let (metrics, own) = (raft.metrics_reader(), raft.replica().store_id);
+        let (metrics, own_store_id) = (raft.metrics_reader(), raft.replica().store_id);
         let plain = Self::new(env.clone(), connect.clone(), token.clone(), budget.clone());
-        let connect = NoDuplicates { connect: Arc::new(connect), forwarder: plain.clone(), metrics, own };
-        Self { questions: plain.questions, regular: plain.regular, ..Self::new(env, connect, token, budget) }
+        let connect =
+            NoDuplicates { connect: Arc::new(connect), forwarder: plain.clone(), metrics, own_store_id };
+        Self { queries: plain.queries, regular: plain.regular, ..Self::new(env, connect, token, budget) }
     }
 
     /// A forwarder that [sends](Self::send) on the connections for long polls.
     pub(crate) fn for_long_polls(&self) -> Self {
-        Self { orders: self.long_polls.clone(), ..self.clone() }
+        Self { requests: self.long_polls.clone(), ..self.clone() }
     }
 
     pub(super) fn env(&self) -> &Env {
-        self.questions.env()
+        self.queries.env()
     }
 
     /// Asks who listens at `address`.
@@ -118,23 +119,23 @@ impl Forwarder {
 
     /// Asks the node at `address` for the JSON at `path`.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, address: &str, path: &str) -> Found<T> {
-        let request = of_a_peer(Method::GET, path);
-        self.questions.ask_once_connected(address, request, whois::TIMEOUT).await.into()
+        let request = peer_request(Method::GET, path);
+        self.queries.ask_once_connected(address, request, whois::TIMEOUT).await.into()
     }
 
     /// Asks the node at `address` whom it could dial. `within` begins when there is a connection.
     pub(crate) async fn ask_for_dials(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
-        self.regular.ask_once_connected(address, of_a_peer(Method::GET, DIALS_PATH), within).await
+        self.regular.ask_once_connected(address, peer_request(Method::GET, DIALS_PATH), within).await
     }
 
     /// The same on a new connection, to find out whether one can be made.
     pub(crate) async fn dial(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
-        self.questions.ask_once_connected(address, of_a_peer(Method::GET, DIALS_PATH), within).await
+        self.queries.ask_once_connected(address, peer_request(Method::GET, DIALS_PATH), within).await
     }
 
     /// Asks the node at `address` for a long answer, and returns when that begins.
     pub(crate) async fn download(&self, address: &str, path: String) -> Result<Response<Incoming>, NoAnswer> {
-        self.downloads.open(address, of_a_peer(Method::GET, path)).await
+        self.downloads.open(address, peer_request(Method::GET, path)).await
     }
 
     /// Sends `message` in JSON to the node at `address`, and waits `within` for its answer.
@@ -145,8 +146,8 @@ impl Forwarder {
         message: &(impl Serialize + Sync),
         within: Duration,
     ) -> Found<T> {
-        let request = of_a_peer(Method::POST, path).body(serde_json::to_vec(message).unwrap_or_default());
-        self.questions.ask_once_connected(address, request, within).await.into()
+        let request = peer_request(Method::POST, path).body(serde_json::to_vec(message).unwrap_or_default());
+        self.queries.ask_once_connected(address, request, within).await.into()
     }
 
     /// Sends a request, encoded, to the node that listens at `target`. `group` is set if the request is for
@@ -156,9 +157,9 @@ impl Forwarder {
         target: &str,
         group: Option<u64>,
         address: Address,
-        order: &[u8],
+        encoded: &[u8],
     ) -> Outcome {
-        let Some(_held) = self.budget.take(order.len()) else {
+        let Some(_held) = self.budget.take(encoded.len()) else {
             let limit = self.budget.limit();
             return Outcome::Overloaded(format!(
                 "writes waiting for the leader {target} have used up their budget of {limit} bytes: try \
@@ -166,15 +167,17 @@ impl Forwarder {
             ));
         };
         let mut body = postcard::to_stdvec(&address).unwrap_or_default();
-        body.extend_from_slice(order);
+        body.extend_from_slice(encoded);
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
-        let request = of_a_peer(Method::POST, format!("{REQUEST_PATH}{query}")).body(body);
+        let request = peer_request(Method::POST, format!("{REQUEST_PATH}{query}")).body(body);
         let within = Duration::from_millis(address.within_ms);
-        let answer = match postcard::from_bytes::<LeaderRequest>(order)
-            .is_ok_and(|order| order.begins_only_in_time())
+        let answer = match postcard::from_bytes::<LeaderRequest>(encoded)
+            .is_ok_and(|encoded| encoded.begins_only_in_time())
         {
-            true => Box::pin(self.orders.order(target, request, deadline::cap_timeout(within), MARGIN)).await,
-            false => self.orders.ask(target, request, within + MARGIN).await,
+            true => {
+                Box::pin(self.requests.order(target, request, deadline::cap_timeout(within), MARGIN)).await
+            }
+            false => self.requests.ask(target, request, within + MARGIN).await,
         };
         match answer {
             Ok(answer) if answer.status.is_success() => {
@@ -210,7 +213,7 @@ impl Forwarder {
                 "too many requests are waiting for other nodes: try again later".to_owned(),
             ));
         };
-        let exchange = &self.passed_on[kind as usize];
+        let exchange = &self.proxied[kind as usize];
         let answer = self.suspects.ask(exchange, target, request.body(body), within, is_short).await;
         answer.map_err(|error| {
             // A read has no effect.
@@ -222,7 +225,7 @@ impl Forwarder {
 }
 
 /// A request whose connection may take one of the places that a node keeps for its peers.
-fn of_a_peer(method: Method, path: impl Into<String>) -> Request {
+fn peer_request(method: Method, path: impl Into<String>) -> Request {
     Request::new(method, path).header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0.into())
 }
 

@@ -23,7 +23,7 @@ pub(super) struct NoDuplicates {
     /// Of this node's replica of the group 0.
     pub(super) metrics: MetricsReader,
     /// Its store. An old membership may name another.
-    pub(super) own: StoreId,
+    pub(super) own_store_id: StoreId,
 }
 
 impl NoDuplicates {
@@ -39,9 +39,9 @@ impl NoDuplicates {
         let Found::Node(status) = self.forwarder.whois(address).await else { return None };
         let NodeStatus { store_id, members: theirs, .. } = *status;
         // This node may not know yet that the member was replaced. The new store then knows this one.
-        let own = self.own.to_string();
+        let own_store_id = self.own_store_id.to_string();
         let is_stranger =
-            !theirs.is_empty() && theirs.iter().all(|other| other.store_id.as_ref() != Some(&own));
+            !theirs.is_empty() && theirs.iter().all(|other| other.store_id.as_ref() != Some(&own_store_id));
         (store_id != member.store_id.to_string() && is_stranger).then_some(*id)
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// A body that has fallen behind the least rate by this much is ended if another one needs its memory.
-const MAKES_ROOM_BEHIND: Duration = Duration::from_secs(1);
+const EVICTABLE_LAG: Duration = Duration::from_secs(1);
 
 /// Takes bytes of the node's budget until the result is dropped, or says why it cannot.
 pub(crate) type Reserve<'a> = &'a (dyn Fn(u64) -> Result<Box<dyn Send>, String> + Sync);
@@ -34,10 +34,10 @@ struct Holders {
 struct Holder {
     bytes: u64,
     /// Until when the body has kept the least rate.
-    kept: Timestamp,
+    on_pace_until: Timestamp,
     _reserved: Box<dyn Send>,
     /// The body is ended when this is dropped.
-    stays: oneshot::Sender<()>,
+    evict_on_drop: oneshot::Sender<()>,
 }
 
 impl Holders {
@@ -46,9 +46,9 @@ impl Holders {
     }
 
     /// Ends the body that is furthest behind, if that is far enough. Returns whether there was one.
-    fn end_slowest(&mut self, now: Timestamp) -> bool {
-        let slowest = self.by_number.iter().map(|(number, holder)| (holder.kept, *number)).min();
-        let behind = slowest.filter(|(kept, _)| now.since(*kept) >= MAKES_ROOM_BEHIND);
+    fn evict_slowest(&mut self, now: Timestamp) -> bool {
+        let slowest = self.by_number.iter().map(|(number, holder)| (holder.on_pace_until, *number)).min();
+        let behind = slowest.filter(|(on_pace_until, _)| now.since(*on_pace_until) >= EVICTABLE_LAG);
         behind.and_then(|(_, number)| self.remove(number)).is_some()
     }
 }
@@ -68,7 +68,7 @@ impl BodyMemory {
 pub(super) struct Upload<'a> {
     memory: &'a BodyMemory,
     reserve: Reserve<'a>,
-    /// Its number among the holders, and the other end of [`Holder::stays`].
+    /// Its number among the holders, and the other end of [`Holder::evict_on_drop`].
     held: Option<(u64, oneshot::Receiver<()>)>,
 }
 
@@ -77,16 +77,23 @@ impl<'a> Upload<'a> {
         Self { memory, reserve, held: None }
     }
 
-    /// From now on the body holds `bytes` in all. It has kept the least rate until `kept`.
+    /// From now on the body holds `bytes` in all. It has kept the least rate until `on_pace_until`.
     ///
     /// # Errors
     /// Why there is no room. Call [`release`](Self::release) then.
-    pub(super) fn hold(&mut self, bytes: u64, kept: Timestamp, now: Timestamp) -> Result<(), String> {
+    pub(super) fn hold(
+        &mut self,
+        bytes: u64,
+        on_pace_until: Timestamp,
+        now: Timestamp,
+    ) -> Result<(), String> {
         let (limit, mut holders) = (self.memory.limit, self.memory.holders.lock());
-        let earlier =
-            self.held.as_ref().and_then(|(number, _)| Some((*number, holders.remove(*number)?.stays)));
+        let earlier = self
+            .held
+            .as_ref()
+            .and_then(|(number, _)| Some((*number, holders.remove(*number)?.evict_on_drop)));
         while holders.bytes > 0 && holders.bytes + bytes > limit {
-            if !holders.end_slowest(now) {
+            if !holders.evict_slowest(now) {
                 return Err(format!(
                     "other incoming requests are using {} of the {limit} bytes of memory available for \
                      request bodies: retry later, or raise memory_budget_bytes",
@@ -95,14 +102,14 @@ impl<'a> Upload<'a> {
             }
         }
         let reserved = (self.reserve)(bytes.min(self.memory.share.saturating_sub(holders.bytes)))?;
-        let (number, stays) = earlier.unwrap_or_else(|| {
-            let (stays, ended) = oneshot::channel();
+        let (number, evict_on_drop) = earlier.unwrap_or_else(|| {
+            let (evict_on_drop, evicted) = oneshot::channel();
             holders.last_number += 1;
-            self.held = Some((holders.last_number, ended));
-            (holders.last_number, stays)
+            self.held = Some((holders.last_number, evicted));
+            (holders.last_number, evict_on_drop)
         });
         holders.bytes += bytes;
-        holders.by_number.insert(number, Holder { bytes, kept, _reserved: reserved, stays });
+        holders.by_number.insert(number, Holder { bytes, on_pace_until, _reserved: reserved, evict_on_drop });
         Ok(())
     }
 
@@ -116,7 +123,7 @@ impl<'a> Upload<'a> {
     /// Completes when another body has taken this one's memory.
     pub(super) async fn evicted(&mut self) {
         match &mut self.held {
-            Some((_, ended)) => drop(ended.await),
+            Some((_, evicted)) => drop(evicted.await),
             None => pending().await,
         }
     }

@@ -1,6 +1,6 @@
 //! Reads the bodies of requests, so that no client can hold a node still with one.
 //!
-//! - A body must arrive at [`MIN_RATE`]. One that has fallen behind by [`ENDED_BEHIND`] is ended.
+//! - A body must arrive at [`MIN_RATE`]. One that has fallen behind by [`MAX_LAG`] is ended.
 //! - It takes memory of the budget as its bytes arrive, not as its sender announces them.
 //! - It never waits for memory. If there is too little, bodies that have fallen behind are ended, or else it
 //!   is refused.
@@ -27,7 +27,7 @@ use self::memory::{BodyMemory, Reserve, Upload};
 /// In bytes a second.
 const MIN_RATE: u64 = 8 << 10;
 /// As long as a client may take for the head of a request.
-const ENDED_BEHIND: Duration = Duration::from_secs(30);
+const MAX_LAG: Duration = Duration::from_secs(30);
 /// A body of up to this size takes nothing of the budget, so small requests are read whatever other clients
 /// hold. The buffers of a connection are larger than that.
 pub(crate) const FREE_BYTES: usize = 16 << 10;
@@ -117,7 +117,7 @@ fn share_of(config: &Config) -> u64 {
 
 /// Until when a body has kept the least rate, after `bytes` more have arrived at `now`. Being fast earns no
 /// credit: a body that falls silent is behind from then on.
-fn kept_until(before: Timestamp, bytes: usize, now: Timestamp) -> Timestamp {
+fn advance_pace(before: Timestamp, bytes: usize, now: Timestamp) -> Timestamp {
     now.min(before + Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / MIN_RATE))
 }
 
@@ -136,13 +136,13 @@ where
     let announced = body.size_hint().lower();
     // What has arrived, or why it is thrown away.
     let mut arrived = if announced > limit { Err(too_large(None)) } else { Ok(BytesMut::new()) };
-    let (mut size, mut kept) = (0, env.now());
+    let (mut size, mut on_pace_until) = (0, env.now());
     loop {
         let frame = tokio::select! {
             biased;
             () = upload.evicted() => None,
             frame = body.frame() => Some(frame),
-            () = async { env.sleep_until(kept + ENDED_BEHIND).await } => None,
+            () = async { env.sleep_until(on_pace_until + MAX_LAG).await } => None,
         };
         let chunk = match frame {
             Some(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
@@ -151,18 +151,20 @@ where
             }
             Some(None) => break,
             None => {
-                return Err(arrived.err().unwrap_or(BodyError::TooSlow { behind: env.now().since(kept) }));
+                return Err(arrived
+                    .err()
+                    .unwrap_or(BodyError::TooSlow { behind: env.now().since(on_pace_until) }));
             }
         };
         let now = env.now();
-        (size, kept) = (size + chunk.len() as u64, kept_until(kept, chunk.len(), now));
+        (size, on_pace_until) = (size + chunk.len() as u64, advance_pace(on_pace_until, chunk.len(), now));
         arrived = arrived.and_then(|mut bytes| {
             if size > limit {
                 return Err(too_large(None));
             }
             // A body that is complete waits for nothing, and its write takes memory of its own.
             if size > FREE_BYTES as u64 && !body.is_end_stream() {
-                upload.hold(size, kept, now).map_err(|reason| BodyError::Overloaded { reason })?;
+                upload.hold(size, on_pace_until, now).map_err(|reason| BodyError::Overloaded { reason })?;
             }
             bytes.extend_from_slice(&chunk);
             Ok(bytes)

@@ -27,9 +27,9 @@ use crate::erased::metrics::{Metrics, MetricsReader};
 use crate::erased::raft::AnyRaft;
 
 /// The pause before a leader tries again to raise the version.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a request for a session waits for the version.
-const SESSION_WAITS: Duration = Duration::from_secs(2);
+const SESSION_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How the version of a new cluster is raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,9 +138,11 @@ impl Versions {
             RaisePlan::Agreed { version, .. } => version,
             RaisePlan::Ask => self.first.unwrap_or(ClusterVersion::NEWEST),
         };
-        let is_over = |m: &Metrics| self.committed(m) >= to || (plan == RaisePlan::Ask && m.follows());
+        let is_over = |metrics: &Metrics| {
+            self.committed(metrics) >= to || (plan == RaisePlan::Ask && metrics.follows())
+        };
         loop {
-            let due = raft.wait_for(|m| is_over(m) || m.leads());
+            let due = raft.wait_for(|metrics| is_over(metrics) || metrics.leads());
             if is_over(&due.await?) {
                 return Some(());
             }
@@ -154,7 +156,7 @@ impl Versions {
                 RaiseAttempt::Raised => {
                     // The plan must not end before the core has published the entry: the token would not be
                     // demanded in between.
-                    raft.wait_for(|m| self.committed(m) >= to).await?;
+                    raft.wait_for(|metrics| self.committed(metrics) >= to).await?;
                     return Some(());
                 }
                 RaiseAttempt::Impossible => return Some(()),
@@ -163,7 +165,7 @@ impl Versions {
                     self.lacks_an_answer.store(attempt == RaiseAttempt::LacksAnAnswer, Ordering::Relaxed)
                 }
             }
-            self.env.sleep(PAUSE).await;
+            self.env.sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -173,7 +175,8 @@ impl Versions {
     /// # Errors
     /// If it is still on its way. The client should ask again.
     pub(crate) async fn await_sessions(&self, raft: &dyn AnyRaft, within: Duration) -> Result<(), String> {
-        let has_sessions = |m: &Metrics| m.membership.membership.version() >= ClusterVersion::SESSIONS;
+        let has_sessions =
+            |metrics: &Metrics| metrics.membership.membership.version() >= ClusterVersion::SESSIONS;
         if has_sessions(&raft.metrics()) {
             return Ok(());
         }
@@ -188,10 +191,10 @@ impl Versions {
                     RaiseAttempt::Raised | RaiseAttempt::Impossible | RaiseAttempt::Ended => break,
                     attempt => lacks_an_answer = attempt == RaiseAttempt::LacksAnAnswer,
                 }
-                self.env.sleep(PAUSE).await;
+                self.env.sleep(RETRY_PAUSE).await;
             }
         };
-        let in_time = self.env.timeout(within.min(SESSION_WAITS), raised).await.is_ok();
+        let in_time = self.env.timeout(within.min(SESSION_WAIT_MAX), raised).await.is_ok();
         // A member may be silent for ever. Then the true answer is that there are no sessions.
         if in_time || lacks_an_answer || self.lacks_an_answer.load(Ordering::Relaxed) {
             return Ok(());
@@ -222,7 +225,7 @@ enum RaiseAttempt {
     /// A member has not shown which version it knows.
     LacksAnAnswer,
     /// Another change is under way, or another node leads.
-    NotNow,
+    Busy,
     Ended,
 }
 
@@ -234,7 +237,7 @@ impl RaiseAttempt {
                 if behind.values().all(Option::is_none) { Self::LacksAnAnswer } else { Self::Impossible }
             }
             Err(CallError::Fatal(_)) => Self::Ended,
-            Err(_) => Self::NotNow,
+            Err(_) => Self::Busy,
         }
     }
 }

@@ -21,9 +21,9 @@ pub(crate) struct Fork {
 
 impl Fork {
     pub(super) fn advice(&self) -> String {
-        let Self { group, leaders: [one, other] } = self;
+        let Self { group, leaders: [first_id, second_id] } = self;
         format!(
-            "nodes {one} and {other} both lead group {group}, with different data, because one of them was rolled back to \
+            "nodes {first_id} and {second_id} both lead group {group}, with different data, because one of them was rolled back to \
              an older copy of its directory: stop that one, and keep its directory for the writes that it has accepted since"
         )
     }
@@ -42,11 +42,11 @@ impl FoundGroup<'_> {
             held.role() == ReplicaRole::Leader && held.group_id.is_some() && self.is_backed(held)
         };
         let mut leaders = self.replicas.iter().filter(|(_, held)| leads(held));
-        let ((one, first), (other, second)) = (leaders.next()?, leaders.next()?);
+        let ((first_id, first), (second_id, second)) = (leaders.next()?, leaders.next()?);
         let voters = |held: &HeldReplica| held.voter_sets.iter().flatten().copied().collect::<BTreeSet<_>>();
         voters(first)
             .is_disjoint(&voters(second))
-            .then_some(Fork { group: self.number, leaders: [*one, *other] })
+            .then_some(Fork { group: self.number, leaders: [*first_id, *second_id] })
     }
 }
 

@@ -107,7 +107,7 @@ fn groups(numbers: &[u64]) -> String {
     named("group", &numbers.iter().copied().collect())
 }
 
-fn bearing(failures: usize) -> String {
+fn describe_tolerance(failures: usize) -> String {
     match failures {
         0 => "it cannot tolerate a node failure".to_owned(),
         1 => "it can tolerate 1 node failure".to_owned(),
@@ -120,9 +120,9 @@ impl GroupsHealth {
     /// there are none.
     pub fn faults(&self) -> Vec<String> {
         let leaderless = (!self.leaderless.is_empty())
-            .then(|| format!("no leader in {}{}", groups(&self.leaderless), self.of_silent_nodes()));
+            .then(|| format!("no leader in {}{}", groups(&self.leaderless), self.silent_nodes_suffix()));
         let awaiting = (!self.awaiting_slots.is_empty())
-            .then(|| format!("{}{}", self.of_slots(), self.of_silent_nodes()));
+            .then(|| format!("{}{}", self.describe_awaited_slots(), self.silent_nodes_suffix()));
         leaderless
             .into_iter()
             .chain(awaiting)
@@ -141,19 +141,24 @@ impl GroupsHealth {
     pub(crate) fn brief(&self) -> String {
         let share = |which: &[u64]| which.iter().filter(|group| **group != GROUP).count();
         let lead = match (self.verdict, self.leaderless.len()) {
-            (Some(Verdict::Down), 0) if !self.awaiting_slots.is_empty() => self.of_slots(),
+            (Some(Verdict::Down), 0) if !self.awaiting_slots.is_empty() => self.describe_awaited_slots(),
             (Some(Verdict::Down), 0) => "it has no leader".to_owned(),
             (Some(Verdict::Down), count) => format!("no leader in {count} of {} groups", self.groups),
-            _ => bearing(self.bears_failures),
+            _ => describe_tolerance(self.bears_failures),
         };
         let thin = Some(share(&self.too_few_replicas)).filter(|count| *count > 0);
         let thin = thin.map(|count| format!("; too few replicas in {count} of {} groups", self.groups));
         let verdict = self.verdict.map(|verdict| format!("the cluster is {verdict}: "));
         let (verdict, thin) = (verdict.unwrap_or_default(), thin.unwrap_or_default());
-        format!("{verdict}{lead}{thin}{}{}{}", self.of_lag(), self.of_refusals(), self.of_silent_nodes())
+        format!(
+            "{verdict}{lead}{thin}{}{}{}",
+            self.lag_suffix(),
+            self.refusal_suffix(),
+            self.silent_nodes_suffix()
+        )
     }
 
-    fn of_slots(&self) -> String {
+    fn describe_awaited_slots(&self) -> String {
         format!(
             "the plan has not confirmed the slots of {} since the recovery: run `raftctl groups resize` to \
              see why",
@@ -161,7 +166,7 @@ impl GroupsHealth {
         )
     }
 
-    fn of_lag(&self) -> String {
+    fn lag_suffix(&self) -> String {
         match self.behind.is_empty() {
             true => String::new(),
             false => {
@@ -170,7 +175,7 @@ impl GroupsHealth {
         }
     }
 
-    fn of_refusals(&self) -> &'static str {
+    fn refusal_suffix(&self) -> &'static str {
         if self.refusing.is_empty() {
             ""
         } else {
@@ -178,7 +183,7 @@ impl GroupsHealth {
         }
     }
 
-    fn of_silent_nodes(&self) -> String {
+    fn silent_nodes_suffix(&self) -> String {
         match self.silent.is_empty() {
             true => String::new(),
             false => {
@@ -187,14 +192,14 @@ impl GroupsHealth {
         }
     }
 
-    /// Sets the verdict and the summary. `is_led` is about the group 0.
-    fn judged(self, is_led: bool) -> Self {
+    /// Sets the verdict and the summary. `has_group_0_leader` is about the group 0.
+    fn with_status(self, has_group_0_leader: bool) -> Self {
         let leaderless: Vec<u64> =
-            (!is_led).then_some(GROUP).into_iter().chain(self.leaderless.clone()).collect();
+            (!has_group_0_leader).then_some(GROUP).into_iter().chain(self.leaderless.clone()).collect();
         let has_faults = !(self.misfits.is_empty() && self.undialled.is_empty());
         let (verdict, mut summary) = match (leaderless.is_empty(), self.bears_failures) {
             (false, _) => (Verdict::Down, format!("no leader in {}", groups(&leaderless))),
-            (true, _) if !self.awaiting_slots.is_empty() => (Verdict::Down, self.of_slots()),
+            (true, _) if !self.awaiting_slots.is_empty() => (Verdict::Down, self.describe_awaited_slots()),
             (true, bears) => (
                 if has_faults
                     || !self.too_few_replicas.is_empty()
@@ -207,7 +212,7 @@ impl GroupsHealth {
                 } else {
                     Verdict::Healthy
                 },
-                bearing(bears),
+                describe_tolerance(bears),
             ),
         };
         for (what, which) in
@@ -226,16 +231,16 @@ impl GroupsHealth {
         let gaps = if self.uncompared.is_empty() { "" } else { "; some replicas are not being compared" };
         let summary = format!(
             "the cluster is {verdict}: {summary}{faults}{states}{gaps}{}{}{}",
-            self.of_lag(),
-            self.of_refusals(),
-            self.of_silent_nodes()
+            self.lag_suffix(),
+            self.refusal_suffix(),
+            self.silent_nodes_suffix()
         );
         Self { verdict: Some(verdict), summary, ..self }
     }
 }
 
 /// How many of the `working` voters may fail. `None` if they are no majority.
-fn spare(voter_sets: &[BTreeSet<u64>], working: &BTreeSet<u64>) -> Option<usize> {
+fn tolerated_failures(voter_sets: &[BTreeSet<u64>], working: &BTreeSet<u64>) -> Option<usize> {
     let of_set = |voters: &BTreeSet<u64>| (voters & working).len().checked_sub(voters.len() / 2 + 1);
     voter_sets.iter().map(of_set).min().flatten()
 }
@@ -247,18 +252,19 @@ impl Inventory {
     }
 
     fn health_with(&self, forks: &[Fork]) -> GroupsHealth {
-        let (all, living) = (self.groups(), self.live_groups());
-        let (led, leaderless): (Vec<_>, Vec<_>) = living.iter().partition(|group| group.leader().is_some());
-        let unseen = self.unseen(&living).map(|(group, _)| group);
+        let (all, live) = (self.groups(), self.live_groups());
+        let (led, leaderless): (Vec<_>, Vec<_>) = live.iter().partition(|group| group.leader().is_some());
+        let unseen = self.unseen(&live).map(|(group, _)| group);
         let leaderless: BTreeSet<u64> = leaderless.iter().map(|group| group.number).chain(unseen).collect();
         let own = all.iter().filter(|group| !self.planned.contains_key(&group.number));
         let own_voters = self.working_in_group_0();
-        let is_led = self.has_leader && spare(&self.voter_sets, &own_voters).is_some();
+        let has_group_0_leader =
+            self.has_leader && tolerated_failures(&self.voter_sets, &own_voters).is_some();
         let is_whole = self.voter_sets.iter().all(|voters| voters.is_subset(&own_voters));
         let voters = led.iter().map(|group| (group.number, group.voters()));
         let spares = voters
             .chain([(GROUP, (self.voter_sets.clone(), own_voters))])
-            .map(|(group, (sets, working))| spare(&sets, &self.lag.current(group, &working)));
+            .map(|(group, (sets, working))| tolerated_failures(&sets, &self.lag.current(group, &working)));
         let thin = led.iter().filter(|group| self.has_too_few(group)).map(|group| group.number);
         let moves = |group: &u64| self.planned.get(group).is_some_and(|planned| !planned.is_settled);
         let awaits_slots = |group: &FoundGroup<'_>| {
@@ -277,7 +283,11 @@ impl Inventory {
         });
         let differences = self.answers.iter().map(|(id, node_inventory)| (*id, &node_inventory.differences));
         let health = GroupsHealth {
-            bears_failures: spares.min().flatten().filter(|_| is_led && leaderless.is_empty()).unwrap_or(0),
+            bears_failures: spares
+                .min()
+                .flatten()
+                .filter(|_| has_group_0_leader && leaderless.is_empty())
+                .unwrap_or(0),
             groups: own.count() + self.planned.values().filter(|planned| !planned.is_spare).count(),
             awaiting_slots: led
                 .iter()
@@ -285,7 +295,11 @@ impl Inventory {
                 .map(|group| group.number)
                 .collect(),
             leaderless: leaderless.into_iter().collect(),
-            too_few_replicas: (is_led && !is_whole).then_some(GROUP).into_iter().chain(thin).collect(),
+            too_few_replicas: (has_group_0_leader && !is_whole)
+                .then_some(GROUP)
+                .into_iter()
+                .chain(thin)
+                .collect(),
             behind: self.lag.nodes(),
             needed_by: self.needed_by(),
             moving: led.iter().map(|group| group.number).filter(moves).collect(),
@@ -301,7 +315,7 @@ impl Inventory {
                 .collect(),
             ..GroupsHealth::default()
         };
-        health.judged(is_led)
+        health.with_status(has_group_0_leader)
     }
 
     /// A planned group has a further voter while one moves.
@@ -316,10 +330,10 @@ impl Inventory {
 
 /// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).
 pub(crate) async fn groups_health(node: &Replica, within: Duration) -> GroupsHealth {
-    judge(node, &take_with_lag(node, within).await, within).await
+    assess(node, &take_with_lag(node, within).await, within).await
 }
 
-async fn judge(node: &Replica, inventory: &Inventory, within: Duration) -> GroupsHealth {
+async fn assess(node: &Replica, inventory: &Inventory, within: Duration) -> GroupsHealth {
     let forks = forks::find(node, inventory, within / 2).await;
     let awaits_plan = placement::on(&node.host).is_some_and(|plan| plan.is_awaited(node));
     let health = GroupsHealth { awaits_plan, ..inventory.health_with(&forks) };
@@ -331,8 +345,8 @@ async fn judge(node: &Replica, inventory: &Inventory, within: Duration) -> Group
 #[cfg(feature = "routes")]
 pub(crate) async fn group_map(node: &Replica) -> GroupMap {
     let inventory = take_with_lag(node, super::INVENTORY_TIMEOUT).await;
-    let living = inventory.live_groups();
-    let found = living.iter().map(|group| {
+    let live = inventory.live_groups();
+    let found = live.iter().map(|group| {
         let (voter_sets, working) = group.voters();
         GroupPlace {
             group: group.number,
@@ -342,13 +356,13 @@ pub(crate) async fn group_map(node: &Replica) -> GroupMap {
             load: group.load(),
         }
     });
-    let unseen = inventory.unseen(&living).map(|(group, holders)| GroupPlace {
+    let unseen = inventory.unseen(&live).map(|(group, holders)| GroupPlace {
         group,
         leader: None,
         voters: holders.iter().copied().collect(),
         working: BTreeSet::new(),
         load: None,
     });
-    let health = judge(node, &inventory, super::INVENTORY_TIMEOUT).await;
+    let health = assess(node, &inventory, super::INVENTORY_TIMEOUT).await;
     GroupMap { places: found.chain(unseen).collect(), brief: health.brief(), health }
 }

@@ -2,7 +2,7 @@
 //! for its majority commits nothing until it has caught up, so reports of fault tolerance leave them out.
 //!
 //! Lag is measured in time, because no number of entries or bytes suits every link and every number of groups: a voter is
-//! behind if it does not get what another replica already had within [`CATCHES_UP_WITHIN`]. Only log ids are compared, so
+//! behind if it does not get what another replica already had within [`CATCH_UP_TIMEOUT`]. Only log ids are compared, so
 //! this also works with nodes of earlier releases, apart from group 0.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use crate::cluster::node_inventory::{self, NodeInventory};
 use crate::host::replica::Replica;
 use crate::peers::members::ask_each;
 
-const CATCHES_UP_WITHIN: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Under load, some voter always lacks the latest entries for a moment. So the first pause is short.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(400));
 
@@ -95,8 +95,8 @@ impl Inventory {
     pub(super) fn needed_by(&self) -> BTreeMap<u64, Vec<u64>> {
         let mut needed: BTreeMap<_, _> = self.members.keys().map(|id| (*id, BTreeSet::new())).collect();
         let mut add = |group: u64, id: &u64| needed.get_mut(id).map(|groups| groups.insert(group));
-        let living = self.live_groups();
-        let memberships = living
+        let live = self.live_groups();
+        let memberships = live
             .iter()
             .flat_map(|group| group.witnesses().map(|witness| (group.number, group.voters_by(witness))));
         let own = (GROUP, (self.voter_sets.clone(), self.working_in_group_0()));
@@ -109,7 +109,7 @@ impl Inventory {
                 }
             }
         }
-        for (group, holders) in self.unseen(&living) {
+        for (group, holders) in self.unseen(&live) {
             holders.iter().for_each(|id| _ = add(group, id));
         }
         needed.into_iter().map(|(id, groups)| (id, groups.into_iter().collect())).collect()
@@ -129,7 +129,7 @@ impl NodeInventory {
 /// time to catch up.
 pub(crate) async fn take_with_lag(node: &Replica, within: Duration) -> Inventory {
     let (env, mut pauses) = (&node.host.env, PAUSES);
-    let end = env.now() + CATCHES_UP_WITHIN.min(within);
+    let end = env.now() + CATCH_UP_TIMEOUT.min(within);
     let inventory = take(node, None, within).await;
     let mut lag = Lag::of(&inventory);
     while !lag.0.is_empty() {

@@ -219,11 +219,10 @@ impl Inventory {
             loses_all || group.witnesses().any(loses_majority)
         };
         let groups = self.groups();
-        let living = self.live_groups();
-        let unseen =
-            self.unseen(&living).filter(|(_, holders)| holders.iter().any(|id| leaving.contains(id)));
+        let live = self.live_groups();
+        let unseen = self.unseen(&live).filter(|(_, holders)| holders.iter().any(|id| leaving.contains(id)));
         // If a group is lost, the replicas of ended ones may have the last copies of its rows.
-        let needs_ended = !self.keeps_all_planned(&living, stays);
+        let needs_ended = !self.keeps_all_planned(&live, stays);
         groups
             .iter()
             .filter(|group| endangered(group) && (needs_ended || !self.has_ended(group)))
@@ -240,9 +239,9 @@ impl Inventory {
         is_obsolete && !group.has_majority(|_| true)
     }
 
-    /// Whether every planned group that has slots is among the `living` ones, with a majority on the nodes that `stays` accepts.
-    fn keeps_all_planned(&self, living: &[FoundGroup<'_>], stays: impl Fn(u64) -> bool) -> bool {
-        let serving = living.iter().filter(|group| group.has_majority(&stays));
+    /// Whether every planned group that has slots is among the `live` ones, with a majority on the nodes that `stays` accepts.
+    fn keeps_all_planned(&self, live: &[FoundGroup<'_>], stays: impl Fn(u64) -> bool) -> bool {
+        let serving = live.iter().filter(|group| group.has_majority(&stays));
         let serving: BTreeSet<u64> = serving.map(|group| group.number).collect();
         self.planned.iter().all(|(number, planned)| planned.is_spare || serving.contains(number))
     }
