@@ -1,4 +1,4 @@
-//! The backup of a cluster: finds its groups, and takes each from a node that has it, one after the other.
+//! Backs up a whole cluster: finds its groups, and streams each in turn from a node that has a replica of it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,47 +26,52 @@ use crate::plan::driver::slots::hold::Hold;
 use crate::plan::local::guards::serving_replica;
 use crate::plan::local::own_groups::may_have_own_groups;
 
-/// How long a group may be without a node that gives its backup. An election or a move takes less.
+/// How long to keep searching for a node that can back up a group. An election or a move takes less.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause before the members are asked again.
+/// The pause before the members are queried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How often a client that waits for the next group gets a sign of life.
+/// How often an empty line is sent to a client that is waiting for the next group.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The largest error that is read from another node.
+/// The largest error body that is read from another node.
 const MAX_ERROR_BYTES: usize = 16 << 10;
 
-/// The nodes that have not given a group of this backup. They are asked last, because they may hang.
+/// The nodes that have failed to serve a group of this backup. They are tried last, because they may hang.
 type FailedNodes = Arc<Mutex<BTreeSet<u64>>>;
 
-/// Where a group can be had.
+/// The nodes that can back up a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Source {
     pub(super) group_id: ClusterId,
-    /// Ids and addresses, the best first.
+    /// Ids and addresses, starting with the replica that has applied the most.
     pub(super) nodes: Vec<(u64, String)>,
 }
 
 impl Inventory {
-    /// Whether a node that answers has a group outside a plan.
+    /// Whether a responding node has a group outside the plan.
     pub(crate) fn has_own_groups(&self) -> bool {
         self.live_groups().iter().any(|group| !self.planned.contains_key(&group.number))
     }
 
-    /// The source of each group, or why a backup would not have all. If the cluster `has_own_groups`, a silent node may
-    /// have one that no other knows.
+    /// Returns the source of each group, or why a backup would be incomplete. If the cluster `has_own_groups`, an
+    /// unreachable node may have a group that no other node knows about.
     pub(crate) fn sources(
         &self,
         consistency: Consistency,
         has_own_groups: bool,
     ) -> Result<BTreeMap<u64, Source>, String> {
-        let (groups, is_stale) = (self.live_groups(), consistency == Consistency::Stale);
-        let numbers: BTreeSet<u64> = groups.iter().map(|it| it.number).chain(self.needed_groups()).collect();
+        let groups = self.live_groups();
+        let is_stale = consistency == Consistency::Stale;
         if let Some(duplicate) = duplicate_number(&groups) {
             return Err(format!("two groups have the number {duplicate}: destroy one of them first"));
         }
-        let source = |group: &FoundGroup<'_>| Some((group.number, self.source(group, is_stale)?));
-        let sources: BTreeMap<u64, Source> = groups.iter().filter_map(source).collect();
-        let missing: BTreeSet<u64> = numbers.iter().copied().filter(|it| !sources.contains_key(it)).collect();
+        let mut sources = BTreeMap::new();
+        for group in &groups {
+            if let Some(source) = self.source(group, is_stale) {
+                sources.insert(group.number, source);
+            }
+        }
+        let required = groups.iter().map(|group| group.number).chain(self.needed_groups());
+        let missing: BTreeSet<u64> = required.filter(|number| !sources.contains_key(number)).collect();
         if !missing.is_empty() {
             let lacking = if is_stale { "a replica" } else { "a leader and a replica" };
             return Err(format!(
@@ -87,28 +92,33 @@ impl Inventory {
         Ok(sources)
     }
 
-    /// A node that is cut off would take its cluster for one without groups.
+    /// Fails unless a majority has responded. A partitioned node would conclude that the cluster has no groups.
     pub(crate) fn check_majority(&self) -> Result<(), String> {
         let unavailable = self.unavailable();
-        match is_quorum(&self.voter_sets, |id| !unavailable.contains(&id)) {
-            true => Ok(()),
-            false => Err(format!(
-                "without a response from {}, this node cannot tell which groups the cluster has. Try another \
-                 node, or take a stale backup",
-                named("node", &unavailable)
-            )),
+        if is_quorum(&self.voter_sets, |id| !unavailable.contains(&id)) {
+            return Ok(());
         }
+        Err(format!(
+            "without a response from {}, this node cannot tell which groups the cluster has. Try another \
+             node, or take a stale backup",
+            named("node", &unavailable)
+        ))
     }
 
     fn source(&self, group: &FoundGroup<'_>, is_stale: bool) -> Option<Source> {
-        let gives =
-            |id: &u64| group.replicas[id].is_active_member() && !self.answers[id].of_an_earlier_release;
-        let mut ids: Vec<u64> = group.replicas.keys().copied().filter(gives).collect();
+        let group_id = group.id?;
+        let mut ids: Vec<u64> = group.replicas.keys().copied().collect();
+        ids.retain(|id| group.replicas[id].is_active_member() && !self.answers[id].of_an_earlier_release);
+        if ids.is_empty() || (!is_stale && group.leader().is_none()) {
+            return None;
+        }
         ids.sort_by_key(|id| std::cmp::Reverse(group.replicas[id].info.applied_index));
-        let nodes =
-            ids.into_iter().map(|id| (id, self.members.get(&id).map(|it| it.1.clone()).unwrap_or_default()));
-        let source = Source { group_id: group.id?, nodes: nodes.collect() };
-        (!source.nodes.is_empty() && (is_stale || group.leader().is_some())).then_some(source)
+        let mut nodes = Vec::new();
+        for id in ids {
+            let address = self.members.get(&id).map(|(_, address)| address.clone()).unwrap_or_default();
+            nodes.push((id, address));
+        }
+        Some(Source { group_id, nodes })
     }
 }
 
@@ -116,7 +126,7 @@ impl Inventory {
 pub(super) struct SourceSearch {
     consistency: Consistency,
     needs_majority: bool,
-    /// A group that an earlier inventory has found counts too: its nodes may have fallen silent.
+    /// A group from an earlier inventory counts too, because its nodes may have become unreachable since.
     has_seen_own_groups: bool,
 }
 
@@ -145,7 +155,7 @@ impl SourceSearch {
     }
 }
 
-/// A backup that began at `taken_at` was sent to its end.
+/// Records that a backup that started at `taken_at` was sent completely.
 pub(crate) fn record_sent(counters: &Counters, env: &Env, taken_at: u64) {
     counters.last_backup_s.fetch_max(taken_at, Ordering::Relaxed);
     counters.history.record_event(env.now(), "this node sent a backup");
@@ -158,7 +168,7 @@ pub(crate) fn backup(
 ) -> BoxFuture<'_, Result<Pieces, BackupError>> {
     Box::pin(async move {
         let taken_at = unix_seconds();
-        // This comes first, so that the inventory knows the members and the plan.
+        // Confirm first, so that the inventory sees the current members and plan.
         let mut confirmed = replica.confirmed(consistency).await?;
         let hold =
             Hold::take(replica, consistency).await.map_err(|reason| BackupError::HasGroups { reason })?;
@@ -167,11 +177,12 @@ pub(crate) fn backup(
         }
         let sources = find_sources(replica, consistency).await?;
         let own = backup_up_to(replica, confirmed, taken_at).await?;
-        let counts_from = confirmed.map(|_| taken_at);
+        let counts_from = if confirmed.is_some() { Some(taken_at) } else { None };
         if sources.is_empty() {
             return Ok(record_on_completion(replica, own, counts_from));
         }
-        let (node, parts) = (replica.borrowed(), 1 + sources.len());
+        let node = replica.borrowed();
+        let parts = 1 + sources.len();
         let failed = FailedNodes::default();
         let others = stream::iter(sources)
             .flat_map(move |(group, source)| {
@@ -183,32 +194,31 @@ pub(crate) fn backup(
     })
 }
 
-/// Has no piece, and an error if slots have moved in spite of the `hold`.
+/// A stream that is empty, or yields an error if slots have moved despite the `hold`.
 fn check_hold(node: Replica, hold: Option<Hold>) -> Pieces {
-    let check = async move { hold?.check(&node).await.err() };
-    let failure = |reason| {
-        futures::future::ready(Option::map(reason, |it| {
-            Err(StorageError::message("finishing the backup", it))
-        }))
+    let failure = async move {
+        let reason = hold?.check(&node).await.err()?;
+        Some(Err(StorageError::message("finishing the backup", reason)))
     };
-    stream::once(check).filter_map(failure).boxed()
+    stream::once(failure).filter_map(futures::future::ready).boxed()
 }
 
-/// When all `pieces` are read without an error, they count as this node's last backup. A stale one has no `taken_at`.
+/// Records `pieces` as this node's last backup once they have all been read without an error. A stale backup has
+/// no `taken_at`, and is not recorded.
 fn record_on_completion(node: &Replica, pieces: Pieces, taken_at: Option<u64>) -> Pieces {
     let Some(taken_at) = taken_at else { return pieces };
-    let noting = (pieces, node.host.counters.clone(), node.host.env.clone());
-    let next = move |(mut pieces, counters, env): (Pieces, Arc<Counters>, Env)| async move {
-        let piece = pieces.try_next().await?;
-        if piece.is_none() {
+    let initial = (pieces, node.host.counters.clone(), node.host.env.clone());
+    stream::try_unfold(initial, move |(mut pieces, counters, env)| async move {
+        let Some(piece) = pieces.try_next().await? else {
             record_sent(&counters, &env, taken_at);
-        }
-        Ok(piece.map(|piece| (piece, (pieces, counters, env))))
-    };
-    stream::try_unfold(noting, next).boxed()
+            return Ok(None);
+        };
+        Ok(Some((piece, (pieces, counters, env))))
+    })
+    .boxed()
 }
 
-/// Asks the members until each group has a source, for as long as one may be missing.
+/// Queries the members until each group has a source, for up to [`SOURCE_TIMEOUT`].
 async fn find_sources(
     node: &Replica,
     consistency: Consistency,
@@ -228,7 +238,7 @@ async fn find_sources(
     }
 }
 
-/// The part of a bundle for `group`, and the empty lines before it.
+/// The part of a bundle that holds `group`. Until that is open, it yields empty lines as a keepalive.
 fn group_part(
     node: Replica,
     group: u64,
@@ -242,18 +252,19 @@ fn group_part(
         let env = env.clone();
         async move {
             let mut opening = opening?;
-            let one = |piece| stream::iter([piece]).boxed();
-            Some(match env.timeout(KEEPALIVE_INTERVAL, &mut opening).await {
-                Ok(Ok(pieces)) => (pieces, None),
-                Ok(Err(reason)) => (one(Err(failed(group, reason))), None),
-                Err(_) => (one(Ok(EMPTY_LINE)), Some(opening)),
-            })
+            let (piece, still_opening) = match env.timeout(KEEPALIVE_INTERVAL, &mut opening).await {
+                Ok(Ok(pieces)) => return Some((pieces, None)),
+                Ok(Err(reason)) => (Err(failed(group, reason)), None),
+                Err(_) => (Ok(EMPTY_LINE), Some(opening)),
+            };
+            Some((stream::iter([piece]).boxed(), still_opening))
         }
     });
     waiting.flatten().boxed()
 }
 
-/// The group may have moved since `source` was found.
+/// Opens the backup of `group` on the first node that can serve it. If none can, it takes a new inventory and
+/// retries, because the group may have moved since `source` was found.
 async fn open_anywhere(
     node: &Replica,
     group: u64,
@@ -261,16 +272,18 @@ async fn open_anywhere(
     consistency: Consistency,
     failed: &FailedNodes,
 ) -> Result<Pieces, String> {
-    let (env, Source { group_id, mut nodes }) = (&node.host.env, source);
+    let env = &node.host.env;
+    let Source { group_id, mut nodes } = source;
     nodes.sort_by_key(|(id, _)| failed.lock().contains(id));
-    let (mut nodes, mut end, mut reason) = (VecDeque::from(nodes), None, String::new());
+    let mut nodes = VecDeque::from(nodes);
+    let mut end = None;
+    let mut reason = String::new();
     loop {
         while let Some((id, address)) = nodes.pop_front() {
-            let opened = match id == node.raft.replica().node_id {
-                true => {
-                    backup_of_group(node, group, group_id, consistency).await.map_err(|it| it.to_string())
-                }
-                false => open_at(node, &address, group, group_id, consistency).await,
+            let opened = if id == node.raft.replica().node_id {
+                backup_of_group(node, group, group_id, consistency).await.map_err(|error| error.to_string())
+            } else {
+                open_at(node, &address, group, group_id, consistency).await
             };
             match opened {
                 Ok(pieces) => return Ok(pieces),
@@ -283,21 +296,22 @@ async fn open_anywhere(
         }
         env.sleep(RETRY_PAUSE).await;
         let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
-        let found = inventory.groups().into_iter().find(|it| (it.number, it.id) == (group, Some(group_id)));
-        nodes.extend(
-            found.and_then(|found| inventory.source(&found, true)).into_iter().flat_map(|it| it.nodes),
-        );
+        let found =
+            inventory.groups().into_iter().find(|found| found.number == group && found.id == Some(group_id));
+        if let Some(source) = found.and_then(|found| inventory.source(&found, true)) {
+            nodes.extend(source.nodes);
+        }
     }
 }
 
-/// The backup of this node's replica of the group with this number and id.
+/// Backs up this node's replica of the group with this number and id.
 pub(crate) async fn backup_of_group(
     node: &Replica,
     group: u64,
     group_id: ClusterId,
     consistency: Consistency,
 ) -> Result<Pieces, BackupError> {
-    let replica = serving_replica(&node.host, group).filter(|it| it.cluster_id() == Some(group_id));
+    let replica = serving_replica(&node.host, group).filter(|replica| replica.cluster_id() == Some(group_id));
     let reason = format!("this node has no serving replica of group {group}");
     let replica = replica.ok_or(BackupError::NoSnapshot { reason })?;
     let taken_at = unix_seconds();
@@ -313,19 +327,20 @@ async fn open_at(
 ) -> Result<Pieces, String> {
     let stale = consistency == Consistency::Stale;
     let path = format!("{BACKUP_PATH}?group={group}&group_id={group_id}&stale={stale}");
-    let (head, body) =
-        node.host.forwarder.download(address, path).await.map_err(|it| it.to_string())?.into_parts();
+    let response = node.host.forwarder.download(address, path).await.map_err(|error| error.to_string())?;
+    let (head, body) = response.into_parts();
     if head.status.is_success() && head.headers.get(GROUP_HEADER) == Some(&group.into()) {
         let address = address.to_owned();
-        let broken = move |error| failed(group, format!("{address} stopped sending: {error}"));
-        return Ok(body.into_data_stream().map_err(broken).boxed());
+        let pieces = body
+            .into_data_stream()
+            .map_err(move |error| failed(group, format!("{address} stopped sending: {error}")));
+        return Ok(pieces.boxed());
     }
     let body = http_body_util::Limited::new(body, MAX_ERROR_BYTES).collect().await;
-    let error = body.ok().and_then(|body| ErrorBody::of(&body.to_bytes()));
-    Err(error.map_or_else(
-        || format!("it responded with {} instead of a backup", head.status),
-        |error| error.message,
-    ))
+    match body.ok().and_then(|body| ErrorBody::of(&body.to_bytes())) {
+        Some(error) => Err(error.message),
+        None => Err(format!("it responded with {} instead of a backup", head.status)),
+    }
 }
 
 fn failed(group: u64, reason: String) -> StorageError {

@@ -1,5 +1,5 @@
-//! Takes the backup of a running cluster: `take` that of one replica, and `gather` those of all groups. The formats are in
-//! `offline::backup`.
+//! Backs up a running cluster. `take` backs up one replica, and `gather` collects the backups of all groups. The
+//! formats are in `offline::backup`.
 
 pub(crate) mod gather;
 mod take;

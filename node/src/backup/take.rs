@@ -1,4 +1,4 @@
-//! The backup of one replica: a snapshot that is new enough, as a stream.
+//! Backs up one replica by streaming a snapshot that is recent enough.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::offline::backup::BackupError;
 use crate::offline::backup::bundle::Pieces;
 use crate::offline::backup::format::{Head, encoded};
 
-/// How long to wait before looking again whether a snapshot is done.
+/// How often to check whether a snapshot is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a snapshot is ordered before its failure is reported: the first may have been begun too early.
+/// How many snapshots are triggered before a failure is reported. The first one may have started too early.
 const MAX_ATTEMPTS: u32 = 3;
 
-/// The backup of this replica, with all entries up to `confirmed`. Without that, it has what is applied now.
-/// `taken_at` is a time before the confirmation.
+/// Backs up this replica with all entries up to `confirmed`, or else with those that are applied now. `taken_at`
+/// is a time before the confirmation.
 pub(super) fn backup_up_to(
     node: &Replica,
     confirmed: Option<LogId<u64>>,
@@ -28,7 +28,7 @@ pub(super) fn backup_up_to(
     Box::pin(async move {
         let end = match confirmed {
             Some(confirmed) => confirmed.index + 1,
-            // Its snapshots are made when they are asked for.
+            // An on-disk state creates its snapshots on demand.
             None if node.raft.has_state_on_disk() => 0,
             None => end_of_stale_backup(node).await?,
         };
@@ -42,7 +42,7 @@ pub(super) fn backup_up_to(
             cluster: node.host.cluster_name.clone(),
             cluster_ids: if node.group().is_none() { node.host.cluster_ids() } else { Vec::new() },
             group: node.group().unwrap_or(GROUP),
-            // The content has the form of this version.
+            // This version determines the format of the content.
             cluster_version: snapshot.meta.membership.membership.version().0,
             requires_token: snapshot.meta.membership.membership.requires_token(),
             app_version: snapshot.meta.membership.membership.app_version(),
@@ -56,18 +56,18 @@ pub(super) fn backup_up_to(
     })
 }
 
-/// The index before which a stale backup has every entry. Orders a snapshot of what is applied now.
+/// Triggers a snapshot of what is applied now. Returns the index before which a stale backup has every entry.
 async fn end_of_stale_backup(node: &Replica) -> Result<u64, BackupError> {
     let raft = &*node.raft;
     let before = end_of(raft.current_snapshot().await?.as_ref());
-    let ordered = raft.trigger_snapshot().await?;
-    // The order is refused while an earlier snapshot is built. The metrics may lag, but are a lower bound
-    // then.
-    let shown = raft.metrics().applied.next_index();
-    Ok(shown.max(before + u64::from(ordered)))
+    let is_triggered = raft.trigger_snapshot().await?;
+    let min_end = if is_triggered { before + 1 } else { before };
+    // The trigger is refused while an earlier snapshot is being built. The metrics may lag, but are a lower bound.
+    let applied_end = raft.metrics().applied.next_index();
+    Ok(applied_end.max(min_end))
 }
 
-/// Waits for a snapshot that covers the entries before `end`, which are applied.
+/// Waits for a snapshot that covers the entries before `end`, which must already be applied.
 async fn snapshot_up_to(node: &Replica, end: u64) -> Result<Option<AnySnapshot>, BackupError> {
     let raft = &*node.raft;
     let mut attempts = 0;
@@ -77,14 +77,16 @@ async fn snapshot_up_to(node: &Replica, end: u64) -> Result<Option<AnySnapshot>,
             return Ok(snapshot);
         }
         drop(snapshot);
-        attempts += u32::from(raft.trigger_snapshot().await?);
+        if raft.trigger_snapshot().await? {
+            attempts += 1;
+        }
         if attempts > MAX_ATTEMPTS {
             let reason = "it failed to write one; see its log for the cause".to_owned();
             return Err(BackupError::NoSnapshot { reason });
         }
-        // New metrics only shorten the pause. If the node has ended, the next order reports it.
-        let shown = raft.metrics().snapshot;
-        let changed = raft.wait_for(|metrics| metrics.snapshot != shown);
+        // A change in the metrics only shortens the wait. If the node has stopped, the next trigger reports it.
+        let last_snapshot = raft.metrics().snapshot;
+        let changed = raft.wait_for(|metrics| metrics.snapshot != last_snapshot);
         let _ = node.host.env.timeout(POLL_INTERVAL, changed).await;
     }
 }

@@ -21,8 +21,11 @@ struct Yielding {
 }
 
 pub(super) fn yielding(replica: &Replica, source: Arc<dyn SnapshotSource>) -> Arc<dyn SnapshotSource> {
-    let (host, metrics) = (&replica.host, replica.raft.metrics_reader());
-    let (length, source, applied) = (source.len(), Arc::new(Mutex::new(Some(source))), metrics().applied);
+    let host = &replica.host;
+    let metrics = replica.raft.metrics_reader();
+    let length = source.len();
+    let source = Arc::new(Mutex::new(Some(source)));
+    let applied = metrics().applied;
     let must_close =
         host.budget.view_must_close(&host.env, Purpose::ClientView, move || metrics().applied != applied);
     let watched = Arc::downgrade(&source);

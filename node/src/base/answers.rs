@@ -1,4 +1,4 @@
-//! Answers in JSON that need no router.
+//! JSON responses that need no router.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::bodies::BodyError;
 
-/// An error in the form of all errors of a node. By this form, the receiver knows that no proxy has sent it.
+/// An error response in the node's standard format, which tells the receiver that it did not come from a proxy.
 pub(crate) fn refusal(code: Code, message: &str) -> Response<Full<Bytes>> {
     with_status(code.status(), json(&ErrorBody::new(code, message)))
 }
@@ -25,14 +25,14 @@ pub(crate) fn json(value: &impl Serialize) -> Response<Full<Bytes>> {
     answer
 }
 
-/// The answer to another method than `allowed`, on a path between nodes.
+/// The response to any method other than `allowed` on a node-to-node path.
 pub(crate) fn only_for_nodes(allowed: &'static str) -> Response<Full<Bytes>> {
     let mut answer = refusal(Code::MethodNotAllowed, "this path is only for requests between nodes");
     answer.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     answer
 }
 
-/// The answer to a request whose body was not read.
+/// The response to a request whose body could not be read.
 pub(crate) fn unreadable_body(error: &BodyError, message: &str) -> Response<Full<Bytes>> {
     with_status(error.status(), refusal(error.code(), message))
 }

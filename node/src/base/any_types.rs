@@ -1,4 +1,4 @@
-//! The types of an application that is not known.
+//! Raft types for tools that do not know the application.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 declare_raft_types!(
-    /// Of any application: its commands stay encoded.
+    /// Fits any application, because commands stay encoded.
     pub(crate) AnyTypes: D = AnyCommand, R = ()
 );
 
-/// A command as it is encoded. It is the last part of an entry, so it is everything up to the entry's end.
+/// An encoded command. It comes last in an entry, so it consists of all remaining bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AnyCommand(Vec<u8>);
 
@@ -49,7 +49,7 @@ impl<'de> Deserialize<'de> for AnyCommand {
     }
 }
 
-/// The store of a node that does not run.
+/// The store of a stopped node.
 pub(crate) type Store = Arc<SledStore<AnyTypes>>;
 
 #[cfg(test)]

@@ -8,19 +8,16 @@ use openraft_engine::{BasicNode, Membership};
 
 use super::error::StartError;
 
-/// Whether the caller runs on tokio.
+/// Checks that the caller runs on tokio.
 ///
 /// # Panics
-/// With tokio's own message, if the runtime has no timers. Without I/O, the first socket panics in the same
-/// way.
-///
-/// # Errors
-/// If it does not.
+/// With tokio's own message, if the runtime has timers disabled. If it has I/O disabled, the first socket panics
+/// in the same way.
 pub(crate) fn runtime() -> Result<(), StartError> {
     match tokio::runtime::Handle::try_current() {
         Ok(_) => {
-            // Panic here if timers are off, and not later in a task that the caller does not see.
-            #[allow(clippy::disallowed_methods)] // Nobody waits for it.
+            // If timers are disabled, panic here rather than later in a task that the caller does not see.
+            #[allow(clippy::disallowed_methods)] // It is never awaited.
             drop(tokio::time::sleep(Duration::ZERO));
             Ok(())
         }
@@ -32,8 +29,8 @@ pub(crate) fn runtime() -> Result<(), StartError> {
     }
 }
 
-/// Whether every program reads `id` exactly from the JSON of the admin routes. Many keep numbers as floating
-/// point, which is exact up to 2^53 (RFC 8259, section 6).
+/// Whether every JSON parser reads `id` exactly from the admin routes. Many store numbers as floating point,
+/// which is exact up to 2^53 (RFC 8259, section 6).
 pub(crate) fn is_exact_in_json(id: u64) -> bool {
     id <= 1 << f64::MANTISSA_DIGITS
 }
@@ -41,8 +38,7 @@ pub(crate) fn is_exact_in_json(id: u64) -> bool {
 /// Validates the list given to `cluster()`.
 ///
 /// # Errors
-/// If an id or an address occurs twice, node `me` is missing, or an address is none that the others can
-/// connect to.
+/// Fails if an id or an address occurs twice, node `me` is missing, or other nodes cannot connect to an address.
 pub(crate) fn list(me: u64, given: Vec<(u64, BasicNode)>) -> Result<BTreeMap<u64, BasicNode>, StartError> {
     let mut list = BTreeMap::new();
     let mut owners = BTreeMap::new();
@@ -84,44 +80,50 @@ pub(crate) fn unused(
             "ignoring the join addresses, because the directory already belongs to a cluster".to_owned(),
         );
     }
-    let differs = |(id, node): (&u64, &BasicNode)| match membership.nodes().get(id) {
-        None => Some(format!("node {id} is not a member")),
-        Some(member) if member.node != *node => {
-            Some(format!("node {id} is registered at {}, not at {}", member.node, node))
+    let mut differences = Vec::new();
+    for (id, node) in list {
+        match membership.nodes().get(id) {
+            None => differences.push(format!("node {id} is not a member")),
+            Some(member) if member.node != *node => {
+                differences.push(format!("node {id} is registered at {}, not at {}", member.node, node));
+            }
+            Some(_) => {}
         }
-        Some(_) => None,
-    };
-    let differences: Vec<String> = list.iter().filter_map(differs).collect();
-    (!differences.is_empty()).then(|| {
-        format!(
-            "the list of nodes differs from the cluster's membership ({}). The list does not change the \
-             membership; it is only used to find unreachable nodes",
-            differences.join("; ")
-        )
-    })
+    }
+    if differences.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the list of nodes differs from the cluster's membership ({}). The list does not change the \
+         membership; it is only used to find unreachable nodes",
+        differences.join("; ")
+    ))
 }
 
-/// Describes the settings for a node that joins, which one that is `listed` in `cluster()` has got in vain.
-pub(crate) fn ignored(
-    listed: &BasicNode,
-    advertised: Option<&str>,
-    is_learner: bool,
-) -> impl Iterator<Item = String> + use<> {
-    let address = advertised.filter(|address| *address != listed.addr).map(|address| {
-        format!(
+/// Describes the settings that only apply to a joining node, and are ignored because this node is `listed` in
+/// `cluster()`.
+pub(crate) fn ignored(listed: &BasicNode, advertised: Option<&str>, is_learner: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(address) = advertised
+        && address != listed.addr
+    {
+        warnings.push(format!(
             "ignoring the advertised address {address}, because the list of nodes has this node at \
              {listed}. Correct the list, or have the node join instead"
-        )
-    });
-    let learner = "ignoring the learner setting, because all listed nodes are voters: remove this node \
-                   from the list and have it join instead";
-    address.into_iter().chain(is_learner.then(|| learner.to_owned()))
+        ));
+    }
+    if is_learner {
+        let warning = "ignoring the learner setting, because all listed nodes are voters: remove this node \
+                       from the list and have it join instead";
+        warnings.push(warning.to_owned());
+    }
+    warnings
 }
 
 /// Validates the addresses given to `join()`. None may be `own`, the address of this node.
 ///
 /// # Errors
-/// If they include it, or one is no address.
+/// Fails if they include `own`, or if one is not a valid address.
 pub(crate) fn members(own: &str, members: &[BasicNode]) -> Result<(), StartError> {
     for member in members {
         reachable("a member to join", &member.addr)?;
@@ -135,10 +137,7 @@ pub(crate) fn members(own: &str, members: &[BasicNode]) -> Result<(), StartError
     Ok(())
 }
 
-/// Checks that other nodes can connect to `address`. `owner` names its owner in the error.
-///
-/// # Errors
-/// If it is not.
+/// Checks that other nodes can connect to `address`. The error message refers to it by its `owner`.
 pub(crate) fn reachable(owner: &str, address: &str) -> Result<(), StartError> {
     let (host, port) = split_host_port(owner, address)?;
     if port == 0 {
@@ -158,18 +157,14 @@ pub(crate) fn reachable(owner: &str, address: &str) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Whether `address` has the form of one to listen on; port 0 stands for any that is free.
-///
-/// # Errors
-/// If it has not.
+/// Checks that `address` has the form of a listen address. Port 0 stands for any free port.
 pub(crate) fn listens(address: &str) -> Result<(), StartError> {
     split_host_port("the listener", address).map(drop)
 }
 
-/// Host and port.
 fn split_host_port<'a>(owner: &str, address: &'a str) -> Result<(&'a str, u16), StartError> {
-    let parted = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    match parted {
+    let split = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    match split {
         Some((host, port))
             if !host.is_empty()
                 && !host.contains(['/', ' ', '@'])
@@ -188,7 +183,7 @@ fn refused<T>(message: String) -> Result<T, StartError> {
     Err(StartError::Incomplete(message))
 }
 
-/// The error of the node `id`, which must be in a cluster already, and whose store in `dir` is in none.
+/// The error for node `id` if it must already be a member, but its store in `dir` does not belong to any cluster.
 pub(crate) fn not_existing(id: u64, dir: Option<&std::path::Path>) -> StartError {
     let place = dir.map_or("its store".to_owned(), |dir| dir.display().to_string());
     let reason = format!(
@@ -213,9 +208,7 @@ mod tests {
 
     #[test]
     fn a_listed_node_is_told_that_it_is_no_learner_and_has_the_listed_address() {
-        let said = |advertised, is_learner| {
-            ignored(&BasicNode::new("a:1"), advertised, is_learner).collect::<Vec<_>>()
-        };
+        let said = |advertised, is_learner| ignored(&BasicNode::new("a:1"), advertised, is_learner);
         assert!(said(None, false).is_empty() && said(Some("a:1"), false).is_empty());
         assert!(
             matches!(&said(Some("b:2"), true)[..], [address, learner] if address.contains("b:2") && learner.contains("learner"))

@@ -19,7 +19,7 @@ const WAITING_PIECES: usize = 8;
 /// Computes the SHA-256 of content that arrives in pieces.
 pub struct Checksum {
     stage: Stage,
-    /// Small pieces gather here before they go to the thread.
+    /// Collects small pieces before they are sent to the thread.
     buffer: Vec<u8>,
 }
 
@@ -94,27 +94,30 @@ impl Checksum {
         true
     }
 
-    /// Sends what is held, and then `piece`.
+    /// Sends the buffered bytes, and then `piece`.
     async fn send_to_thread(&mut self, piece: Bytes) {
         let Stage::Threaded(pieces, _) = &self.stage else { return };
-        for piece in [mem::take(&mut self.buffer).into(), piece].into_iter().filter(|it| !it.is_empty()) {
-            // The thread runs until this channel is closed.
-            let _ = pieces.send(piece).await;
+        for piece in [mem::take(&mut self.buffer).into(), piece] {
+            if !piece.is_empty() {
+                // The thread runs until this channel is closed.
+                let _ = pieces.send(piece).await;
+            }
         }
     }
 }
 
 fn start_thread(mut context: Context) -> std::io::Result<Stage> {
-    let ((pieces, mut arriving), (tell, hashed)) =
-        (mpsc::channel::<Bytes>(WAITING_PIECES), oneshot::channel());
-    let hash = move || {
-        while let Some(piece) = block_on(arriving.recv()) {
+    let (piece_tx, mut piece_rx) = mpsc::channel::<Bytes>(WAITING_PIECES);
+    let (context_tx, context_rx) = oneshot::channel();
+    let hash_pieces = Box::new(move || {
+        while let Some(piece) = block_on(piece_rx.recv()) {
             context.update(&piece);
         }
         // The backup may have been abandoned.
-        let _ = tell.send(context);
-    };
-    Thread::start("raft-checksum", Box::new(hash)).map(|_| Stage::Threaded(pieces, hashed))
+        let _ = context_tx.send(context);
+    });
+    Thread::start("raft-checksum", hash_pieces)?;
+    Ok(Stage::Threaded(piece_tx, context_rx))
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! The time by which a client needs its answer. Writes, changes and reads that are made for its request end
-//! before that, so that the client learns the reason, and not only that its time is over.
+//! The deadline of a client's request. Writes, membership changes and reads on its behalf give up a little
+//! earlier, so that the client learns the reason instead of just timing out.
 //!
-//! The deadline belongs to the future of the request. So it holds in the application's routes too, but not in
-//! tasks that they start.
+//! The deadline is local to the request's future. So it also applies in the application's routes, but not in
+//! tasks that they spawn.
 //!
-//! A time counts from the arrival of the request, which may be late. So the caller of an operator's request also
-//! states its end on this node's clock (`client/src/exchange/order.rs`), and the request is not begun after that.
+//! A timeout counts from the request's arrival, which may be delayed. So an admin request also carries an absolute
+//! deadline on this node's clock (`client/src/exchange/order.rs`), after which it is not started.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -23,32 +23,32 @@ use tokio::task::futures::TaskLocalFuture;
 
 use super::answers::refusal;
 
-/// Why a request is not begun.
+/// The error message for a request that is too late to start.
 pub(crate) const DEADLINE_PASSED: &str = "the request's deadline passed before it could start";
 
 /// The pause before the next attempt to reach the leader.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// How long before the client's deadline the node answers: a tenth of the time, and at most this.
+/// The node responds a tenth of the timeout before the client's deadline, but at most this much earlier.
 const MAX_MARGIN: Duration = Duration::from_millis(500);
 
 tokio::task_local! {
     static DEADLINE: Option<Deadline>;
 }
 
-/// It has its clock with it, because a route may call another node of the process.
+/// Carries its own clock, because a route may call another node in the same process.
 pub(crate) struct Deadline {
     env: Env,
     at: Timestamp,
 }
 
-/// The future of a request, with the deadline of its client.
+/// A request's future, with its client's deadline in scope.
 pub(crate) type WithDeadline<F> = TaskLocalFuture<Option<Deadline>, F>;
 
-/// Why a request is answered at once, and not carried out.
+/// Why a request is answered immediately instead of being executed.
 pub(crate) enum Rejection {
-    /// Its caller has asked for this moment.
+    /// The caller has asked for this node's clock.
     Clock(Moment),
-    /// Its caller has given up.
+    /// The caller has already given up.
     Late,
 }
 
@@ -64,19 +64,16 @@ impl Rejection {
 }
 
 impl Deadline {
-    /// The deadline of a request that has just arrived. `node` gives the store of the node and the time of its start, unless
-    /// it has ended.
+    /// The deadline of a request that has just arrived. `node` returns the node's store id and start time, or `None`
+    /// if the node has stopped.
     pub(crate) fn of_request(
         headers: &HeaderMap,
         env: &Env,
         node: impl FnOnce() -> Option<(StoreId, Timestamp)>,
     ) -> Result<Option<Self>, Rejection> {
         let stated = Self::of(headers, env);
-        let Some((until, (store_id, started))) =
-            headers.get(UNTIL_HEADER).and_then(|until| Some((until, node()?)))
-        else {
-            return Ok(stated);
-        };
+        let Some(until) = headers.get(UNTIL_HEADER) else { return Ok(stated) };
+        let Some((store_id, started)) = node() else { return Ok(stated) };
         let now = Moment::new(store_id, env.now().since(started));
         if until == ASKS_FOR_CLOCK {
             return Err(Rejection::Clock(now));
@@ -91,51 +88,49 @@ impl Deadline {
         }
     }
 
-    /// The deadline by the time that a request states, which has just arrived.
+    /// The deadline that follows from the timeout header of a request that has just arrived.
     fn of(headers: &HeaderMap, env: &Env) -> Option<Self> {
         let within = Duration::from_millis(headers.get(WITHIN_HEADER)?.to_str().ok()?.parse().ok()?);
         Some(Self { env: env.clone(), at: env.now() + (within - MAX_MARGIN.min(within / 10)) })
     }
 }
 
-/// Lets `deadline` hold while `request` runs.
+/// Runs `request` with `deadline` in scope.
 pub(crate) fn with_deadline<F: Future>(deadline: Option<Deadline>, request: F) -> WithDeadline<F> {
     DEADLINE.scope(deadline, request)
 }
 
-/// The time for a call whose own limit is `limit_ms`. It is less if the call is made for a client that waits
-/// less.
+/// Like [`cap_timeout`], with the limit in milliseconds.
 pub(crate) fn cap_timeout_ms(limit_ms: u64) -> Duration {
     cap_timeout(Duration::from_millis(limit_ms))
 }
 
-/// Like [`cap_timeout_ms`].
+/// Shortens a call's own `limit` to the time that is left until the current deadline, if there is one.
 pub(crate) fn cap_timeout(limit: Duration) -> Duration {
     let left =
         DEADLINE.try_with(|deadline| deadline.as_ref().map(|Deadline { env, at }| at.since(env.now())));
     left.ok().flatten().unwrap_or(Duration::MAX).min(limit)
 }
 
-/// Lets `work` have a deadline `limit` from now, unless it has an earlier one.
+/// Runs `work` with a deadline of `limit` from now, unless an earlier one is in scope.
 pub(crate) fn with_timeout<F: Future>(env: &Env, limit: Duration, work: F) -> WithDeadline<F> {
     let now = env.now();
     with_deadline(Some(Deadline { env: env.clone(), at: now + cap_timeout(limit) }), work)
 }
 
-/// The time is over.
+/// The deadline has passed.
 pub(crate) struct Elapsed;
 
-/// Like [`Env::timeout`], but `work` takes no step at `end` or later. A timeout gives it one more, however long
-/// the process was paused.
+/// Like [`Env::timeout`], but never polls `work` at or after `end`. An ordinary timeout polls it once more, no
+/// matter how long the process was paused.
 pub(crate) async fn before<T>(
     env: &Env,
     end: Timestamp,
     work: impl Future<Output = T>,
 ) -> Result<T, Elapsed> {
     let mut work = pin!(work);
-    let in_time = poll_fn(|context| match env.now() < end {
-        true => work.as_mut().poll(context).map(Ok),
-        false => Poll::Ready(Err(Elapsed)),
+    let in_time = poll_fn(|context| {
+        if env.now() < end { work.as_mut().poll(context).map(Ok) } else { Poll::Ready(Err(Elapsed)) }
     });
     env.timeout(end.since(env.now()), in_time).await.unwrap_or(Err(Elapsed))
 }

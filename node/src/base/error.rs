@@ -45,7 +45,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// The message, for errors of other types that contain it.
+    /// The message, for embedding in an error of another type.
     #[cfg(feature = "sled")]
     pub(crate) fn into_reason(self) -> String {
         match self {

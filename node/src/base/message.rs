@@ -1,4 +1,4 @@
-//! What nodes send to each other about a request: its receiver, the request itself, and its outcome.
+//! The wire format of a forwarded request: its receiver, the request itself, and its outcome.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -13,32 +13,32 @@ use serde::{Deserialize, Serialize};
 /// The path at which a node receives requests from its peers.
 pub(crate) const REQUEST_PATH: &str = "/node/v1/order";
 
-/// The query of a request for another group than the node's own, before the number of the group. Release 0.1.0
-/// ignores it, and refuses the request because the group's id is not that of its cluster.
+/// The query string of a request for a group other than 0, followed by the group's number. Release 0.1.0 ignores
+/// it, and refuses the request because the group's id differs from its cluster id.
 pub(crate) const GROUP_QUERY: &str = "group=";
 
 /// The largest encoded size of an [`Address`], in bytes.
 pub(crate) const MAX_ADDRESS_BYTES: usize = 64;
 
-/// The largest encoded size of a request without the proposal in it: its kind and its client session.
+/// The largest encoded size of a request without its proposal, which leaves its kind and its client session.
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 64;
 
-/// The largest request besides a write: a change of the members.
+/// The largest request other than a write, which is a membership change.
 pub(crate) const MAX_CHANGE_BYTES: usize = 64 * 1024;
 
-/// The largest request that is read, with its address, in bytes.
+/// The size in bytes of the largest request that a node accepts, including its address.
 pub(crate) fn largest_request(config: &Config) -> usize {
     let proposal = usize::try_from(config.max_proposal_bytes).unwrap_or(usize::MAX);
     proposal.saturating_add(REQUEST_OVERHEAD_BYTES).max(MAX_CHANGE_BYTES).saturating_add(MAX_ADDRESS_BYTES)
 }
 
-/// The receiver of a request, encoded in postcard before the request itself. A port may meanwhile be used by
-/// another node, or by a node of another cluster. That node must not carry out the request.
+/// The intended receiver of a request, encoded with postcard before the request itself. The port may have been
+/// taken over by another node, even of another cluster, and that node must not execute the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Address {
-    /// The node.
+    /// The id of the node.
     pub(crate) to: u64,
-    /// The cluster of this node, or the id of the group.
+    /// The id of its cluster, or of the group.
     pub(crate) cluster_id: ClusterId,
     /// How long the request may take, in milliseconds.
     pub(crate) within_ms: u64,
@@ -48,48 +48,49 @@ impl Address {
     /// Decodes the receiver of the request in `body`. Also returns the request, which is still encoded.
     ///
     /// # Errors
-    /// The error of the decoder, as a text.
+    /// Fails with the decoder's error message.
     pub(crate) fn split(body: &[u8]) -> Result<(Self, &[u8]), String> {
         postcard::take_from_bytes(body).map_err(|error| error.to_string())
     }
 }
 
-/// A request that only the leader can carry out. Add variants only at the end, because nodes of different
-/// releases exchange it.
+/// A request that only the leader can execute. Add variants only at the end, because nodes of different releases
+/// exchange this type.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum LeaderRequest<D = ()> {
     /// A proposal. Answered with its log id and the state machine's reply.
     Write(D),
-    /// A change of the members that may be repeated. Answered with the index of the entry that states it, if
-    /// there was anything to change.
+    /// An idempotent membership change. Answered with the index of the new membership entry, if there was anything
+    /// to change.
     Change(MembershipChange<u64, BasicNode>),
     /// A leader transfer to the given node, or to the most suitable one. Answered with the previous leader.
     Transfer(Option<u64>),
-    /// A greater version of the cluster: the one named, or the newest that all members know. Answered with
-    /// the version that the cluster has then. A leader of release 0.1.0 refuses it.
+    /// Raises the cluster version to the given one, or to the newest that all members support. Answered with the
+    /// resulting version. A leader of release 0.1.0 refuses it.
     RaiseVersion(Option<ClusterVersion>),
-    /// As `Change`, but the voters need not answer before it begins. A leader of release 0.1.0 refuses it.
+    /// Like `Change`, but without first checking that the voters respond. A leader of release 0.1.0 refuses it.
     ForceChange(MembershipChange<u64, BasicNode>),
-    /// Opens a client session. Answered with its log id. Only in clusters of a version with sessions.
+    /// Opens a client session. Answered with its log id. Needs a cluster version with sessions.
     OpenSession(u128),
-    /// As `Write`, in a client session: it may be repeated.
+    /// Like `Write`, but in a client session, so it is safe to retry.
     WriteInSession(ClientSession, D),
     /// Asks whether the removal of this store is committed. Any member answers, after the leader has
     /// confirmed that the member is up to date. Releases 0.1.0 and 0.2.0 refuse it.
     IsRemoved(Replica<u64>),
-    /// As `Change`, or with `force` as `ForceChange`, but only of the membership that this entry states.
+    /// Like `Change`, or `ForceChange` if `force` is set, but only if `membership` is the current membership entry.
     /// Answered with [`Changed`]. Releases 0.1.0 and 0.2.0 refuse it.
     ChangeIf { change: MembershipChange<u64, BasicNode>, force: bool, membership: LogId<u64> },
-    /// Sets whether nodes demand the token from each other. Releases 0.1.0 and 0.2.0 refuse it.
+    /// Sets whether nodes require the token from each other. Releases 0.1.0 and 0.2.0 refuse it.
     SetTokenRequired(bool),
-    /// A greater version of the application: the one named, or the one that the leader's program knows. Answered
-    /// with the version that the cluster has then. Releases 0.1.0 and 0.2.0 refuse it.
+    /// Raises the application version to the given one, or to the one that the leader's build supports. Answered
+    /// with the resulting version. Releases 0.1.0 and 0.2.0 refuse it.
     RaiseAppVersion(Option<u16>),
-    /// Edits of the plan. Answered with their entry. Only in clusters of a version with a plan.
+    /// Edits the plan. Answered with the log id of the edits. Needs a cluster version with a plan.
     ChangePlan(Vec<PlanEdit>),
-    /// Asks whether this store answers the member that is asked. Only in clusters with a plan.
+    /// Asks whether the receiving member can reach this store. Only used in clusters with a plan.
     Hears(Replica<u64>),
-    /// An encoded call that any replica of a planned group answers, for a node that has none. Earlier releases than 0.4.0 refuse it.
+    /// An encoded call that any replica of a planned group can answer, from a node that has no replica. Releases
+    /// before 0.4.0 refuse it.
     ForReplica(bytes::Bytes),
 }
 
@@ -107,7 +108,7 @@ impl Proposal {
     }
 }
 
-/// Whether the leader asks the voters for an answer before a change of the members begins.
+/// Whether the leader checks that the voters respond before it starts a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VoterCheck {
     Ask,
@@ -115,7 +116,7 @@ pub(crate) enum VoterCheck {
 }
 
 impl VoterCheck {
-    /// What the flag `force` of a message or a call means.
+    /// Converts the `force` flag of a message or a call.
     pub(crate) fn skipped_if(force: bool) -> Self {
         if force { Self::Skip } else { Self::Ask }
     }
@@ -124,9 +125,9 @@ impl VoterCheck {
 /// The answer to [`LeaderRequest::ChangeIf`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Changed {
-    /// The index of the entry that states the change, if there was anything to change.
+    /// The index of the new membership entry, if there was anything to change.
     Done(Option<u64>),
-    /// Another membership is in force, and stays.
+    /// A different membership is in effect, so nothing was changed.
     OtherMembership,
 }
 
@@ -143,7 +144,7 @@ impl<D> LeaderRequest<D> {
         }
     }
 
-    /// The same order, for code that does not know the type of the proposal.
+    /// The same request, for code that does not know the type of the proposal.
     pub(crate) fn erased(self) -> LeaderRequest<Proposal>
     where
         D: Send + 'static,
@@ -172,7 +173,7 @@ impl<D> LeaderRequest<D> {
 
     /// Whether the request is idempotent, so that it may be sent again if its outcome is unknown.
     pub(crate) fn is_idempotent(&self) -> bool {
-        // A second request to open a session might open it again after it has expired.
+        // A retried `OpenSession` might reopen a session that has expired.
         !matches!(self, Self::Write(_) | Self::OpenSession(_) | Self::ForReplica(_))
     }
 }
@@ -180,20 +181,20 @@ impl<D> LeaderRequest<D> {
 /// The outcome of a request on the node that received it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Outcome {
-    /// It was carried out. Contains the answer, encoded with postcard.
+    /// It was executed. Contains the answer, encoded with postcard.
     Done(Vec<u8>),
     /// Certainly not proposed. Another node may accept it, or this one later.
     NotTaken(String),
     /// Certainly not proposed, because the leader is overloaded. The caller should pause before it tries
     /// again.
     Overloaded(String),
-    /// Certainly not proposed, and asking again does not help.
+    /// Certainly not proposed, and retrying does not help.
     Refused(String),
     /// The outcome is unknown: the request may still take effect.
     Unknown(String),
     /// A write that was not executed, because of its client session or of its key.
     NotInSession(SessionError),
-    /// There are no client sessions.
+    /// The cluster has no client sessions.
     NoSessions(String),
 }
 
@@ -207,7 +208,7 @@ impl Outcome {
         }
     }
 
-    /// The outcome of a request that has no answer.
+    /// The outcome of a request that has failed with this `effect`.
     pub(crate) fn failed(effect: Effect, reason: String) -> Self {
         match effect {
             Effect::NotTaken => Self::NotTaken(reason),

@@ -1,9 +1,10 @@
-//! Types and small tools that all floors share. Nothing here knows a feature, or a running node.
+//! Types and helpers that all layers share. Nothing here depends on a feature or on a running node.
 //!
-//! - `requirements`, `types` and `any_types`: the type parameter of a node, of an application, and of a tool that knows none.
-//! - `status` and `error`: what a node tells its program. `message`: what it asks of a leader.
+//! - `requirements`, `types` and `any_types`: the Raft types of a node, of an application, and of a tool that does
+//!   not know the application.
+//! - `status` and `error`: what a node reports to its application. `message`: what it forwards to a leader.
 //! - `answers`, `bodies`, `deadline` and `at_address`: the parts of serving a request that need no router.
-//! - `threads` and `pipe`: for the application's code that blocks.
+//! - `threads` and `pipe`: support for application code that blocks.
 //! - `check`: addresses and lists of nodes. `sets`: quorums. `checksum`: SHA-256 on its own thread.
 
 pub(crate) mod answers;

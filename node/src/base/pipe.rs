@@ -13,7 +13,7 @@ pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
 /// How many chunks may wait between the two ends.
 const WAITING_CHUNKS: usize = 4;
 
-/// The chunks that were written. They also end if the writing thread fails.
+/// Receives the written chunks. The channel also closes if the writing thread fails.
 pub(crate) type Chunks = mpsc::Receiver<Bytes>;
 
 /// Returns a writer for a blocking thread, and the receiver of its chunks.
@@ -22,7 +22,7 @@ pub(crate) fn writer() -> (ChunkWriter, Chunks) {
     (ChunkWriter { buffer: BytesMut::new(), chunks }, out)
 }
 
-/// Collects the written bytes in chunks, and sends these.
+/// Collects the written bytes into chunks and sends them.
 pub(crate) struct ChunkWriter {
     buffer: BytesMut,
     chunks: mpsc::Sender<Bytes>,
@@ -61,7 +61,7 @@ pub(crate) struct ChunkReader {
 }
 
 impl ChunkReader {
-    /// `next` blocks until there is a chunk. It returns `None` at the end, also if it is called again.
+    /// `next` blocks until there is a chunk. At the end it returns `None`, and must keep doing so.
     pub(crate) fn new(next: impl FnMut() -> io::Result<Option<Bytes>> + Send + 'static) -> Self {
         Self { buffer: Bytes::new(), next: Box::new(next) }
     }

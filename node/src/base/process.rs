@@ -1,6 +1,6 @@
-//! What the system says of this process.
+//! What the operating system reports about this process.
 
-/// The memory of this process that is in RAM. `None` if the system does not say, and in a simulation.
+/// The resident set size of this process. `None` if the system does not report it, and in a simulation.
 pub(crate) fn resident_bytes() -> Option<u64> {
     if openraft_adapters::system::is_simulated() {
         return None;

@@ -1,4 +1,4 @@
-//! The requirements on the types and on the network of a node.
+//! The requirements on a node's types and transport.
 
 use openraft_adapters::{FormationNetwork, JoinNetwork, RaftNetworkFactory, RaftTypeConfig};
 use openraft_engine::BasicNode;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// How many groups a message names.
+/// How many nodes or groups a message lists by number.
 const MAX_NAMED: usize = 20;
 
 /// Whether a majority of each set `votes`.
@@ -10,7 +10,7 @@ pub(crate) fn is_quorum(voter_sets: &[BTreeSet<u64>], votes: impl Fn(u64) -> boo
     voter_sets.iter().all(|voters| voters.iter().filter(|id| votes(**id)).count() > voters.len() / 2)
 }
 
-/// "group 7", "groups 7, 8", and so on. Of many, only the first are named.
+/// Returns "group 7", "groups 7, 8", and so on. A long list is truncated.
 pub(crate) fn named(what: &str, numbers: &BTreeSet<u64>) -> String {
     let first: Vec<String> = numbers.iter().take(MAX_NAMED).map(u64::to_string).collect();
     match numbers.len() {

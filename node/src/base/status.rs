@@ -106,15 +106,16 @@ pub struct DiskStatus {
 impl DiskStatus {
     /// What the node waits for if the disk is nearly full.
     pub(crate) fn shortage(&self) -> Option<String> {
-        let short = self.free_bytes < self.needed_bytes;
-        let (free, needed) = (self.free_bytes >> 20, self.needed_bytes >> 20);
+        if self.free_bytes >= self.needed_bytes {
+            return None;
+        }
+        let free = self.free_bytes >> 20;
+        let needed = self.needed_bytes >> 20;
         let or_inodes = if self.free_bytes == 0 { " (or no inodes)" } else { "" };
-        short.then(|| {
-            format!(
-                "for room on its disk: {free} MiB are left{or_inodes}, and below {needed} MiB it takes no \
-                 snapshots, so its log keeps growing"
-            )
-        })
+        Some(format!(
+            "for room on its disk: {free} MiB are left{or_inodes}, and below {needed} MiB it takes no \
+             snapshots, so its log keeps growing"
+        ))
     }
 }
 

@@ -1,10 +1,9 @@
 //! The threads on which the application's code may block.
 //!
-//! They are not the blocking threads of the program's runtime. A program may fill those with callers that
-//! wait for their writes, and then nothing could be applied.
+//! They are separate from the blocking threads of the application's runtime. An application may fill those with
+//! callers that wait for their writes, and then nothing could be applied.
 
 use std::collections::VecDeque;
-use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, LazyLock, mpsc};
 
@@ -13,30 +12,30 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
 
-/// As much as the main thread of a program has. Only what is used takes memory.
+/// The same as a main thread's stack. Only the part that is used takes memory.
 const MIN_STACK_BYTES: usize = 8 << 20;
 
 /// How many queries of one group run at the same time.
 pub(crate) const QUERY_CONCURRENCY: u32 = 16;
 
-/// A pool starts a thread when all its threads are busy, up to its limit, and ends idle ones.
+/// Starts a thread whenever all its threads are busy, up to a limit. Idle threads exit.
 pub(crate) struct Pool(LazyLock<Runtime>);
 
-/// For what changes a state.
+/// For work that changes a state.
 pub(crate) static APPLY: Pool = Pool(LazyLock::new(|| runtime_of("raft-apply", 512)));
 /// For snapshots and hashes.
 pub(crate) static SNAPSHOTS: Pool = Pool(LazyLock::new(|| runtime_of("raft-look", 512)));
 /// For queries, through the [`Lane`] of each group.
 static QUERIES: Pool = Pool(LazyLock::new(|| runtime_of("raft-query", 2_048)));
-/// How many of those the groups may take together for queries beside their first.
+/// How many query threads all groups together may use beyond the first one of each group.
 static EXTRA_QUERY_THREADS: Semaphore = Semaphore::const_new(512);
 
 type Work = Box<dyn FnOnce() + Send>;
 
 /// Only the blocking threads of this runtime are used.
 fn runtime_of(name: &str, threads: usize) -> Runtime {
-    let asked = std::env::var("RUST_MIN_STACK").ok().and_then(|bytes| bytes.parse().ok());
-    let stack_bytes = MIN_STACK_BYTES.max(asked.unwrap_or(0));
+    let requested = std::env::var("RUST_MIN_STACK").ok().and_then(|bytes| bytes.parse().ok());
+    let stack_bytes = MIN_STACK_BYTES.max(requested.unwrap_or(0));
     let runtime = Builder::new_current_thread()
         .thread_name(name)
         .thread_stack_size(stack_bytes)
@@ -46,8 +45,8 @@ fn runtime_of(name: &str, threads: usize) -> Runtime {
 }
 
 impl Pool {
-    /// Does `work` on this thread if it is quick or if there is no runtime, and otherwise on one of the pool.
-    /// If `work` panics, so does this.
+    /// Runs `work` on a thread of the pool, or inline if it is quick or there is no runtime. A panic in `work`
+    /// propagates to the caller.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         is_quick: bool,
@@ -57,8 +56,8 @@ impl Pool {
     }
 }
 
-/// The queries of one group. One of them always gets a thread, so the slow queries of other groups cannot hold this one up.
-/// Further ones get a thread while the process has one to spare, and otherwise wait for those of their own group.
+/// Runs the queries of one group. The first one always gets a thread, so slow queries of other groups cannot
+/// starve this group. Further ones get a thread if the process has a spare one, and otherwise queue in the lane.
 #[derive(Clone)]
 pub(crate) struct Lane {
     spare: &'static Semaphore,
@@ -67,7 +66,7 @@ pub(crate) struct Lane {
 
 #[derive(Default)]
 struct LaneState {
-    /// Whether the thread that the group always gets is in use. It takes all that wait.
+    /// Whether the group's guaranteed thread is in use. That thread drains the queue before it leaves.
     is_busy: bool,
     waiting: VecDeque<Work>,
 }
@@ -88,25 +87,33 @@ impl Lane {
 
     fn start(&self, work: Work) {
         let mut state = self.state.lock();
-        let spare = match mem::replace(&mut state.is_busy, true).then(|| self.spare.try_acquire()) {
-            Some(Err(_)) => return state.waiting.push_back(work),
-            spare => spare,
-        };
+        // The group's first thread needs no permit.
+        let mut permit = None;
+        if state.is_busy {
+            let Ok(acquired) = self.spare.try_acquire() else {
+                state.waiting.push_back(work);
+                return;
+            };
+            permit = Some(acquired);
+        }
+        state.is_busy = true;
         drop(state);
         let lane = self.clone();
         QUERIES.0.spawn_blocking(move || {
             work();
-            while let Some(work) = lane.next(spare.is_none()) {
+            while let Some(work) = lane.next(permit.is_none()) {
                 work();
             }
         });
     }
 
-    /// What a thread does next. Without anything, it leaves the lane.
+    /// Takes a thread's next query. If there is none, the thread leaves the lane.
     fn next(&self, is_first_thread: bool) -> Option<Work> {
         let mut state = self.state.lock();
         let work = state.waiting.pop_front();
-        state.is_busy &= work.is_some() || !is_first_thread;
+        if work.is_none() && is_first_thread {
+            state.is_busy = false;
+        }
         work
     }
 }
@@ -127,22 +134,23 @@ async fn run<T: Send + 'static>(
     done.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-/// `work` is in a box, because tokio's code would otherwise be compiled again for every application.
+/// `work` is boxed so that tokio's code is not compiled again for every application.
 fn hand_over(start: &dyn Fn(Work), runtime: Handle, work: Work) {
     if let Some(program) = simulated() {
         return drop(program.start_thread(work));
     }
-    // A test may have paused the clock of such a runtime. It jumps to the next deadline unless a blocking
-    // task is under way.
-    let holds_clock = (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(|| {
-        let (working, ended) = mpsc::channel::<()>();
-        runtime.spawn_blocking(move || ended.recv());
-        working
-    });
+    // A test may have paused the clock of a current-thread runtime. That clock jumps to the next deadline unless a
+    // blocking task is running, so keep one running until the work is done.
+    let mut holds_clock = None;
+    if runtime.runtime_flavor() == RuntimeFlavor::CurrentThread {
+        let (working_tx, working_rx) = mpsc::channel::<()>();
+        runtime.spawn_blocking(move || working_rx.recv());
+        holds_clock = Some(working_tx);
+    }
     start(Box::new(move || {
-        // What the application spawns runs on its own runtime.
+        // Tasks that the application spawns run on its own runtime.
         let _entered = runtime.enter();
-        // An answer that nobody takes is dropped here. If that panics, the thread must still serve its lane.
+        // A result that nobody awaits is dropped here. If that panics, the thread must still serve its lane.
         drop(catch_unwind(AssertUnwindSafe(work)));
         drop(holds_clock);
     }));

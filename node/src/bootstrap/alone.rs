@@ -1,11 +1,12 @@
 //! The first start of a node that is listed alone.
 //!
-//! It needs nobody to form a cluster. But it may be the first node of a cluster that has grown since, and have
-//! lost its directory. It knows no address to ask. So it listens first: the members of that cluster still call
-//! it. If one does, it waits until an operator replaces it. `duplicates` is for the case that none gets through in time.
+//! Such a node can bootstrap a cluster on its own. But it may be the first node of a cluster that has grown since,
+//! and have lost its directory. It has no address to ask, so it listens first: the members of that cluster keep
+//! calling it. If one does, it waits until an operator replaces it. `duplicates` covers the case that no call gets
+//! through in time.
 //!
-//! The call may be for another node id or cluster name: a restore or an import can give a directory an identity that
-//! the node's own settings would not.
+//! The call may be for another node id or cluster name, because a restore or an import can give a directory an
+//! identity that differs from the node's own settings.
 
 use std::time::Duration;
 
@@ -14,32 +15,32 @@ use openraft_adapters::Env;
 use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
-/// How long a node listens, unless its program says otherwise. With the default settings, a candidate calls a member
-/// once a second. A leader may take 1.5 s, if its last call went to a machine that was off: a time limit, and then a pause.
+/// How long a node listens by default. With the default settings, a candidate calls a member once a second. A
+/// leader may take 1.5 s if its last call went to a machine that was off: a timeout, followed by a pause.
 pub(crate) const DEFAULT_LISTEN_TIME: Duration = Duration::from_secs(2);
 
 /// Completes when a member calls this node. Returns the caller's id, the id that it called, and its cluster.
 pub(crate) type Call = BoxFuture<'static, (u64, u64, ClusterId)>;
 
-/// Whether the node may form a cluster.
+/// Whether the node may bootstrap a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum FirstStart {
-    /// Nothing holds it back.
+    /// Nothing prevents it.
     #[default]
     Done,
     Listens,
-    /// The cluster with this id has a member at this node's address, with another store.
+    /// The cluster with this id has a member at this node's address, with a different store.
     Waits {
         cluster_id: ClusterId,
         /// The id of that member.
         member: u64,
-        /// Whether a leader has confirmed that. Then the node also waits after a restart.
+        /// Whether a leader has confirmed that. If so, the node keeps waiting after a restart.
         is_confirmed: bool,
     },
 }
 
 impl FirstStart {
-    /// What the node `id` waits for. It continues "the node waits".
+    /// What node `id` is waiting for. Completes "the node is waiting".
     pub(super) fn describe(&self, id: u64) -> Option<String> {
         let (cluster_id, member, afresh) = match *self {
             Self::Done => return None,
@@ -74,7 +75,8 @@ impl FirstStart {
     }
 }
 
-/// How to give the place of `member` to the duplicate `id`. It continues "run". A replacement would keep the member's id.
+/// The commands that give the place of `member` to its duplicate `id`. Completes "run". A replacement only works
+/// if the ids are equal, because it keeps the member's id.
 pub(crate) fn takeover_commands(id: u64, member: u64) -> String {
     if id == member {
         return format!("`raftctl member replace {member}`");
@@ -100,20 +102,22 @@ impl FirstStartGuard {
         self.first_start.subscribe()
     }
 
-    /// If the node `id` waits: why it serves nothing. Its empty state is not that of its cluster.
+    /// Why node `id` serves nothing, if it is waiting to be replaced. Its empty state is not its cluster's state.
     pub(crate) fn why_not_serving(&self, id: u64) -> Option<String> {
         let first_start = self.first_start.borrow();
-        let waits = matches!(*first_start, FirstStart::Waits { .. });
-        Some(format!("the node is waiting {}", waits.then(|| first_start.describe(id))??))
+        if !matches!(*first_start, FirstStart::Waits { .. }) {
+            return None;
+        }
+        Some(format!("the node is waiting {}", first_start.describe(id)?))
     }
 
-    /// Completes when the node no longer listens.
+    /// Completes when the node has stopped listening.
     pub(crate) async fn has_listened(&self) {
         // The channel cannot close: `self` holds its sender.
-        let _ = self.watch().wait_for(|now| *now != FirstStart::Listens).await;
+        let _ = self.watch().wait_for(|state| *state != FirstStart::Listens).await;
     }
 
-    /// Listens for `call` for the given `time`, if the node is to listen. Returns only if it may form a cluster.
+    /// If the node must listen, waits up to `time` for `call`. Returns only if the node may bootstrap a cluster.
     pub(super) async fn listen(&self, id: u64, call: Call, env: &Env, time: Duration) {
         if *self.first_start.borrow() == FirstStart::Listens {
             let found = match env.timeout(time, call).await {
@@ -128,8 +132,13 @@ impl FirstStartGuard {
                 Err(_) => FirstStart::Done,
             };
             // A leader or an operator may have decided meanwhile.
-            self.first_start
-                .send_if_modified(|now| (*now == FirstStart::Listens).then(|| *now = found).is_some());
+            self.first_start.send_if_modified(|state| {
+                let is_undecided = *state == FirstStart::Listens;
+                if is_undecided {
+                    *state = found;
+                }
+                is_undecided
+            });
         }
         if let Some(reason) = self.why_not_serving(id) {
             tracing::error!(id, "{reason}");

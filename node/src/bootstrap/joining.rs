@@ -1,7 +1,8 @@
-//! Which cluster a node joins. Another one of the same name may have a node at a member's address.
+//! Keeps a node from joining the wrong cluster. Another cluster of the same name may have a node at a member's
+//! address.
 //!
-//! A node that is replaced knows the id of its cluster, and joins no other. A new node knows only addresses. It
-//! waits while these are in different clusters.
+//! A replaced node knows its cluster's id, and joins no other. A new node knows only addresses, and waits for as
+//! long as they lead to different clusters.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,50 +20,60 @@ use crate::peers::forward::Forwarder;
 use crate::peers::report::{DIALS_PATH, Report};
 use crate::peers::whois::Found;
 
-/// How long a node may take to say in which cluster it is. A member that hangs must not keep others from joining.
+/// How long a node may take to report its cluster. A member that hangs must not keep others from joining.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// The same for one that has refused this node, and may be in another cluster than the rest.
+/// The same for a node that has refused this one, and so may be in a different cluster from the rest.
 const REFUSER_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Such a node counts as gone when it has taken no connection for this time. A restart takes less.
+/// Such a node counts as gone once it has accepted no connection for this long. A restart takes less.
 const GONE_AFTER: Duration = Duration::from_secs(30);
 
-/// The network for joining a cluster. It asks the nodes for their clusters before it asks one to join.
+/// The network for joining a cluster. It asks the nodes which cluster they are in before it sends a join request.
 pub(super) struct OneCluster {
     pub(super) bootstrap: Arc<dyn AnyBootstrap>,
-    /// `None` with a network of the application, whose addresses this node may be unable to dial.
+    /// `None` with a custom transport, whose addresses this node may be unable to dial.
     pub(super) forwarder: Option<Forwarder>,
     pub(super) env: Env,
     /// The cluster to join, if it is known.
     pub(super) wanted: Option<ClusterId>,
     /// The addresses that the operator has given.
     pub(super) given: Vec<BasicNode>,
-    /// The addresses that have refused a new node, perhaps for the cluster id that it had from others. Either side may be
-    /// the wrong one. So the node joins nothing while a process there does not say in which cluster it is.
-    /// Each has the time since which it takes no connection.
+    /// The addresses that have refused this new node, perhaps because of the cluster id that it got from others.
+    /// Either side may be the wrong one, so the node does not join while a process there fails to report its
+    /// cluster. Each value is the time since which the address has accepted no connection.
     pub(super) refusers: Mutex<BTreeMap<String, Option<Timestamp>>>,
 }
 
+/// A node that has reported which cluster it is in.
+struct Contact<'a> {
+    node: &'a BasicNode,
+    cluster_id: ClusterId,
+    /// The clusters that its cluster has replaced.
+    replaces: Vec<ClusterId>,
+}
+
 impl OneCluster {
-    /// What the node at this address says of itself, if it is in a cluster that may have this `name`.
-    async fn report_of(&self, node: &BasicNode, name: &str) -> Option<(ClusterId, Vec<ClusterId>)> {
+    /// Asks `node` for its cluster. `None` unless it is in a cluster that may have this `name`.
+    async fn contact<'a>(&self, node: &'a BasicNode, name: &str) -> Option<Contact<'a>> {
         let asked = self.forwarder.as_ref()?.ask::<Report>(&node.addr, DIALS_PATH);
         let within = if self.has_refused(node) { REFUSER_STATUS_TIMEOUT } else { STATUS_TIMEOUT };
         let found = self.env.timeout(within, asked).await.unwrap_or(Found::Silent);
         self.record_presence(node, !matches!(found, Found::Nobody));
         let Found::Node(report) = found else { return None };
         let has_name = report.cluster_name.as_ref().is_none_or(|theirs| theirs == name);
-        let cluster_id = report.cluster_id.filter(|_| has_name);
-        if cluster_id.is_none() {
-            self.refusers.lock().remove(&node.addr);
+        match report.cluster_id {
+            Some(cluster_id) if has_name => Some(Contact { node, cluster_id, replaces: report.replaces }),
+            _ => {
+                self.refusers.lock().remove(&node.addr);
+                None
+            }
         }
-        Some((cluster_id?, report.replaces))
     }
 
     fn has_refused(&self, node: &BasicNode) -> bool {
         self.refusers.lock().contains_key(&node.addr)
     }
 
-    /// Forgets the refusal of a node that is gone.
+    /// Records whether a node that has refused this one is still there, and forgets its refusal once it is gone.
     fn record_presence(&self, node: &BasicNode, is_there: bool) {
         let mut refusers = self.refusers.lock();
         let Some(absent_since) = refusers.get_mut(&node.addr) else { return };
@@ -74,12 +85,13 @@ impl OneCluster {
         }
     }
 
-    /// What the refusal of `member` means, if this node has taken the `cluster_id` in its request from other nodes. A
-    /// member that was too slow to name its cluster may be in another one. Then this node must go on asking.
+    /// Decides whether the refusal of `member` is final, if this node got the `cluster_id` in its request from other
+    /// nodes. A member that was too slow to report its cluster may be in another one. Then this node must retry.
     async fn classify_refusal(
         &self,
         member: &BasicNode,
-        (name, cluster_id): (&str, ClusterId),
+        name: &str,
+        cluster_id: ClusterId,
         reason: String,
     ) -> JoinReply<BasicNode> {
         let Some(forwarder) = &self.forwarder else { return JoinReply::Refused { reason } };
@@ -107,6 +119,29 @@ impl OneCluster {
             ),
         }
     }
+
+    /// A given address other than `member` that has refused this node, and is not among the `contacts`.
+    fn silent_refuser(&self, member: &BasicNode, contacts: &[Contact<'_>]) -> Option<&BasicNode> {
+        self.given.iter().find(|node| {
+            self.has_refused(node) && *node != member && contacts.iter().all(|contact| contact.node != *node)
+        })
+    }
+
+    /// The longest known list of the clusters that `cluster_id` has replaced.
+    fn replaced_clusters(
+        &self,
+        cluster_id: ClusterId,
+        contacts: Vec<Contact<'_>>,
+        is_admitted_again: bool,
+    ) -> Vec<ClusterId> {
+        let members = contacts.into_iter().filter(|contact| contact.cluster_id == cluster_id);
+        let mut lists: Vec<_> = members.map(|contact| contact.replaces).collect();
+        // On a first admission, the directory may have another cluster's list, from an attempt that ended in a crash.
+        if is_admitted_again {
+            lists.push(self.bootstrap.replaced_clusters());
+        }
+        lists.into_iter().max_by_key(Vec::len).unwrap_or_default()
+    }
 }
 
 #[async_trait]
@@ -116,23 +151,26 @@ impl AnyJoinNetwork for OneCluster {
         member: &BasicNode,
         mut request: JoinRequest<u64, BasicNode>,
     ) -> Result<JoinReply<BasicNode>, NetworkError> {
-        let (name, wanted) = (request.cluster_name.clone(), request.cluster_id.or(self.wanted));
-        let others = self.given.iter().filter(|other| wanted.is_none() && *other != member);
-        let asked = [member]
-            .into_iter()
-            .chain(others)
-            .map(async |node| Some((node, self.report_of(node, &name).await?)));
-        let found: Vec<_> = join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().collect();
-        let cluster_id = wanted.or(found.first().map(|(_, (id, _))| *id));
-        // If the directory belongs to a cluster, the member refuses it in its own words.
-        let outsider =
-            found.iter().find(|(_, (id, _))| Some(*id) != cluster_id && request.cluster_id.is_none());
-        if let Some(((outsider, (theirs, _)), ours)) = outsider.zip(cluster_id) {
-            return Ok(JoinReply::NotNow { reason: self.in_another_cluster(outsider, theirs, ours) });
+        let name = request.cluster_name.clone();
+        let is_admitted_again = request.cluster_id.is_some();
+        let wanted = request.cluster_id.or(self.wanted);
+        let mut queries = vec![self.contact(member, &name)];
+        if wanted.is_none() {
+            let others = self.given.iter().filter(|other| *other != member);
+            queries.extend(others.map(|other| self.contact(other, &name)));
         }
-        let is_silent = |node: &BasicNode| node != member && found.iter().all(|(other, _)| *other != node);
-        if let Some(refuser) =
-            self.given.iter().find(|node| wanted.is_none() && self.has_refused(node) && is_silent(node))
+        let contacts: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
+        let cluster_id = wanted.or(contacts.first().map(|contact| contact.cluster_id));
+        // If the directory already belongs to a cluster, leave it to the member to explain the mismatch.
+        if !is_admitted_again
+            && let Some(ours) = cluster_id
+            && let Some(outsider) = contacts.iter().find(|contact| contact.cluster_id != ours)
+        {
+            let reason = self.in_another_cluster(outsider.node, outsider.cluster_id, ours);
+            return Ok(JoinReply::NotNow { reason });
+        }
+        if wanted.is_none()
+            && let Some(refuser) = self.silent_refuser(member, &contacts)
         {
             let reason = format!(
                 "{refuser} refused this node and has not said which cluster it is in: list only addresses of \
@@ -140,24 +178,20 @@ impl AnyJoinNetwork for OneCluster {
             );
             return Ok(JoinReply::NotNow { reason });
         }
-        let is_admitted_again = request.cluster_id.is_some();
-        // Another process may listen there by now. The member compares this id with its own.
+        // Another process may be listening there by now. The member compares this id with its own.
         request.cluster_id = cluster_id;
         let reply = self.bootstrap.ask_to_join(member, request).await?;
-        if let Some(cluster_id) = cluster_id.filter(|_| !is_admitted_again)
+        if !is_admitted_again
+            && let Some(cluster_id) = cluster_id
             && let JoinReply::Refused { reason } = reply
         {
             if wanted.is_none() {
                 self.refusers.lock().insert(member.addr.clone(), None);
             }
-            return Ok(self.classify_refusal(member, (&name, cluster_id), reason).await);
+            return Ok(self.classify_refusal(member, &name, cluster_id, reason).await);
         }
         if let JoinReply::Admitted { cluster_id } = reply {
-            let lists =
-                found.into_iter().filter(|(_, (id, _))| *id == cluster_id).map(|(_, (_, replaces))| replaces);
-            // Otherwise the list in the directory may be of another cluster, from an attempt that a crash has ended.
-            let known = is_admitted_again.then(|| self.bootstrap.replaced_clusters());
-            let replaces = lists.chain(known).max_by_key(Vec::len).unwrap_or_default();
+            let replaces = self.replaced_clusters(cluster_id, contacts, is_admitted_again);
             if let Err(error) = self.bootstrap.record_replaced_clusters(replaces).await {
                 return Ok(JoinReply::NotNow { reason: error.to_string() });
             }

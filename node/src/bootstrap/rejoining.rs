@@ -1,8 +1,8 @@
-//! How a node that its cluster has removed joins again with a new store. `replacement` orders this.
+//! How a node that its cluster has removed rejoins with a new store. `replacement` requests this.
 //!
-//! The node first writes a [`RejoinMarker`] into its directory. If it still has its old store, it then stops,
-//! and the next start moves that store aside. As long as the note is there, the node joins the members in it,
-//! and forms no cluster whatever list it was given.
+//! The node first writes a [`RejoinMarker`] to its directory. If it still has its old store, it then stops, and the
+//! next start moves that store aside. While the marker exists, the node joins the members that it lists, and never
+//! bootstraps a cluster, whatever list of nodes it was given.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,22 +21,22 @@ use crate::directory::NodeDirectory;
 use crate::directory::markers::{read_marker, write_marker};
 use crate::erased::bootstrap::AnyBootstrap;
 
-/// The file of the note. The store leaves it alone.
+/// The marker's file name. The store leaves this file alone.
 pub(crate) const MARKER_FILE: &str = "rejoin";
 
-/// What a node must remember until it has joined again.
+/// What a node must remember until it has rejoined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RejoinMarker {
     /// The store to move aside. Any other store in the directory stays.
     pub(crate) old_store: Option<StoreId>,
-    /// Whom to ask; never empty.
+    /// The addresses to join through. Never empty.
     pub(crate) members: Vec<String>,
     /// Whether the node becomes a voter.
     pub(crate) promote: bool,
-    /// The only cluster that it joins. Release 0.3.0 does not say.
+    /// The only cluster that it may join. Release 0.3.0 does not record this.
     #[serde(default)]
     pub(crate) cluster_id: Option<ClusterId>,
-    /// Whether its cluster has not removed it yet, so that it waits for an operator before it joins.
+    /// Set if its cluster has not removed it yet. It then waits for an operator before it joins.
     #[serde(default)]
     pub(crate) waits: bool,
     /// While it waits: the member that the cluster has at its address. Release 0.4.0 assumes the node's own id.
@@ -45,7 +45,7 @@ pub(crate) struct RejoinMarker {
 }
 
 impl RejoinMarker {
-    /// The note in `dir`, if there is one. An error is a sentence for the operator.
+    /// Reads the marker in `dir`, if there is one. An error is a message for the operator.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, String> {
         let path = dir.join(MARKER_FILE);
         let marker = match read_marker::<Self>(dir, MARKER_FILE) {
@@ -61,7 +61,7 @@ impl RejoinMarker {
         })
     }
 
-    /// How the node at `me` follows this note.
+    /// How the node at `me` joins according to this marker.
     pub(crate) fn arrival(self, bootstrap: &dyn AnyBootstrap, me: BasicNode) -> Arrival {
         let members = self.members.into_iter().map(BasicNode::new).collect();
         Arrival::Joining(bootstrap.joining(me, members, self.promote), self.cluster_id)
@@ -72,29 +72,28 @@ impl RejoinMarker {
     }
 }
 
-/// What a node needs to join again.
+/// What a node needs to rejoin.
 pub(crate) struct Rejoining {
     pub(crate) dir: Arc<NodeDirectory>,
     /// Whether the node was started to be a voter.
     pub(crate) promote: bool,
-    /// The note, for a node that is in no cluster and so can join without a restart.
+    /// Passes the marker to a node that is not in any cluster, and so can join without a restart.
     pub(crate) requested: watch::Sender<Option<RejoinMarker>>,
-    /// What the node waits for since it follows that note.
+    /// What the node has been waiting for since it got that marker.
     pub(crate) waiting: watch::Sender<Option<Waiting>>,
     /// Whether the node has stopped so that its next start moves its store aside.
     pub(crate) stopped: AtomicBool,
-    /// Keeps a node that is listed alone from forming a second cluster.
+    /// Keeps a node that is listed alone from bootstrapping a second cluster.
     pub(crate) first_start_guard: FirstStartGuard,
 }
 
 impl Rejoining {
     pub(crate) fn new(dir: Option<PathBuf>, promote: bool) -> Arc<Self> {
-        let (requested, waiting) = (watch::Sender::new(None), watch::Sender::new(None));
         Arc::new(Self {
             dir: NodeDirectory::new(dir),
             promote,
-            requested,
-            waiting,
+            requested: watch::Sender::new(None),
+            waiting: watch::Sender::new(None),
             stopped: AtomicBool::new(false),
             first_start_guard: FirstStartGuard::default(),
         })
@@ -108,19 +107,21 @@ impl Rejoining {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Makes `marker` durable. One that only says to wait does not replace an operator's order.
+    /// Makes `marker` durable. A marker that only says to wait does not overwrite an operator's request to rejoin.
     pub(crate) async fn save_marker(&self, marker: RejoinMarker) -> Result<(), String> {
         let written = self.dir.change_markers(move |dir| {
-            let is_ordered =
-                || RejoinMarker::read(dir).is_ok_and(|known| known.is_some_and(|known| !known.waits));
-            if marker.waits && is_ordered() { Ok(()) } else { marker.write(dir) }
+            if marker.waits && matches!(RejoinMarker::read(dir), Ok(Some(RejoinMarker { waits: false, .. })))
+            {
+                return Ok(());
+            }
+            marker.write(dir)
         });
         written
             .await
             .map_err(|error| format!("it cannot write the file `{MARKER_FILE}` to its directory: {error}"))
     }
 
-    /// Removes the note once the store `new` has joined. A later note, which moves this store aside, stays.
+    /// Removes the marker once the store `new` has joined. A later marker, which moves this store aside, is kept.
     pub(crate) async fn forget(&self, new: StoreId) {
         let removed = self.dir.change_markers(move |dir| match RejoinMarker::read(dir) {
             Ok(Some(marker)) if marker.old_store != Some(new) => fs::remove_file(&dir.join(MARKER_FILE)),

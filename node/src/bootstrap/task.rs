@@ -1,5 +1,5 @@
-//! The task that makes a node a member: it forms a cluster with the listed nodes, or joins one that exists.
-//! Afterwards it keeps the answers to forming peers up to date with the membership.
+//! The task that makes a node a member: it bootstraps a cluster with the listed nodes, or joins an existing one.
+//! Afterwards it keeps the responses to bootstrapping peers up to date with the membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use futures::future::Shared;
 use openraft_adapters::{Env, Identity};
 use openraft_core::formation;
 use openraft_core::join::JoinError;
-use openraft_engine::{BasicNode, ClusterId, Member, MembershipChange};
+use openraft_engine::{BasicNode, ClusterId, Member, MembershipChange, Replica};
 use openraft_multi::Standing;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -29,20 +29,19 @@ use crate::erased::raft::AnyRaft;
 use crate::peers::forward::Forwarder;
 use crate::peers::whois::Found;
 
-/// How long a node whose new address was refused waits before it asks again: an earlier process of it may
-/// still be ending.
+/// How long a node waits before it retries after its new address was refused. Its previous process may still be
+/// shutting down.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
-/// How long a node that has moved waits before it tells its new address again.
+/// How long a node that has moved waits before it sends its new address again.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(200);
-/// How often a node that waits to form a cluster asks whether that cluster exists already, and has removed
-/// it.
+/// How often a node that is waiting to bootstrap checks whether its cluster already exists and has removed it.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a node with an empty directory becomes a member.
 pub(crate) enum Arrival {
-    /// It forms a cluster with the other listed nodes.
+    /// It bootstraps a cluster with the other listed nodes.
     Bootstrapping,
-    /// It joins a cluster that exists: the one with this id, if that is known.
+    /// It joins an existing cluster: the one with this id, if that is known.
     Joining(Box<dyn AnyJoining>, Option<ClusterId>),
 }
 
@@ -61,17 +60,17 @@ pub(crate) struct ArrivalContext {
     pub(crate) raft: Arc<dyn AnyRaft>,
     pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
     pub(crate) env: Env,
-    /// Where the others find this node.
+    /// The address at which other nodes reach this one.
     pub(crate) me: BasicNode,
     /// The addresses of other nodes that the operator has given.
     pub(crate) given: Vec<BasicNode>,
     pub(crate) forwarder: Forwarder,
-    /// Whether a node that waits to form its cluster joins it when it sees that it was removed.
+    /// Whether a node that is waiting to bootstrap joins its cluster when it sees that it was removed.
     pub(crate) rejoins_automatically: bool,
     pub(crate) groups: Option<Arc<dyn AnyGroups>>,
     pub(crate) rejoining: Arc<Rejoining>,
     pub(crate) versions: Arc<Versions>,
-    /// Whether the nodes use the library's network, so that `forwarder` can ask them for their versions.
+    /// Whether the nodes use the built-in transport, so that `forwarder` can ask them for their versions.
     pub(crate) over_http: bool,
     /// The network that sends this node's token to its peers, if there is one.
     pub(crate) token_network: Option<Arc<dyn AnyTokenNetwork>>,
@@ -86,15 +85,15 @@ impl ArrivalContext {
         if self.raft.is_initialized() { Standing::Member } else { Standing::Arriving }
     }
 
-    /// Forms or joins a cluster, if the directory belongs to none. Then keeps the peers informed until the
-    /// node ends.
+    /// Bootstraps or joins a cluster, unless the directory already belongs to one. Then keeps the peers informed
+    /// until the node stops.
     pub(crate) async fn arrive(self, arrival: Arrival, standing: watch::Sender<Standing>) {
         let work = async {
             tokio::join!(self.become_member(arrival, &standing), self.versions.raise_new_cluster(&*self.raft))
         };
         tokio::select! {
             biased;
-            // The node has ended.
+            // The node has stopped.
             _ = self.raft.wait_for_event(|_| false) => {}
             _ = work => {}
         }
@@ -105,14 +104,14 @@ impl ArrivalContext {
             let arrived = self.form_or_join(arrival, standing).await;
             standing.send_replace(Standing::Member);
             if matches!(arrived, Arrival::Bootstrapping) {
-                // `follow` ends only with the node.
+                // `follow` returns only when the node stops.
                 self.bootstrap.follow().await;
                 return;
             }
         }
         let addresses = async {
             self.update_address().await;
-            // The other groups learn it once the cluster has found this node there.
+            // The other groups learn the address once the cluster has reached this node there.
             if let Some(groups) = &self.groups {
                 groups.announce_address().await;
             }
@@ -120,7 +119,7 @@ impl ArrivalContext {
         tokio::join!(self.bootstrap.follow(), addresses, self.forget_marker());
     }
 
-    /// Returns how the node has become a member. If it is told to join again meanwhile, it does that instead.
+    /// Returns how the node has become a member. If it is asked to rejoin meanwhile, it does that instead.
     async fn form_or_join(&self, mut arrival: Arrival, standing: &watch::Sender<Standing>) -> Arrival {
         let mut requested = self.rejoining.requested.subscribe();
         loop {
@@ -139,15 +138,15 @@ impl ArrivalContext {
         }
     }
 
-    /// Does not return if the node is refused, unless its cluster takes it as a member anyway.
+    /// If the node is refused, this returns only if its cluster treats it as a member anyway.
     async fn arrive_by(&self, arrival: &Arrival, standing: &watch::Sender<Standing>) {
         let arrived = match arrival {
             Arrival::Bootstrapping => self.form().await,
             Arrival::Joining(joining, wanted) => self.join(&**joining, *wanted).await,
         };
         let Err(reason) = arrived else { return };
-        // A node that was admitted and has no log yet asks again, after a crash or at the word of `member replace`. Another
-        // cluster may refuse it at a member's address, while its own leader sends it the log.
+        // A node that was admitted but has no log yet asks again, after a crash or when `member replace` tells it to.
+        // Another cluster may refuse it at a member's address while its own leader is sending it the log.
         let was_admitted =
             matches!(arrival, Arrival::Joining(..)) && self.bootstrap.identity().cluster_id.is_some();
         let me = self.raft.replica();
@@ -161,9 +160,9 @@ impl ArrivalContext {
         }
     }
 
-    /// Waits until a listed node shows that the cluster of this list exists, and has no member with this
-    /// node's id. Then this node has lost its directory and was removed, and forming could never end. Returns
-    /// the note by which it joins, which is durable.
+    /// Waits until a listed node shows that this list's cluster already exists, without a member with this node's
+    /// id. That means that this node has lost its directory and was removed, so the bootstrap could never finish.
+    /// Returns the marker by which it joins, which is already durable.
     async fn until_removed(&self) -> RejoinMarker {
         if !self.rejoining.is_possible() || !self.rejoins_automatically {
             return std::future::pending().await;
@@ -178,14 +177,11 @@ impl ArrivalContext {
                 };
                 let cluster_id =
                     status.cluster_id.and_then(|id| u128::from_str_radix(&id, 16).ok()).map(ClusterId);
-                let is_formed = cluster_id.is_some_and(|id| formation::is_formed_from(id, list))
+                let is_running = cluster_id.is_some_and(|id| formation::is_formed_from(id, list))
                     && status.leader.is_some();
-                if !is_formed
-                    || status.members.is_empty()
-                    || status.members.iter().any(|member| member.id == id)
-                {
-                    continue;
-                }
+                let is_removed =
+                    !status.members.is_empty() && status.members.iter().all(|member| member.id != id);
+                if !is_running || !is_removed {}
                 let members = status.members.into_iter().map(|member| member.address).collect();
                 let marker = RejoinMarker {
                     old_store: None,
@@ -209,22 +205,18 @@ impl ArrivalContext {
         }
     }
 
-    /// Removes the note by which the node has joined again, once its admission is applied, and so durable.
-    /// Without the note, a membership from before the admission would look like one after a removal.
+    /// Removes the rejoin marker once the node's admission is applied, and therefore durable. Without the marker, a
+    /// membership from before the admission would look like one after a removal.
     async fn forget_marker(&self) {
         let me = self.raft.replica();
-        let is_admitted = |metrics: &Metrics| {
-            let member = metrics.membership.membership.nodes().get(&me.node_id);
-            member.is_some_and(|member| {
-                member.store_id == me.store_id && Some(member.admitted) <= metrics.applied
-            })
-        };
-        if self.rejoining.is_possible() && self.raft.wait_for(is_admitted).await.is_some() {
+        if self.rejoining.is_possible()
+            && self.raft.wait_for(|metrics| has_applied_admission(metrics, me)).await.is_some()
+        {
             self.rejoining.forget(me.store_id).await;
         }
     }
 
-    /// Sends this node's address to the cluster, if the membership has another one.
+    /// Sends this node's address to the cluster, if the membership has a different one.
     async fn update_address(&self) {
         let id = self.raft.replica().node_id;
         let Some(known) = self.outdated_member(&self.raft.metrics()) else { return };
@@ -234,19 +226,13 @@ impl ArrivalContext {
         );
         let mut refused = None;
         loop {
-            let others: BTreeSet<BasicNode> = {
-                let metrics = self.raft.metrics();
-                let members =
-                    metrics.membership.membership.nodes().iter().filter(|(member, _)| **member != id);
-                let found = members.map(|(_, member)| member.node.clone()).chain(self.given.iter().cloned());
-                found.filter(|node| *node != known.node && *node != self.me).collect()
-            };
+            let others = self.other_addresses(id, &known.node);
             tokio::select! {
                 biased;
                 // The change may arrive in the log first, for example if an operator has made it.
                 _ = self.raft.wait_for(|metrics| self.outdated_member(metrics).is_none()) => return,
                 () = self.set_address_as_leader() => {}
-                requested = self.send_address(known.promote, others.into_iter().collect()) => match requested {
+                sent = self.send_address(known.promote, others) => match sent {
                     Ok(_) => {}
                     Err(error) => {
                         let error = error.to_string();
@@ -262,12 +248,21 @@ impl ArrivalContext {
         }
     }
 
-    /// This node's record in the membership, if it has an old address.
+    /// All known addresses of nodes other than `id`, which is this one. Excludes its current and its `old` address.
+    fn other_addresses(&self, id: u64, old: &BasicNode) -> Vec<BasicNode> {
+        let metrics = self.raft.metrics();
+        let members = metrics.membership.membership.nodes().iter().filter(|(member, _)| **member != id);
+        let all = members.map(|(_, member)| &member.node).chain(&self.given);
+        let others: BTreeSet<&BasicNode> = all.filter(|node| *node != old && **node != self.me).collect();
+        others.into_iter().cloned().collect()
+    }
+
+    /// This node's record in the membership, if that has an old address.
     fn outdated_member(&self, metrics: &Metrics) -> Option<Member<u64, BasicNode>> {
         let membership = &metrics.membership.membership;
         let me = self.raft.replica();
-        let known = membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me))?;
-        (known.node != self.me).then(|| known.clone())
+        let known = membership.nodes().get(&me.node_id)?;
+        if membership.knows(&me) && known.node != self.me { Some(known.clone()) } else { None }
     }
 
     /// Sends join requests with the new address to the members, until the leader has stored it.
@@ -339,8 +334,14 @@ impl ArrivalContext {
 
     async fn join(&self, joining: &dyn AnyJoining, wanted: Option<ClusterId>) -> Result<(), String> {
         joining.join(self.network_to_join(wanted), &self.env).await.map_err(|error| error.to_string())?;
-        // Wait for the membership, which comes with the leader's log. This also returns if the node ends.
+        // Wait for the membership, which comes with the leader's log. This also returns if the node stops.
         self.raft.wait_for(|metrics| !metrics.membership.membership.is_empty()).await;
         Ok(())
     }
+}
+
+/// Whether the membership has the store `me`, and the entry that admitted it is applied.
+fn has_applied_admission(metrics: &Metrics, me: Replica<u64>) -> bool {
+    let member = metrics.membership.membership.nodes().get(&me.node_id);
+    member.is_some_and(|member| member.store_id == me.store_id && Some(member.admitted) <= metrics.applied)
 }

@@ -1,4 +1,4 @@
-//! What a replica waits for while it is no member yet.
+//! What a replica is waiting for while it is not a member yet.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::alone::FirstStart;
 
-/// What a node that arrives waits for, in words for an operator.
+/// What a bootstrapping or joining node is waiting for.
 #[derive(Clone)]
 pub(crate) enum Waiting {
     /// It waits for the other listed nodes.
@@ -20,31 +20,16 @@ pub(crate) enum Waiting {
 }
 
 impl Waiting {
-    /// One sentence for each thing that is missing; each continues "the node waits".
+    /// One message for each thing that is missing. Each completes "the node is waiting".
     pub(crate) fn reasons(&self) -> Vec<String> {
         match self {
             Self::Joining(waiting) => vec![format!("to join the cluster: {}", *waiting.borrow())],
             Self::Alone(id, first_start) => first_start.borrow().describe(*id).into_iter().collect(),
-            Self::Bootstrapping(status, list) => {
-                let status = status.borrow();
-                let address = |id| list.get(id).map_or("", |node| node.addr.as_str());
-                let peers = status.peers.iter().filter(|_| !status.formed);
-                let missing = peers.filter_map(|(id, peer)| match peer {
-                    // The network's error already names the node and its address.
-                    PeerFormation::Waiting { reason } if reason.contains(address(id)) => {
-                        Some(format!("for node {id}: {reason}"))
-                    }
-                    PeerFormation::Waiting { reason } => {
-                        Some(format!("for node {id} at {}: {reason}", address(id)))
-                    }
-                    PeerFormation::Recorded => None,
-                });
-                missing.collect()
-            }
+            Self::Bootstrapping(status, list) => missing_peers(&status.borrow(), list),
         }
     }
 
-    /// All of them in one sentence, with an explanation.
+    /// All reasons in one message, with advice.
     pub(crate) fn describe(&self) -> String {
         let reasons = self.reasons();
         if reasons.is_empty() {
@@ -64,4 +49,23 @@ impl Waiting {
         };
         format!("{what} {}. {remedy}", reasons.join("; "))
     }
+}
+
+/// One message for each listed node that the bootstrap is still waiting for.
+fn missing_peers(status: &FormationStatus<u64>, list: &BTreeMap<u64, BasicNode>) -> Vec<String> {
+    if status.formed {
+        return Vec::new();
+    }
+    let mut missing = Vec::new();
+    for (id, peer) in &status.peers {
+        let PeerFormation::Waiting { reason } = peer else { continue };
+        let address = list.get(id).map_or("", |node| node.addr.as_str());
+        // A network error already includes the address.
+        if reason.contains(address) {
+            missing.push(format!("for node {id}: {reason}"));
+        } else {
+            missing.push(format!("for node {id} at {address}: {reason}"));
+        }
+    }
+    missing
 }

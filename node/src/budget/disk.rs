@@ -58,24 +58,26 @@ impl Disk {
     /// The reserve for states of these `sizes`. An on-disk state grows before a deletion shrinks it. An in-memory state
     /// needs space for a second snapshot before its log can be purged.
     pub(crate) fn reserve_for(unit: u64, sizes: &[u64], is_on_disk: bool) -> u64 {
-        match is_on_disk {
-            true => (sizes.iter().sum::<u64>() / 2).min(DELETION_RESERVE_UNITS_MAX * unit),
-            false => sizes.iter().copied().max().unwrap_or(0),
+        if is_on_disk {
+            (sizes.iter().sum::<u64>() / 2).min(DELETION_RESERVE_UNITS_MAX * unit)
+        } else {
+            sizes.iter().copied().max().unwrap_or(0)
         }
     }
 
     /// The free space that `purpose` must leave.
     pub(crate) fn floor(&self, purpose: Purpose) -> u64 {
         let Self { unit, log_growth, reserve, .. } = *self;
-        let above = |lower, bytes| self.floor(lower).saturating_add(bytes);
         match purpose {
             // sled needs this much, and never recovers from a failed write.
             Purpose::Apply => unit / 2,
             Purpose::Checkpoint => unit,
-            Purpose::Deletion | Purpose::PeerView => above(Purpose::Checkpoint, log_growth),
-            Purpose::NewData => above(Purpose::Deletion, unit.saturating_add(reserve)),
-            Purpose::ClientView => above(Purpose::NewData, unit / 2),
-            Purpose::Move => above(Purpose::NewData, unit.saturating_add(reserve / 2)),
+            Purpose::Deletion | Purpose::PeerView => {
+                self.floor(Purpose::Checkpoint).saturating_add(log_growth)
+            }
+            Purpose::NewData => self.floor(Purpose::Deletion).saturating_add(unit).saturating_add(reserve),
+            Purpose::ClientView => self.floor(Purpose::NewData).saturating_add(unit / 2),
+            Purpose::Move => self.floor(Purpose::NewData).saturating_add(unit).saturating_add(reserve / 2),
         }
     }
 
@@ -188,7 +190,7 @@ impl Space {
             Self::ForNewData(_) if purpose == Purpose::Deletion => u64::MAX,
             Self::ForNewData(bytes) => *bytes,
             Self::Measured { disk, reusable } => {
-                let in_file = reusable.iter().find(|(of, _)| Some(*of) == group);
+                let in_file = reusable.iter().find(|(number, _)| Some(*number) == group);
                 disk.allowance_in_file(purpose, in_file.map_or(0, |(_, bytes)| *bytes))
             }
         }

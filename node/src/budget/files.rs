@@ -29,12 +29,15 @@ impl Files {
 
     /// How many replicas fit besides that of group 0. `None` if there is no limit.
     pub(crate) fn replica_limit(&self) -> Option<u64> {
-        let shared = Self::shared(self.limit.filter(|_| self.is_on_disk)?);
+        if !self.is_on_disk {
+            return None;
+        }
+        let shared = Self::shared(self.limit?);
         Some(shared - self.wanted_connections.min(shared / 2))
     }
 
-    /// How many connections a node may accept that starts with so many `replicas`. These always start, even beyond
-    /// their share.
+    /// How many connections a node may accept if it starts with this many `replicas`. Existing replicas always
+    /// start, even beyond their share.
     pub(crate) fn connection_limit(&self, replicas: u64) -> u64 {
         let left = match (self.limit, self.replica_limit()) {
             (None, _) => u64::MAX,
@@ -44,13 +47,13 @@ impl Files {
         self.wanted_connections.min(left.max(CONNECTIONS_MIN))
     }
 
-    /// Whether so many `open` files leave too few for the store.
+    /// Whether this many `open` files leave too few for the store.
     pub(crate) fn is_running_out(&self, open: u64) -> bool {
         self.limit.is_some_and(|limit| limit.saturating_sub(open) < FOR_STORE.min(limit / 4) / 4)
     }
 }
 
-/// Why node `id` cannot have so many `replicas`, with the numbers.
+/// The message for node `id` if it cannot have this many `replicas`.
 pub(crate) fn too_many_replicas(id: u64, replicas: u64, replica_limit: u64) -> String {
     format!(
         "node {id} would have {replicas} replicas, but its limit on open files allows {replica_limit}: raise that \

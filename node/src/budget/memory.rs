@@ -27,16 +27,15 @@ pub(crate) struct Memory {
 impl Memory {
     /// About half of `limit` is left for connections, the application and the allocator.
     pub(crate) fn divide(limit: Option<u64>, max_proposal_bytes: u64) -> Self {
-        let part = |nth: u64, least: u64| limit.map_or(u64::MAX, |limit| (limit / nth).max(least));
         Self {
             limit,
-            entries: part(8, max_proposal_bytes.saturating_mul(2).max(1 << 20)),
-            tables: part(8, 1 << 20),
-            loads: part(8, 0),
-            main_cache: part(16, 1 << 20),
-            group_caches: part(8, 1 << 20),
-            store_cache: part(32, 1 << 20),
-            command_cost: part(4, 4 << 20),
+            entries: share(limit, 8, max_proposal_bytes.saturating_mul(2).max(1 << 20)),
+            tables: share(limit, 8, 1 << 20),
+            loads: share(limit, 8, 0),
+            main_cache: share(limit, 16, 1 << 20),
+            group_caches: share(limit, 8, 1 << 20),
+            store_cache: share(limit, 32, 1 << 20),
+            command_cost: share(limit, 4, 4 << 20),
         }
     }
 
@@ -46,6 +45,11 @@ impl Memory {
     pub(crate) fn next_group_cache(&self, taken: u64) -> u64 {
         (self.group_caches.saturating_sub(taken) / 512).max(GROUP_CACHE_BYTES_MIN)
     }
+}
+
+/// `limit / divisor`, but at least `min_bytes`. Unlimited if there is no limit.
+fn share(limit: Option<u64>, divisor: u64, min_bytes: u64) -> u64 {
+    limit.map_or(u64::MAX, |limit| (limit / divisor).max(min_bytes))
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ const VIEW_CHECK_EVERY: Duration = Duration::from_millis(500);
 pub(crate) const VIEW_CANCELLED: &str = "it was cancelled because the disk is nearly full, and an open view keeps old \
      data in use: read faster, use another node, or free some disk space";
 
-/// The application's settings. `None` follows the machine.
+/// The application's settings. `None` derives the limit from the machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limits {
     pub(crate) log_bytes: Option<u64>,
@@ -215,11 +215,15 @@ impl Budget {
         purpose: Purpose,
         has_changed: F,
     ) -> impl Future<Output = ()> + Send + use<F> {
-        let (budget, env, at_open) = (self.clone(), env.clone(), self.disk().map_or(0, |disk| disk.free));
+        let budget = self.clone();
+        let env = env.clone();
+        let free_at_open = self.disk().map_or(0, |disk| disk.free);
         async move {
             loop {
                 env.sleep(VIEW_CHECK_EVERY).await;
-                if has_changed() && budget.disk().is_some_and(|disk| disk.must_close_view(purpose, at_open)) {
+                if has_changed()
+                    && budget.disk().is_some_and(|disk| disk.must_close_view(purpose, free_at_open))
+                {
                     return;
                 }
             }

@@ -19,8 +19,8 @@ pub(crate) trait DiskProbe: Send + Sync {
         None
     }
 
-    /// Why the log or the database takes no more writes, until the node is started again. The node goes on until one
-    /// of its replicas needs such a write, so the operator must be told.
+    /// Why the log or the database accepts no more writes until the node restarts. The node keeps running until one
+    /// of its replicas needs such a write, so the operator must be alerted.
     fn failure(&self) -> Option<String> {
         None
     }
@@ -30,7 +30,7 @@ pub(crate) trait DiskProbe: Send + Sync {
         None
     }
 
-    /// A number for the write that the log has under way. While it stays the same, nothing becomes durable.
+    /// A number that identifies the log write in progress. While it stays the same, nothing becomes durable.
     fn unfinished_write(&self) -> Option<u64> {
         None
     }
@@ -50,7 +50,7 @@ pub(crate) trait DiskProbe: Send + Sync {
 
 pub(crate) type AnyDisk = Arc<dyn DiskProbe>;
 
-/// The probe of a store in memory, and of one that the application has brought.
+/// The probe for an in-memory or custom store.
 pub(crate) struct Unknown;
 
 impl DiskProbe for Unknown {}
@@ -108,6 +108,8 @@ impl<C: crate::base::requirements::NodeTypeConfig> DiskProbe
     }
 
     fn shrink_log(&self, copy_bytes: u64) {
-        self.upgrade().inspect(|store| store.logs().shrink(copy_bytes));
+        if let Some(store) = self.upgrade() {
+            store.logs().shrink(copy_bytes);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The first step of a start: it checks the settings, and binds the node's ports.
+//! The first step of startup: validates the settings and binds the node's ports.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -12,17 +12,17 @@ use super::settings::Settings;
 use crate::base::check;
 use crate::base::error::StartError;
 
-/// Where a node is.
+/// The addresses of a node and of the nodes listed with it.
 pub(super) struct Addresses {
     pub(super) listens_at: String,
     /// Where the other nodes reach it.
     pub(super) advertised: String,
-    /// The nodes that form the cluster. Empty if this node joins.
+    /// The nodes that bootstrap the cluster. Empty if this node joins.
     pub(super) list: BTreeMap<u64, BasicNode>,
 }
 
 impl Settings {
-    /// Checks the settings, and listens.
+    /// Validates the settings and starts listening.
     pub(super) fn bind(&mut self, id: u64) -> BoxFuture<'_, Result<(Listeners, Addresses), StartError>> {
         Box::pin(async move {
             self.validate()?;
@@ -42,8 +42,9 @@ impl Settings {
                 );
             }
             if let Some(listed) = list.get(&id) {
-                check::ignored(listed, self.advertise.as_deref(), !self.promote)
-                    .for_each(|what| tracing::warn!(id, "{what}"));
+                for warning in check::ignored(listed, self.advertise.as_deref(), !self.promote) {
+                    tracing::warn!(id, "{warning}");
+                }
             }
             let given = list.get(&id).map(|node| node.addr.clone()).or(self.advertise.take());
             let (listener, listens_at) =
@@ -51,7 +52,9 @@ impl Settings {
             let advertised = given.unwrap_or_else(|| listens_at.clone());
             check::reachable(&format!("node {id}"), &advertised)?;
             check::members(&advertised, &self.join)?;
-            list.extend(needs_no_list.then(|| (id, BasicNode::new(advertised.clone()))));
+            if needs_no_list {
+                list.insert(id, BasicNode::new(advertised.clone()));
+            }
             let mut listeners = vec![(listener, Role::Node)];
             listeners.extend(self.further_listeners.drain(..).map(|listener| (listener.into(), Role::Node)));
             for (address, highest) in self.listen_also.clone() {
@@ -99,14 +102,13 @@ async fn listen(
     listener: Option<TcpListener>,
     listen: Option<String>,
 ) -> Result<(Listener, String), StartError> {
-    let failed = |address: &str, source| StartError::Listen { address: address.to_owned(), source };
     let (listener, listen) = match (listener, listen) {
         (Some(listener), listen) => (listener.into(), listen.unwrap_or_else(|| ":0".to_owned())),
         (None, Some(listen)) => {
             check::listens(&listen)?;
-            // Unlike a lookup by tokio, this one does not keep the program from ending if it hangs.
-            let found = Dns.resolve(&listen).await.map_err(|source| failed(&listen, source))?;
-            (Listener::bind(&found).await.map_err(|source| failed(&listen, source))?, listen)
+            // Unlike tokio's lookup, this one does not keep the process from exiting if it hangs.
+            let resolved = Dns.resolve(&listen).await.map_err(|source| listen_error(&listen, source))?;
+            (Listener::bind(&resolved).await.map_err(|source| listen_error(&listen, source))?, listen)
         }
         (None, None) => {
             return Err(StartError::Incomplete(
@@ -115,8 +117,12 @@ async fn listen(
         }
     };
     if listen.ends_with(":0") {
-        let bound = listener.local_addr().map_err(|source| failed(&listen, source))?;
+        let bound = listener.local_addr().map_err(|source| listen_error(&listen, source))?;
         return Ok((listener, bound.to_string()));
     }
     Ok((listener, listen))
+}
+
+fn listen_error(address: &str, source: std::io::Error) -> StartError {
+    StartError::Listen { address: address.to_owned(), source }
 }

@@ -1,5 +1,5 @@
-//! Answers on the node's port while its start waits for the snapshot of another member, or for room: the node is
-//! live and not ready, and says why.
+//! Responds on the node's port while startup is waiting for another member's snapshot or for free disk space. The
+//! node is live but not ready, and says why.
 
 use std::sync::Arc;
 
@@ -25,17 +25,17 @@ use crate::http::access::{Admitted, Gate};
 
 const STARTING: &str = "it is starting and is waiting for a snapshot or for free disk space";
 
-/// The answers to clients.
+/// Responds to clients during startup.
 pub(super) struct StartupAnswers {
     pub(super) gate: Arc<Gate>,
-    /// Why the node cannot restore its own state; empty as long as it can.
+    /// Why startup is waiting, as the core reports it. Empty unless it is waiting.
     pub(super) cause: watch::Receiver<String>,
-    /// The status without its reason. It has the address at first; [`of_node`](Self::of_node) adds the rest.
+    /// The status without `waiting_for`. At first it only has the address; [`of_node`](Self::of_node) adds the rest.
     pub(super) status: NodeStatus,
 }
 
 impl StartupAnswers {
-    /// Takes the rest of the status from the identity of the node.
+    /// Fills in the rest of the status from the node's identity.
     pub(super) fn of_node(mut self, known: Identity<u64>) -> Self {
         self.status = NodeStatus {
             id: known.replica.node_id,
@@ -80,7 +80,7 @@ impl StartupAnswers {
     }
 }
 
-/// The answers to nodes that want to form or join a cluster. Both ask again.
+/// Responds to nodes that want to bootstrap or join a cluster. Both retry.
 pub(super) struct NotYet;
 
 #[async_trait]

@@ -1,7 +1,7 @@
 //! `NodeBuilder`: describes a node, and starts it.
 //!
 //! This file has the methods that every builder has; `of_app` and `of_parts` have the others. `start` has the
-//! startup steps that need the application's types, and `starting` the others. `bind` validates the
+//! startup steps that need the application's types, and `starting` has the rest. `bind` validates the
 //! `settings` with `base::check`, and binds the ports.
 
 mod bind;

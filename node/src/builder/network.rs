@@ -1,4 +1,4 @@
-//! The connections of a node to the others, as its settings describe them.
+//! Builds a node's connections to its peers from its settings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::bootstrap::alone::Call;
 use crate::erased::bootstrap::TokenNetwork;
 
 pub(super) struct Network<C: NodeTypeConfig> {
-    /// Carries the messages of the group 0, and those to form and to join a cluster.
+    /// Carries the messages of group 0, and the bootstrap and join requests.
     pub(super) peers: Arc<dyn NodeNetwork<C>>,
-    /// The same, unless the application has given a network of its own. Only this one carries other groups.
+    /// The same network, or `None` with a custom transport. Only this one can carry other groups.
     pub(super) http: Option<HttpNetwork<C>>,
-    /// Connects only to the address that it is given. It is for checking that a node answers there.
+    /// Connects only to the exact address that it is given. Used to verify that a node responds there.
     pub(super) strict: Arc<dyn RaftNetworkFactory<C>>,
     dialer: Dialer,
     transfers: SnapshotTransfers,
@@ -29,9 +29,9 @@ pub(super) struct Network<C: NodeTypeConfig> {
 
 /// What the host needs of a [`Network`].
 pub(super) struct AnyNetwork {
-    /// Whether it is the library's network, and not one of the application.
+    /// Whether this is the built-in transport.
     pub(super) is_http: bool,
-    /// For requests that are no messages of Raft.
+    /// For requests other than Raft messages.
     pub(super) dialer: Dialer,
     pub(super) transfers: SnapshotTransfers,
     pub(super) troubles: Option<Troubles<u64>>,
@@ -41,8 +41,8 @@ pub(super) struct AnyNetwork {
 }
 
 impl<C: NodeTypeConfig> Network<C> {
-    /// Opens no connection yet. `custom` is the network of the application, if it has one. A node in `list` is
-    /// also looked for at the address that it has there.
+    /// Does not connect yet. `custom` is the application's transport, if it has one. A node in `list` is also tried
+    /// at its listed address.
     pub(super) fn new(
         settings: &Settings,
         custom: Option<Arc<dyn NodeNetwork<C>>>,
@@ -50,8 +50,8 @@ impl<C: NodeTypeConfig> Network<C> {
         list: &BTreeMap<u64, BasicNode>,
     ) -> Self {
         let transfers = SnapshotTransfers::new(settings.snapshots.clone());
-        let (dialer, slot) =
-            (over_http(settings, identity).dialer(), RaftSlot::with_transfers(transfers.clone()));
+        let dialer = over_http(settings, identity).dialer();
+        let slot = RaftSlot::with_transfers(transfers.clone());
         if let Some(token) = &settings.token {
             slot.set_tokens(TokenSet::clone(token));
         }

@@ -54,7 +54,7 @@ use crate::tables::{self, TableApp};
 /// The `M` parameter of a builder that runs an [`App`], on sled or on custom stores, or a `DiskApp`.
 pub struct OfApp<A: Protocol> {
     kind: Arc<dyn StateKind<A>>,
-    /// That of the group 0.
+    /// The state of group 0.
     state: SharedState<A>,
     states: GroupStates<A>,
     settings: StateSettings<A>,
@@ -179,7 +179,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     }
 
     fn of_app(kind: Arc<dyn StateKind<A>>, storage: Storage<A>) -> Self {
-        let (state, states) = (kind.new_state(), GroupStates::new());
+        let state = kind.new_state();
+        let states = GroupStates::new();
         states.insert(0, &state);
         Self::new(OfApp {
             kind,
@@ -195,7 +196,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// directory, which stores its groups there.
     pub fn group_store(mut self, store: Arc<dyn GroupStore<NodeTypes<A>>>) -> Self {
         match &mut self.machine.storage {
-            Storage::Store(storage) => storage.groups = Some(store),
+            Storage::Store(custom) => custom.groups = Some(store),
             #[cfg(feature = "sled")]
             Storage::Directory { .. } => {}
         }
@@ -278,7 +279,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Lets the log indexes go on without a gap after a restore or a recovery, as release 0.3.0 does.
+    /// Lets log indexes continue without a gap after a restore or a recovery, as release 0.3.0 does.
     #[cfg(feature = "testing")]
     #[doc(hidden)]
     pub fn keep_indexes_at_cuts(mut self) -> Self {
@@ -344,7 +345,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     where
         F: Future<Output = Result<bool, crate::ReadError>> + Send + 'static,
     {
-        let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
+        let state = self.machine.state.clone();
+        let states = self.machine.states.clone();
         self.settings.is_expected = Some(Box::new(move |node, id| {
             Box::pin(is_expected(Node::of(RaftNode::of(node), state.clone(), states.clone()), id))
         }));
@@ -385,7 +387,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
 
     #[cfg(feature = "routes")]
     fn make(&self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Make {
-        let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
+        let state = self.machine.state.clone();
+        let states = self.machine.states.clone();
         Box::new(move |node| routes(Node::of(RaftNode::of(node.clone()), state, states)))
     }
 
@@ -403,7 +406,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// `None` if the node can have no other groups.
+    /// Returns `None` if the node cannot have groups other than 0.
     fn planning(&self) -> Result<Option<Arc<Planning>>, StartError> {
         let settings = &self.settings.plan;
         settings.check().map_err(StartError::Incomplete)?;
@@ -414,8 +417,35 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             let keyed = A::keys().map(|_| Box::new(states.clone()) as _);
             return Ok(Some(Planning::new(states.clone(), keyed, settings.clone())));
         }
-        let reason = "a plan needs a group store and the built-in transport";
-        settings.wish.map_or(Ok(None), |_| Err(StartError::Incomplete(reason.to_owned())))
+        if settings.wish.is_some() {
+            return Err(StartError::Incomplete(
+                "a plan needs a group store and the built-in transport".to_owned(),
+            ));
+        }
+        Ok(None)
+    }
+
+    /// Checks that the settings for the state have everything that they depend on.
+    fn check_state_settings(&self) -> Result<(), StartError> {
+        let OfApp { kind, settings, storage, .. } = &self.machine;
+        if settings.limit.is_some() && settings.size.is_none() && !kind.measures_itself() {
+            return Err(StartError::Incomplete(
+                "state_limit needs the size of the state: call state_size too".to_owned(),
+            ));
+        }
+        if !self.settings.fences {
+            return Ok(());
+        }
+        let missing = if matches!(storage, Storage::Store(_)) {
+            "a data directory, to record the fence and keep the old state"
+        } else if self.network.is_some() {
+            "the built-in transport, to query the other members"
+        } else if settings.hash.is_none() && !kind.measures_itself() {
+            "a hash of the state: call state_hash too"
+        } else {
+            return Ok(());
+        };
+        Err(StartError::Incomplete(format!("fence_differing_states needs {missing}")))
     }
 
     /// Starts the node. When this returns, the node is accepting requests from peers and clients.
@@ -426,28 +456,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// # Errors
     /// See [`StartError`]. After an error, nothing is left running.
     pub async fn start(mut self) -> Result<Node<A>, StartError> {
+        self.check_state_settings()?;
         let OfApp { kind, states, settings, .. } = &self.machine;
-        if settings.limit.is_some() && settings.size.is_none() && !kind.measures_itself() {
-            return Err(StartError::Incomplete(
-                "state_limit needs the size of the state: call state_size too".to_owned(),
-            ));
-        }
-        if self.settings.fences {
-            let needs = [
-                (
-                    matches!(self.machine.storage, Storage::Store(_)),
-                    "a data directory, to record the fence and keep the old state",
-                ),
-                (self.network.is_some(), "the built-in transport, to query the other members"),
-                (
-                    settings.hash.is_none() && !kind.measures_itself(),
-                    "a hash of the state: call state_hash too",
-                ),
-            ];
-            if let Some((_, lacking)) = needs.into_iter().find(|(is_lacking, _)| *is_lacking) {
-                return Err(StartError::Incomplete(format!("fence_differing_states needs {lacking}")));
-            }
-        }
         self.settings.resources.is_on_disk = kind.measures_itself();
         let sizes = Sizes::of(states.clone(), settings);
         self.settings.states = Some(sizes.clone());
@@ -458,8 +468,10 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             crate::base::check::runtime()?;
         }
         let env = self.settings.env.get_or_insert_with(Env::tokio).clone();
-        let (comparisons, fences) = (self.settings.comparisons.clone(), self.settings.fences);
-        let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
+        let comparisons = self.settings.comparisons.clone();
+        let fences = self.settings.fences;
+        let state = self.machine.state.clone();
+        let states = self.machine.states.clone();
         let id = match &self.machine.storage {
             #[cfg(feature = "sled")]
             Storage::Directory { options, .. } => options.node_id,
@@ -469,7 +481,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>, budget| {
             let OfApp { kind, state, states, settings, jobs, storage } = app;
             let store = storage.open(is_existing, budget.memory.store_cache).await?;
-            if let Some(dir) = store.dir.as_ref().filter(|_| fences) {
+            if fences && let Some(dir) = &store.dir {
                 comparisons
                     .fences
                     .open(dir)

@@ -1,4 +1,4 @@
-//! Builds a [`RaftNode`], with the program's own stores and state machine.
+//! Builds a [`RaftNode`] with the application's own stores and state machine.
 
 use std::sync::Arc;
 

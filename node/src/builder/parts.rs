@@ -15,7 +15,7 @@ pub struct OfParts<C: NodeTypeConfig> {
     pub(super) log: Arc<dyn RaftLogStorage<C>>,
     pub(super) state_machine: Box<dyn RaftStateMachine<C>>,
     pub(super) groups: Option<GroupParts<C>>,
-    /// For the replicas of all groups.
+    /// Called whenever a replica of any group starts.
     pub(super) on_start: Option<OnStart<C>>,
     pub(super) disk: AnyDisk,
     /// The directory, if the node has opened its store itself.

@@ -1,4 +1,4 @@
-//! `Port`: what answers the requests that are no messages of Raft, during the start and after it.
+//! `Port`: serves all requests other than Raft messages, during and after startup.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tower_service::Service;
 use super::early::StartupAnswers;
 use crate::http::service::{NodeFuture, NodeResponse, NodeService, own_answer};
 
-/// One type for both times, so that the server is compiled once.
+/// One type for both phases, so that the server is compiled only once.
 #[derive(Clone)]
 pub(super) enum Port {
     Starting(Arc<StartupAnswers>),

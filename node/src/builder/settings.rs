@@ -34,7 +34,7 @@ pub(super) type Condition = Box<dyn Fn(&u64, &BasicNode) -> Result<(), String> +
 pub(super) struct Settings {
     pub(super) listen: Option<String>,
     pub(super) listener: Option<TcpListener>,
-    /// Further addresses, each with the highest role that it serves.
+    /// Additional addresses, each with the highest role that it serves.
     pub(super) listen_also: Vec<(String, Role)>,
     pub(super) further_listeners: Vec<TcpListener>,
     pub(super) advertise: Option<String>,
@@ -78,7 +78,7 @@ impl Settings {
     /// `None` if the node does not compare its states.
     pub(super) fn comparison_interval(&self) -> Option<Duration> {
         let is_implied = self.fences || self.config.state_hash_every.is_some();
-        self.compares_every.or(is_implied.then_some(DEFAULT_INTERVAL))
+        if is_implied { self.compares_every.or(Some(DEFAULT_INTERVAL)) } else { self.compares_every }
     }
 
     /// Creates the node's budget, and lowers the settings that exceed it.

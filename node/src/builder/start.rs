@@ -1,5 +1,4 @@
-//! Starts a node, in these steps: ports, store, network, core, groups, forming or joining the cluster,
-//! server.
+//! Starts a node in these steps: ports, store, network, core, groups, bootstrap or join, and server.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -29,11 +28,12 @@ use crate::erased::raft::AnyRaft;
 use crate::handle::raft_node::RaftNode;
 use crate::host::Phase;
 use crate::host::replica::Replica;
+use crate::plan::local::Planning;
 use crate::safeguards::app_version::VersionCheckingJoinServer;
 use crate::safeguards::token::enforcement;
 
-/// Binds, opens the parts of `machine` when that has succeeded, and starts. `network` is that of the
-/// application, if it has one.
+/// Binds the ports, then opens the parts of `machine`, and starts the node. `network` is the application's
+/// transport, if it has one.
 pub(super) async fn start<C: NodeTypeConfig, M>(
     mut settings: Settings,
     network: Option<Arc<dyn NodeNetwork<C>>>,
@@ -60,12 +60,12 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
     };
     let (listeners, raft) = start_core(&mut starting, listeners, &identity, parts, has_groups).await?;
     raft.refuse_once_set(starting.wrong_cluster.clone());
-    let is_set_back = log.is_set_back();
+    let is_rolled_back = log.is_set_back();
     drop(log);
-    let (versions, token) = match starting.versions_and_token(&raft, &identity.identity(), is_set_back) {
+    let (versions, token) = match starting.versions_and_token(&raft, &identity.identity(), is_rolled_back) {
         Ok(found) => found,
         Err(error) => {
-            // It may have ended already.
+            // It may have stopped already.
             let _ = raft.shutdown().await;
             return Err(error);
         }
@@ -93,12 +93,12 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
     let listen_time = starting.settings.listen_time;
     serve(starting, &node, listeners, &bootstrap, network.slot);
     drop(bootstrap);
-    // So the time of the program's first call is not spent on this.
+    // Wait here, so that the listening does not use up the timeout of the application's first call.
     let _ = node.host.env.timeout(listen_time, node.host.rejoining.first_start_guard.has_listened()).await;
     Ok(RaftNode::of(node))
 }
 
-/// Starts the replica of the group 0. If that has to wait for a snapshot, the port says so meanwhile.
+/// Starts the replica of group 0. If that has to wait for a snapshot, the port reports this in the meantime.
 ///
 /// This and [`start_groups`] borrow `starting` mutably, because the settings are not `Sync`.
 async fn start_core<C: NodeTypeConfig>(
@@ -112,7 +112,8 @@ async fn start_core<C: NodeTypeConfig>(
         .twice()
         .map_err(|source| StartError::Listen { address: starting.addresses.listens_at.clone(), source })?;
     let (report, cause) = watch::channel(String::new());
-    let (limits, tls) = (starting.settings.limits.clone(), starting.server_tls());
+    let limits = starting.settings.limits.clone();
+    let tls = starting.server_tls();
     let answering =
         serve_early(starting.early(cause.clone()), early_listeners, identity.clone(), limits, tls).boxed();
     let options = StartOptions::default().report_waiting(report);
@@ -123,15 +124,17 @@ async fn start_core<C: NodeTypeConfig>(
         never = answering => match never {},
     };
     let raft = raft.map_err(|error| {
-        // The report goes on to say why the other members have refused to send a snapshot.
-        let (error, report) = (error.to_string(), cause.borrow().clone());
-        StartError::Node { id: starting.id, reason: if report.starts_with(&error) { report } else { error } }
+        // The report may extend the error with why the other members have refused to send a snapshot.
+        let error = error.to_string();
+        let report = cause.borrow().clone();
+        let reason = if report.starts_with(&error) { report } else { error };
+        StartError::Node { id: starting.id, reason }
     })?;
     Ok((listeners, raft))
 }
 
-/// Begins to serve once `early` has a cause, and never returns. In an ordinary start, connections wait in the
-/// listener.
+/// Starts serving once `early` has a cause, and never returns. During an ordinary startup, connections wait in the
+/// listener's backlog.
 async fn serve_early<C: NodeTypeConfig>(
     mut early: StartupAnswers,
     listeners: Listeners,
@@ -141,14 +144,20 @@ async fn serve_early<C: NodeTypeConfig>(
 ) -> Infallible {
     if early.cause.wait_for(|cause| !cause.is_empty()).await.is_ok() {
         let app = Port::Starting(Arc::new(early.of_node(identity.identity())));
-        let (formation, join) = (Arc::new(NotYet), Arc::new(NotYet));
-        let parts = ServerParts { identity, raft: RaftSlot::default(), formation, join, app, limits };
+        let parts = ServerParts {
+            identity,
+            raft: RaftSlot::default(),
+            formation: Arc::new(NotYet),
+            join: Arc::new(NotYet),
+            app,
+            limits,
+        };
         openraft_network_http::serve_on(listeners, parts, tls, future::pending().boxed()).await;
     }
     future::pending().await
 }
 
-/// Starts the replicas of the other groups, if the node can have any. `raft` is its replica of the group 0.
+/// Starts the replicas of the other groups, if the node can have any. `raft` is its replica of group 0.
 async fn start_groups<C: NodeTypeConfig>(
     starting: &mut Starting,
     groups: Option<(GroupParts<C>, Option<OnStart<C>>)>,
@@ -161,7 +170,8 @@ async fn start_groups<C: NodeTypeConfig>(
     else {
         return Ok(None);
     };
-    let (address, mailboxes) = (starting.me(), Arc::new(network.slot.clone()));
+    let address = starting.me();
+    let mailboxes = Arc::new(network.slot.clone());
     let mut parts = MultiParts::new(starting.id, address, store, Arc::new(http), mailboxes, state_machines);
     parts.cluster_name = identity.identity().cluster_name;
     parts.config = starting.settings.config.clone();
@@ -180,17 +190,7 @@ async fn start_groups<C: NodeTypeConfig>(
     parts.probe = Some((network.strict.clone(), |node| node.addr.clone()));
     parts.version = Arc::new(move || versions.for_groups());
     if let Some(planning) = starting.settings.planning.clone() {
-        let (own, of_history) = (AnyRaft::metrics_reader(raft), planning.clone());
-        parts.may_have_history = Arc::new(move |group| of_history.may_have_history(own().vote.term, group));
-        let (own, of_leaders) = (AnyRaft::metrics_reader(raft), planning.clone());
-        parts.chosen_leader = Arc::new(move |group| of_leaders.chosen_leader(group));
-        #[cfg(feature = "sled")]
-        {
-            let planning = planning.clone();
-            parts.may_delete_removed =
-                Arc::new(move |group, store, log_end| planning.may_delete_removed(group, store, log_end));
-        }
-        parts.admits = Arc::new(move |group, group_id, new| planning.admits(&own(), group, group_id, new));
+        connect_to_plan(&mut parts, planning, raft);
     }
     let metrics = raft.metrics();
     parts.members = Arc::new(move || {
@@ -203,7 +203,28 @@ async fn start_groups<C: NodeTypeConfig>(
     started.map(Some).map_err(|error| StartError::Node { id: starting.id, reason: error.to_string() })
 }
 
-/// What answers nodes that ask to join.
+/// Lets the plan make its decisions about the groups in `parts`. `raft` is the replica of group 0.
+fn connect_to_plan<C: NodeTypeConfig>(parts: &mut MultiParts<C>, planning: Arc<Planning>, raft: &Raft<C>) {
+    parts.may_have_history = {
+        let planning = planning.clone();
+        let metrics = AnyRaft::metrics_reader(raft);
+        Arc::new(move |group| planning.may_have_history(metrics().vote.term, group))
+    };
+    parts.chosen_leader = {
+        let planning = planning.clone();
+        Arc::new(move |group| planning.chosen_leader(group))
+    };
+    #[cfg(feature = "sled")]
+    {
+        let planning = planning.clone();
+        parts.may_delete_removed =
+            Arc::new(move |group, store, log_end| planning.may_delete_removed(group, store, log_end));
+    }
+    let metrics = AnyRaft::metrics_reader(raft);
+    parts.admits = Arc::new(move |group, group_id, new| planning.admits(&metrics(), group, group_id, new));
+}
+
+/// Creates the handler for join requests.
 fn admission<C: NodeTypeConfig>(
     settings: &mut Settings,
     network: &Network<C>,

@@ -1,4 +1,4 @@
-//! `Starting`: the steps of a start that do not depend on the application's types.
+//! `Starting`: the startup steps that do not depend on the application's types.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -74,17 +74,17 @@ pub(super) struct Starting {
     pub(super) dials: Dials,
     pub(super) wrong_cluster: Arc<OnceLock<Fatal>>,
     cluster_name: String,
-    /// If there is one, the node joins again.
+    /// If there is one, the node rejoins.
     marker: Option<RejoinMarker>,
-    /// By the note, or else by `join`.
+    /// Taken from the marker, or else from `join`.
     to_join: JoinTarget,
-    /// The cluster that has replaced this one, if an operator has told the node to go on anyway.
+    /// The cluster that has replaced this one, if an operator has told the node to continue anyway.
     resumed_beside: Option<ClusterId>,
     rejoining: Arc<Rejoining>,
     gate: Arc<Gate>,
 }
 
-/// The parts of a node that run, before they are put together.
+/// The running parts of a node, before they are assembled.
 pub(super) struct Running {
     pub(super) raft: Arc<dyn AnyRaft>,
     pub(super) groups: Option<Arc<dyn AnyGroups>>,
@@ -96,7 +96,7 @@ pub(super) struct Running {
     pub(super) token: Arc<TokenRequirement>,
 }
 
-/// The task that forms or joins the cluster, and what it reports.
+/// The task that bootstraps or joins the cluster, and what it reports.
 struct Arriving {
     task: TaskHandle,
     standing: watch::Receiver<Standing>,
@@ -119,7 +119,8 @@ impl Starting {
             tls.used_by_node(id, &cluster_name, &addresses.advertised);
         }
         let env = settings.env.take().unwrap_or_else(Env::tokio);
-        let (gate, rejoining) = (settings.gate(&env, &addresses), Rejoining::new(dir, settings.promote));
+        let gate = settings.gate(&env, &addresses);
+        let rejoining = Rejoining::new(dir, settings.promote);
         let members = match &marker {
             Some(marker) => marker.members.clone(),
             None => settings.join.iter().map(|member| member.addr.clone()).collect(),
@@ -142,7 +143,7 @@ impl Starting {
         })
     }
 
-    /// Refuses a store whose cluster was replaced, and one that is in no cluster if the program has said that it is.
+    /// Refuses a store whose cluster was replaced, or one that is not in any cluster although `existing` was set.
     pub(super) fn check_store(&mut self, identity: &Identity<u64>) -> Result<(), StartError> {
         let dir = self.rejoining.dir.path();
         if self.settings.is_existing && identity.cluster_id.is_none() && self.marker.is_none() {
@@ -166,52 +167,52 @@ impl Starting {
         self.settings.tls.clone().map(|tls| tls.open_to_probes(self.settings.probes.open()))
     }
 
-    /// The nodes with which this one may form a cluster. A node that joins again helps nobody to form one.
+    /// The nodes with which this one may bootstrap a cluster. A node that rejoins takes no part in any bootstrap.
     pub(super) fn founders(&self) -> BTreeMap<u64, BasicNode> {
         if self.marker.is_some() { BTreeMap::new() } else { self.addresses.list.clone() }
     }
 
-    /// What answers while the start waits for a snapshot because of `cause`.
+    /// Creates the service that responds while startup is waiting because of `cause`.
     pub(super) fn early(&self, cause: watch::Receiver<String>) -> StartupAnswers {
         let status = NodeStatus { address: self.addresses.advertised.clone(), ..NodeStatus::default() };
         StartupAnswers { gate: self.gate.clone(), cause, status }
     }
 
-    /// What the replica `raft` of the group 0 knows of the cluster's version and of its token. `is_set_back`
-    /// is what its log says.
+    /// Reads the cluster version and the token requirement from `raft`, the replica of group 0. `is_rolled_back` is
+    /// what its log reports.
     ///
     /// # Errors
-    /// If the cluster requires the token, and this node has none. If this program is too old for the cluster.
+    /// Fails if the cluster requires the token and this node has none, or if this build is too old for the cluster.
     pub(super) fn versions_and_token(
         &self,
         raft: &dyn AnyRaft,
         identity: &Identity<u64>,
-        is_set_back: bool,
+        is_rolled_back: bool,
     ) -> Result<(Arc<Versions>, Arc<TokenRequirement>), StartError> {
-        let versions =
-            Versions::new(self.env.clone(), raft, identity, self.rejoining.dir.path().map(Path::to_owned));
-        let versions =
-            Arc::new(versions.with_first_version((!is_set_back).then_some(self.settings.first_version)));
+        let dir = self.rejoining.dir.path();
+        let first_version = if is_rolled_back { None } else { Some(self.settings.first_version) };
+        let versions = Versions::new(self.env.clone(), raft, identity, dir.map(Path::to_owned));
+        let versions = Arc::new(versions.with_first_version(first_version));
         // A node without a membership may be told to join later.
-        let joins = self.marker.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
-        let joins = joins
-            && !crate::safeguards::token::removal::has_marker(
-                self.rejoining.dir.path(),
-                identity.replica.store_id,
-            );
+        let may_join = self.marker.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
+        let joins =
+            may_join && !crate::safeguards::token::removal::has_marker(dir, identity.replica.store_id);
         let token = TokenRequirement::new(raft, versions.clone(), joins);
         if self.settings.token.is_none() && raft.metrics_meet(&mut |metrics| token.is_stated(raft, metrics)) {
             return Err(StartError::Node { id: self.id, reason: Fatal::NoToken.to_string() });
         }
-        let too_old = |fatal: Fatal| StartError::Node { id: self.id, reason: fatal.to_string() };
-        self.settings.app_version.follow(raft).map_err(too_old)?;
+        self.settings
+            .app_version
+            .follow(raft)
+            .map_err(|too_old| StartError::Node { id: self.id, reason: too_old.to_string() })?;
         Ok((versions, token))
     }
 
-    /// Begins to form or join the cluster, and puts the parts together. From now on, they end when the result
-    /// is dropped.
+    /// Starts to bootstrap or join the cluster, and assembles the parts. From here on, dropping the result stops
+    /// them.
     pub(super) fn assemble(&mut self, running: Running) -> Arc<Replica> {
-        let (dialer, requests) = (running.network.dialer.clone(), RequestBudget::of(&self.settings.config));
+        let dialer = running.network.dialer.clone();
+        let requests = RequestBudget::of(&self.settings.config);
         let token = self.settings.token.clone();
         let forwarder = Forwarder::of_member(self.env.clone(), dialer, token, requests, &*running.raft);
         let Arriving { task, standing, waiting } = self.arrive(&running, forwarder.clone());
@@ -252,7 +253,7 @@ impl Starting {
             crate::observe::status::with_names(self.settings.details.clone(), self.settings.names.clone());
         let own = OwnGroup { listed: self.addresses.list.clone(), details };
         let node = Arc::new(Replica { host, raft, standing, arrival: waiting, of: WhichGroup::Own(own) });
-        // On a network of the program's own, an address need not be one that this node can dial.
+        // With a custom transport, this node may be unable to dial the members' addresses.
         if network.is_http {
             start_dialling(&node);
             duplicates::start(&node);
@@ -291,11 +292,14 @@ impl Starting {
             .with(Certificates { of_node: tls.clone(), of_server: server_tls.clone() })
     }
 
-    /// Call this before the server starts, because the answers to forming peers depend on it.
+    /// Spawns the task that bootstraps or joins. Call this before the server starts, because the responses to
+    /// bootstrapping peers depend on it.
     fn arrive(&mut self, running: &Running, forwarder: Forwarder) -> Arriving {
         let Running { raft, bootstrap, network, .. } = running;
         let marker = self.marker.take();
-        let (id, list, join) = (self.id, &self.addresses.list, &self.settings.join);
+        let id = self.id;
+        let list = &self.addresses.list;
+        let join = &self.settings.join;
         if raft.is_initialized() {
             bootstrap.set_formed();
             if let Some(reason) = check::unused(list, join, &raft.metrics().membership.membership) {
@@ -352,12 +356,12 @@ impl Starting {
         Arriving { task: self.env.spawn("arrival", arriving), standing, waiting }
     }
 
-    /// Makes the routes of `node`.
+    /// Builds the routes of `node`.
     pub(super) fn port(&mut self, node: &Arc<Replica>) -> Port {
         #[cfg(feature = "routes")]
         let rest = {
             let settings = &mut self.settings;
-            // The file of the token may get a line for a monitor while the node runs.
+            // A monitor's token may be added to the token file while the node runs.
             let has_monitors = settings.token.is_some()
                 || settings.tls.as_ref().is_some_and(Tls::has_roles)
                 || settings.listen_also.iter().any(|(_, highest)| !highest.includes(Role::Client));
@@ -368,7 +372,8 @@ impl Starting {
         Port::Running(NodeService::new(node, rest))
     }
 
-    /// Starts the task that enforces the token and the version of the application, and then that of the server, which runs `serving`.
+    /// Spawns the task that enforces the token and the application version, and then the server's task, which runs
+    /// `serving`.
     pub(super) fn serve(self, node: &Arc<Replica>, demand: DemandToken, serving: BoxFuture<'static, ()>) {
         let Self { id, settings, addresses, env, to_join, .. } = self;
         let token = match settings.token {
@@ -408,7 +413,7 @@ impl Settings {
     }
 }
 
-/// The note by which the node joins its cluster again, if its directory has one.
+/// Reads the rejoin marker, if the node's directory has one.
 fn read_marker(dir: Option<&Path>) -> Result<Option<RejoinMarker>, StartError> {
     let Some(dir) = dir else { return Ok(None) };
     RejoinMarker::read(dir).map_err(|reason| StartError::Directory { dir: dir.to_owned(), reason })
@@ -454,9 +459,10 @@ fn describe_access(tls: Option<&Tls>, token: bool) -> &'static str {
 /// Runs a task that the node needs. If it panics, the node is shut down.
 async fn shut_down_on_panic(raft: Arc<dyn AnyRaft>, what: &str, task: impl Future<Output = ()>) {
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
-        let (id, panic) = (raft.replica().node_id, panic_text(&*panic));
+        let id = raft.replica().node_id;
+        let panic = panic_text(&*panic);
         tracing::error!(id, panic, "{what} panicked; shutting down the node");
-        // It may have ended already.
+        // It may have stopped already.
         let _ = raft.shutdown().await;
     }
 }

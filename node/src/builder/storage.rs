@@ -1,4 +1,4 @@
-//! Where the node of an application keeps its data, and how it opens that.
+//! Where an application's node keeps its data, and how it opens it.
 
 #[cfg(feature = "sled")]
 use std::path::Path;
@@ -43,7 +43,7 @@ pub(super) struct Store<A: Protocol> {
 }
 
 impl<A: Protocol> Storage<A> {
-    /// With `is_existing`, it creates no store in an empty directory.
+    /// With `is_existing`, this fails instead of creating a store in an empty directory.
     #[cfg_attr(not(feature = "sled"), allow(unused_variables))]
     pub(super) async fn open(self, is_existing: bool, max_cache_bytes: u64) -> Result<Store<A>, StartError> {
         match self {
@@ -71,9 +71,9 @@ fn is_empty(dir: &Path) -> bool {
 async fn open<A: Protocol>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A>, StartError> {
     let path = dir.clone();
     let opened = spawn_blocking(move || open_store(&path, options)).await;
-    let unusable = |reason: String| StartError::Directory { dir: dir.clone(), reason };
-    let store = opened.map_err(|error| unusable(format!("opening {} failed: {error}", dir.display())))?;
-    let store = store.map_err(unusable)?;
+    let store = opened
+        .unwrap_or_else(|error| Err(format!("opening {} failed: {error}", dir.display())))
+        .map_err(|reason| StartError::Directory { dir: dir.clone(), reason })?;
     Ok(Store {
         disk: Arc::new(Arc::downgrade(&store)),
         log: store.log(GROUP),
@@ -85,32 +85,40 @@ async fn open<A: Protocol>(dir: PathBuf, options: SledOptions<u64>) -> Result<St
     })
 }
 
-/// Opens the store in `dir`. A node that is being replaced starts again by itself, and its process may still
-/// close the old store: this waits for it, because the disk may be slow. For any other node, a directory in
-/// use is a mistake.
+/// Opens the store in `dir`. A node that is being replaced restarts automatically, and its process may still be
+/// closing the old store. This waits for that, because the disk may be slow. For any other node, a directory that
+/// is in use is a mistake.
 #[cfg(feature = "sled")]
 fn open_store<C: NodeTypeConfig>(dir: &Path, options: SledOptions<u64>) -> Result<Arc<SledStore<C>>, String> {
     /// Each attempt waits a second for the lock.
     const ATTEMPTS: u32 = 60;
-    let is_replaced = || matches!(RejoinMarker::read(dir), Ok(Some(RejoinMarker { old_store: Some(_), .. })));
-    let mut attempts = 1..;
+    let mut attempts = 1;
     loop {
         match open_unless_removed(dir, &options) {
             Err(OpenError::InUse { process, .. })
-                if process == process_id() && is_replaced() && attempts.next() < Some(ATTEMPTS) => {}
+                if process == process_id() && is_being_replaced(dir) && attempts < ATTEMPTS =>
+            {
+                attempts += 1
+            }
             opened => return opened.map_err(|error| error.to_string()),
         }
     }
 }
 
-/// If the node has noted that its cluster has removed the store in `dir`, moves it aside and creates a new one.
+#[cfg(feature = "sled")]
+fn is_being_replaced(dir: &Path) -> bool {
+    matches!(RejoinMarker::read(dir), Ok(Some(RejoinMarker { old_store: Some(_), .. })))
+}
+
+/// Opens the store in `dir`. If the rejoin marker says that the cluster has removed it, moves it aside and creates
+/// a new one.
 #[cfg(feature = "sled")]
 fn open_unless_removed<C: NodeTypeConfig>(
     dir: &Path,
     options: &SledOptions<u64>,
 ) -> Result<Arc<SledStore<C>>, OpenError> {
     let store = SledStore::<C>::open(dir, options.clone())?;
-    // The start reads the note again, and fails if it cannot.
+    // Startup reads the marker again later, and fails if it cannot.
     let old_store = RejoinMarker::read(dir).ok().flatten().and_then(|marker| marker.old_store);
     if old_store != Some(IdentityStore::identity(&*store).replica.store_id) {
         return Ok(store);

@@ -1,4 +1,4 @@
-//! Drops a node's replica of a group, whatever its state is.
+//! Discards a node's replica of a group, whatever state it is in.
 
 use std::path::PathBuf;
 
@@ -40,15 +40,15 @@ pub(crate) async fn drop_replica(node: &Replica, request: Discard) -> Result<Pat
         return Err(GroupError::Refused { group, reason });
     };
     let held = node_inventory::of(node).groups.into_iter().find(|held| held.info.group == group);
-    let fence =
-        Comparisons::on(&node.host).fences.of_fenced(&copy.dir, group, held.and_then(|held| held.store_id));
+    let store_id = held.and_then(|held| held.store_id);
+    let fence = Comparisons::on(&node.host).fences.of_fenced(&copy.dir, group, store_id);
     copy.fence = fence.map_err(|reason| GroupError::Refused { group, reason })?;
     let place = groups.discard(copy).await?;
     tracing::warn!(group, to = %place.display(), "moved the replica's data aside");
     Ok(place)
 }
 
-/// `None` if the node has stores of its own.
+/// Describes the copy that sets the replica's data aside. `None` if the node uses custom stores.
 pub(crate) fn copy_for(replica: &Replica, Discard { group, force }: Discard) -> Option<ReplicaCopy> {
     let options = SledOptions::new(replica.raft.replica().node_id, replica.host.cluster_name.clone());
     let node = BasicNode::new(&replica.host.address);

@@ -1,7 +1,7 @@
-//! Admits only the nodes that the application expects, also if it gives one up while that joins.
+//! Admits only the nodes that the application expects, even if it stops expecting one while that node is joining.
 //!
 //! The application is asked before the admission, and again after it. An operator first changes the application's
-//! state, and then removes the node. So either the second question sees that change, or the removal sees the node.
+//! state, and then removes the node. So either the second check sees that change, or the removal sees the node.
 
 use std::sync::{Arc, Weak};
 
@@ -16,11 +16,11 @@ use crate::base::requirements::NodeTypeConfig;
 use crate::host::replica::Replica;
 use crate::request::submit;
 
-/// Says whether the node with this id may join.
+/// Returns whether the node with this id may join.
 pub(crate) type IsExpected =
     Box<dyn Fn(Arc<Replica>, u64) -> BoxFuture<'static, Result<bool, ReadError>> + Send + Sync>;
 
-/// Answers nodes that ask to join.
+/// Wraps the handler for join requests.
 pub(crate) struct OnlyExpected<C: NodeTypeConfig> {
     pub(crate) node: Weak<Replica>,
     pub(crate) is_expected: IsExpected,
@@ -31,13 +31,7 @@ pub(crate) struct OnlyExpected<C: NodeTypeConfig> {
 impl<C: NodeTypeConfig> JoinServer<C> for OnlyExpected<C> {
     async fn join(&self, request: JoinRequest<u64, BasicNode>) -> JoinReply<BasicNode> {
         let joiner = request.from;
-        // A voter only tells its address. Strangers get the usual answer.
-        let is_asked = |node: &Arc<Replica>| {
-            node.raft.is_initialized()
-                && node.host.cluster_name == request.cluster_name
-                && !node.raft.metrics().membership.membership.is_voter(&joiner.node_id)
-        };
-        let Some(node) = self.node.upgrade().filter(is_asked) else {
+        let Some(node) = self.node.upgrade().filter(|node| needs_check(node, &request)) else {
             return self.admission.join(request).await;
         };
         if let Some(refusal) = objection(&self.is_expected, &node, joiner).await {
@@ -52,8 +46,16 @@ impl<C: NodeTypeConfig> JoinServer<C> for OnlyExpected<C> {
     }
 }
 
-/// The answer to `joiner` if it is not expected. It is removed first if it was admitted, also by an earlier request. It
-/// takes no entries before it knows of its admission, so it is only a learner.
+/// Whether the application must be asked about `request`. A voter only reports its address, and nodes of other
+/// clusters get the usual reply.
+fn needs_check(node: &Replica, request: &JoinRequest<u64, BasicNode>) -> bool {
+    node.raft.is_initialized()
+        && node.host.cluster_name == request.cluster_name
+        && !node.raft.metrics().membership.membership.is_voter(&request.from.node_id)
+}
+
+/// The reply to `joiner` if it is not expected. If it was already admitted, by this request or an earlier one, it is
+/// removed first. It accepts no entries before it learns of its admission, so it can only be a learner.
 async fn objection(
     is_expected: &IsExpected,
     node: &Arc<Replica>,

@@ -1,10 +1,10 @@
-//! Changes the members of the cluster without harm to their groups.
+//! Changes the members of the cluster without endangering their groups.
 //!
-//! - `inventory`: what all members have, and the verdict on the cluster. `node_inventory` is the answer of one.
-//! - `placement`: what these and a removal must know of the plan.
-//! - `removal` and `replacement` of a member. `rejoin` is the part of the replaced node.
-//! - `expected`: the application says who may join. `token`: whether members must show the token.
-//! - `discard`: drops this node's replica of a group.
+//! - `inventory`: the replicas of all members, and the cluster's health. `node_inventory` is one member's part.
+//! - `placement`: what inventories and removals need to know about the plan.
+//! - `removal` and `replacement` of a member. `rejoin` is the replaced node's side.
+//! - `expected`: lets the application decide who may join. `token`: whether members must present the token.
+//! - `discard`: discards this node's replica of a group.
 
 #[cfg(feature = "sled")]
 pub(crate) mod discard;

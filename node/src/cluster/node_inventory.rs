@@ -1,4 +1,4 @@
-//! `NodeInventory`: the store and the replicas of one node, as it tells them to another member.
+//! `NodeInventory`: the store and the replicas of one node, as it reports them to another member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,18 +21,18 @@ use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::space::Capacity;
 use crate::safeguards::space::shortages::{self, Shortages};
 
-/// Where a node tells its [`NodeInventory`]. Releases 0.1.0 and 0.2.0 do not have this path.
+/// The path at which a node serves its [`NodeInventory`]. Releases 0.1.0 and 0.2.0 do not have it.
 pub(crate) const NODE_INVENTORY_PATH: &str = "/node/v1/holdings";
 
-/// What a node has.
+/// A node's store and replicas.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct NodeInventory {
     pub(crate) id: u64,
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) store_id: StoreId,
-    /// Whether its core has ended.
+    /// Whether its core has stopped.
     pub(crate) stopped: bool,
-    /// Why it takes no part in the group 0.
+    /// Why it is quarantined in group 0.
     #[serde(rename = "unfit")]
     pub(crate) quarantine: Option<Quarantine>,
     /// Whether it leads group 0. Release 0.4.0 does not report this.
@@ -41,13 +41,13 @@ pub(crate) struct NodeInventory {
     /// The end of its log of group 0. Release 0.4.0 does not report this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) last_log: Option<LogId<u64>>,
-    /// Whether it can move its files aside and join again by itself.
+    /// Whether it can move its files aside and rejoin automatically.
     pub(crate) can_rejoin: bool,
     pub(crate) groups: Vec<HeldReplica>,
-    /// The leaders that it cannot dial, and the members that it finds in a second cluster, in sentences.
+    /// Messages about the leaders that it cannot dial, and the members that it has found in a second cluster.
     #[serde(default)]
     pub(crate) lost_leaders: Vec<String>,
-    /// The groups in which its state differs from another.
+    /// The groups in which its state differs from another replica's.
     #[serde(default)]
     pub(crate) differences: Differences,
     /// The groups in which its state cannot be compared.
@@ -66,23 +66,23 @@ pub(crate) struct NodeInventory {
     pub(crate) of_an_earlier_release: bool,
 }
 
-/// A node's replica of a group. Of a replica that has failed, or is on a node of release 0.2.0, only `info`
-/// is known. One that is halted has its ids too.
+/// A node's replica of a group. If the replica has failed, or its node runs release 0.2.0, only `info` is known. A
+/// halted replica also has its ids.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HeldReplica {
     pub(crate) info: GroupInfo,
     pub(crate) group_id: Option<ClusterId>,
     pub(crate) store_id: Option<StoreId>,
-    /// The entry that states its members. Release 0.3.0 does not tell it.
+    /// The log id of its membership entry. Release 0.3.0 does not report it.
     #[serde(default)]
     pub(crate) membership: Option<LogId<u64>>,
     /// The store of each member.
     pub(crate) stores: BTreeMap<u64, StoreId>,
-    /// The address of each member that the cluster does not have at this address.
+    /// The address of each member, if that differs from the member's address in the cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) elsewhere: BTreeMap<u64, String>,
     pub(crate) voter_sets: Vec<BTreeSet<u64>>,
-    /// Whether its own log says that a plan has made the group.
+    /// Whether its own log says that a plan created the group.
     #[serde(default)]
     pub(crate) is_planned: bool,
     /// How many groups that plan had.
@@ -95,7 +95,7 @@ pub(crate) struct HeldReplica {
     /// How many bytes of a snapshot it has received so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) received_bytes: Option<u64>,
-    /// Release 0.3.0 does not tell it.
+    /// Release 0.3.0 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) load: Option<GroupLoad>,
     /// Whether it refuses its slots, until it is reconciled with the plan.
@@ -106,17 +106,17 @@ pub(crate) struct HeldReplica {
     pub(crate) checked: Checked,
 }
 
-/// What a node says when it is asked to read a replica.
+/// A node's response when it is asked to check how much of a replica is readable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Checked {
-    /// It was not asked, or the replica neither runs nor is halted.
+    /// It was not asked, or the replica is neither running nor halted.
     #[default]
     Unknown,
-    /// It runs release 0.3.0 or an earlier one, which does not read a replica.
+    /// It runs release 0.3.0 or earlier, which cannot check a replica.
     EarlierRelease,
     NotYet,
-    /// The read has failed, and the store does not call that damage.
+    /// The read has failed, but the store does not consider that corruption.
     Failed(String),
     Read(Readable),
 }
@@ -132,19 +132,19 @@ pub(crate) struct Readable {
     /// Empty on release 0.4.0.
     #[serde(default)]
     pub(crate) lineage: Vec<LogId<u64>>,
-    /// The slots whose rows its state has. Release 0.4.0 does not tell them.
+    /// The slots for which its state has rows. Release 0.4.0 does not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) copies: Option<SlotSet>,
 }
 
 impl HeldReplica {
-    /// From now on, the replica counts up to where it can be read.
+    /// Records the result of a check. After a successful one, the log only counts as far as it is readable.
     pub(crate) fn record_check(&mut self, checked: Checked) {
         self.checked = match checked {
             Checked::Read(read) if Some(read.store_id) != self.store_id => Checked::NotYet,
-            // The answer was lost on its way: an earlier release does not tell this entry.
+            // The response was lost: a node that really runs an earlier release does not report `membership`.
             Checked::EarlierRelease if self.membership.is_some() => Checked::NotYet,
-            // It ran when it was counted.
+            // It was running when the inventory was taken.
             Checked::Unknown if self.store_id.is_some() => Checked::NotYet,
             checked => checked,
         };
@@ -172,7 +172,8 @@ impl HeldReplica {
             held.last_log = metrics.last_log;
             held.quarantine = Quarantine::of(&metrics);
         } else if let AnyGroupStatus::Halted { replica, .. } = &status {
-            (held.group_id, held.store_id) = (Some(replica.group_id), Some(replica.store_id));
+            held.group_id = Some(replica.group_id);
+            held.store_id = Some(replica.store_id);
             held.last_log = replica.last_log_id;
         } else if let AnyGroupStatus::Failed { is_contradicted: true, .. } = status {
             held.quarantine = Some(Quarantine::Contradicted);
@@ -184,12 +185,12 @@ impl HeldReplica {
         ReplicaRole::named(&self.info.role)
     }
 
-    /// Whether it runs as a member of its group.
+    /// Whether it is running as a member of its group, and is not quarantined.
     pub(crate) fn is_active_member(&self) -> bool {
         self.quarantine.is_none() && self.role().is_member()
     }
 
-    /// Whether it has applied its whole log, and that does not say that a plan has let the group take data.
+    /// Whether it has applied its whole log without seeing the plan open the group for data.
     pub(crate) fn was_never_open(&self) -> bool {
         let has_applied_all = self.last_log.is_some_and(|last| self.info.applied_index >= Some(last.index));
         self.is_active_member() && has_applied_all && !self.is_planned
@@ -202,7 +203,7 @@ impl HeldReplica {
 }
 
 impl NodeInventory {
-    /// Asks the node at `address`. `None` if none answers there, or it has not started yet.
+    /// Asks the node at `address`. `None` if no node responds there, or it has not finished starting.
     pub(crate) async fn at(forwarder: &Forwarder, address: &str) -> Option<Self> {
         match forwarder.ask(address, NODE_INVENTORY_PATH).await {
             Found::Node(node_inventory) => Some(*node_inventory),
@@ -221,11 +222,10 @@ impl NodeInventory {
             Found::Other => Vec::new(),
             Found::Nobody | Found::Silent | Found::Closed | Found::Unavailable(_) => return None,
         };
-        let number = |hex: &str| u128::from_str_radix(hex, 16).ok();
         Some(Self {
             id: status.id,
-            cluster_id: status.cluster_id.as_deref().and_then(number).map(ClusterId),
-            store_id: StoreId(number(&status.store_id)?),
+            cluster_id: status.cluster_id.as_deref().and_then(parse_hex).map(ClusterId),
+            store_id: StoreId(parse_hex(&status.store_id)?),
             stopped: role == ReplicaRole::Stopped,
             groups: groups.into_iter().map(|info| HeldReplica { info, ..HeldReplica::default() }).collect(),
             of_an_earlier_release: true,
@@ -233,54 +233,55 @@ impl NodeInventory {
         })
     }
 
-    /// Whether the node runs, and so does each of its replicas, and none is quarantined or has another state than the majority.
+    /// Whether the node and all its replicas are running, and none is quarantined or has diverged from the majority.
     pub(crate) fn is_intact(&self) -> bool {
-        let has_failed =
-            |held: &HeldReplica| matches!(held.role(), ReplicaRole::Failed | ReplicaRole::Stopped);
+        let has_failed_replica =
+            self.groups.iter().any(|held| matches!(held.role(), ReplicaRole::Failed | ReplicaRole::Stopped));
         let is_outvoted = self.differences.values().any(|difference| difference.is_outvoted());
-        !self.stopped
-            && !is_outvoted
-            && self.quarantined_groups().next().is_none()
-            && !self.groups.iter().any(has_failed)
+        !self.stopped && !is_outvoted && self.quarantined_groups().next().is_none() && !has_failed_replica
     }
 
-    /// If a leader has contradicted the node in some group: why it must stay as it is.
+    /// Why the node must not be replaced, if a leader has contradicted it in some group.
     pub(crate) fn why_to_keep(&self) -> Option<String> {
         let (group, quarantine) =
             self.quarantined_groups().find(|(_, quarantine)| *quarantine == Quarantine::Contradicted)?;
         Some(quarantine.advice(self.id, &format!("group {group}"), false))
     }
 
-    /// The groups in which the node takes no part, each with the reason. The group 0 is among them.
+    /// The groups in which the node is quarantined, including group 0, each with the reason.
     fn quarantined_groups(&self) -> impl Iterator<Item = (u64, Quarantine)> {
         let groups = self.groups.iter().filter_map(|held| Some((held.info.group, held.quarantine?)));
         self.quarantine.map(|quarantine| (0, quarantine)).into_iter().chain(groups)
     }
 }
 
+fn parse_hex(hex: &str) -> Option<u128> {
+    u128::from_str_radix(hex, 16).ok()
+}
+
+/// This node's own inventory.
 pub(crate) fn of(node: &Replica) -> NodeInventory {
-    let groups = node.host.group_statuses().into_iter();
+    let statuses = node.host.group_statuses();
     let plan = placement::on(&node.host);
-    let is_planned = |group| plan.is_some_and(|plan| plan.is_open(group));
     let incoming = node.host.transfers.list().into_iter().filter(|transfer| !transfer.sends);
     let received: BTreeMap<u64, u64> = incoming.map(|transfer| (transfer.group, transfer.bytes)).collect();
     let loads = Capacity::loads(&node.host);
-    let held = |(group, status)| {
-        // In this order, the plan's table has at least the entries that are reported as applied.
-        let held = HeldReplica::of(group, status);
-        let plan_size = plan.and_then(|plan| plan.size_known_by(group));
-        let received_bytes = received.get(&group).copied();
-        HeldReplica {
-            is_planned: is_planned(group),
-            plan_size,
-            received_bytes,
-            load: loads.get(&group).copied(),
-            awaits_slots: plan.is_some_and(|plan| plan.awaits_slots(group)),
-            ..held
+    let mut groups = Vec::new();
+    for (group, status) in statuses {
+        // Read the replica before the plan, so that the plan's table has at least the entries that are reported as
+        // applied.
+        let mut held = HeldReplica::of(group, status);
+        if let Some(plan) = plan {
+            held.plan_size = plan.size_known_by(group);
+            held.is_planned = plan.is_open(group);
+            held.awaits_slots = plan.awaits_slots(group);
         }
-    };
-    let mut groups: Vec<HeldReplica> = groups.map(held).collect();
-    let (replica, cluster_id) = (node.raft.replica(), node.cluster_id());
+        held.received_bytes = received.get(&group).copied();
+        held.load = loads.get(&group).copied();
+        groups.push(held);
+    }
+    let replica = node.raft.replica();
+    let cluster_id = node.cluster_id();
     let metrics = node.raft.metrics();
     let members = metrics.membership.membership.nodes();
     for held in &mut groups {

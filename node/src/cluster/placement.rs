@@ -1,4 +1,4 @@
-//! `Placement`: what an inventory and a removal must know of the plan of groups, which is built on them.
+//! `Placement`: what inventories and removals need to know about the plan, which is built on top of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,15 +7,15 @@ use super::inventory::{Inventory, Planned};
 use crate::host::Host;
 use crate::host::replica::Replica;
 
-/// Where a method takes `own`, that is this node's replica of the group 0.
+/// The `own` argument is always this node's replica of group 0.
 pub(crate) trait Placement: Send + Sync {
-    /// Whether this node's replica of `group` has applied that the group may take data.
+    /// Whether this node's replica of `group` has applied the entry that opens the group for data.
     fn is_open(&self, group: u64) -> bool;
 
-    /// How many groups the plan had that has made `group`.
+    /// The number of groups in the plan that created `group`.
     fn size_known_by(&self, group: u64) -> Option<u16>;
 
-    /// Whether the program has asked for a plan, and this node has applied none yet.
+    /// Whether the application has asked for a plan, and this node has not applied one yet.
     fn is_awaited(&self, own: &Replica) -> bool;
 
     /// The groups that the plan has.
@@ -30,7 +30,7 @@ pub(crate) trait Placement: Send + Sync {
     /// Whether the application has keys.
     fn has_keys(&self) -> bool;
 
-    /// Refuses to remove nodes that run and may still have replicas of the plan.
+    /// Refuses to remove running nodes that may still have planned replicas.
     fn check_drained(
         &self,
         own: &Replica,

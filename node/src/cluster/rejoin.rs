@@ -1,4 +1,4 @@
-//! The part of the replaced node in a replacement: it confirms its removal, and prepares to join again.
+//! The replaced node's side of a replacement: it confirms its removal, and prepares to rejoin.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use crate::base::message::{Address, LeaderRequest};
 use crate::bootstrap::rejoining::RejoinMarker;
 use crate::host::replica::Replica;
 
-/// Where a node takes a [`RejoinRequest`].
+/// The path at which a node receives a [`RejoinRequest`].
 pub(crate) const REJOIN_PATH: &str = "/node/v1/rejoin";
 
-/// Tells a node that it was removed, and is to join again.
+/// Tells a node that it was removed and should rejoin.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RejoinRequest {
     /// The store on which the node runs.
@@ -44,19 +44,19 @@ pub enum ReplacedNode {
     Removed,
 }
 
-/// Carries out the request, also if its sender hangs up. An error is the reason why the node stays as it
-/// is.
+/// Executes the request, even if its sender disconnects. An error is the reason why the node was left unchanged.
 pub(crate) async fn handle_rejoin_request(
     replica: &Arc<Replica>,
     request: RejoinRequest,
 ) -> Result<ReplacedNode, String> {
     let node = replica.clone();
-    let taken = replica.host.detached("rejoining", async move { rejoin(&node, request).await });
-    taken.await.unwrap_or_else(|| Err("it has stopped".to_owned()))
+    let result = replica.host.detached("rejoining", async move { rejoin(&node, request).await });
+    result.await.unwrap_or_else(|| Err("it has stopped".to_owned()))
 }
 
 async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, String> {
-    let (rejoining, own) = (&node.host.rejoining, node_inventory::of(node));
+    let rejoining = &node.host.rejoining;
+    let own = node_inventory::of(node);
     if request.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != request.cluster_id) {
         return Err("its store id or cluster id does not match the request".to_owned());
     }
@@ -67,15 +67,16 @@ async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, 
         return Err(reason);
     }
     let is_intact = own.is_intact();
-    match is_removed(node, &request).await? {
-        true => {}
-        // It has joined by itself meanwhile.
-        false if is_intact => return Ok(ReplacedNode::TakesPart),
-        false => return Err("the leader still lists it as a member".to_owned()),
+    if !is_removed(node, &request).await? {
+        if is_intact {
+            // It has rejoined automatically in the meantime.
+            return Ok(ReplacedNode::TakesPart);
+        }
+        return Err("the leader still lists it as a member".to_owned());
     }
     let is_new = is_intact && !node.raft.is_initialized();
     let marker = RejoinMarker {
-        old_store: (!is_new).then_some(own.store_id),
+        old_store: if is_new { None } else { Some(own.store_id) },
         members: request.members.into_values().collect(),
         promote: is_meant_to_vote(node),
         cluster_id: Some(request.cluster_id),
@@ -92,19 +93,18 @@ async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, 
         "the cluster has removed this node: stopping. On its next start, it will move its files aside and \
          rejoin"
     );
-    // The groups stop first: the program may start the node again as soon as the core has ended.
+    // Stop the groups first: the application may restart the node as soon as the core has stopped.
     if let Some(groups) = node.host.groups() {
         groups.shutdown().await;
     }
     rejoining.stopped.store(true, Ordering::Release);
-    // It may have ended already.
+    // It may have stopped already.
     let _ = node.raft.shutdown().await;
     Ok(ReplacedNode::Restarts)
 }
 
-/// Asks whether a committed membership, confirmed by the leader, is without this store. This node may
-/// know no leader, and the leader may run an earlier release, so the sender of the request gets that
-/// confirmation.
+/// Asks whether a committed membership, confirmed by the leader, lacks this store. The question goes to the sender
+/// of the request, because this node may not know a leader, and the leader may run an earlier release.
 async fn is_removed(node: &Replica, request: &RejoinRequest) -> Result<bool, String> {
     let target = request.members.get(&request.sender).ok_or("the sender of the request is not a member")?;
     let question =
@@ -118,7 +118,8 @@ async fn is_removed(node: &Replica, request: &RejoinRequest) -> Result<bool, Str
     values::decode(&answer.map_err(|error| format!("no leader has confirmed its removal: {error}"))?)
 }
 
-/// What it was in its cluster, if it still knows; otherwise what it was started as.
+/// Whether the node should rejoin as a voter. It keeps its former role if it still knows it, and otherwise uses its
+/// settings.
 fn is_meant_to_vote(node: &Replica) -> bool {
     let metrics = node.raft.metrics();
     let membership = &metrics.membership.membership;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft_client::{Consistency, WriteError};
-use openraft_engine::{BasicNode, MembershipChange};
+use openraft_engine::{BasicNode, LogId, MembershipChange};
 use tokio::sync::MutexGuard;
 
-use super::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory};
+use super::inventory::{self, INVENTORY_TIMEOUT, Inventory};
 use super::placement;
 use crate::base::deadline::{self, WithDeadline};
 use crate::base::message::{Changed, LeaderRequest, VoterCheck, removal};
@@ -43,7 +43,7 @@ impl Removal {
     }
 }
 
-/// Held from the look at the groups until a removal is done, so that two removals do not each count on the other's node.
+/// Held from the inventory until the removal is done, so that two removals cannot each count on the other's node.
 #[derive(Default)]
 pub(crate) struct Removing(pub(super) tokio::sync::Mutex<()>);
 
@@ -76,33 +76,35 @@ fn may_remove(change: &MembershipChange<u64, BasicNode>) -> bool {
 /// See [`RaftNode::remove`](crate::RaftNode::remove).
 pub(crate) async fn remove(node: &Replica, request: Removal) -> Result<Option<u64>, WriteError> {
     let check = VoterCheck::skipped_if(request.force);
-    match request.despite_groups {
-        true => {
-            Box::pin(check_only_replicas(node, request.id)).await?;
-            submit::request(node, LeaderRequest::change(removal(request.id), check)).await
-        }
-        false => change_unless_needed(node, removal(request.id), check).await,
+    if request.despite_groups {
+        Box::pin(check_only_replicas(node, request.id)).await?;
+        submit::request(node, LeaderRequest::change(removal(request.id), check)).await
+    } else {
+        change_unless_needed(node, removal(request.id), check).await
     }
 }
 
 /// Refuses to remove node `id` while it serves the only replica of a planned group. A removed node no longer gets the plan, so
 /// it could never admit a successor.
 async fn check_only_replicas(node: &Replica, id: u64) -> Result<(), WriteError> {
-    let planned = placement::on(&node.host).filter(|_| node.group().is_none());
-    let mut planned = planned.map(|plan| plan.planned_groups(node)).unwrap_or_default();
+    let mut planned = match placement::on(&node.host) {
+        Some(plan) if node.group().is_none() => plan.planned_groups(node),
+        _ => return Ok(()),
+    };
     planned.retain(|_, group| group.holders == [id]);
     if planned.is_empty() {
         return Ok(());
     }
     let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
-    let is_stranded = |group: &&FoundGroup<'_>| {
-        planned.get(&group.number).is_some_and(|planned| planned.id == group.id)
-            && group.has_majority(|voter| voter == id)
-            // The plan may not have recorded yet that a successor has joined.
-            && group.replicas.get(&id).is_some_and(|held| held.info.learners.is_empty())
-    };
-    let stranded: BTreeSet<u64> =
-        inventory.groups().iter().filter(is_stranded).map(|group| group.number).collect();
+    let mut stranded = BTreeSet::new();
+    for group in inventory.groups() {
+        let is_current = planned.get(&group.number).is_some_and(|planned| planned.id == group.id);
+        // The plan may not have recorded yet that a successor has joined.
+        let lacks_successor = group.replicas.get(&id).is_some_and(|held| held.info.learners.is_empty());
+        if is_current && lacks_successor && group.has_majority(|voter| voter == id) {
+            stranded.insert(group.number);
+        }
+    }
     if stranded.is_empty() {
         return Ok(());
     }
@@ -115,7 +117,7 @@ async fn check_only_replicas(node: &Replica, id: u64) -> Result<(), WriteError> 
     })
 }
 
-/// Changes the members, unless that removes a node of the cluster which a group needs.
+/// Changes the membership, unless that removes a node from the cluster that some group needs.
 pub(crate) fn change_unless_needed(
     node: &Replica,
     change: MembershipChange<u64, BasicNode>,
@@ -147,7 +149,7 @@ pub(crate) fn change_unless_needed(
     })
 }
 
-/// Lets one removal of this node go on at a time. A leader of an earlier release does not compare the
+/// Serializes the removals that this node makes, because a leader of an earlier release does not compare the
 /// membership.
 async fn lock_removals(node: &Replica) -> MutexGuard<'_, ()> {
     if let Ok(guard) = Removing::on(&node.host).0.try_lock() {
@@ -159,24 +161,25 @@ async fn lock_removals(node: &Replica) -> MutexGuard<'_, ()> {
     guard
 }
 
-/// Gives `work` the time for an inventory and a write. So no change begins by an inventory that is older, also if this
-/// process is paused in between.
+/// Gives `work` enough time for one inventory and one write. So no change starts on the basis of an older
+/// inventory, even if this process is paused in between.
 pub(crate) fn with_inventory_deadline<F: Future>(node: &Replica, work: F) -> WithDeadline<F> {
     let limit = INVENTORY_TIMEOUT + Duration::from_millis(node.host.config.write_timeout_ms);
     deadline::with_timeout(&node.host.env, limit, work)
 }
 
-/// Changes the members if they are still those of `inventory`: another node may have removed one since. If
-/// they are not, waits until this node knows that the other change is finished, or until the deadline.
+/// Changes the membership if it is still that of `inventory`: another node may have removed a member since. If it
+/// is not, waits until this node knows that the other change has finished, or until the deadline.
 pub(crate) async fn change_if_unchanged(
     replica: &Replica,
     inventory: &Inventory,
     change: MembershipChange<u64, BasicNode>,
     check: VoterCheck,
 ) -> Result<Changed, WriteError> {
-    let is_understood = !inventory.answers.values().any(|node| node.of_an_earlier_release);
-    let Some(membership) = inventory.membership.filter(|_| is_understood) else {
-        return submit::request(replica, LeaderRequest::change(change, check)).await.map(Changed::Done);
+    let has_old_release = inventory.answers.values().any(|node| node.of_an_earlier_release);
+    let membership = match inventory.membership {
+        Some(membership) if !has_old_release => membership,
+        _ => return submit::request(replica, LeaderRequest::change(change, check)).await.map(Changed::Done),
     };
     let changed = submit::request(
         replica,
@@ -187,24 +190,25 @@ pub(crate) async fn change_if_unchanged(
         return Ok(changed);
     }
     let env = &replica.host.env;
-    let has_changed = |metrics: &Metrics| {
-        let stored = &metrics.membership;
-        stored.log_id != Some(membership)
-            && stored.log_id <= metrics.committed
-            && !stored.membership.is_joint()
-    };
-    let knows_others = async { replica.raft.wait_for(has_changed).await.is_some() };
+    let other_change =
+        async { replica.raft.wait_for(|metrics| has_superseded(metrics, membership)).await.is_some() };
     let end = env.now() + deadline::cap_timeout_ms(replica.host.config.write_timeout_ms);
-    if !deadline::before(env, end, knows_others).await.unwrap_or(false) {
-        // An earlier attempt of this request, whose answer was lost, may have made that change.
+    if !deadline::before(env, end, other_change).await.unwrap_or(false) {
+        // An earlier attempt of this request, whose response was lost, may have made that change.
         let reason = "the membership changed in the meantime: check the members, then retry".to_owned();
         return Err(WriteError::OutcomeUnknown { reason });
     }
     Ok(changed)
 }
 
-/// A request `is_retry` if the members have changed since its inventory. An attempt of its own, whose answer was lost,
-/// may have changed them. So it must not say that nothing was written.
+/// Whether a membership other than `old` is committed, and is not joint.
+fn has_superseded(metrics: &Metrics, old: LogId<u64>) -> bool {
+    let stored = &metrics.membership;
+    stored.log_id != Some(old) && stored.log_id <= metrics.committed && !stored.membership.is_joint()
+}
+
+/// A request `is_retry` if the membership has changed since its first inventory. One of its own attempts, whose
+/// response was lost, may have caused that. So it must not claim that nothing was written.
 pub(super) fn in_doubt_if(is_retry: bool, error: WriteError) -> WriteError {
     match error {
         WriteError::NotWritten { reason } if is_retry => WriteError::OutcomeUnknown { reason },
@@ -220,7 +224,7 @@ fn leaving(inventory: &Inventory, change: &MembershipChange<u64, BasicNode>) -> 
     &members - &staying
 }
 
-/// Refuses to remove a node which a group needs.
+/// Refuses to remove a node that some group needs.
 fn check_groups(inventory: &Inventory, leaving: &BTreeSet<u64>) -> Result<(), WriteError> {
     let endangered = inventory.endangered_by(leaving);
     if endangered.is_empty() {

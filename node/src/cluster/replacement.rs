@@ -1,15 +1,15 @@
-//! Replaces the store of another node: the one way back for a node that was rolled back, has lost its vote, or
-//! has lost its disk.
+//! Replaces the store of another node. This is the only way back for a node that was rolled back, has lost its
+//! vote, or has lost its disk.
 //!
 //! 1. The cluster commits the removal of the node.
-//! 2. The node is told to join again (`rejoin`). It stops its replicas before it answers.
+//! 2. The node is told to rejoin (`rejoin`). It stops its replicas before it responds.
 //! 3. Each group removes the old replica. This comes last, because a replica that learns of its removal
 //!    deletes its data.
 //!
-//! Nothing is remembered between two calls. Each call finds out from an inventory which steps are left.
+//! No state is kept between calls. Each call works out from an inventory which steps remain.
 //!
-//! The first step belongs to its caller, and is not begun once that has given up. If there is nothing to remove,
-//! the leader confirms the inventory instead. The other steps go on without the caller.
+//! The first step runs in the caller's future, and does not start once the caller has given up. If there is nothing
+//! to remove, the leader confirms the inventory instead. The other steps continue without the caller.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use openraft_client::shared::values;
 use openraft_client::{Consistency, WriteError};
-use openraft_engine::{ClusterId, MembershipChange, StoreId};
+use openraft_engine::{ClusterId, LogId, MembershipChange, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory};
@@ -33,7 +33,7 @@ use crate::base::sets::{is_quorum, named};
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
 
-/// How many groups remove the old replica at the same time.
+/// How many groups remove the old replica concurrently.
 const REMOVAL_CONCURRENCY: usize = 64;
 /// The pause before the groups that have not done so are asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -49,22 +49,22 @@ pub struct Replacement {
     pub groups: Vec<u64>,
 }
 
-/// The steps that are left.
+/// The steps that remain.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ReplacementPlan {
-    /// The node is a sound member.
+    /// The node is a healthy member.
     is_healthy: bool,
     remove: bool,
-    /// The store that is told to join again.
+    /// The store of the node, if it must be told to rejoin.
     store_to_rejoin: Option<StoreId>,
     replicas: Vec<OldReplica>,
 }
 
-/// What the leader has confirmed by the first step.
+/// What the leader has confirmed in the first step.
 struct Confirmed {
     inventory: Inventory,
     plan: ReplacementPlan,
-    /// That of the node.
+    /// The address of the replaced node.
     address: Option<String>,
 }
 
@@ -76,75 +76,87 @@ struct OldReplica {
     store_id: StoreId,
 }
 
-/// The replica that knows the members of `group` best, of those on other nodes than `id`.
+/// Among the replicas on nodes other than `id`, the one that knows the membership of `group` best.
 fn witness<'a>(group: &FoundGroup<'a>, id: u64) -> Option<&'a HeldReplica> {
     group.newest(|on, held| on != id && !held.stores.is_empty())
 }
 
-/// The store that `group` names for the node `id`, as the other nodes know it.
+/// The store that `group` records for node `id`, according to the other nodes.
 fn named_store(group: &FoundGroup<'_>, id: u64) -> Option<StoreId> {
     witness(group, id)?.stores.get(&id).copied()
 }
 
-/// Decides what is left to do for the node `id`. An error is the reason to do nothing.
+/// Whether `node` is running as a member of group 0, with its own store, and is not quarantined there.
+fn is_working_member(inventory: &Inventory, node: &NodeInventory) -> bool {
+    let is_member = inventory.members.get(&node.id).is_some_and(|(store_id, _)| *store_id == node.store_id);
+    is_member && !node.stopped && node.quarantine.is_none()
+}
+
+/// Decides which steps remain for node `id`. An error is the reason to do nothing.
 fn plan(inventory: &Inventory, id: u64) -> Result<ReplacementPlan, String> {
-    let is_sound = |node: &NodeInventory| {
-        let is_member =
-            inventory.members.get(&node.id).is_some_and(|(store_id, _)| *store_id == node.store_id);
-        is_member && !node.stopped && node.quarantine.is_none()
-    };
     let found = inventory.answers.get(&id);
     if let Some(reason) = found.and_then(NodeInventory::why_to_keep) {
         return Err(reason);
     }
     let member = inventory.members.get(&id).map(|(store_id, _)| *store_id);
-    let is_healthy = found.is_some_and(|node| is_sound(node) && node.is_intact());
+    let is_healthy = found.is_some_and(|node| is_working_member(inventory, node) && node.is_intact());
+    let mut store_to_rejoin = None;
     if !is_healthy {
-        if !is_quorum(&inventory.voter_sets, |voter| {
-            voter != id && inventory.answers.get(&voter).is_some_and(is_sound)
-        }) {
-            return Err(format!(
-                "without node {id}, the healthy, reachable voters are not a majority. Start the other \
-                 voters. If they are permanently lost, keep all data directories and see `raftctl recover`"
-            ));
-        }
-        let endangered = inventory.endangered_by(&BTreeSet::from([id]));
-        if !endangered.is_empty() {
-            return Err(format!(
-                "without node {id}, {} would have no copy, or no majority of reachable voters. Start the \
-                 other voters. If they are permanently lost, or the group has fewer than three, keep all \
-                 data directories and see `raftctl recover`",
-                named("group", &endangered)
-            ));
-        }
-        if found.is_some_and(|node| {
-            !node.can_rejoin && (member == Some(node.store_id) || !node.groups.is_empty())
-        }) {
-            return Err(format!(
-                "node {id} cannot move its files aside, because it uses custom stores or runs an earlier \
-                 release. Stop it, move its stores and state aside, rerun this command, and then let it join"
-            ));
+        check_dispensable(inventory, id)?;
+        match found {
+            Some(node) if node.can_rejoin => store_to_rejoin = Some(node.store_id),
+            Some(node) if member == Some(node.store_id) || !node.groups.is_empty() => {
+                return Err(format!(
+                    "node {id} cannot move its files aside, because it uses custom stores or runs an earlier \
+                     release. Stop it, move its stores and state aside, rerun this command, and then let it join"
+                ));
+            }
+            _ => {}
         }
     }
     Ok(ReplacementPlan {
         is_healthy,
         remove: member.is_some() && !is_healthy,
-        store_to_rejoin: found.filter(|node| node.can_rejoin && !is_healthy).map(|node| node.store_id),
+        store_to_rejoin,
         replicas: old_replicas(inventory, id, is_healthy)?,
     })
 }
 
-/// The replicas that groups name for the node `id`. If it `is_healthy`, only those that it no longer has.
+/// Fails unless group 0 and all other groups can do without node `id`.
+fn check_dispensable(inventory: &Inventory, id: u64) -> Result<(), String> {
+    let has_quorum = is_quorum(&inventory.voter_sets, |voter| {
+        voter != id && inventory.answers.get(&voter).is_some_and(|node| is_working_member(inventory, node))
+    });
+    if !has_quorum {
+        return Err(format!(
+            "without node {id}, the healthy, reachable voters are not a majority. Start the other \
+             voters. If they are permanently lost, keep all data directories and see `raftctl recover`"
+        ));
+    }
+    let endangered = inventory.endangered_by(&BTreeSet::from([id]));
+    if !endangered.is_empty() {
+        return Err(format!(
+            "without node {id}, {} would have no copy, or no majority of reachable voters. Start the \
+             other voters. If they are permanently lost, or the group has fewer than three, keep all \
+             data directories and see `raftctl recover`",
+            named("group", &endangered)
+        ));
+    }
+    Ok(())
+}
+
+/// The replicas that groups record for node `id`. If it `is_healthy`, only those that it has lost.
 fn old_replicas(inventory: &Inventory, id: u64, is_healthy: bool) -> Result<Vec<OldReplica>, String> {
-    let (mut old, mut unnamed) = (Vec::new(), BTreeSet::new());
-    // The leaders of planned groups remove void replicas by themselves.
-    for group in inventory
-        .groups()
-        .iter()
-        .filter(|group| group.has_member(id) && !inventory.planned.contains_key(&group.number))
-    {
+    let mut old = Vec::new();
+    let mut unnamed = BTreeSet::new();
+    for group in &inventory.groups() {
+        // The leaders of planned groups remove obsolete replicas automatically.
+        if !group.has_member(id) || inventory.planned.contains_key(&group.number) {
+            continue;
+        }
         let store_id = named_store(group, id);
-        // A destroyed replica has neither store nor data. The group goes on, so that one was of a duplicate.
+        // A destroyed replica has neither a store nor data. This group still exists, so such a replica belonged to a
+        // duplicate.
         let held = group.replicas.get(&id).filter(|held| held.store_id.is_some() || held.has_data());
         let still_has = held.is_some_and(|held| match (held.store_id, store_id) {
             (Some(held), Some(named)) => held == named,
@@ -155,16 +167,18 @@ fn old_replicas(inventory: &Inventory, id: u64, is_healthy: bool) -> Result<Vec<
             (Some(group_id), Some(store_id)) => {
                 old.push(OldReplica { group: group.number, group_id, store_id })
             }
-            _ => _ = unnamed.insert(group.number),
+            _ => {
+                unnamed.insert(group.number);
+            }
         }
     }
-    match unnamed.is_empty() {
-        true => Ok(old),
-        false => Err(format!(
+    if !unnamed.is_empty() {
+        return Err(format!(
             "the other replicas of {} are all on nodes of an earlier release: upgrade one of them first",
             named("group", &unnamed)
-        )),
+        ));
     }
+    Ok(old)
 }
 
 fn unfinished(reason: String) -> WriteError {
@@ -192,7 +206,7 @@ pub(crate) async fn replace_member(
     replaced.unwrap_or_else(|| Err(unfinished("the node has stopped".to_owned())))
 }
 
-/// Takes the first step.
+/// The first step: removes the node from the cluster, or confirms that there is nothing to remove.
 fn remove_unless_healthy(
     node: &Replica,
     id: u64,
@@ -226,7 +240,7 @@ fn remove_unless_healthy(
     })
 }
 
-/// Returns `false` if the members are no longer those of `inventory`.
+/// Returns `false` if the membership has changed since `inventory`.
 async fn remove_if_unchanged(replica: &Replica, inventory: &Inventory, id: u64) -> Result<bool, WriteError> {
     let is_done = change_if_unchanged(replica, inventory, removal(id), VoterCheck::Ask).await?
         != Changed::OtherMembership;
@@ -236,9 +250,9 @@ async fn remove_if_unchanged(replica: &Replica, inventory: &Inventory, id: u64) 
     Ok(is_done)
 }
 
-/// Whether the membership of `inventory` is the leader's, is committed and is not joint. It asks by a change that
-/// changes nothing. The leader takes that only when no other change is under way, also none that still waits
-/// for its voters, and answers when a majority has confirmed that it leads.
+/// Whether the membership of `inventory` is the leader's, is committed, and is not joint. This is checked with an
+/// empty change. The leader accepts that only when no other change is in progress, not even one that is still
+/// waiting for its voters, and responds once a majority has confirmed its leadership.
 async fn is_final(node: &Replica, inventory: &Inventory) -> Result<bool, WriteError> {
     let unchanged =
         change_if_unchanged(node, inventory, MembershipChange::Batch(Vec::new()), VoterCheck::Ask).await?;
@@ -258,8 +272,8 @@ async fn finish_replacement(own: &Replica, id: u64, confirmed: Confirmed) -> Res
     seen_all.map(|()| Replacement { node, groups })
 }
 
-/// Only its own members know a group outside the plan. It takes two of them to remove a third, so a single silent node cannot
-/// hide a group that this replacement could repair.
+/// Only a group's own members know about it if it is outside the plan. It takes two of them to remove a third, so a
+/// single unreachable node cannot hide a group that this replacement could repair.
 fn check_all_groups_seen(own: &Replica, inventory: &Inventory, id: u64) -> Result<(), WriteError> {
     let mut silent = inventory.unavailable();
     silent.remove(&id);
@@ -282,7 +296,8 @@ async fn request_rejoin(
     store_id: StoreId,
     address: &str,
 ) -> Result<ReplacedNode, WriteError> {
-    // The node asks this one to confirm its removal, and it may have been the leader. Without a new one, its answer says so.
+    // The node will ask this one to confirm its removal, and it may have been the leader. So wait for a new leader.
+    // If there is none, the node's response says so.
     let _ = node.confirmed(Consistency::Linearizable).await;
     let others = inventory.members.iter().filter(|(member, _)| **member != id);
     let request = RejoinRequest {
@@ -303,15 +318,15 @@ async fn request_rejoin(
     })
 }
 
-/// Orders the leader of each group to remove the old replica. Gives up when none has done so for the time
-/// of a write.
+/// Asks the leader of each group to remove the old replica. Gives up after one write timeout without progress.
 async fn remove_replicas(
     node: &Replica,
     mut inventory: Inventory,
     id: u64,
     mut remaining: Vec<OldReplica>,
 ) -> Result<(), WriteError> {
-    let (env, timeout) = (&node.host.env, Duration::from_millis(node.host.config.write_timeout_ms));
+    let env = &node.host.env;
+    let timeout = Duration::from_millis(node.host.config.write_timeout_ms);
     let mut end = env.now() + timeout;
     while !remaining.is_empty() {
         let before = remaining.len();
@@ -332,43 +347,66 @@ async fn remove_replicas(
     Ok(())
 }
 
-/// Orders the removal once for each replica that its group still names. Returns those that are left.
+/// Requests the removal once for each replica that its group still records. Returns those that remain.
 async fn ask_leaders(own: &Replica, inventory: &Inventory, id: u64, old: Vec<OldReplica>) -> Vec<OldReplica> {
     let groups = inventory.groups();
-    let mut asked = Vec::new();
+    let mut removals = Vec::new();
     for replica in old {
         let place = groups
             .binary_search_by_key(&(replica.group, Some(replica.group_id)), |group| (group.number, group.id));
         let group = place.ok().map(|place| &groups[place]);
-        // The node may have a new replica there by now, which must stay.
+        // The node may have a new replica in this group by now, which must stay.
         if group.and_then(|group| named_store(group, id)).is_some_and(|named| named != replica.store_id) {
             continue;
         }
         let leader =
             group.and_then(FoundGroup::leader).and_then(|to| Some((to, &inventory.members.get(&to)?.1)));
-        // A removal names only the node, and the inventory may be old when it arrives.
-        let knows_conditions = leader.is_some_and(|(to, _)| {
+        // A removal names only the node, and the inventory may be stale when it arrives. So make it conditional, if
+        // the leader supports that.
+        let supports_conditions = leader.is_some_and(|(to, _)| {
             inventory.answers.get(&to).is_some_and(|node| !node.of_an_earlier_release)
         });
-        let only_of = group.and_then(|group| witness(group, id)?.membership).filter(|_| knows_conditions);
-        let ask = async move {
-            let Some((to, target)) = leader else { return Some(replica) };
-            let request: LeaderRequest = match only_of {
-                Some(membership) => LeaderRequest::ChangeIf { change: removal(id), force: false, membership },
-                None => LeaderRequest::Change(removal(id)),
-            };
-            let request = postcard::to_stdvec(&request).unwrap_or_default();
-            let address =
-                Address { to, cluster_id: replica.group_id, within_ms: own.host.config.write_timeout_ms };
-            let outcome = own.host.forwarder.send(target, Some(replica.group), address, &request).await;
-            let is_removed = matches!(outcome, Outcome::Done(answer)
-                if only_of.is_none() || matches!(values::decode(&answer), Ok(Changed::Done(_))));
-            (!is_removed).then_some(replica)
-        };
-        asked.push(ask.boxed());
+        let membership =
+            if supports_conditions { group.and_then(|group| witness(group, id)?.membership) } else { None };
+        removals.push(
+            async move {
+                let is_removed = match leader {
+                    Some((to, address)) => request_removal(own, to, address, id, replica, membership).await,
+                    None => false,
+                };
+                if is_removed { None } else { Some(replica) }
+            }
+            .boxed(),
+        );
     }
-    let remaining: Vec<_> = stream::iter(asked).buffer_unordered(REMOVAL_CONCURRENCY).boxed().collect().await;
+    let remaining: Vec<_> =
+        stream::iter(removals).buffer_unordered(REMOVAL_CONCURRENCY).boxed().collect().await;
     remaining.into_iter().flatten().collect()
+}
+
+/// Asks the `leader` at `target` to remove `replica` of node `id`, but only from `membership` if that is given.
+/// Returns whether it has done so.
+async fn request_removal(
+    own: &Replica,
+    leader: u64,
+    target: &str,
+    id: u64,
+    replica: OldReplica,
+    membership: Option<LogId<u64>>,
+) -> bool {
+    let request: LeaderRequest = match membership {
+        Some(membership) => LeaderRequest::ChangeIf { change: removal(id), force: false, membership },
+        None => LeaderRequest::Change(removal(id)),
+    };
+    let encoded = postcard::to_stdvec(&request).unwrap_or_default();
+    let address =
+        Address { to: leader, cluster_id: replica.group_id, within_ms: own.host.config.write_timeout_ms };
+    match own.host.forwarder.send(target, Some(replica.group), address, &encoded).await {
+        Outcome::Done(answer) => {
+            membership.is_none() || matches!(values::decode(&answer), Ok(Changed::Done(_)))
+        }
+        _ => false,
+    }
 }
 
 #[cfg(test)]

@@ -19,9 +19,11 @@ pub(crate) fn set_token_required(node: &Replica, required: bool) -> BoxFuture<'_
                 "this setting applies to the whole cluster: set it on the node, not on one of its groups";
             return Err(WriteError::Refused { reason: reason.to_owned() });
         }
-        // An earlier release would take the order for a command of another application.
-        let (metrics, is_member) = (node.raft.metrics(), *node.standing.borrow() == Standing::Member);
-        if let Some(address) = metrics.leader_address().filter(|_| is_member)
+        // A leader of an earlier release would mistake the request for a command of another application.
+        let metrics = node.raft.metrics();
+        let is_member = *node.standing.borrow() == Standing::Member;
+        if is_member
+            && let Some(address) = metrics.leader_address()
             && let Found::Node(leader) = node.host.forwarder.whois(address).await
             && leader.known_version < Some(ClusterVersion::TOKEN.0)
         {

@@ -1,7 +1,7 @@
-//! Keeps the data of a replica that is discarded, or the entries that a recovery cuts off, in a subdirectory of its node.
+//! Saves the data of a discarded replica, or the entries that a recovery cuts off, in a subdirectory of its node.
 //!
-//! The logs of all groups share their files, so those of one cannot be moved. They are copied into a new
-//! store, as its group 0.
+//! The logs of all groups share their files, so one group's log cannot be moved. It is copied into a new store
+//! instead, as that store's group 0.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use openraft_adapters::system::data_dir::SetAside;
 use openraft_adapters::system::fs;
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{IdentityStore, RaftLogStorage, Snapshot, SnapshotStore, StorageError, flushed};
-use openraft_engine::{BasicNode, LogIdOptionExt, LogIds, StoreId};
+use openraft_engine::{BasicNode, LogId, LogIdOptionExt, LogIds, StoreId};
 use openraft_storage_sled::{SledOptions, SledStore, StatePlace};
 
 use super::fences::FenceRecord;
@@ -22,12 +22,12 @@ use crate::base::requirements::{GROUP, NodeTypeConfig};
 /// How much of the log is read at once, in bytes.
 const READ_BYTES: u64 = 4 << 20;
 
-/// The copy that is to be made of a replica.
+/// Describes a copy to make of a replica.
 pub(crate) struct ReplicaCopy {
     pub(crate) group: u64,
     /// The directory of the node.
     pub(crate) dir: PathBuf,
-    /// Those of the new store.
+    /// The options of the new store.
     pub(crate) options: SledOptions<u64>,
     /// The only member of the copy's cluster.
     pub(crate) node: BasicNode,
@@ -38,14 +38,16 @@ pub(crate) struct ReplicaCopy {
 }
 
 impl ReplicaCopy {
-    /// Returns a new subdirectory of the node's, which appears when the copy is complete and durable.
+    /// Copies the replica into a new subdirectory and returns its path. The subdirectory only appears once the copy
+    /// is complete and durable.
     pub(crate) async fn make<C: NodeTypeConfig>(
         self,
         log: Arc<dyn RaftLogStorage<C>>,
         snapshots: Arc<dyn SnapshotStore<C>>,
     ) -> Result<PathBuf, String> {
         let Self { group, dir, options, node, force, fence } = self;
-        let (copying, state) = (Copying { log, snapshots, force }, StatePlace::new(&dir, group));
+        let copying = Copying { log, snapshots, force };
+        let state = StatePlace::new(&dir, group);
         let (store, place) = Place::begin::<C>(dir, format!("group-{group}"), options).await?;
         let copied = async {
             let has_state = fs::exists(&state.dir());
@@ -61,8 +63,8 @@ impl ReplicaCopy {
         place.finish(store, copied).await
     }
 
-    /// The same for the entries from the damaged one at `since` on. A log has no gaps, so each run of entries that can be
-    /// read becomes a group of the new store, from the group 0 on.
+    /// The same for the entries from the corrupt one at `since` onwards. A log cannot have gaps, so each run of
+    /// readable entries becomes a group of the new store, starting with group 0.
     pub(crate) async fn of_cut<C: NodeTypeConfig>(
         self,
         log: Arc<dyn RaftLogStorage<C>>,
@@ -80,17 +82,22 @@ async fn copy_runs<C: NodeTypeConfig>(
     since: u64,
     store: &SledStore<C>,
 ) -> Result<(), StorageError> {
-    let (state, reader) = (log.log_state().await?, log.reader());
-    let (end, ids) =
-        (state.last_log_id.next_index(), LogIds::new(state.purged, state.leader_starts, state.last_log_id));
-    let (mut next, mut max_bytes, mut runs, mut to) = (since, READ_BYTES, 0, None);
+    let state = log.log_state().await?;
+    let reader = log.reader();
+    let end = state.last_log_id.next_index();
+    let ids = LogIds::new(state.purged, state.leader_starts, state.last_log_id);
+    let mut next = since;
+    let mut max_bytes = READ_BYTES;
+    let mut runs = 0;
+    // The log that receives the current run.
+    let mut run_log = None;
     while next < end {
         match reader.read(next..end, max_bytes).await {
             Ok(entries) if !entries.is_empty() => {
-                let to = match &mut to {
+                let to = match &mut run_log {
                     Some(to) => to,
                     None => {
-                        let new = to.insert(store.log(runs));
+                        let new = run_log.insert(store.log(runs));
                         runs += 1;
                         if let Some(before) = next.checked_sub(1).and_then(|index| ids.get(index)) {
                             flushed(|io| new.purge(before, io)).await?;
@@ -101,18 +108,23 @@ async fn copy_runs<C: NodeTypeConfig>(
                 next += entries.len() as u64;
                 flushed(|io| to.append(entries, io)).await?;
             }
-            // The fault may be in a later entry.
+            // The fault may be in a later entry, so retry with a smaller read.
             Err(_) if max_bytes > 0 => max_bytes /= 16,
-            Err(error) if !log.damaged().iter().any(|damaged| damaged.contains(&next)) => {
+            Err(error) if !log.damaged().iter().any(|corrupt| corrupt.contains(&next)) => {
                 return Err(StorageError::new("reading its log", &error));
             }
-            _ => (next, max_bytes, to) = (next + 1, READ_BYTES, None),
+            // Skip the corrupt entry. The next readable one starts a new run.
+            _ => {
+                next += 1;
+                max_bytes = READ_BYTES;
+                run_log = None;
+            }
         }
     }
     Ok(())
 }
 
-/// Where a copy is made. The store leaves subdirectories alone whose names begin with `set-aside-`.
+/// The directory in which a copy is made. The store ignores subdirectories whose names start with `set-aside-`.
 struct Place {
     dir: PathBuf,
     aside: SetAside,
@@ -137,7 +149,7 @@ impl Place {
         .await
     }
 
-    /// Gives the copy a name that no earlier one has, if it is complete.
+    /// Gives a complete copy a unique name, or deletes an incomplete one.
     async fn finish<C: NodeTypeConfig>(
         self,
         store: Arc<SledStore<C>>,
@@ -159,7 +171,7 @@ impl Place {
     }
 }
 
-/// The data of a replica that has stopped. Errors are sentences for the operator.
+/// The data of a stopped replica. Errors are messages for the operator.
 struct Copying<C: NodeTypeConfig> {
     log: Arc<dyn RaftLogStorage<C>>,
     snapshots: Arc<dyn SnapshotStore<C>>,
@@ -174,7 +186,7 @@ impl<C: NodeTypeConfig> Copying<C> {
         }
     }
 
-    /// Returns the store id that the copy has from now on.
+    /// Returns the final store id of the copy.
     async fn copy_to(
         &self,
         store: &SledStore<C>,
@@ -186,10 +198,8 @@ impl<C: NodeTypeConfig> Copying<C> {
             self.copy_snapshot(snapshot, store).await?;
         }
         self.copy_log(&*store.log(GROUP)).await?;
-        let end_of =
-            async |log: &dyn RaftLogStorage<C>| log.log_state().await.ok().map(|state| state.last_log_id);
-        if has_state && end_of(&*store.log(GROUP)).await != end_of(&*self.log).await {
-            // The first entry of a new cluster would take the place of one that the state may have.
+        if has_state && last_log_id(&*store.log(GROUP)).await != last_log_id(&*self.log).await {
+            // The first entry of a new cluster would reuse the index of an entry that the state may have applied.
             tracing::warn!(
                 "before starting a node on the replica's copy, run the application's own `recover` command \
                  on it"
@@ -203,7 +213,8 @@ impl<C: NodeTypeConfig> Copying<C> {
     }
 
     async fn copy_snapshot(&self, snapshot: Snapshot<C>, store: &SledStore<C>) -> Result<(), String> {
-        let (mut writer, mut offset) = (store.snapshots(GROUP).writer(snapshot.meta), 0);
+        let mut writer = store.snapshots(GROUP).writer(snapshot.meta);
+        let mut offset = 0;
         while offset < snapshot.source.len() {
             let piece = match snapshot.source.read_at(offset, CHUNK_BYTES).await {
                 Ok(piece) if piece.is_empty() => return self.unreadable("its snapshot", "it is truncated"),
@@ -221,7 +232,7 @@ impl<C: NodeTypeConfig> Copying<C> {
             Ok(state) => state,
             Err(error) => return self.unreadable("its log", error),
         };
-        // The store shows no snapshot if it cannot read its description.
+        // The store reports no snapshot if it cannot read the snapshot's metadata.
         let covered = self.snapshots.current().and_then(|snapshot| snapshot.meta.last_log_id);
         if covered.next_index() < state.purged.next_index() {
             self.unreadable("its snapshot", "it is corrupt or missing")?;
@@ -229,8 +240,9 @@ impl<C: NodeTypeConfig> Copying<C> {
         if let Some(purged) = state.purged {
             flushed(|io| to.purge(purged, io)).await.map_err(not_written)?;
         }
-        let (reader, mut next, end) =
-            (self.log.reader(), state.purged.next_index(), state.last_log_id.next_index());
+        let reader = self.log.reader();
+        let mut next = state.purged.next_index();
+        let end = state.last_log_id.next_index();
         let mut max_bytes = READ_BYTES;
         while next < end {
             match reader.read(next..end, max_bytes).await {
@@ -238,7 +250,7 @@ impl<C: NodeTypeConfig> Copying<C> {
                     next += entries.len() as u64;
                     flushed(|io| to.append(entries, io)).await.map_err(not_written)?;
                 }
-                // The fault may be in a later entry: go on with one entry at a time.
+                // The fault may be in a later entry, so continue with one entry at a time.
                 Err(_) if max_bytes > 0 => max_bytes = 0,
                 Err(error) => return self.unreadable(&format!("entry {next} of its log"), error),
             }
@@ -257,6 +269,11 @@ impl<C: NodeTypeConfig> Copying<C> {
         tracing::warn!(cause, "the replica's copy is incomplete: {what} cannot be read");
         Ok(())
     }
+}
+
+/// `None` if the log cannot be read, and `Some(None)` if it is empty.
+async fn last_log_id<C: NodeTypeConfig>(log: &dyn RaftLogStorage<C>) -> Option<Option<LogId<u64>>> {
+    log.log_state().await.ok().map(|state| state.last_log_id)
 }
 
 fn not_written(cause: impl Display) -> String {

@@ -1,4 +1,4 @@
-//! `Fences`: the replicas of a node whose states have differed from the majority, in a file of its directory.
+//! `Fences`: records in a file which of a node's replicas have diverged from the majority.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
@@ -22,20 +22,20 @@ pub(crate) const FILE: &str = "fenced-states";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Stage {
-    /// It is fenced, and asks for the state of the majority.
+    /// The replica is fenced, and is fetching the majority's state.
     Fetches,
-    /// It has got that, and serves.
+    /// It has received that state, and is serving.
     Replaced,
-    /// It has differed once more, and is fenced until an operator acts.
+    /// It has diverged again, and stays fenced until an operator intervenes.
     DiffersAgain,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FenceRecord {
-    /// The note says nothing of a later replica of the group.
+    /// The record does not apply to a later replica of the group.
     store_id: StoreId,
     pub(crate) stage: Stage,
-    /// After this entry the state has differed.
+    /// The entry as of which the state has diverged.
     pub(crate) index: u64,
     donors: Vec<Replica<u64>>,
 }
@@ -59,14 +59,14 @@ impl FenceRecord {
         Some(fenced)
     }
 
-    /// Fences a copy of the state, which is the group 0 of the store in `dir`. This call blocks.
+    /// Fences a copy of the state, which is group 0 of the store in `dir`. This call blocks.
     #[cfg(feature = "sled")]
     pub(crate) fn write_for_copy(self, dir: &Path, store_id: StoreId) -> io::Result<()> {
         write_marker(dir, FILE, &FenceRecords::from([(0, Self { store_id, donors: Vec::new(), ..self })]))
     }
 }
 
-/// By the number of the group.
+/// By group number.
 type FenceRecords = BTreeMap<u64, FenceRecord>;
 
 fn read(dir: &Path) -> Result<FenceRecords, String> {
@@ -79,45 +79,45 @@ fn read(dir: &Path) -> Result<FenceRecords, String> {
     })
 }
 
-/// For the tools: why the state of a replica in `dir` must not be used, if it is fenced.
+/// For the offline tools: why the state of a replica in `dir` must not be used, if it is fenced.
 #[cfg(feature = "sled")]
 pub(crate) fn why_fenced(dir: &Path, group: u64, store_id: StoreId) -> Option<String> {
-    match read(dir).map(|mut records| records.remove(&group)) {
-        Ok(record) => record
-            .filter(|record| record.store_id == store_id && record.stage != Stage::Replaced)
-            .map(|record| {
-                format!(
-                    "its state differs from the majority of voters as of entry {} (to use it anyway, move {} \
-                 aside)",
-                    record.index,
-                    dir.join(FILE).display()
-                )
-            }),
-        Err(unreadable) => Some(unreadable),
+    let record = match read(dir) {
+        Ok(mut records) => records.remove(&group)?,
+        Err(unreadable) => return Some(unreadable),
+    };
+    if record.store_id != store_id || record.stage == Stage::Replaced {
+        return None;
     }
+    Some(format!(
+        "its state differs from the majority of voters as of entry {} (to use it anyway, move {} aside)",
+        record.index,
+        dir.join(FILE).display()
+    ))
 }
 
 #[derive(Default)]
 pub(crate) struct Fences {
-    /// Unset if the node fences nothing.
+    /// Unset if fencing is disabled.
     dir: OnceLock<PathBuf>,
     records: Mutex<FenceRecords>,
-    /// What the file has.
+    /// The records that are in the file.
     saved: Mutex<FenceRecords>,
     /// Whether the last attempt to write the file has failed.
     has_failed: AtomicBool,
 }
 
 impl Fences {
-    /// Switches fencing on. Call this before the first replica starts. An error is a sentence for the operator.
+    /// Enables fencing. Call this before the first replica starts. An error is a message for the operator.
     pub(crate) fn open(&self, dir: &Path) -> Result<(), String> {
         let records = read(dir)?;
-        (*self.records.lock(), *self.saved.lock()) = (records.clone(), records);
+        *self.records.lock() = records.clone();
+        *self.saved.lock() = records;
         self.dir.get_or_init(|| dir.to_owned());
         Ok(())
     }
 
-    /// The fence of a replica that starts, if the node fences states.
+    /// Creates the fence for a replica that is starting, if fencing is enabled.
     pub(crate) fn make(&self, group: u64, store_id: StoreId) -> Option<Arc<StateFence<u64>>> {
         self.dir.get()?;
         let fence = Arc::new(StateFence::default());
@@ -131,8 +131,8 @@ impl Fences {
         self.records.lock().get(&group).filter(|record| record.store_id == store_id).cloned()
     }
 
-    /// The note of a fenced replica of the node in `dir`. One that has failed does not tell its store: then any note of its
-    /// group counts.
+    /// The record of a fenced replica of the node in `dir`. A failed replica does not report its store, so any record
+    /// for its group counts then.
     #[cfg(feature = "sled")]
     pub(crate) fn of_fenced(
         &self,
@@ -146,7 +146,7 @@ impl Fences {
             None => read(dir)?.remove(&group),
         };
         Ok(record.filter(|record| {
-            record.stage != Stage::Replaced && store_id.is_none_or(|it| it == record.store_id)
+            record.stage != Stage::Replaced && store_id.is_none_or(|id| id == record.store_id)
         }))
     }
 
@@ -154,7 +154,7 @@ impl Fences {
         self.records.lock().keys().copied().collect()
     }
 
-    /// Fences a state that differs from that of the `donors` after the entry at `index`.
+    /// Fences a state that differs from that of the `donors` as of the entry at `index`.
     pub(crate) fn raise(
         &self,
         (group, store_id): (u64, StoreId),
@@ -169,7 +169,7 @@ impl Fences {
         fence.raise(record.fenced().expect("both stages are fenced"));
     }
 
-    /// The first donors may have left the group.
+    /// Adds or updates donors, because the original ones may have left the group.
     pub(crate) fn add_donors(
         &self,
         group: u64,
@@ -187,8 +187,8 @@ impl Fences {
         fence.set_donors(donors.clone());
     }
 
-    /// Brings the note of a running replica up to date. Returns whether its state was replaced since the last call. If the
-    /// node ends before this is saved, it counts as fenced again.
+    /// Updates the record of a running replica. Returns whether its state was replaced since the last call. If the
+    /// node stops before this is saved, the replica is fenced again after the restart.
     pub(crate) fn follow(&self, group: u64, store_id: StoreId, is_raised: bool) -> bool {
         let mut records = self.records.lock();
         match records.get_mut(&group) {
@@ -203,7 +203,7 @@ impl Fences {
         }
     }
 
-    /// Makes the notes durable, if they have changed.
+    /// Makes the records durable, if they have changed.
     pub(crate) async fn save(&self, dir: &Arc<NodeDirectory>) {
         let records = self.records.lock().clone();
         if records == *self.saved.lock() {
@@ -222,7 +222,8 @@ impl Fences {
         }
     }
 
-    /// Keeps a state from memory, which `write` writes, in a subdirectory like that for a state on disk. This call blocks.
+    /// Saves an in-memory state, which `write` serializes, in the same kind of subdirectory as an on-disk state. This
+    /// call blocks.
     pub(crate) fn set_aside(
         &self,
         group: u64,

@@ -1,5 +1,5 @@
-//! Creates, syncs and removes files for a node that does not run. What root creates belongs to the owner of
-//! the store or directory around it, so that the node's own user can start afterwards.
+//! Creates, syncs and removes files of a stopped node. Whatever root creates is given to the owner of the
+//! surrounding store or directory, so that the node can still start under its own user.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -17,16 +17,16 @@ pub(crate) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
     sync_dir(&path.with_file_name("."))
 }
 
-/// If root has created `path`, gives it to the owner of the store beside it, or else to that of its directory. The
-/// directory of a store may be root's, as the top of a volume is.
+/// If root has created `path`, gives it to the owner of the store next to it, or else to the owner of its directory.
+/// A store's directory may belong to root, for example at the top of a volume.
 pub(crate) fn give_to_owner(path: &Path) {
     if let Some(owner) = Owner::of_first([MARKER, "."].map(|name| path.with_file_name(name))) {
         owner.take(path);
     }
 }
 
-/// Makes the names in `dir` durable. A directory that this user may not list cannot be synced, and is left to
-/// the system.
+/// Makes the names in `dir` durable. A directory that this user may not list cannot be synced, and is left to the
+/// operating system.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     match File::open(dir) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
@@ -34,7 +34,7 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes a file, or a directory with all that is in it, if it is there.
+/// Removes a file, or a directory with its contents, if it exists.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::own_entry(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

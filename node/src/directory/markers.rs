@@ -1,4 +1,4 @@
-//! Small files in a node's directory, in JSON, which the store leaves alone. All calls block.
+//! Markers: small JSON files in a node's directory, which the store ignores. All calls block.
 
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
@@ -7,7 +7,7 @@ use openraft_adapters::system::fs::{self, File};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Puts `marker` durably in the place of the file `name` in `dir`. After a crash, the file is the old or the new one.
+/// Durably replaces the file `name` in `dir` with `marker`. After a crash, the file is either the old or the new one.
 pub(crate) fn write_marker(dir: &Path, name: &str, marker: &impl Serialize) -> io::Result<()> {
     let unfinished = dir.join(format!("{name}.new"));
     let mut file = File::create(&unfinished)?;
@@ -20,7 +20,7 @@ pub(crate) fn write_marker(dir: &Path, name: &str, marker: &impl Serialize) -> i
     fs::sync_dir(dir)
 }
 
-/// The note `name` in `dir`, or `None` if there is no such file.
+/// Reads the marker `name` in `dir`. Returns `None` if there is no such file.
 pub(crate) fn read_marker<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
     let path = dir.join(name);
     match fs::read_uncached(&path) {
@@ -29,7 +29,7 @@ pub(crate) fn read_marker<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Re
     }
 }
 
-/// Removes the note `name` in `dir` durably, if it is there.
+/// Durably removes the marker `name` in `dir`, if it exists.
 pub(crate) fn remove_marker(dir: &Path, name: &str) -> io::Result<()> {
     match fs::remove_file(&dir.join(name)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

@@ -1,7 +1,7 @@
-//! The files that a node keeps in its directory beside its store.
+//! The files that a node keeps in its directory next to its store.
 //!
-//! `markers` are small files in JSON, and `fences` is one of them. `discarding` keeps the data of a replica that is dropped.
-//! `files` creates and removes files so that the node's own user can start afterwards.
+//! `markers` are small JSON files, and `fences` is one of them. `discarding` saves the data of a discarded replica.
+//! `files` creates and removes files in such a way that the node can still start under its own user.
 
 #[cfg(feature = "sled")]
 pub(crate) mod discarding;
@@ -19,7 +19,7 @@ use openraft_adapters::system::thread::{SlowMutex, spawn_blocking};
 /// The directory of a running node.
 pub(crate) struct NodeDirectory {
     path: Option<PathBuf>,
-    /// Held while a note is written or removed.
+    /// Held while a marker is written or removed.
     marker_lock: SlowMutex<()>,
 }
 
@@ -28,12 +28,12 @@ impl NodeDirectory {
         Arc::new(Self { path, marker_lock: SlowMutex::new(()) })
     }
 
-    /// `None` if the program has stores of its own.
+    /// `None` if the node uses custom stores.
     pub(crate) fn path(&self) -> Option<&Path> {
         self.path.as_deref()
     }
 
-    /// Does `work` on a thread that may block, while no other note is changed.
+    /// Runs `work` on a thread that may block, while no other marker is being changed.
     pub(crate) async fn change_markers(
         self: &Arc<Self>,
         work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,

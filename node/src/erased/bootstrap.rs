@@ -1,4 +1,4 @@
-//! `AnyBootstrap`: the protocols by which a node forms or joins a cluster, and answers others that do.
+//! `AnyBootstrap`: both sides of the protocols by which a node bootstraps or joins a cluster.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
 
-/// What the replica of the group 0 needs for them.
+/// What the replica of group 0 needs for these protocols.
 pub(crate) struct Bootstrap<C: NodeTypeConfig> {
     pub(crate) identity: Arc<dyn IdentityStore<C>>,
     pub(crate) formation: Arc<Formation<C>>,
@@ -27,7 +27,7 @@ pub(crate) struct Bootstrap<C: NodeTypeConfig> {
     pub(crate) network: Arc<dyn NodeNetwork<C>>,
 }
 
-/// A [`Bootstrap`]. [`Formation`] explains most methods.
+/// A type-erased [`Bootstrap`]. Most methods are documented on [`Formation`].
 #[async_trait]
 pub(crate) trait AnyBootstrap: Any + Send + Sync {
     fn identity(&self) -> Identity<u64>;
@@ -128,7 +128,7 @@ impl<C: NodeTypeConfig> AnyBootstrap for Bootstrap<C> {
     }
 }
 
-/// A [`FormationNetwork`].
+/// A type-erased [`FormationNetwork`].
 #[async_trait]
 pub(crate) trait AnyFormationNetwork: Send + Sync {
     async fn form(
@@ -139,7 +139,7 @@ pub(crate) trait AnyFormationNetwork: Send + Sync {
     ) -> Result<FormReply<u64>, NetworkError>;
 }
 
-/// A [`JoinNetwork`].
+/// A type-erased [`JoinNetwork`].
 #[async_trait]
 pub(crate) trait AnyJoinNetwork: Send + Sync {
     async fn join(
@@ -174,7 +174,7 @@ impl<C: NodeTypeConfig> JoinNetwork<C> for ForAnyTypes<dyn AnyJoinNetwork> {
     }
 }
 
-/// A [`Joining`].
+/// A type-erased [`Joining`].
 #[async_trait]
 pub(crate) trait AnyJoining: Send + Sync {
     fn waiting(&self) -> watch::Receiver<String>;

@@ -1,4 +1,4 @@
-//! What the result of a change of the membership means for the request that asked for it.
+//! Converts the result of a membership change into the outcome of the request that asked for it.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use openraft_engine::{ChangeRefused, HumanTime, LogId};
 use crate::base::message::Outcome;
 use crate::erased::error::{CallError, ChangeError};
 
-/// The log id of the new membership, or the outcome if the change has failed.
+/// The log id of the new membership, or the outcome if the change has failed. The outer error is a timeout.
 pub(crate) fn changed<E>(
     result: Result<Result<LogId<u64>, ChangeError>, E>,
     within: Duration,

@@ -1,11 +1,11 @@
-//! `CallError`: the errors of the calls of Raft, with the same messages.
+//! `CallError`: the errors of Raft's calls without their type parameter, and with the same messages.
 
 use openraft_core::{ChangeMembershipError, Fatal, ForwardToLeader, ReadIndexError, TransferError};
 use openraft_engine::{ChangeRefused, TransferRefused};
 
 use crate::base::requirements::NodeTypeConfig;
 
-/// Why a call has failed. `R` is the reason for which this kind of call is refused.
+/// Why a call has failed. `R` is the type of reason for which this kind of call can be refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError<R> {
     #[error("{message}")]
@@ -21,7 +21,7 @@ pub(crate) enum CallError<R> {
 
 pub(crate) type ChangeError = CallError<ChangeRefused<u64>>;
 
-/// Too many reads wait already.
+/// Too many reads are already waiting.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct TooManyReads(String);

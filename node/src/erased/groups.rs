@@ -1,4 +1,4 @@
-//! `AnyGroups`: the replicas that a node has besides that of the group 0.
+//! `AnyGroups`: a node's replicas of the groups other than 0.
 
 use std::any::Any;
 #[cfg(feature = "sled")]
@@ -18,7 +18,7 @@ use crate::base::requirements::NodeTypeConfig;
 #[cfg(feature = "sled")]
 use crate::directory::discarding::ReplicaCopy;
 
-/// A [`GroupStatus`].
+/// A type-erased [`GroupStatus`].
 pub(crate) enum AnyGroupStatus {
     Running(AnyGroupReplica),
     Changing,
@@ -27,7 +27,7 @@ pub(crate) enum AnyGroupStatus {
     Destroyed,
 }
 
-/// A [`GroupReplica`], which explains the fields.
+/// A type-erased [`GroupReplica`], which documents the fields.
 pub(crate) struct AnyGroupReplica {
     pub(crate) raft: Arc<dyn AnyRaft>,
     pub(crate) group_id: Option<ClusterId>,
@@ -35,6 +35,20 @@ pub(crate) struct AnyGroupReplica {
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) waiting: watch::Receiver<String>,
     pub(crate) failure: Option<Fatal>,
+}
+
+impl AnyGroupStatus {
+    fn of<C: NodeTypeConfig>(multi: &MultiRaft<C>, group: u64, status: GroupStatus<C>) -> Self {
+        match status {
+            GroupStatus::Running(replica) => Self::Running(AnyGroupReplica::of(replica)),
+            GroupStatus::Failed { reason } => match multi.halted(group) {
+                Some(replica) => Self::Halted { replica, reason },
+                None => Self::Failed { reason, is_contradicted: multi.has_failed_contradicted(group) },
+            },
+            GroupStatus::Destroyed => Self::Destroyed,
+            _ => Self::Changing,
+        }
+    }
 }
 
 impl AnyGroupReplica {
@@ -45,7 +59,7 @@ impl AnyGroupReplica {
     }
 }
 
-/// A [`MultiRaft`], which explains the methods.
+/// A type-erased [`MultiRaft`], which documents the methods.
 #[async_trait]
 pub(crate) trait AnyGroups: Any + Send + Sync {
     fn replica(&self, group: u64) -> Option<AnyGroupReplica>;
@@ -93,18 +107,10 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
     }
 
     fn groups(&self) -> Vec<(u64, AnyGroupStatus)> {
-        let erased = |group, status| match status {
-            GroupStatus::Running(replica) => AnyGroupStatus::Running(AnyGroupReplica::of::<C>(replica)),
-            GroupStatus::Failed { reason } => match self.halted(group) {
-                Some(replica) => AnyGroupStatus::Halted { replica, reason },
-                None => {
-                    AnyGroupStatus::Failed { reason, is_contradicted: self.has_failed_contradicted(group) }
-                }
-            },
-            GroupStatus::Destroyed => AnyGroupStatus::Destroyed,
-            _ => AnyGroupStatus::Changing,
-        };
-        MultiRaft::groups(self).into_iter().map(|(group, status)| (group, erased(group, status))).collect()
+        MultiRaft::groups(self)
+            .into_iter()
+            .map(|(group, status)| (group, AnyGroupStatus::of(self, group, status)))
+            .collect()
     }
 
     fn revision(&self) -> u64 {
@@ -123,9 +129,10 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
         members: Vec<BasicNode>,
         promote: bool,
     ) -> Result<(), GroupError> {
-        match promote {
-            true => MultiRaft::create_assigned(self, group, id, store, members).await,
-            false => MultiRaft::create_assigned_learner(self, group, id, store, members).await,
+        if promote {
+            MultiRaft::create_assigned(self, group, id, store, members).await
+        } else {
+            MultiRaft::create_assigned_learner(self, group, id, store, members).await
         }
     }
 

@@ -8,10 +8,10 @@ use openraft_engine::{BasicNode, ClusterVersion, LogId, StoredMembership, Vote};
 
 use crate::base::requirements::NodeTypeConfig;
 
-/// Reads the present metrics of a replica. Unlike a handle of Raft, it does not keep the replica running.
+/// Reads a replica's current metrics. Unlike a Raft handle, it does not keep the replica running.
 pub(crate) type MetricsReader = Box<dyn Fn() -> Metrics + Send + Sync>;
 
-/// A copy of [`RaftMetrics`], which explains the fields.
+/// A type-erased copy of [`RaftMetrics`], which documents the fields.
 pub(crate) struct Metrics {
     pub(crate) id: u64,
     pub(crate) state: ServerState,
@@ -34,12 +34,12 @@ pub(crate) struct Metrics {
     pub(crate) unapplied_bytes: u64,
     pub(crate) membership: Arc<StoredMembership<u64, BasicNode>>,
     pub(crate) followers: LiteMap<u64, Follower>,
-    /// The first index at which the hash of the state has differed from the leader's.
+    /// The first index at which the state's hash differed from the leader's.
     pub(crate) differed_from_leader_at: Option<u64>,
     pub(crate) fatal: Option<Fatal>,
 }
 
-/// What a leader knows of another member.
+/// What a leader knows about another member.
 pub(crate) struct Follower {
     pub(crate) matched: Option<LogId<u64>>,
     pub(crate) reachable: bool,
@@ -50,8 +50,12 @@ impl Metrics {
     pub(super) fn of<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> Self {
         let mut followers = LiteMap::with_capacity(metrics.followers.len());
         for (id, follower) in &metrics.followers {
-            let (matched, known_version) = (follower.matched, follower.known_version);
-            followers.insert(*id, Follower { matched, reachable: follower.reachable, known_version });
+            let follower = Follower {
+                matched: follower.matched,
+                reachable: follower.reachable,
+                known_version: follower.known_version,
+            };
+            followers.insert(*id, follower);
         }
         Self {
             id: metrics.id,
@@ -85,10 +89,10 @@ impl Metrics {
         self.current_leader == Some(self.id)
     }
 
-    /// Whether the replica has failed, or its store has lost something. [`Misfit::OtherStore`] does not count: one
-    /// message from the leader of a duplicate causes that.
+    /// Whether the replica has failed, or its store has lost data. [`Misfit::OtherStore`] does not count, because a
+    /// single message from the leader of a duplicate cluster causes it.
     pub(crate) fn is_broken(&self) -> bool {
-        self.fatal.is_some() || self.quarantine.is_some_and(|misfit| misfit != Misfit::OtherStore)
+        self.fatal.is_some() || self.quarantine.is_some_and(|kind| kind != Misfit::OtherStore)
     }
 
     /// Whether another node is known to lead.
@@ -106,7 +110,7 @@ impl Metrics {
         self.membership.membership.voter_ids().into_iter().eq([self.id])
     }
 
-    /// The id and the address of each member but this one.
+    /// The id and address of every other member.
     pub(crate) fn other_members(&self) -> Vec<(u64, String)> {
         let others = self.membership.membership.nodes().iter().filter(|(id, _)| **id != self.id);
         others.map(|(id, member)| (*id, member.node.addr.clone())).collect()

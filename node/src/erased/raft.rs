@@ -1,4 +1,4 @@
-//! `AnyRaft`: the handle of one replica's Raft.
+//! `AnyRaft`: a type-erased handle to one replica's Raft.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -22,18 +22,18 @@ use super::metrics::{Metrics, MetricsReader};
 use crate::base::message::{LeaderRequest, Outcome, Proposal, VoterCheck};
 use crate::base::requirements::NodeTypeConfig;
 
-/// Gets the leader and its term, or `None` if no leader is known.
+/// Receives the leader and its term, or `None` if no leader is known.
 type LeaderHook = Box<dyn Fn(Option<(u64, u64)>) + Send>;
 
 pub(crate) type Condition<'a> = &'a mut (dyn FnMut(&Metrics) -> bool + Send);
 
-/// A [`Snapshot`].
+/// A type-erased [`Snapshot`].
 pub(crate) struct AnySnapshot {
     pub(crate) meta: SnapshotMeta<u64, BasicNode>,
     pub(crate) source: Box<dyn SnapshotSource>,
 }
 
-/// A [`Raft`], which explains the methods that have the same name there.
+/// A type-erased [`Raft`], which documents the methods of the same name.
 #[async_trait]
 pub(crate) trait AnyRaft: Any + Send + Sync {
     fn replica(&self) -> Replica<u64>;
@@ -56,24 +56,24 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     fn metrics(&self) -> Metrics;
     fn metrics_reader(&self) -> MetricsReader;
 
-    /// Why the replica has ended, if it has.
+    /// Why the replica has stopped, if it has.
     fn end_cause(&self) -> Option<Fatal>;
 
-    /// Asks `condition` once. The core publishes no other metrics meanwhile.
+    /// Evaluates `condition` once. The core cannot publish new metrics in the meantime.
     fn metrics_meet(&self, condition: Condition<'_>) -> bool;
 
     /// Use `wait_for` and `wait_for_event`, which take any closure.
     async fn until_metrics(&self, condition: Condition<'_>) -> Option<Metrics>;
     async fn until_event(&self, condition: Condition<'_>) -> Result<(), Fatal>;
 
-    /// Decodes a request, which may have a proposal of the application's type.
+    /// Decodes a request, which may contain a proposal of the application's type.
     fn decode_request(&self, encoded: &[u8]) -> Result<LeaderRequest<Proposal>, String>;
 
     /// The message for a peer's request that does not decode because of `cause`.
     fn foreign_command(&self, cause: &str) -> String;
 
-    /// Writes `proposal`, which must be of this replica's type. Answers with its log id and the reply. If it `is_screened`, it must
-    /// pass the rules for writes through the bare handle.
+    /// Writes `proposal`, which must be of this replica's type. Answers with its log id and the reply. If it
+    /// `is_screened`, it must pass the same checks as a write through the bare Raft handle.
     async fn write(
         &self,
         session: Option<ClientSession>,
@@ -225,8 +225,8 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         is_screened: bool,
         within: Duration,
     ) -> Outcome {
-        let (raft, data) =
-            (if is_screened { self.clone() } else { self.unscreened() }, proposal.into_inner());
+        let raft = if is_screened { self.clone() } else { self.unscreened() };
+        let data = proposal.into_inner();
         let written = match session {
             Some(session) => raft.client_write_in_session(session, data, within).await,
             None => raft.client_write_within(data, within).await,
@@ -327,8 +327,8 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 }
 
 impl dyn AnyRaft {
-    /// Returns the first metrics that meet `condition`, or `None` if the replica ends before. It looks at
-    /// every change.
+    /// Returns the first metrics that meet `condition`, or `None` if the replica stops first. It checks after every
+    /// change.
     pub(crate) async fn wait_for(
         &self,
         mut condition: impl FnMut(&Metrics) -> bool + Send,

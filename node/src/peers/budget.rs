@@ -1,4 +1,4 @@
-//! `RequestBudget`: the memory for forwarded requests that wait for their answers, and for the answers to reads while they arrive.
+//! `RequestBudget`: limits the memory of forwarded requests that await a response, and of incoming responses to reads.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::base::bodies::FREE_BYTES;
 #[derive(Clone)]
 pub(crate) struct RequestBudget {
     limit: u32,
-    /// A permit is a byte.
+    /// One permit per byte.
     free: Arc<Semaphore>,
 }
 
@@ -21,7 +21,7 @@ impl RequestBudget {
         Self { limit, free: Arc::new(Semaphore::new(limit as usize)) }
     }
 
-    /// The half of the node's memory budget that it uses as a leader for what it sends to its followers.
+    /// Uses the half of the node's memory budget that a leader needs for what it sends to its followers.
     pub(crate) fn of(config: &Config) -> Self {
         Self::new(config.memory_budget_bytes / 2)
     }
@@ -31,13 +31,14 @@ impl RequestBudget {
         self.limit
     }
 
-    /// Takes the memory for a request of this size, until the result is dropped. A small request takes none, and
-    /// one that is alone may be larger than the limit.
+    /// Reserves the memory for a request of this size until the result is dropped. A small request needs none, and a
+    /// single request may exceed the limit.
     pub(super) fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         self.free.try_acquire_many(counted(bytes).min(self.limit)).ok()
     }
 
-    /// The same for the answer to a read. Both count as half of the limit at most, so that they fit together.
+    /// The same for the response to a read. The read and its response each count as at most half of the limit, so
+    /// that they fit together.
     #[cfg(feature = "routes")]
     pub(super) fn take_for_answer(&self, bytes: usize) -> Option<Box<dyn Send>> {
         Some(Box::new(self.free.clone().try_acquire_many_owned(counted(bytes).min(self.limit / 2)).ok()?))

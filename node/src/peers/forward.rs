@@ -1,5 +1,5 @@
-//! What a node sends to other nodes: questions, and requests for the leader. It finds out from the answer to a forwarded
-//! request, or from the error, whether the leader certainly did not carry it out.
+//! Sends queries to other nodes, and forwards requests to the leader. It works out from the response or the error
+//! whether the leader has certainly not executed a forwarded request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,41 +26,42 @@ use crate::base::deadline;
 use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome, REQUEST_PATH};
 use crate::erased::raft::AnyRaft;
 
-/// How much longer than the request's own time limit this node waits. The leader answers at that limit at the
-/// latest, and its answer needs some time to arrive.
+/// How much longer than the request's own timeout this node waits. The leader responds by that timeout, and its
+/// response takes some time to arrive.
 const MARGIN: Duration = Duration::from_millis(500);
 
-/// Sends requests and questions to other nodes.
+/// Sends requests and queries to other nodes.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     /// All forwarded requests to a node share one connection, which stays open for later ones.
     requests: Exchange,
-    /// For those that wait for events. They must not take the streams of the others.
+    /// For requests that wait for events. They must not use up the streams of the others.
     long_polls: Exchange,
-    /// Each question has a connection of its own, because another process may listen at the address by now.
+    /// Each query gets a new connection, because another process may be listening at the address by now.
     queries: Exchange,
-    /// Its connections stay open, so they work when no new one can be made. Unlike a shared one, an unused
-    /// one does not delay the shutdown of the other node.
+    /// For periodic queries. These connections stay open, so they work even when no new one can be made. Unlike a
+    /// shared connection, an idle one does not delay the other node's shutdown.
     regular: Exchange,
-    /// For backups, which must not fill the windows of other requests. Its connection ends if the node falls silent.
+    /// For backups, which must not fill the flow-control windows of other requests. The connection closes if the
+    /// node stops responding.
     downloads: Exchange,
     budget: RequestBudget,
-    /// The nodes that have not answered the requests of clients.
+    /// The nodes that have not responded to proxied client requests.
     #[cfg(feature = "routes")]
     suspects: Arc<Suspects>,
-    /// For those requests. A connection has a limited number of streams: clients must not take those of forwarded ones,
-    /// nor long polls those of other clients.
+    /// For proxied client requests. A connection has a limited number of streams, so clients must not use up those
+    /// of forwarded requests, nor long polls those of other clients.
     #[cfg(feature = "routes")]
     proxied: [Exchange; 3],
 }
 
-/// What a client's request is. This is an index of `Forwarder::proxied`.
+/// The kind of a client's request. It is an index into `Forwarder::proxied`.
 #[cfg(feature = "routes")]
 #[derive(Clone, Copy)]
 pub(crate) enum ProxiedKind {
     /// It may have taken effect, so its reply is always read.
     Write,
-    /// Its answer must fit into the budget. It shares the connections of writes.
+    /// Its response must fit into the budget. It shares its connections with writes.
     Read,
     LongPoll,
 }
@@ -79,7 +80,8 @@ impl Forwarder {
             suspects: Arc::default(),
             #[cfg(feature = "routes")]
             proxied: {
-                let (writes, budget) = (exchange(Connections::Shared), budget.clone());
+                let writes = exchange(Connections::Shared);
+                let budget = budget.clone();
                 let reads = writes.clone().with_answer_memory(move |bytes| budget.take_for_answer(bytes));
                 [writes, reads, exchange(Connections::Shared)]
             },
@@ -87,8 +89,8 @@ impl Forwarder {
         }
     }
 
-    /// Like [`new`](Self::new), for the node whose replica of the group 0 is `raft`. It passes nothing on to a
-    /// duplicate of a member, and takes no backup from one.
+    /// Like [`new`](Self::new), for the node whose replica of group 0 is `raft`. It never forwards anything to a
+    /// member's duplicate, or takes a backup from one.
     pub(crate) fn of_member(
         env: Env,
         connect: impl Connect + Clone,
@@ -96,7 +98,8 @@ impl Forwarder {
         budget: RequestBudget,
         raft: &dyn AnyRaft,
     ) -> Self {
-        let (metrics, own_store_id) = (raft.metrics_reader(), raft.replica().store_id);
+        let metrics = raft.metrics_reader();
+        let own_store_id = raft.replica().store_id;
         let plain = Self::new(env.clone(), connect.clone(), token.clone(), budget.clone());
         let connect =
             NoDuplicates { connect: Arc::new(connect), forwarder: plain.clone(), metrics, own_store_id };
@@ -123,7 +126,7 @@ impl Forwarder {
         self.queries.ask_once_connected(address, request, whois::TIMEOUT).await.into()
     }
 
-    /// Asks the node at `address` whom it could dial. `within` begins when there is a connection.
+    /// Asks the node at `address` which nodes it could dial. `within` counts from when there is a connection.
     pub(crate) async fn ask_for_dials(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
         self.regular.ask_once_connected(address, peer_request(Method::GET, DIALS_PATH), within).await
     }
@@ -133,12 +136,12 @@ impl Forwarder {
         self.queries.ask_once_connected(address, peer_request(Method::GET, DIALS_PATH), within).await
     }
 
-    /// Asks the node at `address` for a long answer, and returns when that begins.
+    /// Requests a long response from the node at `address`, and returns once that starts to arrive.
     pub(crate) async fn download(&self, address: &str, path: String) -> Result<Response<Incoming>, NoAnswer> {
         self.downloads.open(address, peer_request(Method::GET, path)).await
     }
 
-    /// Sends `message` in JSON to the node at `address`, and waits `within` for its answer.
+    /// Sends `message` as JSON to the node at `address`, and waits up to `within` for the response.
     pub(crate) async fn post_json<T: DeserializeOwned>(
         &self,
         address: &str,
@@ -150,8 +153,7 @@ impl Forwarder {
         self.queries.ask_once_connected(address, request, within).await.into()
     }
 
-    /// Sends a request, encoded, to the node that listens at `target`. `group` is set if the request is for
-    /// another group than the node's own.
+    /// Sends an encoded request to the node that listens at `target`. `group` is set for a group other than 0.
     pub(crate) async fn send(
         &self,
         target: &str,
@@ -171,13 +173,12 @@ impl Forwarder {
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
         let request = peer_request(Method::POST, format!("{REQUEST_PATH}{query}")).body(body);
         let within = Duration::from_millis(address.within_ms);
-        let answer = match postcard::from_bytes::<LeaderRequest>(encoded)
-            .is_ok_and(|encoded| encoded.begins_only_in_time())
-        {
-            true => {
-                Box::pin(self.requests.order(target, request, deadline::cap_timeout(within), MARGIN)).await
-            }
-            false => self.requests.ask(target, request, within + MARGIN).await,
+        let needs_deadline =
+            postcard::from_bytes::<LeaderRequest>(encoded).is_ok_and(|decoded| decoded.begins_only_in_time());
+        let answer = if needs_deadline {
+            Box::pin(self.requests.order(target, request, deadline::cap_timeout(within), MARGIN)).await
+        } else {
+            self.requests.ask(target, request, within + MARGIN).await
         };
         match answer {
             Ok(answer) if answer.status.is_success() => {
@@ -193,7 +194,7 @@ impl Forwarder {
 
 #[cfg(feature = "routes")]
 impl Forwarder {
-    /// Passes the request of a client on; see [`Suspects::ask`]. An error has the effect and the reason.
+    /// Proxies a client's request; see [`Suspects::ask`]. An error has the effect and the reason.
     pub(crate) async fn proxy(
         &self,
         target: &str,
@@ -224,21 +225,20 @@ impl Forwarder {
     }
 }
 
-/// A request whose connection may take one of the places that a node keeps for its peers.
+/// A request whose connection may use one of the slots that a node reserves for its peers.
 fn peer_request(method: Method, path: impl Into<String>) -> Request {
     Request::new(method, path).header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0.into())
 }
 
-/// What an answer other than an [`Outcome`] means. Nodes of earlier releases refuse a request that is too
-/// large or incomplete with a bare status. That cannot be told from a proxy's answer, so its outcome is
-/// unknown too.
+/// Interprets a response that is not an [`Outcome`]. Nodes of earlier releases refuse a request that is too large or
+/// incomplete with a bare status. That is indistinguishable from a proxy's response, so its outcome is unknown too.
 fn not_carried_out(target: &str, answer: &Answer) -> Outcome {
     let (effect, reason) = match ErrorBody::of(&answer.body) {
         _ if answer.requires_tls() => (
             Effect::NotTaken,
             format!("the leader {target} accepts only TLS connections, but this node connects in plain text"),
         ),
-        // The next leader may give this node its role, or have its token.
+        // The next leader may grant this node its role, or share its token.
         Some(ErrorBody { code: Code::Unauthorized, message, .. })
             if answer.status == StatusCode::FORBIDDEN =>
         {

@@ -1,7 +1,8 @@
-//! What a node asks of other nodes, besides the messages of Raft.
+//! A node's requests to other nodes, apart from Raft messages.
 //!
-//! `forward` sends questions and forwarded requests, within a `budget`, and `stores` keeps them from a duplicate of a member.
-//! `members` asks many at once, and `whois` is what comes of a question. `report` is what each node tells of itself.
+//! `forward` sends queries and forwarded requests within a `budget`, and `stores` keeps them away from a member's
+//! duplicate. `members` queries many nodes at once, and `whois` classifies the result of a query. `report` is what
+//! each node reports about itself.
 
 pub(crate) mod budget;
 pub(crate) mod forward;

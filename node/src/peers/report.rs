@@ -1,4 +1,4 @@
-//! What a node tells the others of itself and of its dials.
+//! What a node reports to the others about itself and its dials.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,45 +8,46 @@ use serde::{Deserialize, Serialize};
 
 use crate::budget::disk::Space;
 
-/// Where a node tells its [`Report`]. A dial asks for it too, and so learns who listens.
+/// The path at which a node serves its [`Report`]. A dial requests it too, and so learns who is listening.
 pub(crate) const DIALS_PATH: &str = "/node/v1/dials";
 
-/// What a node says of itself and of its last dials.
+/// A node's report about itself and its last dials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) id: u64,
     pub(crate) cluster_id: Option<ClusterId>,
-    /// Release 0.3.0 does not tell this and the next two.
+    /// Release 0.3.0 does not send this field or the next two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
     /// The clusters from which that one was restored or recovered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaces: Vec<ClusterId>,
-    /// The node, if it would give way to a leader that knows it under another store.
+    /// This node, if it would yield to a leader that knows it with a different store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) alone: Option<Place>,
-    /// Whether no node runs there yet, and the program wants to hear from any leader that has a member at this address.
+    /// Whether no node is running here yet, and the application wants to hear from any leader that has a member at
+    /// this address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_vacant: bool,
-    /// How many bytes its disk has left for new data. Release 0.3.0 does not tell it.
+    /// How many bytes its disk has left for new data. Release 0.3.0 does not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) spare_bytes: Option<u64>,
-    /// Whether those are only in the files that it has, so that no new replica fits.
+    /// Whether those bytes are all inside existing files, so that no new replica fits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_disk_full: bool,
-    /// Release 0.4.0 does not send this and the next one.
+    /// Release 0.4.0 does not send this field or the next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) space: Option<Space>,
-    /// How many replicas its open files allow, if they limit that.
+    /// How many replicas its limit on open files allows, if that restricts them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replica_limit: Option<u64>,
     /// Its limit on the size of a state. Release 0.4.0 does not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) state_limit: Option<u64>,
-    /// Whether its disk hangs, or was slow a moment ago. Release 0.3.0 does not tell it.
+    /// Whether its disk is hanging, or was slow a moment ago. Release 0.3.0 does not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_disk_slow: bool,
-    /// By the node that was dialled.
+    /// Keyed by the node that was dialled.
     pub(crate) dials: BTreeMap<u64, Dial>,
     /// How long its last round of dials took.
     #[serde(default)]
@@ -54,24 +55,24 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// `None` if the node does not know its disk.
+    /// `None` if the node cannot measure its disk.
     pub(crate) fn space(&self) -> Option<Space> {
         self.space.clone().or(self.spare_bytes.map(Space::ForNewData))
     }
 }
 
-/// A node's last dial of another one. It has no instants, because each node has a clock of its own.
+/// A node's last dial of another node. It uses durations instead of instants, because each node has its own clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Dial {
     pub(crate) connected: bool,
-    /// How long ago it has ended.
+    /// How long ago it finished.
     pub(crate) age: Duration,
-    /// The time from the first failure in a row to this one. Only failures count while the other node was
-    /// known as a leader: one that was down, and is elected after its start, begins at zero.
+    /// The time from the first consecutive failure to this one. Failures only count while the other node was known as
+    /// a leader, so a node that was down and is elected after its restart starts at zero.
     pub(crate) failing_for: Duration,
 }
 
-/// A node as a membership names it.
+/// A node as a membership records it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Place {
     pub(crate) cluster_name: String,

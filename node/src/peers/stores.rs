@@ -1,8 +1,8 @@
-//! Knows a member by its store, where the id of the cluster cannot tell it from a duplicate.
+//! Identifies a member by its store, if the cluster id cannot distinguish it from a duplicate.
 //!
-//! Release 0.3.0 makes that id from the name and the list, and so does every forming with a store that is not
-//! [marked](openraft_engine::StoreId::marked). A duplicate of such a cluster has the same id, and would carry out what is passed
-//! on to it. So a node asks for the store behind each new connection that it opens for that.
+//! Release 0.3.0 derives that id from the name and the list of nodes, and so does any bootstrap with a store that
+//! is not [marked](openraft_engine::StoreId::marked). A duplicate of such a cluster has the same id, and would
+//! execute requests that are forwarded to it. So a node checks the store behind each new connection for forwarding.
 
 use std::sync::Arc;
 
@@ -15,30 +15,31 @@ use super::whois::Found;
 use crate::base::status::NodeStatus;
 use crate::erased::metrics::MetricsReader;
 
-/// Opens no connection to a duplicate of a member.
+/// A connector that refuses to connect to a member's duplicate.
 pub(super) struct NoDuplicates {
     pub(super) connect: Arc<dyn Connect>,
-    /// For the question.
+    /// Asks who is listening.
     pub(super) forwarder: Forwarder,
-    /// Of this node's replica of the group 0.
+    /// The metrics of this node's replica of group 0.
     pub(super) metrics: MetricsReader,
-    /// Its store. An old membership may name another.
+    /// An old membership may record a different store for this node.
     pub(super) own_store_id: StoreId,
 }
 
 impl NoDuplicates {
-    /// The id of the member at `address`, if a duplicate answers there. If nobody says who it is, the member is assumed.
+    /// The id of the member at `address`, if a duplicate responds there. A process that does not identify itself is
+    /// assumed to be the member.
     async fn duplicate_at(&self, address: &str) -> Option<u64> {
         let metrics = (self.metrics)();
         let members = metrics.membership.membership.nodes();
         let (id, member) = members.iter().find(|(_, member)| member.node.addr == address)?;
-        // A release that marks its stores never forms a cluster with the id of another.
+        // A release that marks its stores never bootstraps a cluster with another cluster's id.
         if members.values().all(|member| member.store_id.is_marked()) {
             return None;
         }
         let Found::Node(status) = self.forwarder.whois(address).await else { return None };
         let NodeStatus { store_id, members: theirs, .. } = *status;
-        // This node may not know yet that the member was replaced. The new store then knows this one.
+        // This node may not know yet that the member was replaced. But then the new store knows this node.
         let own_store_id = self.own_store_id.to_string();
         let is_stranger =
             !theirs.is_empty() && theirs.iter().all(|other| other.store_id.as_ref() != Some(&own_store_id));
@@ -49,7 +50,7 @@ impl NoDuplicates {
 #[async_trait]
 impl Connect for NoDuplicates {
     async fn connect(&self, address: &str, version: HttpVersion) -> Result<Box<dyn Stream>, String> {
-        // First, so that the connection is to the process that answers, or to one that has ended since.
+        // Connect first, so that the connection is to the process that is checked, or to one that has exited since.
         let stream = self.connect.connect(address, version).await?;
         match self.duplicate_at(address).await {
             None => Ok(stream),

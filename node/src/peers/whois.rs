@@ -1,5 +1,5 @@
-//! What is found at an address that is asked a question in JSON. So two processes do not run with the same
-//! node id.
+//! Classifies what responds to a JSON query at an address. Among other things, this keeps two processes from running
+//! with the same node id.
 
 use std::time::Duration;
 
@@ -10,24 +10,23 @@ use serde::de::DeserializeOwned;
 
 use crate::base::status::NodeStatus;
 
-/// How long a connection and the answer on it may take, each.
+/// The timeout for connecting, and again for the response.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What was found at an address.
 pub(crate) enum Found<T = NodeStatus> {
     /// No connection was accepted.
     Nobody,
-    /// A node of this library, with its answer.
+    /// A node of this library, with its response.
     Node(Box<T>),
-    /// A connection was accepted and nothing came on it. A process that hangs, or was stopped, looks like
-    /// that.
+    /// A connection was accepted, but nothing arrived on it. A process that hangs or is suspended looks like this.
     Silent,
-    /// A node that requires TLS or a token, and was asked without.
+    /// A node that requires TLS or a token, which the query did not use.
     Closed,
-    /// A node that cannot answer now, for example one of an earlier release whose connections are all in use.
-    /// With its reason.
+    /// A node that cannot respond right now, with its reason. For example, a node of an earlier release whose
+    /// connections are all in use.
     Unavailable(String),
-    /// Something that is no node of this library, or a node that does not know the question.
+    /// Something that is not a node of this library, or a node that does not support the query.
     Other,
 }
 

@@ -1,4 +1,4 @@
-//! The memory of the bodies that are arriving: how much each holds, and which one makes room for another.
+//! Accounts for the memory of incoming request bodies, and evicts slow ones when others need it.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -8,17 +8,18 @@ use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// A body that has fallen behind the least rate by this much is ended if another one needs its memory.
+/// A body that lags this far behind the minimum rate is evicted if another one needs its memory.
 const EVICTABLE_LAG: Duration = Duration::from_secs(1);
 
-/// Takes bytes of the node's budget until the result is dropped, or says why it cannot.
+/// Reserves bytes of the node's budget until the result is dropped, or returns why it cannot.
 pub(crate) type Reserve<'a> = &'a (dyn Fn(u64) -> Result<Box<dyn Send>, String> + Sync);
 
 /// The memory for all bodies of a node.
 pub(crate) struct BodyMemory {
     /// How many bytes of the budget they may take together.
     share: u64,
-    /// How many bytes they may hold together, unless one is alone. What exceeds the share is not taken from the budget.
+    /// How many bytes they may hold together. A single body may exceed it. Bytes beyond the share are not charged to
+    /// the budget.
     limit: u64,
     holders: Mutex<Holders>,
 }
@@ -33,10 +34,10 @@ struct Holders {
 
 struct Holder {
     bytes: u64,
-    /// Until when the body has kept the least rate.
+    /// The time up to which the body has kept up with the minimum rate.
     on_pace_until: Timestamp,
     _reserved: Box<dyn Send>,
-    /// The body is ended when this is dropped.
+    /// Dropping this evicts the body.
     evict_on_drop: oneshot::Sender<()>,
 }
 
@@ -45,11 +46,11 @@ impl Holders {
         self.by_number.remove(&number).inspect(|holder| self.bytes -= holder.bytes)
     }
 
-    /// Ends the body that is furthest behind, if that is far enough. Returns whether there was one.
+    /// Evicts the body that lags furthest behind, if it lags by at least [`EVICTABLE_LAG`]. Returns whether it did.
     fn evict_slowest(&mut self, now: Timestamp) -> bool {
         let slowest = self.by_number.iter().map(|(number, holder)| (holder.on_pace_until, *number)).min();
-        let behind = slowest.filter(|(on_pace_until, _)| now.since(*on_pace_until) >= EVICTABLE_LAG);
-        behind.and_then(|(_, number)| self.remove(number)).is_some()
+        let Some((on_pace_until, number)) = slowest else { return false };
+        now.since(on_pace_until) >= EVICTABLE_LAG && self.remove(number).is_some()
     }
 }
 
@@ -64,7 +65,7 @@ impl BodyMemory {
     }
 }
 
-/// What one body holds. It is given back when this is dropped.
+/// The memory that one body holds. It is released on drop.
 pub(super) struct Upload<'a> {
     memory: &'a BodyMemory,
     reserve: Reserve<'a>,
@@ -77,17 +78,18 @@ impl<'a> Upload<'a> {
         Self { memory, reserve, held: None }
     }
 
-    /// From now on the body holds `bytes` in all. It has kept the least rate until `on_pace_until`.
+    /// Sets the body's total to `bytes`. It has kept up with the minimum rate until `on_pace_until`.
     ///
     /// # Errors
-    /// Why there is no room. Call [`release`](Self::release) then.
+    /// Fails with the reason if there is not enough memory. The caller must then call [`release`](Self::release).
     pub(super) fn hold(
         &mut self,
         bytes: u64,
         on_pace_until: Timestamp,
         now: Timestamp,
     ) -> Result<(), String> {
-        let (limit, mut holders) = (self.memory.limit, self.memory.holders.lock());
+        let limit = self.memory.limit;
+        let mut holders = self.memory.holders.lock();
         let earlier = self
             .held
             .as_ref()
@@ -113,7 +115,7 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// Gives back what the body holds.
+    /// Releases the body's memory.
     pub(super) fn release(&mut self) {
         if let Some((number, _)) = self.held.take() {
             self.memory.holders.lock().remove(number);

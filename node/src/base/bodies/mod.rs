@@ -1,10 +1,9 @@
-//! Reads the bodies of requests, so that no client can hold a node still with one.
+//! Reads request bodies in such a way that a slow client cannot stall the node.
 //!
-//! - A body must arrive at [`MIN_RATE`]. One that has fallen behind by [`MAX_LAG`] is ended.
-//! - It takes memory of the budget as its bytes arrive, not as its sender announces them.
-//! - It never waits for memory. If there is too little, bodies that have fallen behind are ended, or else it
-//!   is refused.
-//! - All bodies together leave a part of the budget to entries.
+//! - A body must arrive at [`MIN_RATE`]. It is aborted once it lags behind by [`MAX_LAG`].
+//! - It is charged to the memory budget as its bytes arrive, not by the size that its sender announces.
+//! - It never waits for memory. If there is too little, lagging bodies are evicted, or else it is refused.
+//! - Together, the bodies always leave part of the budget for log entries.
 
 pub(crate) mod memory;
 #[cfg(test)]
@@ -24,15 +23,15 @@ use openraft_engine::{HumanTime, Timestamp};
 
 use self::memory::{BodyMemory, Reserve, Upload};
 
-/// In bytes a second.
+/// In bytes per second.
 const MIN_RATE: u64 = 8 << 10;
-/// As long as a client may take for the head of a request.
+/// The same as the time that a client has to send the request head.
 const MAX_LAG: Duration = Duration::from_secs(30);
-/// A body of up to this size takes nothing of the budget, so small requests are read whatever other clients
-/// hold. The buffers of a connection are larger than that.
+/// A body up to this size is not charged to the budget, so small requests are read no matter how much other
+/// clients hold. A connection's buffers are larger than this anyway.
 pub(crate) const FREE_BYTES: usize = 16 << 10;
-/// How much of a refused body is read and thrown away. A client that is still sending when its connection
-/// closes may never see the answer.
+/// How much of a refused body is read and discarded. A client that is still sending when its connection closes
+/// may never see the response.
 const MAX_DISCARDED_BYTES: u64 = 64 << 20;
 
 /// The reason a request body could not be read. Returned from a route, it becomes a response in the node's
@@ -102,21 +101,22 @@ impl axum::response::IntoResponse for BodyError {
     }
 }
 
-/// If the budget barely fits the largest entry, the share is zero, and two ordinary bodies must still be able to overlap.
+/// Creates the memory for a node's bodies. If the budget barely fits the largest entry, their share is zero, but
+/// two ordinary bodies must still be able to overlap.
 pub(crate) fn memory_for(config: &Config) -> BodyMemory {
     BodyMemory::new(share_of(config)).at_least(config.memory_budget_bytes / 8)
 }
 
-/// How many bytes of the budget all bodies together may take. The rest is a quarter of what entries may take,
-/// and at least the largest message of a leader. So a follower can always take what its leader sends.
+/// How many bytes of the budget all bodies together may take. They leave a quarter of the memory for entries, and
+/// at least a leader's largest message, so that a follower can always accept what its leader sends.
 fn share_of(config: &Config) -> u64 {
     let for_entries = config.memory_budget_bytes / 2;
     let largest_entry = config.max_proposal_bytes.saturating_add(openraft_adapters::ENTRY_OVERHEAD_BYTES);
     for_entries.saturating_sub((for_entries / 4).max(largest_entry).max(config.replication.max_append_bytes))
 }
 
-/// Until when a body has kept the least rate, after `bytes` more have arrived at `now`. Being fast earns no
-/// credit: a body that falls silent is behind from then on.
+/// The time up to which a body has kept up with the minimum rate, after `bytes` more have arrived at `now`. Being
+/// fast earns no credit: a body that stalls starts to lag immediately.
 fn advance_pace(before: Timestamp, bytes: usize, now: Timestamp) -> Timestamp {
     now.min(before + Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / MIN_RATE))
 }
@@ -131,12 +131,13 @@ pub(crate) async fn read<B>(
 where
     B: Body<Data = Bytes, Error: Display> + Unpin,
 {
-    let too_large = |size| BodyError::TooLarge { size, limit };
     let mut upload = Upload::new(memory, reserve);
     let announced = body.size_hint().lower();
-    // What has arrived, or why it is thrown away.
-    let mut arrived = if announced > limit { Err(too_large(None)) } else { Ok(BytesMut::new()) };
-    let (mut size, mut on_pace_until) = (0, env.now());
+    // The bytes so far, or why they are being discarded.
+    let mut arrived =
+        if announced > limit { Err(BodyError::TooLarge { size: None, limit }) } else { Ok(BytesMut::new()) };
+    let mut size = 0;
+    let mut on_pace_until = env.now();
     loop {
         let frame = tokio::select! {
             biased;
@@ -157,12 +158,13 @@ where
             }
         };
         let now = env.now();
-        (size, on_pace_until) = (size + chunk.len() as u64, advance_pace(on_pace_until, chunk.len(), now));
+        size += chunk.len() as u64;
+        on_pace_until = advance_pace(on_pace_until, chunk.len(), now);
         arrived = arrived.and_then(|mut bytes| {
             if size > limit {
-                return Err(too_large(None));
+                return Err(BodyError::TooLarge { size: None, limit });
             }
-            // A body that is complete waits for nothing, and its write takes memory of its own.
+            // A complete body does not wait for anything, and its write reserves its own memory.
             if size > FREE_BYTES as u64 && !body.is_end_stream() {
                 upload.hold(size, on_pace_until, now).map_err(|reason| BodyError::Overloaded { reason })?;
             }
@@ -177,7 +179,7 @@ where
         }
     }
     if size > limit {
-        return Err(too_large(Some(size)));
+        return Err(BodyError::TooLarge { size: Some(size), limit });
     }
     if size < announced {
         return Err(BodyError::Incomplete { cause: format!("it ended after {size} of {announced} bytes") });

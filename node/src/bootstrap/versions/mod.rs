@@ -1,11 +1,10 @@
-//! How a new cluster and its groups get a version with client sessions, before a client is told that there
-//! are none.
+//! Raises a new cluster and its groups to a version with client sessions, before a client is told that there are
+//! none.
 //!
-//! The first membership states no version, because all nodes write it on their own, and some may run an
-//! earlier release. So a leader raises it. While the cluster forms, each node asks the others which version
-//! they know, and records the answer before it takes part in Raft. So every leader can raise the version,
-//! also if the first one has died and cannot be asked any more. A cluster without such a record is raised
-//! only by an operator.
+//! The first membership has no version, because every node writes it independently, and some may run an earlier
+//! release. So a leader has to raise it. During bootstrap, each node asks the others which version they support,
+//! and records the answer before it takes part in Raft. Any leader can then raise the version, even if the first
+//! one has died and cannot be asked. Without such a record, only an operator raises it.
 //!
 //! If the nodes have a token, the entry that raises the version also requires the token.
 
@@ -26,7 +25,7 @@ use crate::erased::error::{CallError, ChangeError};
 use crate::erased::metrics::{Metrics, MetricsReader};
 use crate::erased::raft::AnyRaft;
 
-/// The pause before a leader tries again to raise the version.
+/// The pause before a leader retries raising the version.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a request for a session waits for the version.
 const SESSION_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -34,31 +33,30 @@ const SESSION_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How the version of a new cluster is raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RaisePlan {
-    /// All nodes that formed it know this version. Any leader raises it.
+    /// All nodes that bootstrapped it support this version. Any leader raises it.
     Agreed { version: ClusterVersion, requires_token: bool },
-    /// It is not known what they know. The first leader raises it to the newest version, if all show that
-    /// they know it.
+    /// Their versions are unknown. The first leader raises it to the newest version, if all turn out to support it.
     Ask,
 }
 
 pub(crate) struct Versions {
     env: Env,
-    /// The metrics of the group 0.
+    /// The metrics of group 0.
     metrics: MetricsReader,
-    /// Where the record is kept. A node with stores of its own keeps the plan only in memory.
+    /// Where the record is kept. A node with custom stores keeps the plan only in memory.
     dir: Option<PathBuf>,
-    /// `None` if the cluster is not new, or is raised.
+    /// `None` if the cluster is not new, or its version has been raised.
     plan: watch::Sender<Option<RaisePlan>>,
-    /// The highest version for a cluster that this node forms. `None` if its cluster cannot be new.
+    /// The highest version for a cluster that this node bootstraps. `None` if its cluster cannot be new.
     first: Option<ClusterVersion>,
-    /// Whether the last attempt to follow the plan has failed because a member does not answer.
+    /// Whether the last attempt to follow the plan failed because a member did not respond.
     lacks_an_answer: AtomicBool,
     /// The highest version that was seen committed.
     committed: AtomicU16,
 }
 
 impl Versions {
-    /// `raft` is the replica of the group 0, whose store has this `identity` and is in `dir`.
+    /// `raft` is the replica of group 0, whose store has this `identity` and is in `dir`.
     pub(crate) fn new(env: Env, raft: &dyn AnyRaft, identity: &Identity<u64>, dir: Option<PathBuf>) -> Self {
         let record = dir.as_deref().and_then(VersionRecord::read).filter(|record| record.is_of(identity));
         Self {
@@ -75,15 +73,15 @@ impl Versions {
         }
     }
 
-    /// Sets the highest version for a new cluster. `None` is for a node that has lost its log: it goes through
-    /// the steps of forming again, but makes no plan.
+    /// Sets the highest version for a new cluster. `None` is for a node that has lost its log: it goes through the
+    /// bootstrap again, but makes no plan.
     pub(crate) fn with_first_version(self, first: Option<ClusterVersion>) -> Self {
         Self { first, ..self }
     }
 
     /// The version that the groups may have: that of the cluster, or the one that it is about to get.
     pub(crate) fn for_groups(&self) -> ClusterVersion {
-        // Read the plan first: it ends after the version was committed.
+        // Read the plan first, because it is cleared after the version is committed.
         let agreed = match *self.plan.borrow() {
             Some(RaisePlan::Agreed { version, .. }) => version,
             _ => ClusterVersion::FIRST,
@@ -91,12 +89,12 @@ impl Versions {
         agreed.max(self.committed(&(self.metrics)()))
     }
 
-    /// Whether the cluster has formed with a token, and the entry that requires it may not be committed yet.
+    /// Whether the cluster was bootstrapped with a token, and the entry that requires it may not be committed yet.
     pub(crate) fn plans_to_require_token(&self) -> bool {
         matches!(*self.plan.borrow(), Some(RaisePlan::Agreed { requires_token: true, .. }))
     }
 
-    /// Tells whenever it is called with which version the token is about to be required, if it is.
+    /// Returns a function that reports the version with which the token is about to be required, if any.
     pub(crate) fn pending_token_version(&self) -> impl Fn() -> Option<ClusterVersion> + Send + Sync + use<> {
         let plan = self.plan.subscribe();
         move || match *plan.borrow() {
@@ -112,8 +110,7 @@ impl Versions {
         async move { plans.changed().await.unwrap_or_default() }
     }
 
-    /// The version of the cluster, as far as it is committed. It never falls, also not while another
-    /// membership is uncommitted.
+    /// The committed cluster version. It never decreases, even while a later membership is uncommitted.
     fn committed(&self, metrics: &Metrics) -> ClusterVersion {
         if metrics.membership.log_id <= metrics.committed {
             self.committed.fetch_max(metrics.membership.membership.version().0, Ordering::Relaxed);
@@ -121,7 +118,7 @@ impl Versions {
         ClusterVersion(self.committed.load(Ordering::Relaxed))
     }
 
-    /// Follows the plan whenever there is one, until the node ends. `raft` is the replica of the group 0.
+    /// Follows the plan whenever there is one, until the node stops. `raft` is the replica of group 0.
     pub(crate) async fn raise_new_cluster(&self, raft: &dyn AnyRaft) {
         let mut plans = self.plan.subscribe();
         loop {
@@ -132,18 +129,16 @@ impl Versions {
         }
     }
 
-    /// Returns when the version is raised, or will not be. `None` if the node has ended before.
+    /// Returns once the version is raised, or never will be. `None` if the node stops first.
     async fn follow(&self, plan: RaisePlan, raft: &dyn AnyRaft) -> Option<()> {
         let to = match plan {
             RaisePlan::Agreed { version, .. } => version,
             RaisePlan::Ask => self.first.unwrap_or(ClusterVersion::NEWEST),
         };
-        let is_over = |metrics: &Metrics| {
-            self.committed(metrics) >= to || (plan == RaisePlan::Ask && metrics.follows())
-        };
         loop {
-            let due = raft.wait_for(|metrics| is_over(metrics) || metrics.leads());
-            if is_over(&due.await?) {
+            let metrics =
+                raft.wait_for(|metrics| self.is_finished(plan, to, metrics) || metrics.leads()).await?;
+            if self.is_finished(plan, to, &metrics) {
                 return Some(());
             }
             let raised = match plan {
@@ -154,8 +149,8 @@ impl Versions {
             };
             match RaiseAttempt::of(raised) {
                 RaiseAttempt::Raised => {
-                    // The plan must not end before the core has published the entry: the token would not be
-                    // demanded in between.
+                    // The plan must not be cleared before the core has published the entry, or the token would not
+                    // be required in between.
                     raft.wait_for(|metrics| self.committed(metrics) >= to).await?;
                     return Some(());
                 }
@@ -169,14 +164,17 @@ impl Versions {
         }
     }
 
-    /// Before the leader `raft` opens a session: waits for a version with sessions, if one is on its way.
-    /// Takes at most `within`.
+    /// Whether this node has nothing left to do for a `plan` to reach version `to`.
+    fn is_finished(&self, plan: RaisePlan, to: ClusterVersion, metrics: &Metrics) -> bool {
+        self.committed(metrics) >= to || (plan == RaisePlan::Ask && metrics.follows())
+    }
+
+    /// Waits up to `within` for a version with sessions, if one is being raised. The leader `raft` calls this before
+    /// it opens a session.
     ///
     /// # Errors
-    /// If it is still on its way. The client should ask again.
+    /// Fails if the version is still being raised. The client should retry.
     pub(crate) async fn await_sessions(&self, raft: &dyn AnyRaft, within: Duration) -> Result<(), String> {
-        let has_sessions =
-            |metrics: &Metrics| metrics.membership.membership.version() >= ClusterVersion::SESSIONS;
         if has_sessions(&raft.metrics()) {
             return Ok(());
         }
@@ -195,7 +193,7 @@ impl Versions {
             }
         };
         let in_time = self.env.timeout(within.min(SESSION_WAIT_MAX), raised).await.is_ok();
-        // A member may be silent for ever. Then the true answer is that there are no sessions.
+        // A member may never respond. Then the correct answer is that there are no sessions.
         if in_time || lacks_an_answer || self.lacks_an_answer.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -216,15 +214,19 @@ impl Versions {
     }
 }
 
-/// What has come of an attempt to raise the version.
+fn has_sessions(metrics: &Metrics) -> bool {
+    metrics.membership.membership.version() >= ClusterVersion::SESSIONS
+}
+
+/// The result of an attempt to raise the version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RaiseAttempt {
     Raised,
-    /// A member does not know the version.
+    /// A member does not support the version.
     Impossible,
-    /// A member has not shown which version it knows.
+    /// A member has not reported which version it supports.
     LacksAnAnswer,
-    /// Another change is under way, or another node leads.
+    /// Another change is in progress, or another node is the leader.
     Busy,
     Ended,
 }

@@ -1,4 +1,4 @@
-//! Finds out, while a cluster forms, which version all its nodes know, and that they have the same token.
+//! Finds out during bootstrap which version all nodes support, and checks that they have the same token.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,27 +14,27 @@ use crate::erased::bootstrap::{AnyBootstrap, AnyFormationNetwork, AnyTokenNetwor
 use crate::peers::forward::Forwarder;
 use crate::peers::whois::Found;
 
-/// The network for forming a cluster. It asks each node that agrees for its status too, and passes the last
-/// agreement on only when the plan is recorded. So no node votes or leads without it.
+/// The network for bootstrapping a cluster. It also asks each node that agrees for its status, and holds back the
+/// last agreement until the plan is recorded. So no node votes or leads without the plan.
 pub(crate) struct AskVersions {
     pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
-    /// `None` with a network of the application. Only that network can say what it carries: see
+    /// `None` with a custom transport. Only that transport can say which version it carries: see
     /// `RaftNetwork::known_version`.
     pub(crate) forwarder: Option<Forwarder>,
-    /// If this node sends a token, it forms no cluster with a node of this release that has none or another
-    /// one.
+    /// If this node sends a token, it does not bootstrap with a node of this release that has no token or a
+    /// different one.
     pub(crate) token_network: Option<Arc<dyn AnyTokenNetwork>>,
     pub(crate) versions: Arc<Versions>,
     pub(crate) store_id: StoreId,
     pub(crate) cluster_id: ClusterId,
     /// How many other nodes are listed.
     pub(crate) others: usize,
-    /// The newest version that each of them knows, or `None` if it has not said so.
+    /// The newest version that each of them supports, or `None` if it has not reported one.
     pub(crate) known: Mutex<BTreeMap<u64, Option<ClusterVersion>>>,
 }
 
 impl AskVersions {
-    /// Records the plan, once all other nodes were asked.
+    /// Records the plan, once all other nodes have been asked.
     pub(crate) async fn settle(&self) {
         let Some(first) = self.versions.first else { return };
         let mut known: Vec<_> = self.known.lock().values().copied().collect();
@@ -43,16 +43,21 @@ impl AskVersions {
         }
         known.push(Some(first));
         let plan = plan(&known, self.token_network.is_some());
-        let (store_id, cluster_id) = (self.store_id, self.cluster_id);
         if let Some(RaisePlan::Agreed { version, requires_token }) = plan {
-            self.versions.store(Some(VersionRecord { store_id, cluster_id, version, requires_token })).await;
+            let record = VersionRecord {
+                store_id: self.store_id,
+                cluster_id: self.cluster_id,
+                version,
+                requires_token,
+            };
+            self.versions.store(Some(record)).await;
         }
         self.versions.plan.send_replace(plan);
     }
 
     async fn version_of(&self, peer: Replica<u64>, node: &BasicNode) -> Option<ClusterVersion> {
         match self.forwarder.as_ref()?.whois(&node.addr).await {
-            // Release 0.1.0 names no version.
+            // Release 0.1.0 does not report a version.
             Found::Node(status) if status.store_id == peer.store_id.to_string() => {
                 Some(status.known_version.map_or(ClusterVersion::FIRST, ClusterVersion))
             }
@@ -77,8 +82,10 @@ impl AnyFormationNetwork for AskVersions {
         if let FormReply::Recorded { from, .. } = reply {
             let was_asked = self.known.lock().get(&target).is_some_and(Option::is_some);
             if !was_asked && from.node_id == target {
-                let version =
-                    self.version_of(from, node).await.or(has_shown_token.then_some(ClusterVersion::TOKEN));
+                let mut version = self.version_of(from, node).await;
+                if version.is_none() && has_shown_token {
+                    version = Some(ClusterVersion::TOKEN);
+                }
                 self.known.lock().insert(target, version);
             }
             self.settle().await;
@@ -87,7 +94,7 @@ impl AnyFormationNetwork for AskVersions {
     }
 }
 
-/// The plan for a cluster whose other nodes know these versions. `None` if it keeps the first version.
+/// The plan for a cluster whose nodes support these versions. `None` if it stays at the first version.
 fn plan(known: &[Option<ClusterVersion>], has_token: bool) -> Option<RaisePlan> {
     match known.iter().flatten().copied().fold(ClusterVersion::NEWEST, ClusterVersion::min) {
         common if common <= ClusterVersion::FIRST => None,

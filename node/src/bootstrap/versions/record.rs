@@ -1,5 +1,5 @@
-//! The file by which a node remembers that its cluster is new, and which version all its nodes know. It is
-//! removed when the cluster has that version.
+//! The file in which a node records that its cluster is new, and which version all its nodes support. It is
+//! removed once the cluster has that version.
 
 use std::io;
 use std::path::Path;
@@ -26,7 +26,7 @@ pub(crate) struct VersionRecord {
 }
 
 impl VersionRecord {
-    /// `None` also if the file is damaged: then an operator can still raise the version.
+    /// Also returns `None` if the file is corrupt. An operator can still raise the version then.
     pub(super) fn read(dir: &Path) -> Option<Self> {
         read_marker(dir, FILE).ok()?
     }
@@ -38,12 +38,12 @@ impl VersionRecord {
             && identity.cluster_id.is_some_and(|id| is_formed_from(id, self.cluster_id))
     }
 
-    /// A later release may have written it.
+    /// The recorded version, capped at what this release supports, because a later release may have written it.
     pub(super) fn version(&self) -> ClusterVersion {
         self.version.min(ClusterVersion::NEWEST)
     }
 
-    /// If a crash interrupts this, the node has not formed its cluster yet, and writes the record again.
+    /// If a crash interrupts this, the node has not bootstrapped yet, and writes the record again.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         write_marker(dir, FILE, self)
     }

@@ -1,7 +1,7 @@
 //! Finds groups that serve from two histories with no voter in common.
 //!
 //! That happens if a node is rolled back to when it was a group's only voter, after it has handed the group over. Neither
-//! side ever contacts the other, so only a look at all nodes can tell.
+//! side ever contacts the other, so only an inventory of all nodes can detect it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,30 +30,41 @@ impl Fork {
 }
 
 impl FoundGroup<'_> {
-    /// Whether a quorum is still in the membership of `leader`. After an ordinary change, no quorum of the old voters is.
+    /// Whether a quorum still has the same membership as `leader`. After an ordinary change, no quorum of the old
+    /// voters does.
     fn is_backed(&self, leader: &HeldReplica) -> bool {
-        let agrees = |held: &&HeldReplica| held.is_active_member() && held.membership == leader.membership;
         leader.membership.is_some()
-            && is_quorum(&leader.voter_sets, |id| self.replicas.get(&id).is_some_and(agrees))
+            && is_quorum(&leader.voter_sets, |id| {
+                self.replicas
+                    .get(&id)
+                    .is_some_and(|held| held.is_active_member() && held.membership == leader.membership)
+            })
     }
 
     fn fork(&self) -> Option<Fork> {
-        let leads = |held: &HeldReplica| {
+        let mut leaders = self.replicas.iter().filter(|(_, held)| {
             held.role() == ReplicaRole::Leader && held.group_id.is_some() && self.is_backed(held)
-        };
-        let mut leaders = self.replicas.iter().filter(|(_, held)| leads(held));
-        let ((first_id, first), (second_id, second)) = (leaders.next()?, leaders.next()?);
-        let voters = |held: &HeldReplica| held.voter_sets.iter().flatten().copied().collect::<BTreeSet<_>>();
-        voters(first)
-            .is_disjoint(&voters(second))
-            .then_some(Fork { group: self.number, leaders: [*first_id, *second_id] })
+        });
+        let (first_id, first) = leaders.next()?;
+        let (second_id, second) = leaders.next()?;
+        if !all_voters(first).is_disjoint(&all_voters(second)) {
+            return None;
+        }
+        Some(Fork { group: self.number, leaders: [*first_id, *second_id] })
     }
 }
 
-/// The nodes answer at different moments, so a group that is just moving can look forked once. It cannot twice.
+fn all_voters(held: &HeldReplica) -> BTreeSet<u64> {
+    held.voter_sets.iter().flatten().copied().collect()
+}
+
+fn forks_in(inventory: &Inventory) -> Vec<Fork> {
+    inventory.groups().iter().filter_map(FoundGroup::fork).collect()
+}
+
+/// Returns the forks that a second inventory confirms. The nodes respond at different times, so a group that is
+/// moving can look forked once, but not twice.
 pub(super) async fn find(node: &Replica, inventory: &Inventory, within: Duration) -> Vec<Fork> {
-    let forks_in =
-        |inventory: &Inventory| inventory.groups().iter().filter_map(FoundGroup::fork).collect::<Vec<_>>();
     let mut forks = forks_in(inventory);
     if !forks.is_empty() {
         let again = forks_in(&take(node, None, within).await);

@@ -1,4 +1,4 @@
-//! `GroupsHealth`: the verdict on a whole cluster.
+//! `GroupsHealth`: the health status of a whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -12,7 +12,7 @@ use super::{FoundGroup, Inventory};
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::base::status::Verdict;
-use crate::cluster::node_inventory::HeldReplica;
+use crate::cluster::node_inventory::NodeInventory;
 use crate::cluster::placement;
 use crate::host::quarantine::{Quarantine, advice_for_groups};
 use crate::host::replica::Replica;
@@ -80,7 +80,7 @@ pub struct GroupsHealth {
     pub needed_by: BTreeMap<u64, Vec<u64>>,
 }
 
-/// What `GET cluster/map` answers: the verdict, and each group but the group 0.
+/// The response to `GET cluster/map`: the health status, and each group other than 0.
 #[cfg(feature = "routes")]
 #[derive(Serialize)]
 pub(crate) struct GroupMap {
@@ -95,9 +95,9 @@ pub(crate) struct GroupMap {
 struct GroupPlace {
     group: u64,
     leader: Option<u64>,
-    /// By the plan, if no replica answers.
+    /// Taken from the plan if no replica responds.
     voters: BTreeSet<u64>,
-    /// Those of them that take part.
+    /// The voters that are active members.
     working: BTreeSet<u64>,
     #[serde(flatten)]
     load: Option<crate::host::group_info::GroupLoad>,
@@ -105,6 +105,10 @@ struct GroupPlace {
 
 fn groups(numbers: &[u64]) -> String {
     named("group", &numbers.iter().copied().collect())
+}
+
+fn nodes(ids: &[u64]) -> String {
+    named("node", &ids.iter().copied().collect())
 }
 
 fn describe_tolerance(failures: usize) -> String {
@@ -119,39 +123,34 @@ impl GroupsHealth {
     /// Returns a message for each problem that keeps groups or replicas from serving. The list is empty if
     /// there are none.
     pub fn faults(&self) -> Vec<String> {
-        let leaderless = (!self.leaderless.is_empty())
-            .then(|| format!("no leader in {}{}", groups(&self.leaderless), self.silent_nodes_suffix()));
-        let awaiting = (!self.awaiting_slots.is_empty())
-            .then(|| format!("{}{}", self.describe_awaited_slots(), self.silent_nodes_suffix()));
-        leaderless
-            .into_iter()
-            .chain(awaiting)
-            .chain(
-                self.misfits
-                    .iter()
-                    .chain(&self.undialled)
-                    .chain(&self.differing)
-                    .chain(&self.refusing)
-                    .cloned(),
-            )
-            .collect()
+        let mut faults = Vec::new();
+        if !self.leaderless.is_empty() {
+            faults.push(format!("no leader in {}{}", groups(&self.leaderless), self.silent_nodes_suffix()));
+        }
+        if !self.awaiting_slots.is_empty() {
+            faults.push(format!("{}{}", self.describe_awaited_slots(), self.silent_nodes_suffix()));
+        }
+        for messages in [&self.misfits, &self.undialled, &self.differing, &self.refusing] {
+            faults.extend_from_slice(messages);
+        }
+        faults
     }
 
     /// Like the summary, but it counts the groups instead of naming them.
     pub(crate) fn brief(&self) -> String {
-        let share = |which: &[u64]| which.iter().filter(|group| **group != GROUP).count();
         let lead = match (self.verdict, self.leaderless.len()) {
             (Some(Verdict::Down), 0) if !self.awaiting_slots.is_empty() => self.describe_awaited_slots(),
             (Some(Verdict::Down), 0) => "it has no leader".to_owned(),
             (Some(Verdict::Down), count) => format!("no leader in {count} of {} groups", self.groups),
             _ => describe_tolerance(self.bears_failures),
         };
-        let thin = Some(share(&self.too_few_replicas)).filter(|count| *count > 0);
-        let thin = thin.map(|count| format!("; too few replicas in {count} of {} groups", self.groups));
-        let verdict = self.verdict.map(|verdict| format!("the cluster is {verdict}: "));
-        let (verdict, thin) = (verdict.unwrap_or_default(), thin.unwrap_or_default());
+        let under_replicated = match self.too_few_replicas.iter().filter(|group| **group != GROUP).count() {
+            0 => String::new(),
+            count => format!("; too few replicas in {count} of {} groups", self.groups),
+        };
+        let verdict = self.verdict.map(|verdict| format!("the cluster is {verdict}: ")).unwrap_or_default();
         format!(
-            "{verdict}{lead}{thin}{}{}{}",
+            "{verdict}{lead}{under_replicated}{}{}{}",
             self.lag_suffix(),
             self.refusal_suffix(),
             self.silent_nodes_suffix()
@@ -167,11 +166,10 @@ impl GroupsHealth {
     }
 
     fn lag_suffix(&self) -> String {
-        match self.behind.is_empty() {
-            true => String::new(),
-            false => {
-                format!("; waiting for {} to catch up", named("node", &self.behind.iter().copied().collect()))
-            }
+        if self.behind.is_empty() {
+            String::new()
+        } else {
+            format!("; waiting for {} to catch up", nodes(&self.behind))
         }
     }
 
@@ -184,36 +182,40 @@ impl GroupsHealth {
     }
 
     fn silent_nodes_suffix(&self) -> String {
-        match self.silent.is_empty() {
-            true => String::new(),
-            false => {
-                format!("; no response from {}", named("node", &self.silent.iter().copied().collect()))
-            }
+        if self.silent.is_empty() {
+            String::new()
+        } else {
+            format!("; no response from {}", nodes(&self.silent))
         }
     }
 
-    /// Sets the verdict and the summary. `has_group_0_leader` is about the group 0.
+    fn has_node_faults(&self) -> bool {
+        !self.misfits.is_empty() || !self.undialled.is_empty()
+    }
+
+    fn is_degraded(&self) -> bool {
+        self.has_node_faults()
+            || !self.too_few_replicas.is_empty()
+            || !self.differing.is_empty()
+            || !self.refusing.is_empty()
+            || !self.silent.is_empty()
+            || !self.behind.is_empty()
+    }
+
+    /// Sets the health status and the summary.
     fn with_status(self, has_group_0_leader: bool) -> Self {
-        let leaderless: Vec<u64> =
-            (!has_group_0_leader).then_some(GROUP).into_iter().chain(self.leaderless.clone()).collect();
-        let has_faults = !(self.misfits.is_empty() && self.undialled.is_empty());
-        let (verdict, mut summary) = match (leaderless.is_empty(), self.bears_failures) {
-            (false, _) => (Verdict::Down, format!("no leader in {}", groups(&leaderless))),
-            (true, _) if !self.awaiting_slots.is_empty() => (Verdict::Down, self.describe_awaited_slots()),
-            (true, bears) => (
-                if has_faults
-                    || !self.too_few_replicas.is_empty()
-                    || !self.differing.is_empty()
-                    || !self.refusing.is_empty()
-                    || !self.silent.is_empty()
-                    || !self.behind.is_empty()
-                {
-                    Verdict::Degraded
-                } else {
-                    Verdict::Healthy
-                },
-                describe_tolerance(bears),
-            ),
+        let mut leaderless = self.leaderless.clone();
+        if !has_group_0_leader {
+            leaderless.insert(0, GROUP);
+        }
+        let (verdict, mut summary) = if !leaderless.is_empty() {
+            (Verdict::Down, format!("no leader in {}", groups(&leaderless)))
+        } else if !self.awaiting_slots.is_empty() {
+            (Verdict::Down, self.describe_awaited_slots())
+        } else if self.is_degraded() {
+            (Verdict::Degraded, describe_tolerance(self.bears_failures))
+        } else {
+            (Verdict::Healthy, describe_tolerance(self.bears_failures))
         };
         for (what, which) in
             [("too few replicas in", &self.too_few_replicas), ("replicas are moving in", &self.moving)]
@@ -222,7 +224,7 @@ impl GroupsHealth {
                 let _ = write!(summary, "; {what} {}", groups(which));
             }
         }
-        let faults = if has_faults {
+        let faults = if self.has_node_faults() {
             "; a node is quarantined, cannot connect to a leader, or has found a second cluster"
         } else {
             ""
@@ -239,10 +241,9 @@ impl GroupsHealth {
     }
 }
 
-/// How many of the `working` voters may fail. `None` if they are no majority.
+/// How many of the `working` voters may fail. `None` if they are not a majority.
 fn tolerated_failures(voter_sets: &[BTreeSet<u64>], working: &BTreeSet<u64>) -> Option<usize> {
-    let of_set = |voters: &BTreeSet<u64>| (voters & working).len().checked_sub(voters.len() / 2 + 1);
-    voter_sets.iter().map(of_set).min().flatten()
+    voter_sets.iter().map(|voters| (voters & working).len().checked_sub(voters.len() / 2 + 1)).min().flatten()
 }
 
 impl Inventory {
@@ -252,73 +253,95 @@ impl Inventory {
     }
 
     fn health_with(&self, forks: &[Fork]) -> GroupsHealth {
-        let (all, live) = (self.groups(), self.live_groups());
-        let (led, leaderless): (Vec<_>, Vec<_>) = live.iter().partition(|group| group.leader().is_some());
+        let live = self.live_groups();
+        let (led, unled): (Vec<_>, Vec<_>) = live.iter().partition(|group| group.leader().is_some());
         let unseen = self.unseen(&live).map(|(group, _)| group);
-        let leaderless: BTreeSet<u64> = leaderless.iter().map(|group| group.number).chain(unseen).collect();
-        let own = all.iter().filter(|group| !self.planned.contains_key(&group.number));
-        let own_voters = self.working_in_group_0();
+        let leaderless: BTreeSet<u64> = unled.iter().map(|group| group.number).chain(unseen).collect();
+        let working_in_group_0 = self.working_in_group_0();
         let has_group_0_leader =
-            self.has_leader && tolerated_failures(&self.voter_sets, &own_voters).is_some();
-        let is_whole = self.voter_sets.iter().all(|voters| voters.is_subset(&own_voters));
-        let voters = led.iter().map(|group| (group.number, group.voters()));
-        let spares = voters
-            .chain([(GROUP, (self.voter_sets.clone(), own_voters))])
-            .map(|(group, (sets, working))| tolerated_failures(&sets, &self.lag.current(group, &working)));
-        let thin = led.iter().filter(|group| self.has_too_few(group)).map(|group| group.number);
-        let moves = |group: &u64| self.planned.get(group).is_some_and(|planned| !planned.is_settled);
-        let awaits_slots = |group: &FoundGroup<'_>| {
-            self.planned.get(&group.number).is_some_and(|planned| planned.awaits_slots)
-                || group.newest(|_, _| true).is_some_and(|held| held.awaits_slots)
+            self.has_leader && tolerated_failures(&self.voter_sets, &working_in_group_0).is_some();
+        let bears_failures = if has_group_0_leader && leaderless.is_empty() {
+            self.min_tolerated_failures(&led, &working_in_group_0)
+        } else {
+            0
         };
-        let misfits = self.answers.iter().flat_map(|(id, node_inventory)| {
-            let quarantine =
-                |held: &HeldReplica| Some((held.info.group, held.quarantine?, held.info.voters == [*id]));
-            let contradicted = node_inventory.quarantine.filter(|why| *why == Quarantine::Contradicted);
-            let in_group_0 = contradicted.map(|why| (GROUP, why, false));
-            advice_for_groups(*id, node_inventory.groups.iter().filter_map(quarantine).chain(in_group_0))
-        });
-        let undialled = self.answers.iter().flat_map(|(id, node_inventory)| {
-            node_inventory.lost_leaders.iter().map(move |sentence| format!("node {id} reports: {sentence}"))
-        });
-        let differences = self.answers.iter().map(|(id, node_inventory)| (*id, &node_inventory.differences));
+
+        let mut too_few_replicas = Vec::new();
+        if has_group_0_leader && !self.voter_sets.iter().all(|voters| voters.is_subset(&working_in_group_0)) {
+            too_few_replicas.push(GROUP);
+        }
+        let mut awaiting_slots = Vec::new();
+        let mut moving = Vec::new();
+        for group in &led {
+            if self.has_too_few(group) {
+                too_few_replicas.push(group.number);
+            }
+            if self.awaits_slots(group) {
+                awaiting_slots.push(group.number);
+            }
+            if self.planned.get(&group.number).is_some_and(|planned| !planned.is_settled) {
+                moving.push(group.number);
+            }
+        }
+
+        let mut misfits = Vec::new();
+        let mut undialled = Vec::new();
+        let mut refusing = Vec::new();
+        for (id, answer) in &self.answers {
+            misfits.extend(quarantine_advice(*id, answer));
+            undialled
+                .extend(answer.lost_leaders.iter().map(|message| format!("node {id} reports: {message}")));
+            refusing.extend(answer.shortages.advice(*id));
+        }
+        let differences = self.answers.iter().map(|(id, answer)| (*id, &answer.differences));
+
         let health = GroupsHealth {
-            bears_failures: spares
-                .min()
-                .flatten()
-                .filter(|_| has_group_0_leader && leaderless.is_empty())
-                .unwrap_or(0),
-            groups: own.count() + self.planned.values().filter(|planned| !planned.is_spare).count(),
-            awaiting_slots: led
-                .iter()
-                .filter(|group| awaits_slots(group))
-                .map(|group| group.number)
-                .collect(),
+            bears_failures,
+            groups: self.group_count(),
+            awaiting_slots,
             leaderless: leaderless.into_iter().collect(),
-            too_few_replicas: (has_group_0_leader && !is_whole)
-                .then_some(GROUP)
-                .into_iter()
-                .chain(thin)
-                .collect(),
+            too_few_replicas,
             behind: self.lag.nodes(),
             needed_by: self.needed_by(),
-            moving: led.iter().map(|group| group.number).filter(moves).collect(),
-            misfits: misfits.collect(),
+            moving,
+            misfits,
             silent: self.silent().into_iter().collect(),
-            undialled: undialled.collect(),
+            undialled,
             differing: forks.iter().map(Fork::advice).chain(advice(differences)).collect(),
             uncompared: gaps::describe(self.answers.values().map(|answer| &answer.uncompared)),
-            refusing: self
-                .answers
-                .iter()
-                .flat_map(|(id, node_inventory)| node_inventory.shortages.advice(*id))
-                .collect(),
+            refusing,
             ..GroupsHealth::default()
         };
         health.with_status(has_group_0_leader)
     }
 
-    /// A planned group has a further voter while one moves.
+    /// The number of groups other than 0, not counting spare ones.
+    fn group_count(&self) -> usize {
+        let unplanned =
+            self.groups().iter().filter(|group| !self.planned.contains_key(&group.number)).count();
+        unplanned + self.planned.values().filter(|planned| !planned.is_spare).count()
+    }
+
+    /// How many node failures group 0 and all `groups` can tolerate. Voters that are behind do not count.
+    fn min_tolerated_failures(
+        &self,
+        groups: &[&FoundGroup<'_>],
+        working_in_group_0: &BTreeSet<u64>,
+    ) -> usize {
+        let mut min = tolerated_failures(&self.voter_sets, &self.lag.current(GROUP, working_in_group_0));
+        for group in groups {
+            let (voter_sets, working) = group.voters();
+            min = min.min(tolerated_failures(&voter_sets, &self.lag.current(group.number, &working)));
+        }
+        min.unwrap_or(0)
+    }
+
+    fn awaits_slots(&self, group: &FoundGroup<'_>) -> bool {
+        self.planned.get(&group.number).is_some_and(|planned| planned.awaits_slots)
+            || group.newest(|_, _| true).is_some_and(|held| held.awaits_slots)
+    }
+
+    /// A planned group is compared with its target size, because it has an extra voter while a replica moves.
     fn has_too_few(&self, group: &FoundGroup<'_>) -> bool {
         let (voter_sets, working) = group.voters();
         match self.planned.get(&group.number) {
@@ -326,6 +349,20 @@ impl Inventory {
             None => voter_sets.iter().any(|voters| !voters.is_subset(&working)),
         }
     }
+}
+
+/// Advice for the groups in which node `id` is quarantined. Group 0 only counts if a leader has contradicted the node.
+fn quarantine_advice(id: u64, answer: &NodeInventory) -> Vec<String> {
+    let mut quarantined = Vec::new();
+    for held in &answer.groups {
+        if let Some(quarantine) = held.quarantine {
+            quarantined.push((held.info.group, quarantine, held.info.voters == [id]));
+        }
+    }
+    if answer.quarantine == Some(Quarantine::Contradicted) {
+        quarantined.push((GROUP, Quarantine::Contradicted, false));
+    }
+    advice_for_groups(id, quarantined.into_iter())
 }
 
 /// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).

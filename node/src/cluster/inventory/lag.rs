@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use openraft_engine::{Backoff, LogId};
 
-use super::{FoundGroup, Inventory, take};
+use super::{FoundGroup, Inventory, ask_nodes, take};
 use crate::base::requirements::GROUP;
 use crate::base::sets::is_quorum;
 use crate::cluster::node_inventory::{self, NodeInventory};
 use crate::host::replica::Replica;
-use crate::peers::members::ask_each;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Under load, some voter always lacks the latest entries for a moment. So the first pause is short.
@@ -48,7 +47,7 @@ impl Lag {
         }
     }
 
-    /// Forgets the entries that a node has by the time of its `later` answer.
+    /// Forgets the entries that a node has received by the time of its `later` response.
     pub(super) fn update(&mut self, later: &NodeInventory) {
         let Some(lacking) = self.0.get_mut(&later.id) else { return };
         let logs = later.groups.iter().map(|held| (held.info.group, held.last_log));
@@ -68,7 +67,7 @@ impl Lag {
         self.0.get(&node).is_some_and(|lacking| lacking.contains_key(&group))
     }
 
-    /// Those of the `working` voters of `group` that are up to date.
+    /// The `working` voters of `group` that are up to date.
     pub(super) fn current(&self, group: u64, working: &BTreeSet<u64>) -> BTreeSet<u64> {
         working.iter().copied().filter(|id| !self.is_behind(*id, group)).collect()
     }
@@ -78,39 +77,52 @@ impl Inventory {
     /// The groups in which the voter on `node` is behind its leader. With `awaits_silent_leaders`, also those whose leader did
     /// not answer: its link may only be saturated, and if it is gone, the voter soon stops naming it.
     pub(crate) fn awaited_by(&self, node: u64, awaits_silent_leaders: bool) -> BTreeSet<u64> {
-        let is_awaited = |group: &&FoundGroup<'_>| match group.leader() {
-            Some(_) => self.lag.is_behind(node, group.number),
-            None => {
-                let named = group.replicas.get(&node).and_then(|own| own.info.leader);
-                awaits_silent_leaders
-                    && group.voters().1.contains(&node)
-                    && named.is_some_and(|leader| !self.answers.contains_key(&leader))
+        let mut awaited = BTreeSet::new();
+        for group in self.live_groups() {
+            let is_awaited = match group.leader() {
+                Some(_) => self.lag.is_behind(node, group.number),
+                None => awaits_silent_leaders && self.follows_silent_leader(node, &group),
+            };
+            if is_awaited {
+                awaited.insert(group.number);
             }
-        };
-        self.live_groups().iter().filter(is_awaited).map(|group| group.number).collect()
+        }
+        awaited
+    }
+
+    /// Whether `node` is a working voter of `group`, and names a leader that did not respond.
+    fn follows_silent_leader(&self, node: u64, group: &FoundGroup<'_>) -> bool {
+        let leader = group.replicas.get(&node).and_then(|held| held.info.leader);
+        let (_, working) = group.voters();
+        working.contains(&node) && leader.is_some_and(|leader| !self.answers.contains_key(&leader))
     }
 
     /// For each member, the groups that would have no majority of up-to-date voters if it stopped. That includes members that
     /// did not answer: they may be serving, out of this node's reach.
     pub(super) fn needed_by(&self) -> BTreeMap<u64, Vec<u64>> {
         let mut needed: BTreeMap<_, _> = self.members.keys().map(|id| (*id, BTreeSet::new())).collect();
-        let mut add = |group: u64, id: &u64| needed.get_mut(id).map(|groups| groups.insert(group));
         let live = self.live_groups();
         let memberships = live
             .iter()
             .flat_map(|group| group.witnesses().map(|witness| (group.number, group.voters_by(witness))));
-        let own = (GROUP, (self.voter_sets.clone(), self.working_in_group_0()));
-        for (group, (voter_sets, working)) in memberships.chain([own]) {
+        let group_0 = (GROUP, (self.voter_sets.clone(), self.working_in_group_0()));
+        for (group, (voter_sets, working)) in memberships.chain([group_0]) {
             let mut reliable = self.lag.current(group, &working);
             reliable.retain(|id| !self.answers[id].is_impaired_in(group));
             for id in voter_sets.iter().flatten() {
-                if !is_quorum(&voter_sets, |other| other != *id && reliable.contains(&other)) {
-                    add(group, id);
+                if !is_quorum(&voter_sets, |other| other != *id && reliable.contains(&other))
+                    && let Some(groups) = needed.get_mut(id)
+                {
+                    groups.insert(group);
                 }
             }
         }
         for (group, holders) in self.unseen(&live) {
-            holders.iter().for_each(|id| _ = add(group, id));
+            for id in holders {
+                if let Some(groups) = needed.get_mut(id) {
+                    groups.insert(group);
+                }
+            }
         }
         needed.into_iter().map(|(id, groups)| (id, groups.into_iter().collect())).collect()
     }
@@ -128,7 +140,8 @@ impl NodeInventory {
 /// Takes an inventory that includes the lag, in at most one and a half times `within`. If `within` is short, voters get less
 /// time to catch up.
 pub(crate) async fn take_with_lag(node: &Replica, within: Duration) -> Inventory {
-    let (env, mut pauses) = (&node.host.env, PAUSES);
+    let env = &node.host.env;
+    let mut pauses = PAUSES;
     let end = env.now() + CATCH_UP_TIMEOUT.min(within);
     let inventory = take(node, None, within).await;
     let mut lag = Lag::of(&inventory);
@@ -137,11 +150,13 @@ pub(crate) async fn take_with_lag(node: &Replica, within: Duration) -> Inventory
         lag.update(&node_inventory::of(node));
         let others = lag.nodes().into_iter().filter(|id| *id != node.raft.replica().node_id);
         let others = others.filter_map(|id| Some((id, inventory.members.get(&id)?.1.clone()))).collect();
-        let ask = |_, address: String| async move { NodeInventory::at(&node.host.forwarder, &address).await };
-        for (id, later) in ask_each(env, others, Some(within / 2), ask).await {
-            let is_same =
-                |later: &NodeInventory| later.id == id && inventory.answers_with(id, Some(later.store_id));
-            later.flatten().filter(is_same).inspect(|later| lag.update(later));
+        for (id, later) in ask_nodes(node, others, within / 2).await {
+            if let Some(later) = later
+                && later.id == id
+                && inventory.answers_with(id, Some(later.store_id))
+            {
+                lag.update(&later);
+            }
         }
         if env.now() >= end {
             break;
