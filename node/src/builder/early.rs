@@ -25,6 +25,36 @@ use crate::http::access::{Admitted, Gate};
 
 const STARTING: &str = "it is starting and is waiting for a snapshot or for free disk space";
 
+/// What startup is waiting for.
+enum StartupWait {
+    /// The disk is full. The core's `message` already completes "the node is waiting".
+    FreeSpace { message: String },
+    /// The node cannot restore its own snapshot, because of `cause`.
+    Snapshot { cause: String },
+}
+
+impl StartupWait {
+    /// Classifies the core's report. Its public API delivers that as text, with a documented prefix for a full disk.
+    fn from_report(report: String) -> Self {
+        if report.starts_with(FOR_ROOM) {
+            Self::FreeSpace { message: report }
+        } else {
+            Self::Snapshot { cause: report }
+        }
+    }
+
+    /// Completes "the node is waiting".
+    fn describe(self) -> String {
+        match self {
+            Self::FreeSpace { message } => message,
+            Self::Snapshot { cause } => format!(
+                "for the snapshot of another member, because it cannot restore its own ({cause}). Start \
+                 the other members. If all of them have lost their snapshots, restore a backup"
+            ),
+        }
+    }
+}
+
 /// Responds to clients during startup.
 pub(super) struct StartupAnswers {
     pub(super) gate: Arc<Gate>,
@@ -63,13 +93,7 @@ impl StartupAnswers {
     }
 
     fn answer(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
-        let waits = match self.cause.borrow().clone() {
-            cause if cause.starts_with(FOR_ROOM) => cause,
-            cause => format!(
-                "for the snapshot of another member, because it cannot restore its own ({cause}). Start \
-                 the other members. If all of them have lost their snapshots, restore a backup"
-            ),
-        };
+        let waits = StartupWait::from_report(self.cause.borrow().clone()).describe();
         if self.gate.probes.probe(method, path) == Some(Probe::Health) {
             Probe::Health.answer(false)
         } else if method == Method::GET && [STATUS_PATH, &self.gate.probes.status].contains(&path) {
