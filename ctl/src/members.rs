@@ -14,7 +14,7 @@ use crate::names::{self, names_in};
 use crate::options::{ForceOption, MemberCommand};
 use crate::output::{OutputOptions, say};
 use crate::replace::replace;
-use crate::table::{aligned, joined, widths_of};
+use crate::table::{aligned, describe_wait, joined, widths_of};
 use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
 
 /// Between the columns of the list. A role may have single spaces in it.
@@ -128,8 +128,7 @@ async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     if let Some(leader) = leader_status_via_follower(client, &status).await {
         return Ok(leader);
     }
-    let reason =
-        format!("no leader is known; node {} is waiting: {}", status.id, status.waiting_for.join("; "));
+    let reason = format!("no leader is known; {}", describe_wait(status.id, &status.waiting_for.join("; ")));
     Err(Failure::error(names_in([&status]).annotate(&reason)))
 }
 

@@ -93,6 +93,15 @@ fn row((endpoint, status): &Found) -> [String; HEADINGS.len()] {
     ]
 }
 
+/// Says that node `id` is waiting. Most reasons complete "is waiting", but some are sentences of their own.
+pub(crate) fn describe_wait(id: u64, reason: &str) -> String {
+    if ["for ", "to ", "briefly "].iter().any(|word| reason.starts_with(word)) {
+        format!("node {id} is waiting {reason}")
+    } else {
+        format!("node {id} is waiting: {reason}")
+    }
+}
+
 /// Sentences about a node that do not fit into the table.
 fn notes(nodes: &[Found]) -> String {
     let mut out = String::new();
@@ -100,7 +109,7 @@ fn notes(nodes: &[Found]) -> String {
         match status {
             Ok(status) => {
                 for sentence in &status.waiting_for {
-                    let _ = writeln!(out, "node {} is waiting: {sentence}", status.id);
+                    let _ = writeln!(out, "{}", describe_wait(status.id, sentence));
                 }
             }
             Err(reason) => {
@@ -246,7 +255,7 @@ mod tests {
         {
             assert!(lines[line].ends_with(end), "{text}");
         }
-        assert_eq!(lines[2], "node 1 (one) is waiting: for node 26 (other)");
+        assert_eq!(lines[2], "node 1 (one) is waiting for node 26 (other)");
     }
 
     #[test]

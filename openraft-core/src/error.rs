@@ -198,7 +198,7 @@ pub enum InitializeError<C: RaftTypeConfig> {
 }
 
 /// What a start [reports](crate::Raft::start_reporting) while the disk is full. The cause follows.
-pub const FOR_ROOM: &str = "for room on its disk";
+pub const FOR_ROOM: &str = "for free space on its disk";
 
 /// Why a node did not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -238,7 +238,7 @@ async fn read_halted<C: RaftTypeConfig>(
     };
     let check = read.await.map_err(|error| {
         if error.action == WITHOUT_ROOM {
-            return replicas.note_failure(group, format!("it waits for room on its disk ({error})"));
+            return replicas.note_failure(group, format!("it waits for free space on its disk ({error})"));
         }
         let reason = format!(
             "it was stopped for a recovery and cannot be read ({error}): use `discard --force` to leave it \

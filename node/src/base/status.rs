@@ -113,7 +113,7 @@ impl DiskStatus {
         let needed = self.needed_bytes >> 20;
         let or_inodes = if self.free_bytes == 0 { " (or no inodes)" } else { "" };
         Some(format!(
-            "for room on its disk: {free} MiB are left{or_inodes}, and below {needed} MiB it takes no \
+            "for free space on its disk: {free} MiB are left{or_inodes}, and below {needed} MiB it takes no \
              snapshots, so its log keeps growing"
         ))
     }
@@ -238,7 +238,7 @@ mod tests {
         };
         assert_eq!(disk(20).shortage(), None);
         let told = disk(19).shortage().unwrap();
-        assert!(told.starts_with("for room on its disk: 19 MiB are left, and below 20"), "{told}");
+        assert!(told.starts_with("for free space on its disk: 19 MiB are left, and below 20"), "{told}");
         let earlier: DiskStatus =
             serde_json::from_str(r#"{"syncs":1,"bytes":2,"longest_sync_us":3}"#).unwrap();
         assert_eq!((earlier.syncs, earlier.shortage()), (1, None), "a node that does not say it");

@@ -160,7 +160,7 @@ mod tests {
         let disk = |free_bytes| DiskStatus { free_bytes, needed_bytes: 100, ..DiskStatus::default() };
         for (free, is_writing, words) in [
             (0, true, "0 MiB are left (or no inodes)"),
-            (99, false, "for room on its disk"),
+            (99, false, "for free space on its disk"),
             (100, true, "slow or stuck"),
             (100, false, "catching up"),
         ] {

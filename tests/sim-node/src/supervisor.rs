@@ -38,7 +38,7 @@ const WHILE_APPLYING: &str = "to apply them failed";
 /// A state on disk waits for room.
 const OF_A_STATE: &str = "the state in";
 /// A replica that cannot make its state yet is listed as failed, with these words.
-const WAITS_FOR_ROOM: &str = "it waits for room on its disk";
+const WAITS_FOR_ROOM: &str = "it waits for free space on its disk";
 
 #[derive(Default)]
 struct Unit {

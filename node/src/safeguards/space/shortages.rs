@@ -109,7 +109,7 @@ pub(crate) fn space_wait_reason(node: &Replica) -> Option<String> {
     if waiting.is_empty() {
         return None;
     }
-    Some(format!("for room on its disk, to apply entries in {}", named("group", &waiting)))
+    Some(format!("for free space on its disk, to apply entries in {}", named("group", &waiting)))
 }
 
 /// How many bytes this node has left for new data, if that is known.

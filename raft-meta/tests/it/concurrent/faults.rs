@@ -98,7 +98,8 @@ pub(super) async fn cause(members: &Members, seed: u64) {
         let is_met = || match fault {
             Fault::PowerFailureAtDisk => program.has_ended(),
             Fault::FullDisk => {
-                let waits = cluster.look(id, |node| node.status().waiting_for.concat().contains("room"));
+                let waits =
+                    cluster.look(id, |node| node.status().waiting_for.concat().contains("for free space"));
                 waits == Ok(true) || machine.disk().counts().refusals > refusals
             }
             _ => true,
