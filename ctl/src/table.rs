@@ -98,6 +98,15 @@ fn row((endpoint, status): &Found) -> [String; HEADINGS.len()] {
     }
 }
 
+/// Says that node `id` is waiting. Most reasons complete "is waiting", but some are sentences of their own.
+pub(crate) fn describe_wait(id: u64, reason: &str) -> String {
+    if ["for ", "to ", "briefly "].iter().any(|word| reason.starts_with(word)) {
+        format!("node {id} is waiting {reason}")
+    } else {
+        format!("node {id} is waiting: {reason}")
+    }
+}
+
 /// Sentences about a node that do not fit into the table.
 fn details(nodes: &[Found]) -> String {
     let mut out = String::new();
@@ -105,7 +114,7 @@ fn details(nodes: &[Found]) -> String {
         match status {
             Ok(status) => {
                 for sentence in &status.waiting_for {
-                    let _ = writeln!(out, "node {} is waiting: {sentence}", status.id);
+                    let _ = writeln!(out, "{}", describe_wait(status.id, sentence));
                 }
             }
             Err(reason) => {
@@ -251,7 +260,7 @@ mod tests {
         {
             assert!(lines[line].ends_with(end), "{text}");
         }
-        assert_eq!(lines[2], "node 1 (one) is waiting: for node 26 (other)");
+        assert_eq!(lines[2], "node 1 (one) is waiting for node 26 (other)");
     }
 
     #[test]

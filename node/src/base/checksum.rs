@@ -19,8 +19,8 @@ const WAITING_PIECES: usize = 8;
 /// Computes the SHA-256 of content that arrives in pieces.
 pub struct Checksum {
     stage: Stage,
-    /// Small pieces gather here before they go to the thread.
-    held: Vec<u8>,
+    /// Collects small pieces before they are sent to the thread.
+    buffer: Vec<u8>,
 }
 
 enum Stage {
@@ -31,7 +31,7 @@ enum Stage {
 
 impl Default for Checksum {
     fn default() -> Self {
-        Self { stage: Stage::Inline(Context::new(&SHA256).into(), 0), held: Vec::new() }
+        Self { stage: Stage::Inline(Context::new(&SHA256).into(), 0), buffer: Vec::new() }
     }
 }
 
@@ -46,24 +46,24 @@ impl Checksum {
     /// Adds a piece. Waits while the thread is behind.
     pub async fn add(&mut self, piece: Bytes) {
         if !self.hash_inline(&piece) {
-            self.pass_on(piece).await;
+            self.send_to_thread(piece).await;
         }
     }
 
     /// Like [`add`](Self::add), but blocks.
     pub fn add_blocking(&mut self, piece: &[u8]) {
         if !self.hash_inline(piece) {
-            self.held.extend_from_slice(piece);
-            if self.held.len() >= CHUNK_BYTES / 2 {
+            self.buffer.extend_from_slice(piece);
+            if self.buffer.len() >= CHUNK_BYTES / 2 {
                 // A task that blocks here would never get a new budget from its runtime.
-                block_on(unconstrained(self.pass_on(Bytes::new())));
+                block_on(unconstrained(self.send_to_thread(Bytes::new())));
             }
         }
     }
 
     /// Returns the hash of all pieces.
     pub async fn finish(mut self) -> [u8; 32] {
-        self.pass_on(Bytes::new()).await;
+        self.send_to_thread(Bytes::new()).await;
         let context = match self.stage {
             Stage::Inline(context, _) => *context,
             Stage::Threaded(pieces, hashed) => {
@@ -94,27 +94,30 @@ impl Checksum {
         true
     }
 
-    /// Sends what is held, and then `piece`.
-    async fn pass_on(&mut self, piece: Bytes) {
+    /// Sends the buffered bytes, and then `piece`.
+    async fn send_to_thread(&mut self, piece: Bytes) {
         let Stage::Threaded(pieces, _) = &self.stage else { return };
-        for piece in [mem::take(&mut self.held).into(), piece].into_iter().filter(|it| !it.is_empty()) {
-            // The thread runs until this channel is closed.
-            let _ = pieces.send(piece).await;
+        for piece in [mem::take(&mut self.buffer).into(), piece] {
+            if !piece.is_empty() {
+                // The thread runs until this channel is closed.
+                let _ = pieces.send(piece).await;
+            }
         }
     }
 }
 
 fn start_thread(mut context: Context) -> std::io::Result<Stage> {
-    let ((pieces, mut arriving), (tell, hashed)) =
-        (mpsc::channel::<Bytes>(WAITING_PIECES), oneshot::channel());
-    let hash = move || {
-        while let Some(piece) = block_on(arriving.recv()) {
+    let (piece_tx, mut piece_rx) = mpsc::channel::<Bytes>(WAITING_PIECES);
+    let (context_tx, context_rx) = oneshot::channel();
+    let hash_pieces = Box::new(move || {
+        while let Some(piece) = block_on(piece_rx.recv()) {
             context.update(&piece);
         }
         // The backup may have been abandoned.
-        let _ = tell.send(context);
-    };
-    Thread::start("raft-checksum", Box::new(hash)).map(|_| Stage::Threaded(pieces, hashed))
+        let _ = context_tx.send(context);
+    });
+    Thread::start("raft-checksum", hash_pieces)?;
+    Ok(Stage::Threaded(piece_tx, context_rx))
 }
 
 #[cfg(test)]

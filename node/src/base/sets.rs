@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
-/// How many groups a message names.
-const NAMED: usize = 20;
+/// How many nodes or groups a message lists by number.
+const MAX_NAMED: usize = 20;
 
 /// Whether a majority of each set `votes`.
 pub(crate) fn is_quorum(voter_sets: &[BTreeSet<u64>], votes: impl Fn(u64) -> bool) -> bool {
     voter_sets.iter().all(|voters| voters.iter().filter(|id| votes(**id)).count() > voters.len() / 2)
 }
 
-/// "group 7", "groups 7, 8", and so on. Of many, only the first are named.
+/// Returns "group 7", "groups 7, 8", and so on. A long list is truncated.
 pub(crate) fn named(what: &str, numbers: &BTreeSet<u64>) -> String {
-    let first: Vec<String> = numbers.iter().take(NAMED).map(u64::to_string).collect();
+    let first: Vec<String> = numbers.iter().take(MAX_NAMED).map(u64::to_string).collect();
     match numbers.len() {
         1 => format!("{what} {}", first[0]),
-        ..=NAMED => format!("{what}s {}", first.join(", ")),
-        all => format!("{what}s {} and {} more", first.join(", "), all - NAMED),
+        ..=MAX_NAMED => format!("{what}s {}", first.join(", ")),
+        all => format!("{what}s {} and {} more", first.join(", "), all - MAX_NAMED),
     }
 }

@@ -1,4 +1,4 @@
-//! The memory of the bodies that are arriving: how much each holds, and which one makes room for another.
+//! Accounts for the memory of incoming request bodies, and evicts slow ones when others need it.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -8,17 +8,18 @@ use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// A body that has fallen behind the least rate by this much is ended if another one needs its memory.
-const MAKES_ROOM_BEHIND: Duration = Duration::from_secs(1);
+/// A body that lags this far behind the minimum rate is evicted if another one needs its memory.
+const EVICTABLE_LAG: Duration = Duration::from_secs(1);
 
-/// Takes bytes of the node's budget until the result is dropped, or says why it cannot.
+/// Reserves bytes of the node's budget until the result is dropped, or returns why it cannot.
 pub(crate) type Reserve<'a> = &'a (dyn Fn(u64) -> Result<Box<dyn Send>, String> + Sync);
 
 /// The memory for all bodies of a node.
 pub(crate) struct BodyMemory {
     /// How many bytes of the budget they may take together.
     share: u64,
-    /// How many bytes they may hold together, unless one is alone. What exceeds the share is not taken from the budget.
+    /// How many bytes they may hold together. A single body may exceed it. Bytes beyond the share are not charged to
+    /// the budget.
     limit: u64,
     holders: Mutex<Holders>,
 }
@@ -33,11 +34,11 @@ struct Holders {
 
 struct Holder {
     bytes: u64,
-    /// Until when the body has kept the least rate.
-    kept: Timestamp,
+    /// The time up to which the body has kept up with the minimum rate.
+    on_pace_until: Timestamp,
     _reserved: Box<dyn Send>,
-    /// The body is ended when this is dropped.
-    stays: oneshot::Sender<()>,
+    /// Dropping this evicts the body.
+    evict_on_drop: oneshot::Sender<()>,
 }
 
 impl Holders {
@@ -45,11 +46,11 @@ impl Holders {
         self.by_number.remove(&number).inspect(|holder| self.bytes -= holder.bytes)
     }
 
-    /// Ends the body that is furthest behind, if that is far enough. Returns whether there was one.
-    fn end_slowest(&mut self, now: Timestamp) -> bool {
-        let slowest = self.by_number.iter().map(|(number, holder)| (holder.kept, *number)).min();
-        let behind = slowest.filter(|(kept, _)| now.since(*kept) >= MAKES_ROOM_BEHIND);
-        behind.and_then(|(_, number)| self.remove(number)).is_some()
+    /// Evicts the body that lags furthest behind, if it lags by at least [`EVICTABLE_LAG`]. Returns whether it did.
+    fn evict_slowest(&mut self, now: Timestamp) -> bool {
+        let slowest = self.by_number.iter().map(|(number, holder)| (holder.on_pace_until, *number)).min();
+        let Some((on_pace_until, number)) = slowest else { return false };
+        now.since(on_pace_until) >= EVICTABLE_LAG && self.remove(number).is_some()
     }
 }
 
@@ -64,11 +65,11 @@ impl BodyMemory {
     }
 }
 
-/// What one body holds. It is given back when this is dropped.
+/// The memory that one body holds. It is released on drop.
 pub(super) struct Upload<'a> {
     memory: &'a BodyMemory,
     reserve: Reserve<'a>,
-    /// Its number among the holders, and the other end of [`Holder::stays`].
+    /// Its number among the holders, and the other end of [`Holder::evict_on_drop`].
     held: Option<(u64, oneshot::Receiver<()>)>,
 }
 
@@ -77,16 +78,24 @@ impl<'a> Upload<'a> {
         Self { memory, reserve, held: None }
     }
 
-    /// From now on the body holds `bytes` in all. It has kept the least rate until `kept`.
+    /// Sets the body's total to `bytes`. It has kept up with the minimum rate until `on_pace_until`.
     ///
     /// # Errors
-    /// Why there is no room. Call [`release`](Self::release) then.
-    pub(super) fn hold(&mut self, bytes: u64, kept: Timestamp, now: Timestamp) -> Result<(), String> {
-        let (limit, mut holders) = (self.memory.limit, self.memory.holders.lock());
-        let earlier =
-            self.held.as_ref().and_then(|(number, _)| Some((*number, holders.remove(*number)?.stays)));
+    /// Fails with the reason if there is not enough memory. The caller must then call [`release`](Self::release).
+    pub(super) fn hold(
+        &mut self,
+        bytes: u64,
+        on_pace_until: Timestamp,
+        now: Timestamp,
+    ) -> Result<(), String> {
+        let limit = self.memory.limit;
+        let mut holders = self.memory.holders.lock();
+        let earlier = self
+            .held
+            .as_ref()
+            .and_then(|(number, _)| Some((*number, holders.remove(*number)?.evict_on_drop)));
         while holders.bytes > 0 && holders.bytes + bytes > limit {
-            if !holders.end_slowest(now) {
+            if !holders.evict_slowest(now) {
                 return Err(format!(
                     "other incoming requests are using {} of the {limit} bytes of memory available for \
                      request bodies: retry later, or raise memory_budget_bytes",
@@ -95,18 +104,18 @@ impl<'a> Upload<'a> {
             }
         }
         let reserved = (self.reserve)(bytes.min(self.memory.share.saturating_sub(holders.bytes)))?;
-        let (number, stays) = earlier.unwrap_or_else(|| {
-            let (stays, ended) = oneshot::channel();
+        let (number, evict_on_drop) = earlier.unwrap_or_else(|| {
+            let (evict_on_drop, evicted) = oneshot::channel();
             holders.last_number += 1;
-            self.held = Some((holders.last_number, ended));
-            (holders.last_number, stays)
+            self.held = Some((holders.last_number, evicted));
+            (holders.last_number, evict_on_drop)
         });
         holders.bytes += bytes;
-        holders.by_number.insert(number, Holder { bytes, kept, _reserved: reserved, stays });
+        holders.by_number.insert(number, Holder { bytes, on_pace_until, _reserved: reserved, evict_on_drop });
         Ok(())
     }
 
-    /// Gives back what the body holds.
+    /// Releases the body's memory.
     pub(super) fn release(&mut self) {
         if let Some((number, _)) = self.held.take() {
             self.memory.holders.lock().remove(number);
@@ -116,7 +125,7 @@ impl<'a> Upload<'a> {
     /// Completes when another body has taken this one's memory.
     pub(super) async fn evicted(&mut self) {
         match &mut self.held {
-            Some((_, ended)) => drop(ended.await),
+            Some((_, evicted)) => drop(evicted.await),
             None => pending().await,
         }
     }
