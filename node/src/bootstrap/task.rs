@@ -181,7 +181,9 @@ impl ArrivalContext {
                     && status.leader.is_some();
                 let is_removed =
                     !status.members.is_empty() && status.members.iter().all(|member| member.id != id);
-                if !is_running || !is_removed {}
+                if !is_running || !is_removed {
+                    continue;
+                }
                 let members = status.members.into_iter().map(|member| member.address).collect();
                 let marker = RejoinMarker {
                     old_store: None,
