@@ -168,7 +168,7 @@ fn relay_answer(target: &str, Answer { mut headers, body, .. }: Answer) -> Respo
     }
     for name in ["content-type", GROUP_HEADER, GROUP_ID_HEADER].map(header::HeaderName::from_static) {
         if let Some(value) = headers.remove(&name) {
-            answer.headers_mut().append(name, value);
+            answer.headers_mut().insert(name, value);
         }
     }
     answer

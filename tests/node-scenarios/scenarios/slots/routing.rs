@@ -3,14 +3,14 @@
 use hyper::Method;
 use openraft_node::Listing;
 use openraft_node::api::{APP_PATH, GROUP_ID_HEADER};
-use openraft_node::exchange::{Connections, Dialer, Exchange, Request, env_of_caller};
+use openraft_node::exchange::{Answer, Connections, Dialer, Exchange, Request, env_of_caller};
 
 use super::last_copies::{place, recover};
 use super::*;
 use crate::lost_groups::remove;
 
-/// Posts JSON to node `id`, with the group ids that the client knows. Returns the id in the answer, if it is served.
-async fn post(cluster: &Cluster, id: u64, (path, body): &(String, String), known: &[&str]) -> Option<String> {
+/// Posts JSON to node `id`, with the group ids that the client knows.
+async fn send(cluster: &Cluster, id: u64, (path, body): &(String, String), known: &[&str]) -> Answer {
     let request = Request::new(Method::POST, format!("{APP_PATH}{path}")).body(body.clone().into_bytes());
     let request = request.header(GROUP_ID_HEADER, known.join(", ").parse().unwrap());
     let address = cluster.address(id).to_string();
@@ -19,7 +19,12 @@ async fn post(cluster: &Cluster, id: u64, (path, body): &(String, String), known
             Exchange::new(env_of_caller(), Arc::new(Dialer::new(None, SECOND)), Connections::Fresh);
         exchange.ask(&address, request, 20 * SECOND).await.unwrap()
     };
-    let answer = cluster.on(id, ask).await.unwrap();
+    cluster.on(id, ask).await.unwrap()
+}
+
+/// Like [`send`]. Returns the group id in the answer, if the request is served.
+async fn post(cluster: &Cluster, id: u64, request: &(String, String), known: &[&str]) -> Option<String> {
+    let answer = send(cluster, id, request, known).await;
     answer.status.is_success().then(|| answer.headers[GROUP_ID_HEADER].to_str().unwrap().to_owned())
 }
 
@@ -33,6 +38,20 @@ fn requests(key: &str) -> [(String, String); 4] {
         ("write".to_owned(), serde_json::to_string(&Set::of(key, 7)).unwrap()),
         ("list".to_owned(), listing.to_string()),
     ]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_json_answer_has_one_content_type_even_if_the_request_was_forwarded() {
+    let cluster = start(4, GroupPlan::new(1, 3)).await;
+    place(&cluster, 1, [1, 2, 3]).await;
+    sleep(5 * SECOND).await;
+    let read = ("read?group=1".to_owned(), r#""a""#.to_owned());
+    for id in [1, 4] {
+        let answer = send(&cluster, id, &read, &[]).await;
+        assert!(answer.status.is_success(), "node {id}: {answer:?}");
+        let content_types: Vec<_> = answer.headers.get_all("content-type").iter().collect();
+        assert_eq!(content_types, ["application/json"], "node {id}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
