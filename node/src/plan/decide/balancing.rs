@@ -143,6 +143,8 @@ pub(crate) struct Balancer {
 
 impl Balancer {
     pub(crate) fn new(min_shift: MinShift) -> Self {
+        // A change that shifts nothing is never worth making.
+        let min_shift = MinShift { bytes: min_shift.bytes.max(1), requests: min_shift.requests.max(1) };
         Self { min_shift, ..Self::default() }
     }
 
@@ -213,7 +215,7 @@ type GroupsByNode = BTreeMap<u64, Vec<SizedGroup>>;
 /// A swap that qualifies. Offers are compared field by field, so the greater one relieves more, or has the emptier target.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SwapOffer {
-    /// See [`relief`]. It is at least the minimum shift, which must not be 0.
+    /// See [`relief`]. It is at least the minimum shift, which is never 0.
     relief: u64,
     target_bytes: Reverse<u64>,
     change: Change,
@@ -435,10 +437,10 @@ fn margin(source_load: u64, min_shift: u64) -> u64 {
 
 /// By how much the higher of two loads falls if `shift` moves from the source to the target.
 ///
-/// `None` if `shift` is below `min_shift`, or the target would come within the margin of what the source had. The result
-/// is never 0, so callers may divide by it.
+/// `None` if `shift` is below `min_shift`, or the target would come within the margin of what the source had. `min_shift` must
+/// not be 0. Then neither is the result, so callers may divide by it.
 fn relief(source_load: u64, target_load: u64, shift: u64, min_shift: u64) -> Option<u64> {
-    let min_shift = min_shift.max(1);
+    debug_assert!(min_shift > 0);
     let remaining_gap = source_load.checked_sub(target_load + shift)?;
     if shift < min_shift || remaining_gap < margin(source_load, min_shift) {
         return None;
@@ -471,8 +473,11 @@ mod tests {
 
     #[test]
     fn a_shift_that_changes_nothing_is_no_relief_even_without_a_minimum() {
-        assert_eq!(relief(5, 0, 0, 0), None);
-        assert_eq!(relief(5, 0, 5, 0), None);
-        assert_eq!(relief(5, 0, 1, 0), Some(1));
+        let MinShift { bytes, requests } = Balancer::new(MinShift { bytes: 0, requests: 0 }).min_shift;
+        for min_shift in [bytes, requests] {
+            assert_eq!(relief(5, 0, 0, min_shift), None);
+            assert_eq!(relief(5, 0, 5, min_shift), None);
+            assert_eq!(relief(5, 0, min_shift, min_shift), Some(1));
+        }
     }
 }
