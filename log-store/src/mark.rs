@@ -9,7 +9,7 @@ use crate::record::{Head, Kind};
 pub(crate) enum Mark {
     #[default]
     None,
-    /// A round and its outline are both corrupt. It may have held votes, and may have been acknowledged.
+    /// A round is corrupt, and has no intact outline. It may have held votes, and may have been acknowledged.
     LostVotes,
     /// Acknowledged writes are lost, or there is no way left to prove that they are not.
     RolledBack,

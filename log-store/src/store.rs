@@ -338,8 +338,9 @@ impl<C: RaftTypeConfig> LogStore<C> {
         flushed(|io| self.log(0).submit(Work::Mark(Mark::RolledBack), Some(io))).await
     }
 
-    /// Forgets that votes were lost or that the store was rolled back. Use this when the directory joins a new
-    /// cluster, in which this node has not voted yet. Completes when this is durable.
+    /// Forgets that votes were lost or that the store was rolled back. Call this only once the directory belongs
+    /// to a new cluster in which this node has not voted yet, as after a disaster recovery. Completes when this is
+    /// durable.
     ///
     /// # Errors
     /// If it could not be written.

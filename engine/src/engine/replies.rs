@@ -1,5 +1,5 @@
 //! Replies to calls and to peers' requests. A reply that claims durability waits here for its write, and turns
-//! into a refusal if this node's vote changes first.
+//! into a refusal if this node first votes for another candidate or in another term.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
 enum WaitEnd {
     /// Its write is durable.
     Durable,
-    /// This node's vote has changed.
+    /// This node has voted for another candidate or in another term.
     Withdrawn,
 }
 

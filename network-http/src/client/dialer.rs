@@ -114,8 +114,8 @@ impl Dialer {
         Ok(connection)
     }
 
-    /// Like [`connect`](Self::connect), but leaves the socket's settings alone. The error is a message for an
-    /// operator.
+    /// Like [`connect`](Self::connect), but does not limit the unsent bytes in the kernel. The error is a message
+    /// for an operator.
     pub(crate) fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Connection, String>> {
         // Boxed, so that the lookup and TLS are compiled here rather than in every crate that connects.
         self.resolve_and_connect(address).boxed()

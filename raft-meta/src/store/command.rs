@@ -156,8 +156,8 @@ impl Command {
     }
 }
 
-/// Before each compaction, kube-apiserver records a revision in one small key. That put is exempt, because it
-/// could otherwise never free any space.
+/// Before each compaction, kube-apiserver records a revision in one small key. That put is exempt, because
+/// kube-apiserver could otherwise never compact, and so never free any space.
 fn is_put_held_to_quota(op: Op<'_>) -> bool {
     let Op::Put(put) = op else { return false };
     put.key != COMPACTION_KEY || put.value.len() > "-9223372036854775808".len()

@@ -224,7 +224,7 @@ impl<'a> Writer<'a> {
     }
 
     fn check_puts(&self, step: &Step<'_>) -> Result<(), Fault> {
-        // Only an open-ended deletion can precede a put of one of its keys. `check` refuses all other overlaps.
+        // Only an open-ended deletion can precede a put of one of its keys, because `check` refuses any other.
         let mut deleted_from: Option<&Bytes> = None;
         for single in step.singles() {
             match single {

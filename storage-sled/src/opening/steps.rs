@@ -320,8 +320,8 @@ impl Opening {
         }
         problems.push(loss);
         if frozen.is_none() {
-            // After a crash before the new log is marked as rolled back, the missing mark still reveals the
-            // loss.
+            // After a crash before the new log is marked as rolled back, the database's missing high-water
+            // mark still reveals the loss.
             high_water_mark::remove(&*self.disk, dir)
                 .map_err(|e| OpenError::io(dir, "removing its high-water mark", e))?;
         }
