@@ -188,17 +188,17 @@ mod tests {
     #[test]
     fn each_kind_that_is_set_aside_counts_from_one() {
         let dir = tempfile::tempdir().unwrap();
-        let offset = |name: &str| dir.path().join(name);
+        let path_of = |name: &str| dir.path().join(name);
         for name in ["set-aside-state-7-1", "set-aside-state-7-2", "set-aside-group-7.partial"] {
-            std::fs::create_dir(offset(name)).unwrap();
+            std::fs::create_dir(path_of(name)).unwrap();
         }
         let (states, groups) = (SetAside::states(dir.path(), 7), SetAside::new(dir.path(), "group-7"));
-        assert_eq!(states.taken(), ["set-aside-state-7-1", "set-aside-state-7-2"].map(offset));
+        assert_eq!(states.taken(), ["set-aside-state-7-1", "set-aside-state-7-2"].map(path_of));
         assert_eq!(
             [states.free(), groups.free()],
-            ["set-aside-state-7-3", "set-aside-group-7-1"].map(offset)
+            ["set-aside-state-7-3", "set-aside-group-7-1"].map(path_of)
         );
-        assert_eq!(groups.partial(), offset("set-aside-group-7.partial"));
+        assert_eq!(groups.partial(), path_of("set-aside-group-7.partial"));
     }
 
     const COPY: DirCopy = DirCopy {
@@ -237,20 +237,20 @@ mod tests {
     #[ignore = "needs root"]
     fn what_root_writes_changes_its_owner_and_what_a_link_names_does_not() {
         let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let offset = |name: &str| dir.path().join(name);
+        let path_of = |name: &str| dir.path().join(name);
         let [hard, soft] = ["hard", "soft"].map(|name| elsewhere.path().join(name));
-        for path in [&hard, &soft, &offset("new"), &offset("foreign")] {
+        for path in [&hard, &soft, &path_of("new"), &path_of("foreign")] {
             std::fs::write(path, "").unwrap();
         }
-        std::fs::create_dir(offset("dir")).unwrap();
-        std::fs::hard_link(&hard, offset("hard")).unwrap();
-        symlink(&soft, offset("soft")).unwrap();
-        chown(offset("foreign"), Some(7), Some(8)).unwrap();
+        std::fs::create_dir(path_of("dir")).unwrap();
+        std::fs::hard_link(&hard, path_of("hard")).unwrap();
+        symlink(&soft, path_of("soft")).unwrap();
+        chown(path_of("foreign"), Some(7), Some(8)).unwrap();
         chown(dir.path(), Some(4711), Some(4712)).unwrap();
 
         let owners = ["new", "dir", "hard", "soft", "foreign"].map(|name| {
-            inherit_owner(&offset(name));
-            offset(name).metadata().map(|found| (found.uid(), found.gid())).unwrap()
+            inherit_owner(&path_of(name));
+            path_of(name).metadata().map(|found| (found.uid(), found.gid())).unwrap()
         });
         assert_eq!(owners, [(4711, 4712), (4711, 4712), (0, 0), (0, 0), (7, 8)]);
     }

@@ -94,11 +94,8 @@ mod tests {
             let walked: u64 =
                 header.data.into_iter().chain(header.system).map(|root| bytes_below(&walk, root)).sum();
             // redb frees the former copy of its own state only after it has stored the new one.
-            let (length_prefixed, _) = bytes_in_use(&database.pages).unwrap();
-            assert!(
-                (walked..=walked + 8 * PAGE_BYTES).contains(&length_prefixed),
-                "{round}: {length_prefixed} for {walked}"
-            );
+            let (counted, _) = bytes_in_use(&database.pages).unwrap();
+            assert!((walked..=walked + 8 * PAGE_BYTES).contains(&counted), "{round}: {counted} for {walked}");
         }
     }
 }

@@ -137,9 +137,9 @@ fn host(address: &str) -> &str {
 mod tests {
     use super::*;
 
-    /// `requested_host` is the method, the host, the origin and the site; `-` leaves a header out.
-    fn passes(origins: &Origins, needed: Role, requested_host: &str) -> bool {
-        let mut words = requested_host.split(' ');
+    /// `request_line` is the method, the host, the origin and the site; `-` leaves a header out.
+    fn passes(origins: &Origins, needed: Role, request_line: &str) -> bool {
+        let mut words = request_line.split(' ');
         let mut request = Request::builder().method(words.next().unwrap()).uri("/");
         for (name, value) in ["host", "origin", "sec-fetch-site"].into_iter().zip(words) {
             if value != "-" {
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn a_change_passes_if_it_comes_from_no_page_from_the_nodes_own_or_from_a_trusted_one() {
         let origins = Origins { trusted: vec!["https://desk.example/".to_owned()], unguarded_at: None };
-        for (requested_host, expected) in [
+        for (request_line, expected) in [
             ("POST node:1 - -", true),
             ("GET node:1 http://other cross-site", true),
             ("POST node:1 http://node:1 -", true),
@@ -166,14 +166,14 @@ mod tests {
             ("POST node:1 - cross-site", false),
             ("POST - http://node:1 -", false),
         ] {
-            assert_eq!(passes(&origins, Role::Operator, requested_host), expected, "{requested_host}");
+            assert_eq!(passes(&origins, Role::Operator, request_line), expected, "{request_line}");
         }
     }
 
     #[test]
     fn a_node_without_credentials_takes_no_change_from_a_page_under_a_name_that_it_does_not_know() {
         let origins = Origins { trusted: Vec::new(), unguarded_at: Some("node:1".to_owned()) };
-        for (requested_host, expected) in [
+        for (request_line, expected) in [
             ("POST other:1 - -", true),
             ("POST node:2 http://node:2 -", true),
             ("POST localhost:1 http://localhost:1 same-origin", true),
@@ -184,9 +184,9 @@ mod tests {
             ("POST 10.0.0.1:1 http://other:1 same-origin", false),
             ("POST 10.0.0.1.other:1 http://10.0.0.1.other:1 -", false),
         ] {
-            assert_eq!(passes(&origins, Role::Operator, requested_host), expected, "{requested_host}");
-            assert_eq!(passes(&origins, Role::Client, requested_host), expected, "{requested_host}");
-            assert!(passes(&origins, Role::Monitor, requested_host), "{requested_host}");
+            assert_eq!(passes(&origins, Role::Operator, request_line), expected, "{request_line}");
+            assert_eq!(passes(&origins, Role::Client, request_line), expected, "{request_line}");
+            assert!(passes(&origins, Role::Monitor, request_line), "{request_line}");
         }
     }
 

@@ -400,7 +400,7 @@ fn a_node_is_dead_only_if_no_majority_has_heard_it_for_the_whole_time() {
 fn the_last_node_that_comes_back_from_a_partition_is_not_dead_meanwhile() {
     let bench = Bench::new(1, 5, 0);
     // The seconds at which node 4 is cut off, and at which the other voters hear it again. The leader does at 1,210.
-    for (cut, pending_halts) in [(0, 1_210), (0, 1_100), (700, 1_210)] {
+    for (cut, reachable_at) in [(0, 1_210), (0, 1_100), (700, 1_210)] {
         let mut silences = Silences::new(&bench.view, Duration::from_secs(600), Timestamp::ZERO);
         let is_3_dead = |second: &u64| {
             let now = Timestamp::ZERO + Duration::from_secs(*second);
@@ -409,13 +409,13 @@ fn the_last_node_that_comes_back_from_a_partition_is_not_dead_meanwhile() {
                 |id| id != 3 && (id != 4 || !(cut..1_210).contains(second)),
                 now,
             ) {
-                silences.record_answers(node, node == 3 || *second < pending_halts, now);
+                silences.record_answers(node, node == 3 || *second < reachable_at, now);
             }
             silences.presences(&bench.view, now).of(3) == Presence::Dead
         };
         let dead: Vec<u64> = (0..1_300).filter(is_3_dead).collect();
         // The voters are asked once a minute.
-        assert_eq!(dead, Vec::from_iter((600..1_210).chain(1_260..1_300)), "{cut}, {pending_halts}");
+        assert_eq!(dead, Vec::from_iter((600..1_210).chain(1_260..1_300)), "{cut}, {reachable_at}");
     }
 }
 
