@@ -13,7 +13,7 @@ use openraft_core::{Raft, RaftParts, StartError, StartOptions};
 use openraft_engine::{ClusterId, Replica, StoreId};
 
 use super::raft::{AnyRaft, TypedRaft};
-use super::reading::{Base, read_state};
+use super::reading::{Base, ReplicaReadError, read_state};
 use crate::error::GroupError;
 use crate::parts::MultiParts;
 
@@ -59,7 +59,7 @@ pub(crate) trait AnyCores<C: RaftTypeConfig>: Send + Sync {
     fn answer_by(&self, server: Arc<dyn GroupServer<C>>);
 
     /// [`read_state`], with a new state machine for `group`.
-    async fn read_state(&self, group: u64, me: ReplicaOf<C>) -> Result<Base<LogIdOf<C>>, StorageError>;
+    async fn read_state(&self, group: u64, me: ReplicaOf<C>) -> Result<Base<LogIdOf<C>>, ReplicaReadError>;
 
     /// [`recovery::begin_after_cut`], with the log of `group`.
     async fn begin_after_cut(&self, group: u64, me: ReplicaOf<C>) -> Result<(), StorageError>;
@@ -135,7 +135,7 @@ impl<C: RaftTypeConfig> AnyCores<IdsOf<C>> for MultiParts<C> {
         self.mailboxes.answer_by(Arc::new(TypedServer(server)));
     }
 
-    async fn read_state(&self, group: u64, me: ReplicaOf<C>) -> Result<Base<LogIdOf<C>>, StorageError> {
+    async fn read_state(&self, group: u64, me: ReplicaOf<C>) -> Result<Base<LogIdOf<C>>, ReplicaReadError> {
         read_state((self.state_machine)(group, self.store.snapshots(group)), me).await
     }
 

@@ -56,14 +56,22 @@ pub(crate) async fn read_snapshot(source: &dyn SnapshotSource) -> Result<(), Sto
     Ok(())
 }
 
-/// The action in the error of [`read_state`] if the disk was full. A later call may succeed.
-pub(crate) const DISK_FULL_ACTION: &str = "reading its state for group recovery";
+/// Why a stopped replica could not be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplicaReadError {
+    /// Its on-disk state ran out of disk space. A later attempt may succeed.
+    #[error(transparent)]
+    DiskFull(StorageError),
+    /// Any other failure of its storage.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
 
 /// Reads the on-disk state of a stopped replica, if it has one. The state is opened just as a start would.
 pub(super) async fn read_state<C: RaftTypeConfig>(
     mut machine: Box<dyn RaftStateMachine<C>>,
     me: ReplicaOf<C>,
-) -> Result<Base<LogIdOf<C>>, StorageError> {
+) -> Result<Base<LogIdOf<C>>, ReplicaReadError> {
     if let Some(fenced) = machine.fence(me).and_then(|fence| fence.fenced()) {
         return Ok(Base::Lost(fenced.cause));
     }
@@ -75,12 +83,15 @@ pub(super) async fn read_state<C: RaftTypeConfig>(
         {
             read_snapshot(&*snapshot.source).await?;
         }
-        Ok(Base::State(applied))
+        Ok::<_, StorageError>(Base::State(applied))
     };
     let base = match (read.await, state.fault()) {
         (_, Some(StateFault::Lost(cause))) => Ok(Base::Lost(cause)),
-        (Err(error), _) if state.has_lacked_room() => Err(StorageError::message(DISK_FULL_ACTION, error)),
-        (read, _) => read,
+        (Err(error), _) if state.has_lacked_room() => {
+            let error = StorageError::message("reading its state for group recovery", error);
+            Err(ReplicaReadError::DiskFull(error))
+        }
+        (read, _) => read.map_err(ReplicaReadError::Storage),
     };
     state.close().await;
     base

@@ -9,7 +9,7 @@ use openraft_adapters::{
 };
 use openraft_engine::{ClusterId, Replica, StoreId};
 
-use crate::erased::reading::{Base, DISK_FULL_ACTION, ReplicaCheck};
+use crate::erased::reading::{Base, ReplicaCheck, ReplicaReadError};
 use crate::erased::store::AnyLog;
 use crate::error::GroupError;
 use crate::lifecycle::checking::{can_rebuild_state, check_running, checkpoint};
@@ -261,16 +261,16 @@ async fn read_halted<C: RaftTypeConfig>(
         if check.damage.is_some() && check.last_log_id.is_none() && clear_state(replicas, group, me).await? {
             return Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check });
         }
-        Ok::<_, StorageError>(check)
+        Ok::<_, ReplicaReadError>(check)
     };
     let check = read.await.map_err(|error| {
-        if error.action == DISK_FULL_ACTION {
-            return replicas.mark_failed(group, format!("it waits for free space on its disk ({error})"));
-        }
-        let reason = format!(
-            "it was stopped for a recovery and cannot be read ({error}): use `discard --force` to leave it \
-             out"
-        );
+        let reason = match error {
+            ReplicaReadError::DiskFull(error) => format!("it waits for free space on its disk ({error})"),
+            ReplicaReadError::Storage(error) => format!(
+                "it was stopped for a recovery and cannot be read ({error}): use `discard --force` to leave \
+                 it out"
+            ),
+        };
         replicas.mark_failed(group, reason)
     })?;
     set_check(replicas, group, Some(check.clone()));
