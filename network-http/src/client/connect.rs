@@ -224,7 +224,7 @@ pub(crate) async fn open_stream(
                 NetworkError::unreachable_because(name, "it closed the stream during the handshake").into()
             );
         };
-        match target.judge_reply(&first).map_err(|e| NetworkError::unreachable(name, &e))? {
+        match target.check_reply(&first).map_err(|e| NetworkError::unreachable(name, &e))? {
             Ok(peer_store) => Ok((reader, peer_store, known_version, resumes)),
             Err(refusal) => Err(OpenError::Refused(refusal)),
         }

@@ -64,7 +64,7 @@ pub use connect::innermost;
 pub use dialer::Dialer;
 use group_route::GroupRoute;
 use peer::Peer;
-use plain::UNKNOWN_PATH;
+use plain::PlainError;
 pub use resolver::{Dns, Resolver};
 use route::Route;
 use shared::{SharedClient, describe};
@@ -269,8 +269,9 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
             .ask((TOKEN_PATH, "token comparison"), &describe(&target, &address), &address, &(), None)
             .await
         {
-            Err(NetworkError::Refused { reason, .. }) if reason == UNKNOWN_PATH => Ok(None),
-            answer => answer.map(Some),
+            Ok(replica) => Ok(Some(replica)),
+            Err(PlainError::UnknownPath { .. }) => Ok(None),
+            Err(PlainError::Network(error)) => Err(error),
         }
     }
 
@@ -284,24 +285,25 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     ) -> Result<GroupReply<C::Node>, NetworkError> {
         let address = (self.shared.address)(node);
         let name = target.map_or_else(|| address.clone(), |target| describe(&target, &address));
-        let meant = NodeName::new(self.shared.identity.identity().cluster_id, target);
-        self.ask((GROUP_PATH, "group"), &name, &address, request, Some(meant)).await
+        let recipient = NodeName::new(self.shared.identity.identity().cluster_id, target);
+        Ok(self.ask((GROUP_PATH, "group"), &name, &address, request, Some(recipient)).await?)
     }
 
     /// Sends a plain request to `path`. `what` describes it in errors. Group requests name their recipient in
-    /// `meant`, and their connection is kept for reuse.
+    /// `recipient`, and their connection is kept for reuse.
     async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         (path, what): (&'static str, &str),
         target: &str,
         address: &str,
         request: &Q,
-        meant: Option<NodeName>,
-    ) -> Result<A, NetworkError> {
-        let answer = self.shared.client.ask(path, target, address, wire::to_payload(request), meant).await?;
+        recipient: Option<NodeName>,
+    ) -> Result<A, PlainError> {
+        let answer =
+            self.shared.client.ask(path, target, address, wire::to_payload(request), recipient).await?;
         codec::decode_value(&answer).map_err(|e| {
             let reason = format!("its reply to a {what} request cannot be decoded: {e}");
-            NetworkError::unreachable_because(target, reason)
+            NetworkError::unreachable_because(target, reason).into()
         })
     }
 }
@@ -331,7 +333,7 @@ impl<C: RaftTypeConfig> FormationNetwork<C> for HttpNetwork<C> {
         request: FormRequest<C::NodeId>,
     ) -> Result<FormReply<C::NodeId>, NetworkError> {
         let address = (self.shared.address)(node);
-        self.ask((FORM_PATH, "bootstrap"), &describe(&target, &address), &address, &request, None).await
+        Ok(self.ask((FORM_PATH, "bootstrap"), &describe(&target, &address), &address, &request, None).await?)
     }
 }
 
@@ -343,7 +345,7 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for HttpNetwork<C> {
         request: JoinRequest<C::NodeId, C::Node>,
     ) -> Result<JoinReply<C::Node>, NetworkError> {
         let address = (self.shared.address)(member);
-        self.ask((JOIN_PATH, "join"), &address, &address, &request, None).await
+        Ok(self.ask((JOIN_PATH, "join"), &address, &address, &request, None).await?)
     }
 }
 

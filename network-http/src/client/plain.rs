@@ -27,7 +27,7 @@ pub(super) struct PlainRequest<'a> {
     /// The size limit for the response, in bytes.
     pub(super) max_answer: usize,
     /// The node that must answer, if the body does not name it.
-    pub(super) meant: Option<NodeName>,
+    pub(super) recipient: Option<NodeName>,
     /// The header with this node's token, if it has one.
     pub(super) authorization: Option<HeaderValue>,
 }
@@ -56,22 +56,46 @@ impl Connections {
     }
 }
 
-/// The error if a peer of an earlier release does not know the path of a request.
-pub(super) const UNKNOWN_PATH: &str =
-    "it runs an earlier release that does not support this request: upgrade that node";
+/// Why a plain request failed.
+pub(super) enum PlainError {
+    /// The receiver runs an earlier release, which does not know the path of the request.
+    UnknownPath { target: String },
+    /// Any other failure.
+    Network(NetworkError),
+}
+
+impl From<NetworkError> for PlainError {
+    fn from(error: NetworkError) -> Self {
+        Self::Network(error)
+    }
+}
+
+impl From<PlainError> for NetworkError {
+    fn from(error: PlainError) -> Self {
+        match error {
+            PlainError::UnknownPath { target } => {
+                let reason =
+                    "it runs an earlier release that does not support this request: upgrade that node";
+                Self::Refused { target, reason: reason.to_owned() }
+            }
+            PlainError::Network(error) => error,
+        }
+    }
+}
 
 impl PlainRequest<'_> {
     /// Sends the request on a connection of `connections` or a new one, and returns the answer.
     ///
     /// # Errors
-    /// [`NetworkError::Refused`] if the receiver is a node and does not accept the request.
+    /// If the receiver is a node and does not accept the request, [`PlainError::UnknownPath`] or
+    /// [`NetworkError::Refused`].
     pub(super) async fn send(
         self,
         dialer: Dialer,
         options: &HttpOptions,
         within: Duration,
         connections: Option<&Connections>,
-    ) -> Result<Bytes, NetworkError> {
+    ) -> Result<Bytes, PlainError> {
         let target = self.target;
         let address = self.address;
         let mut open = match connections.and_then(|connections| connections.take(address)) {
@@ -89,7 +113,7 @@ impl PlainRequest<'_> {
                     "connected, but got no response within {}: is a node listening there?",
                     HumanTime(within)
                 );
-                Err(NetworkError::unreachable_because(target, reason))
+                Err(NetworkError::unreachable_because(target, reason).into())
             });
         if answer.is_ok()
             && let Some(connections) = connections
@@ -99,20 +123,20 @@ impl PlainRequest<'_> {
         answer
     }
 
-    async fn exchange(self, sender: &mut http2::SendRequest<Full<Bytes>>) -> Result<Bytes, NetworkError> {
-        let Self { path, target, address, body, max_answer, meant, authorization } = self;
+    async fn exchange(self, sender: &mut http2::SendRequest<Full<Bytes>>) -> Result<Bytes, PlainError> {
+        let Self { path, target, address, body, max_answer, recipient, authorization } = self;
         let mut request = connect::post(target, address, path, authorization, Full::new(Bytes::from(body)))?;
         request.headers_mut().insert(VERSION_HEADER, WIRE_VERSION.into());
-        if let Some(meant) = &meant {
-            meant.write(request.headers_mut());
+        if let Some(recipient) = &recipient {
+            recipient.write(request.headers_mut());
         }
         let response = sender.send_request(request).await.map_err(|e| connect::not_a_node(target, &e))?;
         let status = response.status();
         if !response.headers().contains_key(VERSION_HEADER) {
-            return Err(connect::another_server(target, status, path));
+            return Err(connect::another_server(target, status, path).into());
         }
-        if let Some((meant, found)) = meant.zip(NodeName::read(response.headers())) {
-            meant.judge(&found).map_err(|reason| NetworkError::unreachable_because(target, reason))?;
+        if let Some((recipient, found)) = recipient.zip(NodeName::read(response.headers())) {
+            recipient.check(&found).map_err(|reason| NetworkError::unreachable_because(target, reason))?;
         }
         let body = Limited::new(response.into_body(), max_answer)
             .collect()
@@ -122,10 +146,10 @@ impl PlainRequest<'_> {
         if status.is_success() {
             return Ok(body);
         }
-        let reason = match status {
-            StatusCode::NOT_FOUND => UNKNOWN_PATH.to_owned(),
-            _ => String::from_utf8_lossy(&body).trim_end().to_owned(),
-        };
-        Err(NetworkError::Refused { target: target.to_owned(), reason })
+        if status == StatusCode::NOT_FOUND {
+            return Err(PlainError::UnknownPath { target: target.to_owned() });
+        }
+        let reason = String::from_utf8_lossy(&body).trim_end().to_owned();
+        Err(NetworkError::Refused { target: target.to_owned(), reason }.into())
     }
 }

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
+use futures::{FutureExt, TryFutureExt};
 use openraft_adapters::NetworkError;
 use openraft_engine::{ClusterVersion, StoreId};
 use parking_lot::Mutex;
@@ -182,10 +182,10 @@ impl Route {
             address: &self.address,
             body,
             max_answer: self.options().max_append_bytes as usize,
-            meant: None,
+            recipient: None,
             authorization: self.shared.authorization(),
         };
-        request.send(self.shared.dialer(), self.options(), within, None).boxed()
+        request.send(self.shared.dialer(), self.options(), within, None).err_into().boxed()
     }
 
     /// The control connection, which is opened if there is none. The attempt continues even if the caller

@@ -8,12 +8,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::HeaderValue;
-use openraft_adapters::NetworkError;
 use openraft_engine::ClusterVersion;
 use parking_lot::Mutex;
 
 use super::dialer::Dialer;
-use super::plain::{Connections, PlainRequest};
+use super::plain::{Connections, PlainError, PlainRequest};
 use crate::options::{HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tokens::TokenSet;
 use crate::transfers::SnapshotTransfers;
@@ -57,7 +56,7 @@ impl SharedClient {
         self.tokens.lock().as_ref().map(TokenSet::authorization)
     }
 
-    /// Sends a plain request to `path`, and returns the response. If `meant` names the recipient, the
+    /// Sends a plain request to `path`, and returns the response. If `recipient` names the recipient, the
     /// connection is kept for reuse.
     pub(super) fn ask<'a>(
         &'a self,
@@ -65,12 +64,12 @@ impl SharedClient {
         target: &'a str,
         address: &'a str,
         body: Vec<u8>,
-        meant: Option<NodeName>,
-    ) -> BoxFuture<'a, Result<Bytes, NetworkError>> {
-        let connections = meant.is_some().then_some(&self.connections);
+        recipient: Option<NodeName>,
+    ) -> BoxFuture<'a, Result<Bytes, PlainError>> {
+        let connections = recipient.is_some().then_some(&self.connections);
         let max_answer = MAX_SMALL_FRAME_BYTES as usize;
         let authorization = self.authorization();
-        let request = PlainRequest { path, target, address, body, max_answer, meant, authorization };
+        let request = PlainRequest { path, target, address, body, max_answer, recipient, authorization };
         request.send(self.dialer(), &self.options, self.options.form_timeout, connections).boxed()
     }
 }

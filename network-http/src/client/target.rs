@@ -31,7 +31,7 @@ pub(crate) trait Target: Send + Sync {
     ///
     /// # Errors
     /// If the frame cannot be understood.
-    fn judge_reply(&self, frame: &Frame) -> Result<Result<StoreId, Refusal>, PayloadError>;
+    fn check_reply(&self, frame: &Frame) -> Result<Result<StoreId, Refusal>, PayloadError>;
 }
 
 /// Fallback addresses for nodes that do not answer at their address in the membership.
@@ -73,8 +73,8 @@ impl<C: RaftTypeConfig> Target for TargetNode<C> {
         Ok(wire::to_versioned_frame(Kind::Hello, WIRE_VERSION, &Hello::new(me, self.node_id)))
     }
 
-    fn judge_reply(&self, frame: &Frame) -> Result<Result<StoreId, Refusal>, PayloadError> {
-        Ok(match handshake::judge_reply(self.node_id, frame)? {
+    fn check_reply(&self, frame: &Frame) -> Result<Result<StoreId, Refusal>, PayloadError> {
+        Ok(match handshake::check_reply(self.node_id, frame)? {
             HelloOutcome::Accepted(peer) => Ok(peer.store_id),
             HelloOutcome::Refused(refusal) => Err(refusal),
         })

@@ -44,7 +44,7 @@ impl Guard {
     ///
     /// # Errors
     /// The reason to send to the caller, if it is refused.
-    pub(super) fn judge(&self, path: &str, headers: &HeaderMap) -> Result<(), String> {
+    pub(super) fn check(&self, path: &str, headers: &HeaderMap) -> Result<(), String> {
         let known = wire::known_version(headers);
         // A new cluster requires the token from the start, unless one of its nodes runs an earlier release.
         let bootstraps_with_token = path == FORM_PATH && self.sends_token() && known >= ClusterVersion::TOKEN;
@@ -101,7 +101,7 @@ impl Guard {
                 Some(tokens) => tokens.changed().left_future(),
                 None => future::pending().right_future(),
             };
-            if let Err(reason) = self.judge(kind.path(), headers) {
+            if let Err(reason) = self.check(kind.path(), headers) {
                 return reason;
             }
             tokio::select! {
@@ -150,7 +150,7 @@ mod tests {
             (true, GROUP_PATH, new, Some("a-token-of-another-cluster"), Some("does not accept your token")),
         ] {
             guard.demand(demanded);
-            match (guard.judge(path, &headers(known, token)), words) {
+            match (guard.check(path, &headers(known, token)), words) {
                 (Ok(()), None) => {}
                 (Err(reason), Some(words)) if reason.contains(words) => {}
                 (checked, _) => panic!("{demanded} {path} {known} {token:?} gives {checked:?}"),

@@ -52,7 +52,7 @@ impl Origin {
     ///
     /// # Errors
     /// The refusal to send, if it is not.
-    pub(super) fn judge_certificate(&self, node_id: impl NodeId, cluster: &str) -> Result<(), Refusal> {
+    pub(super) fn check_certificate(&self, node_id: impl NodeId, cluster: &str) -> Result<(), Refusal> {
         let Some(peer_certificate) = &self.peer_certificate else { return Ok(()) };
         peer_certificate
             .is_of_node("your", &node_id, cluster)

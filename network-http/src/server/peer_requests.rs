@@ -38,7 +38,7 @@ pub(super) async fn serve_peer(
         Err((StatusCode::METHOD_NOT_ALLOWED, "this path is for nodes only, and requires POST\n".to_owned()))
     } else if let Some(message) = other_version(&request) {
         Err((StatusCode::BAD_REQUEST, message))
-    } else if let Err(reason) = server.guard.judge(request.uri().path(), request.headers()) {
+    } else if let Err(reason) = server.guard.check(request.uri().path(), request.headers()) {
         refuse_token(request, &server, &origin, reason).await
     } else if let Some(kind) = StreamKind::from_path(request.uri().path()) {
         Ok(stream::open(kind, request, server, origin))
@@ -87,7 +87,7 @@ async fn serve_plain(
         JOIN_PATH => {
             let body = read(body, server).await?;
             // The token may have become required while the body arrived.
-            let token = server.guard.judge(JOIN_PATH, headers);
+            let token = server.guard.check(JOIN_PATH, headers);
             peers.join(&body, known, origin, token).await.map_err(|e| undecodable("join", &e))?.into()
         }
         GROUP_PATH => {

@@ -57,13 +57,13 @@ pub(super) trait PeerService: Send + Sync {
         token: Result<(), String>,
     ) -> Result<Vec<u8>, String>;
 
-    /// `meant` is the node that the request's headers name.
+    /// `recipient` is the node that the request's headers name.
     async fn about_group(
         &self,
         body: &[u8],
         known: ClusterVersion,
         origin: &Origin,
-        meant: Option<NodeName>,
+        recipient: Option<NodeName>,
     ) -> Result<GroupAnswer, String>;
 
     async fn repair(&self, body: &[u8], known: ClusterVersion, origin: &Origin) -> Result<Bytes, String>;

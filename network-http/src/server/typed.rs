@@ -57,9 +57,9 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         let version = self.raft.version();
         let running = version.is_some();
         let cluster = version.unwrap_or(ClusterVersion::FIRST);
-        let peer = handshake::judge_hello(&me, running, hello)
-            .and_then(|peer| handshake::judge_version(known, cluster).map(|()| peer))?;
-        origin.judge_certificate(peer.node_id, &me.cluster_name)?;
+        let peer = handshake::check_hello(&me, running, hello)
+            .and_then(|peer| handshake::check_version(known, cluster).map(|()| peer))?;
+        origin.check_certificate(peer.node_id, &me.cluster_name)?;
         let reply = wire::to_versioned_frame(
             Kind::HelloReply,
             WIRE_VERSION,
@@ -71,7 +71,7 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
     fn record_refused_hello(&self, hello: &Frame, origin: &Origin) {
         let me = self.identity.identity();
         if let Some(call) = handshake::member_call(&me, hello)
-            && origin.judge_certificate(call.from, &call.cluster_name).is_ok()
+            && origin.check_certificate(call.from, &call.cluster_name).is_ok()
         {
             self.raft.record_member_call(call);
         }
@@ -79,7 +79,7 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
 
     async fn form(&self, body: &[u8], origin: &Origin) -> Result<Vec<u8>, String> {
         let request: FormRequest<C::NodeId> = codec::decode_value(body)?;
-        let reply = match origin.judge_certificate(request.from.node_id, &request.cluster_name) {
+        let reply = match origin.check_certificate(request.from.node_id, &request.cluster_name) {
             Ok(()) => self.formation.form(request).await,
             Err(Refusal { reason, .. }) => FormReply::Refused { reason },
         };
@@ -97,8 +97,8 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         let cluster = self.raft.get().map_or(ClusterVersion::FIRST, |raft| raft.cluster_version());
         let checked = token
             .map_err(|reason| Refusal { reason, lasting: true })
-            .and_then(|()| handshake::judge_version(known, cluster))
-            .and_then(|()| origin.judge_certificate(request.from.node_id, &request.cluster_name));
+            .and_then(|()| handshake::check_version(known, cluster))
+            .and_then(|()| origin.check_certificate(request.from.node_id, &request.cluster_name));
         let reply = match checked {
             Ok(()) => self.join.join(request).await,
             Err(Refusal { reason, .. }) => JoinReply::Refused { reason },
@@ -111,12 +111,12 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         body: &[u8],
         known: ClusterVersion,
         origin: &Origin,
-        meant: Option<NodeName>,
+        recipient: Option<NodeName>,
     ) -> Result<GroupAnswer, String> {
         let request: GroupRequest<C::NodeId, C::Node> = codec::decode_value(body)?;
         let me = self.identity.identity();
         let own_name = NodeName::of(&me);
-        match meant.as_ref().map_or(Ok(()), |meant| meant.judge(&own_name)) {
+        match recipient.as_ref().map_or(Ok(()), |recipient| recipient.check(&own_name)) {
             // A different cluster name means that the address is permanently wrong, so the caller may give up.
             Err(_) if request.cluster_name != me.cluster_name => {
                 let reason = handshake::other_name(&me.cluster_name, &request.cluster_name);
@@ -129,14 +129,14 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
             Ok(()) => {}
         }
         let cluster = self.raft.version().unwrap_or(ClusterVersion::FIRST);
-        let checked = handshake::judge_version(known, cluster)
-            .and_then(|()| origin.judge_certificate(request.from.node_id, &request.cluster_name));
+        let checked = handshake::check_version(known, cluster)
+            .and_then(|()| origin.check_certificate(request.from.node_id, &request.cluster_name));
         let reply = match (checked, self.raft.group_server()) {
             (Ok(()), Some(groups)) => groups.answer(request).await,
             (Ok(()), None) => GroupReply::NotNow { reason: "this node has no groups yet".to_owned() },
             (Err(Refusal { reason, .. }), _) => GroupReply::Refused { reason },
         };
-        let reply = if meant.is_some() { reply } else { reply.for_release_0_2() };
+        let reply = if recipient.is_some() { reply } else { reply.for_release_0_2() };
         Ok(GroupAnswer::Reply(wire::to_payload(&reply), Some(own_name)))
     }
 
@@ -145,9 +145,9 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         let RepairRequest::<C::NodeId> { hello, group, wanted } = codec::decode_value(body)?;
         let me = self.identity.identity();
         let cluster = self.raft.version();
-        let checked = handshake::judge_peer(&me, cluster.is_some(), &hello)
-            .and_then(|peer| handshake::judge_version(known, cluster.unwrap_or_default()).map(|()| peer))
-            .and_then(|peer| origin.judge_certificate(peer.node_id, &me.cluster_name).map(|()| peer));
+        let checked = handshake::check_peer(&me, cluster.is_some(), &hello)
+            .and_then(|peer| handshake::check_version(known, cluster.unwrap_or_default()).map(|()| peer))
+            .and_then(|peer| origin.check_certificate(peer.node_id, &me.cluster_name).map(|()| peer));
         let from = match &wanted {
             Wanted::Entries(request) => request.from,
             Wanted::Snapshot(request) => request.from,

@@ -124,11 +124,11 @@ fn payload(input: &[u8]) -> Result<Vec<u8>, String> {
     let frame = Frame { group: FIRST_GROUP, kind, request_id: 0, payload: Bytes::copy_from_slice(payload) };
     let again = match kind {
         Kind::Hello => {
-            let _ = handshake::judge_hello(&identity(), true, &frame);
+            let _ = handshake::check_hello(&identity(), true, &frame);
             versioned::<Hello<u64>>(&frame)
         }
         Kind::HelloReply => {
-            let _ = handshake::judge_reply(2u64, &frame);
+            let _ = handshake::check_reply(2u64, &frame);
             versioned::<HelloReply<u64>>(&frame)
         }
         Kind::Vote => plain::<VoteRequest<u64>>(&frame),

@@ -46,7 +46,7 @@ struct Watched {
 
 impl Watched {
     /// Withdraws trust if `authorities` would not accept the connection. Returns whether this call did so.
-    fn judge(&self, authorities: &Authorities) -> bool {
+    fn withdraw_if_untrusted(&self, authorities: &Authorities) -> bool {
         let withdraws = !self.accepted.passes(authorities) && !self.withdrawn.swap(true, Ordering::SeqCst);
         if withdraws {
             self.waiting.iter().for_each(AtomicWaker::wake);
@@ -81,7 +81,7 @@ impl OpenConnections {
         // A handshake uses the CAs from when it started, and the other side can drag it out until after a
         // reload.
         if let Some(trusted) = trusted {
-            watched.judge(&trusted);
+            watched.withdraw_if_untrusted(&trusted);
         }
         Trust { watched, key, all: self.clone() }
     }
@@ -92,7 +92,7 @@ impl OpenConnections {
         open.trusted = Some(authorities.clone());
         let all: Vec<_> = open.connections.values().cloned().collect();
         drop(open);
-        all.iter().filter(|watched| watched.judge(authorities)).count()
+        all.iter().filter(|watched| watched.withdraw_if_untrusted(authorities)).count()
     }
 
     /// Stops checking newly added connections, because the new CAs must not close any.

@@ -53,7 +53,7 @@ impl NodeName {
     ///
     /// # Errors
     /// The reason to report to the caller, if it is not.
-    pub(crate) fn judge(&self, found: &Self) -> Result<(), String> {
+    pub(crate) fn check(&self, found: &Self) -> Result<(), String> {
         if self.cluster == NO_CLUSTER {
             Err("you are not in a cluster yet".to_owned())
         } else if found.cluster == NO_CLUSTER {
@@ -103,11 +103,11 @@ mod tests {
             ((Some(5), Some(2)), (None, Some(2)), Some("it is not in a cluster")),
             ((None, Some(2)), (None, Some(2)), Some("you are not in a cluster")),
         ];
-        for (meant, found, words) in table {
-            match (named(meant.0, meant.1).judge(&named(found.0, found.1)), words) {
+        for (recipient, found, words) in table {
+            match (named(recipient.0, recipient.1).check(&named(found.0, found.1)), words) {
                 (Ok(()), None) => {}
                 (Err(reason), Some(words)) if reason.contains(words) => {}
-                (checked, _) => panic!("{meant:?} and {found:?} give {checked:?}"),
+                (checked, _) => panic!("{recipient:?} and {found:?} give {checked:?}"),
             }
         }
     }

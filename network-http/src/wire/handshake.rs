@@ -27,7 +27,7 @@ impl Refusal {
 }
 
 /// Fails with a permanent refusal.
-fn lasting<T>(reason: String) -> Result<T, Refusal> {
+fn permanent<T>(reason: String) -> Result<T, Refusal> {
     Err(Refusal { reason, lasting: true })
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn may_speak<NID: NodeId>(peer: Replica<NID>, group: u64, stated: Rep
 ///
 /// # Errors
 /// The refusal to send, if it does not.
-pub(crate) fn judge_version(known: ClusterVersion, cluster: ClusterVersion) -> Result<(), Refusal> {
+pub(crate) fn check_version(known: ClusterVersion, cluster: ClusterVersion) -> Result<(), Refusal> {
     if known >= cluster {
         return Ok(());
     }
@@ -59,47 +59,47 @@ pub(crate) fn judge_version(known: ClusterVersion, cluster: ClusterVersion) -> R
 ///
 /// # Errors
 /// The refusal to send, if it is not.
-pub(crate) fn judge_hello<NID: NodeId>(
+pub(crate) fn check_hello<NID: NodeId>(
     me: &Identity<NID>,
     running: bool,
     frame: &Frame,
 ) -> Result<Replica<NID>, Refusal> {
     if frame.kind != Kind::Hello {
-        return lasting(format!("the first frame is {:?}, not a hello", frame.kind));
+        return permanent(format!("the first frame is {:?}, not a hello", frame.kind));
     }
     let (version, rest) = match wire::split_version(frame) {
         Ok(split) => split,
-        Err(error) => return lasting(error.to_string()),
+        Err(error) => return permanent(error.to_string()),
     };
     if version != WIRE_VERSION {
-        return lasting(wire::other_version(version));
+        return permanent(wire::other_version(version));
     }
     match wire::from_versioned(frame.kind, rest) {
-        Ok(hello) => judge_peer(me, running, &hello),
-        Err(error) => lasting(error.to_string()),
+        Ok(hello) => check_peer(me, running, &hello),
+        Err(error) => permanent(error.to_string()),
     }
 }
 
-/// Like [`judge_hello`], for a hello that is already decoded.
+/// Like [`check_hello`], for a hello that is already decoded.
 ///
 /// # Errors
 /// The refusal to send, if the sender is not acceptable.
-pub(crate) fn judge_peer<NID: NodeId>(
+pub(crate) fn check_peer<NID: NodeId>(
     me: &Identity<NID>,
     running: bool,
     hello: &Hello<NID>,
 ) -> Result<Replica<NID>, Refusal> {
     if hello.cluster_name != me.cluster_name {
-        return lasting(other_name(&me.cluster_name, &hello.cluster_name));
+        return permanent(other_name(&me.cluster_name, &hello.cluster_name));
     }
     if hello.to != me.replica.node_id {
-        return lasting(format!(
+        return permanent(format!(
             "it is node {}, not node {}: this address belongs to a different node",
             me.replica.node_id, hello.to
         ));
     }
     if hello.from.node_id == me.replica.node_id {
-        return lasting(if hello.from.store_id == me.replica.store_id {
+        return permanent(if hello.from.store_id == me.replica.store_id {
             format!(
                 "node {} got a connection from itself, or from a copy of its directory",
                 hello.from.node_id
@@ -111,7 +111,7 @@ pub(crate) fn judge_peer<NID: NodeId>(
     match (me.cluster_id, hello.cluster_id) {
         (None, _) => temporary("it is not in a cluster yet"),
         (_, None) => temporary("you are not in a cluster yet"),
-        (Some(mine), Some(theirs)) if mine != theirs => lasting(format!(
+        (Some(mine), Some(theirs)) if mine != theirs => permanent(format!(
             "it is in cluster {mine}, but you are in {theirs}: two clusters share a name, because they were \
              bootstrapped with different lists or directories, or one was recovered from the other"
         )),
@@ -141,7 +141,7 @@ pub(crate) fn member_call<NID: NodeId>(me: &Identity<NID>, frame: &Frame) -> Opt
     let Hello::<NID> { to, cluster_id, cluster_name, .. } = wire::from_versioned(frame.kind, rest).ok()?;
     let is_for_me = to == me.replica.node_id && cluster_name == me.cluster_name;
     let member = Identity { replica: Replica { node_id: to, ..me.replica }, cluster_id, cluster_name };
-    let from = judge_hello(&member, true, frame).ok()?.node_id;
+    let from = check_hello(&member, true, frame).ok()?.node_id;
     Some(MemberCall { from, to, cluster_id: cluster_id?, cluster_name: member.cluster_name, is_for_me })
 }
 
@@ -160,29 +160,38 @@ pub(crate) enum HelloOutcome<NID> {
     Refused(Refusal),
 }
 
+impl<NID> HelloOutcome<NID> {
+    /// The client itself rejects the reply. That counts as a permanent refusal.
+    fn rejected(reason: String) -> Self {
+        Self::Refused(Refusal { reason, lasting: true })
+    }
+}
+
 /// On the client, checks that the reply to its hello accepts it, and comes from `target`.
 ///
 /// # Errors
 /// If the answer cannot be understood.
-pub(crate) fn judge_reply<NID: NodeId>(
+pub(crate) fn check_reply<NID: NodeId>(
     target: NID,
     frame: &Frame,
 ) -> Result<HelloOutcome<NID>, PayloadError> {
-    let lasting = |reason: String| Ok(HelloOutcome::Refused(Refusal { reason, lasting: true }));
     if frame.kind != Kind::HelloReply {
-        return lasting(format!("it answered the hello with a frame of kind {:?}", frame.kind));
+        return Ok(HelloOutcome::rejected(format!(
+            "it answered the hello with a frame of kind {:?}",
+            frame.kind
+        )));
     }
     let (version, rest) = wire::split_version(frame)?;
     match wire::from_versioned(frame.kind, rest)? {
         HelloReply::Refused { reason, lasting } => Ok(HelloOutcome::Refused(Refusal { reason, lasting })),
-        HelloReply::Accepted { .. } if version != WIRE_VERSION => lasting(format!(
+        HelloReply::Accepted { .. } if version != WIRE_VERSION => Ok(HelloOutcome::rejected(format!(
             "it answered in wire format version {version}, but this node speaks version {WIRE_VERSION}: run \
              the same version of this library on all nodes"
-        )),
-        HelloReply::Accepted { from } if from.node_id != target => lasting(format!(
+        ))),
+        HelloReply::Accepted { from } if from.node_id != target => Ok(HelloOutcome::rejected(format!(
             "node {} answered instead of node {target}: check the addresses in the list of nodes",
             from.node_id
-        )),
+        ))),
         HelloReply::Accepted { from } => Ok(HelloOutcome::Accepted(from)),
     }
 }
@@ -215,7 +224,7 @@ mod tests {
     #[test]
     fn a_peer_of_the_same_cluster_is_accepted() {
         let frame = frame(Kind::Hello, WIRE_VERSION, &hello());
-        assert_eq!(judge_hello(&me(), true, &frame), Ok(replica(1, 11)));
+        assert_eq!(check_hello(&me(), true, &frame), Ok(replica(1, 11)));
     }
 
     #[test]
@@ -234,7 +243,7 @@ mod tests {
             (changed(|h| h.from = replica(2, 22)), "from itself", true),
         ];
         for (hello, words, lasting) in table {
-            let refusal = judge_hello(&me(), true, &frame(Kind::Hello, WIRE_VERSION, &hello)).unwrap_err();
+            let refusal = check_hello(&me(), true, &frame(Kind::Hello, WIRE_VERSION, &hello)).unwrap_err();
             assert!(refusal.reason.contains(words), "{refusal:?} should say {words:?}");
             assert_eq!(refusal.lasting, lasting, "{refusal:?}");
         }
@@ -244,8 +253,8 @@ mod tests {
     fn a_node_that_is_not_formed_or_not_started_asks_for_patience() {
         let frame = frame(Kind::Hello, WIRE_VERSION, &hello());
         let unformed = Identity { cluster_id: None, ..me() };
-        assert!(!judge_hello(&unformed, true, &frame).unwrap_err().lasting);
-        assert!(!judge_hello(&me(), false, &frame).unwrap_err().lasting);
+        assert!(!check_hello(&unformed, true, &frame).unwrap_err().lasting);
+        assert!(!check_hello(&me(), false, &frame).unwrap_err().lasting);
     }
 
     #[test]
@@ -272,7 +281,7 @@ mod tests {
     #[test]
     fn another_wire_version_is_refused_before_the_hello_is_read() {
         let frame = frame(Kind::Hello, WIRE_VERSION + 1, &"whatever a later version may say");
-        let refusal = judge_hello(&me(), true, &frame).unwrap_err();
+        let refusal = check_hello(&me(), true, &frame).unwrap_err();
         let (mine, theirs) = (WIRE_VERSION, WIRE_VERSION + 1);
         let words = format!("wire format version {mine}, but you speak version {theirs}");
         assert!(refusal.reason.contains(&words), "{refusal:?}");
@@ -281,8 +290,8 @@ mod tests {
     #[test]
     fn the_client_takes_no_answer_from_another_node() {
         let accepted = |from| frame(Kind::HelloReply, WIRE_VERSION, &HelloReply::Accepted { from });
-        assert_eq!(judge_reply(2, &accepted(replica(2, 22))), Ok(HelloOutcome::Accepted(replica(2, 22))));
-        let Ok(HelloOutcome::Refused(refusal)) = judge_reply(2u64, &accepted(replica(3, 33))) else {
+        assert_eq!(check_reply(2, &accepted(replica(2, 22))), Ok(HelloOutcome::Accepted(replica(2, 22))));
+        let Ok(HelloOutcome::Refused(refusal)) = check_reply(2u64, &accepted(replica(3, 33))) else {
             panic!()
         };
         assert!(refusal.reason.contains("node 3 answered instead of node 2"), "{refusal:?}");
@@ -293,6 +302,6 @@ mod tests {
         let reply = HelloReply::<u64>::Refused { reason: "too old".to_owned(), lasting: true };
         let frame = frame(Kind::HelloReply, WIRE_VERSION + 1, &reply);
         let expected = Refusal { reason: "too old".to_owned(), lasting: true };
-        assert_eq!(judge_reply(2, &frame), Ok(HelloOutcome::Refused(expected)));
+        assert_eq!(check_reply(2, &frame), Ok(HelloOutcome::Refused(expected)));
     }
 }
