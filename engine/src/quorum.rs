@@ -32,7 +32,7 @@ pub fn committed<NID: Ord, T: Ord + Copy>(
     top: T,
     mut reached: impl FnMut(&NID) -> Option<T>,
 ) -> Option<T> {
-    let mut least = Some(top);
+    let mut lowest = Some(top);
     for set in sets.iter().filter(|set| !set.is_empty()) {
         // This runs for every acknowledgement, so it allocates memory only if a set has more than seven
         // voters.
@@ -51,9 +51,9 @@ pub fn committed<NID: Ord, T: Ord + Copy>(
         values.sort_unstable();
         // The values are in ascending order. So the value at n - majority(n), and those after it, are a
         // majority that has reached at least this value.
-        least = least.min(values[values.len() - majority(values.len())]);
+        lowest = lowest.min(values[values.len() - majority(values.len())]);
     }
-    least
+    lowest
 }
 
 /// The result of an election. `answer` returns a voter's reply: granted, refused, or none yet.

@@ -42,8 +42,8 @@ pub(crate) fn read(
                     format!("a record before entry {next} of group {group} has a bad checksum"),
                 )
             });
-            let of_group = |head: &[u8; HEAD]| head[24..] == group.to_le_bytes();
-            let Some(found) = window.find(at.saturating_add(1), &[Kind::Entries, Kind::Moved], of_group)?
+            let kinds = [Kind::Entries, Kind::Moved];
+            let Some(found) = window.find(at.saturating_add(1), &kinds, |head| is_of_group(head, group))?
             else {
                 break;
             };
@@ -69,6 +69,11 @@ pub(crate) fn read(
         at += (HEAD + body.len()) as u64;
     }
     if damage.is_some() { lost(next..end, damage, out.len() > start) } else { Ok(next) }
+}
+
+/// Whether the encoded record header `head` names `group`. Does not verify the checksum.
+fn is_of_group(head: &[u8; HEAD], group: u64) -> bool {
+    head[24..] == group.to_le_bytes()
 }
 
 /// The point from which to scan for entry `index`, and the end of the entries that the scan can find.

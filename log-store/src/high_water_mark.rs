@@ -28,16 +28,16 @@ use crate::sectors::{self, BLOCK};
 /// be in progress when this time expires.
 const SYNCED_AFTER: Duration = Duration::from_millis(80);
 
-/// How far a log reaches: its last round. The default is for a log without any rounds.
+/// Identifies a round, and orders it among the others. The default stands for a log without any rounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Reach {
+pub(crate) struct RoundId {
     /// The number of the segment.
     pub(crate) segment: u64,
     /// The ordinal of the round in it.
     pub(crate) round: u32,
 }
 
-impl Reach {
+impl RoundId {
     /// The record for one of the two files.
     pub(crate) fn encode(self) -> [u8; HEAD] {
         self.seal(Seed::default())
@@ -66,7 +66,7 @@ struct Slot {
     /// `None` if it is missing, has the wrong length, or cannot be read.
     file: Option<Arc<dyn SegmentFile>>,
     /// The round that it records, unless it is corrupt.
-    reach: Option<Reach>,
+    last_round: Option<RoundId>,
     /// Whether it was written since its last sync.
     is_unsynced: bool,
 }
@@ -76,19 +76,19 @@ impl Slot {
         let file = match disk.open(id) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(Self { id, file: None, reach: None, is_unsynced: false });
+                return Ok(Self { id, file: None, last_round: None, is_unsynced: false });
             }
             Err(error) => return Err(read_failed(disk, id, error)),
         };
         let mut record = [0; HEAD];
         let is_readable = file.len() >= HEAD as u64
             && sectors::read_around(&*file, &mut record, 0).map_err(|e| read_failed(disk, id, e))?.is_empty();
-        let reach = Reach::decode(&record);
-        if reach.is_none() {
+        let last_round = RoundId::decode(&record);
+        if last_round.is_none() {
             tracing::warn!(file = disk.name(id), "one of the log's two high-water mark files is corrupt");
         }
         let file = (is_readable && file.len() == BLOCK as u64).then_some(file);
-        Ok(Self { id, file, reach, is_unsynced: false })
+        Ok(Self { id, file, last_round, is_unsynced: false })
     }
 }
 
@@ -115,29 +115,29 @@ impl HighWaterMark {
     }
 
     /// The last round that is known to have been synced. `None` if both files are missing or corrupt.
-    pub(crate) fn reach(&self) -> Option<Reach> {
-        self.slots[0].reach.max(self.slots[1].reach)
+    pub(crate) fn last_round(&self) -> Option<RoundId> {
+        self.slots[0].last_round.max(self.slots[1].last_round)
     }
 
-    /// Whether both files are intact, and the newer one records `reach`.
-    pub(crate) fn is_at(&self, reach: Reach) -> bool {
-        self.reach() == Some(reach)
-            && self.slots.iter().all(|slot| slot.file.is_some() && slot.reach.is_some())
+    /// Whether both files are intact, and the newer one records `last_round`.
+    pub(crate) fn is_at(&self, last_round: RoundId) -> bool {
+        self.last_round() == Some(last_round)
+            && self.slots.iter().all(|slot| slot.file.is_some() && slot.last_round.is_some())
     }
 
-    /// Records `reach`, which must be durable, in the file that is further behind. The record is durable after
-    /// [`sync`](Self::sync).
-    pub(crate) fn advance(&mut self, reach: Reach) -> Result<(), Halt> {
-        self.write(self.behind(), reach)
+    /// Records `last_round`, which must be durable, in the file that is further behind. The record is
+    /// durable after [`sync`](Self::sync).
+    pub(crate) fn advance(&mut self, last_round: RoundId) -> Result<(), Halt> {
+        self.write(self.behind(), last_round)
     }
 
-    /// Records `reach`, which must be durable, in both files, and syncs them.
-    pub(crate) fn settle(&mut self, reach: Reach) -> Result<(), Halt> {
+    /// Records `last_round`, which must be durable, in both files, and syncs them.
+    pub(crate) fn settle(&mut self, last_round: RoundId) -> Result<(), Halt> {
         // The newer file goes last. It may have to be recreated, and until the other one is durable it holds the
         // only copy of the high-water mark.
         let behind = self.behind();
         for slot in [behind, 1 - behind] {
-            self.write(slot, reach)?;
+            self.write(slot, last_round)?;
             self.sync()?;
         }
         Ok(())
@@ -154,10 +154,10 @@ impl HighWaterMark {
 
     /// The slot with the older record, or the first one if they are equal.
     fn behind(&self) -> usize {
-        if self.slots[1].reach < self.slots[0].reach { 1 } else { 0 }
+        if self.slots[1].last_round < self.slots[0].last_round { 1 } else { 0 }
     }
 
-    fn write(&mut self, slot: usize, reach: Reach) -> Result<(), Halt> {
+    fn write(&mut self, slot: usize, last_round: RoundId) -> Result<(), Halt> {
         let disk = &*self.disk;
         let slot = &mut self.slots[slot];
         let file = match &slot.file {
@@ -169,9 +169,9 @@ impl HighWaterMark {
         slot.file = Some(file.clone());
         // A whole block, so that the system need not read it first.
         let mut block = [0; BLOCK];
-        block[..HEAD].copy_from_slice(&reach.encode());
+        block[..HEAD].copy_from_slice(&last_round.encode());
         file.write(&block, 0).map_err(|e| write_failed(disk, slot.id, e))?;
-        slot.reach = Some(reach);
+        slot.last_round = Some(last_round);
         slot.is_unsynced = true;
         self.unsynced.get_or_insert_with(Stopwatch::start);
         Ok(())

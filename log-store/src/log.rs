@@ -171,7 +171,9 @@ pub(crate) fn read<C: RaftTypeConfig>(
             let index = group.index.lock();
             if truncations.replace(index.truncations).is_some_and(|before| before != index.truncations) {
                 // What was read so far may have been replaced.
-                (run, next, weight) = (EntryRange::empty(), indexes.start, 0);
+                run = EntryRange::empty();
+                next = indexes.start;
+                weight = 0;
             }
             let first = index.purged.next_index();
             if next < first {

@@ -31,7 +31,7 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// Whether [`make_ready`](Self::make_ready) has nothing to do.
     pub(crate) fn is_ready(&self, len: usize) -> bool {
         self.journal.active.as_ref().is_some_and(|active| active.has_space_for(len))
-            && self.journal.high_water_mark.is_at(self.journal.reach)
+            && self.journal.high_water_mark.is_at(self.journal.last_round)
             && self.check_free_space(len).is_ok()
     }
 
@@ -69,11 +69,11 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// about to rely on that round.
     fn catch_up(&mut self) -> Result<(), Halt> {
         // Until a new mark is durable, only the old high-water mark can reveal the loss after another restart.
-        if self.journal.has_new_mark || self.journal.high_water_mark.is_at(self.journal.reach) {
+        if self.journal.has_new_mark || self.journal.high_water_mark.is_at(self.journal.last_round) {
             return Ok(());
         }
         self.check_free_space(0)?;
-        self.journal.high_water_mark.settle(self.journal.reach)
+        self.journal.high_water_mark.settle(self.journal.last_round)
     }
 
     /// Fails if the disk is too full for `len` bytes. A copy-on-write file system may not notice that until the

@@ -11,7 +11,7 @@ use openraft_adapters::RaftTypeConfig;
 use crate::disk::{Disk, HIGH_WATER_FILES};
 use crate::error::{Damage, OpenError};
 use crate::group::Group;
-use crate::high_water_mark::{HighWaterMark, Reach};
+use crate::high_water_mark::{HighWaterMark, RoundId};
 use crate::journal::{Active, Journal};
 use crate::mark::Mark;
 use crate::replay::Replay;
@@ -44,7 +44,7 @@ pub(crate) fn open<C: RaftTypeConfig>(
         active: None,
         newest: None,
         next_number: 1,
-        reach: Reach::default(),
+        last_round: RoundId::default(),
         high_water_mark: HighWaterMark::read(disk.clone())?,
         mark: Mark::None,
         has_new_mark: false,
@@ -54,7 +54,7 @@ pub(crate) fn open<C: RaftTypeConfig>(
     let mut log = Opened { groups: Groups::new(), journal, damage: Vec::new() };
     let mut segments = log.identify(ids)?;
     // A number is never used twice, even if its segment is lost.
-    let recorded = log.journal.high_water_mark.reach().unwrap_or_default().segment;
+    let recorded = log.journal.high_water_mark.last_round().unwrap_or_default().segment;
     log.journal.next_number =
         segments.last().map_or(0, |last| last.seed.number).max(recorded).saturating_add(1);
     while let Some(newest) = segments.pop() {
@@ -95,7 +95,7 @@ impl<C: RaftTypeConfig> Opened<C> {
                 FileUse::Unknown => {
                     let what = "the segment header is unreadable".to_owned();
                     let damage = Damage { file: name, at: 0, what };
-                    if journal.high_water_mark.reach().is_none() {
+                    if journal.high_water_mark.last_round().is_none() {
                         // There is no way to tell whether this is the newest segment.
                         return Err(damage.into());
                     }
@@ -116,16 +116,16 @@ impl<C: RaftTypeConfig> Opened<C> {
     fn replay(&mut self, segment: &Arc<Segment>, older: &[Arc<Segment>]) -> Result<bool, OpenError> {
         let mut replay = Replay::new(segment.clone(), older);
         let mut rounds = Rounds::new(segment);
-        let high_water_marks = [self.journal.high_water_mark.reach(), segment.read_high_water_mark()?];
+        let high_water_marks = [self.journal.high_water_mark.last_round(), segment.read_high_water_mark()?];
         let mut is_whole = true;
         let end = loop {
             while rounds.next(|found| replay.record(found))? {}
-            let next = Reach { segment: segment.seed.number, round: rounds.ordinal + 1 };
-            let is_named = high_water_marks
+            let next = RoundId { segment: segment.seed.number, round: rounds.ordinal + 1 };
+            let is_next_synced = high_water_marks
                 .into_iter()
                 .flatten()
                 .any(|named| named.segment == next.segment && named >= next);
-            let damage = match rounds.end(is_named)? {
+            let damage = match rounds.end(is_next_synced)? {
                 End::Corrupt(damage) => damage,
                 end => break end,
             };
@@ -134,8 +134,8 @@ impl<C: RaftTypeConfig> Opened<C> {
                 // Without its first round, the whole segment is lost. A truncated file has lost the high-water
                 // mark in its last block, and the separate files may be many rounds behind.
                 let is_truncated =
-                    segment.truncation().is_some() && self.journal.high_water_mark.reach().is_some();
-                let is_shorter = is_named || rounds.ordinal == 0 || is_truncated;
+                    segment.truncation().is_some() && self.journal.high_water_mark.last_round().is_some();
+                let is_shorter = is_next_synced || rounds.ordinal == 0 || is_truncated;
                 self.mark(if is_shorter { Mark::RolledBack } else { Mark::LostVotes }, damage);
                 break End::Torn;
             };
@@ -156,7 +156,7 @@ impl<C: RaftTypeConfig> Opened<C> {
             journal.active = Some(active.map_err(|e| OpenError::io(format!("reading {}", segment.name), e))?);
         }
         journal.newest = Some(segment.seed.number);
-        journal.reach = Reach { segment: segment.seed.number, round: rounds.ordinal };
+        journal.last_round = RoundId { segment: segment.seed.number, round: rounds.ordinal };
         journal.mark = journal.mark.max(replay.mark);
         self.groups = replay.groups;
         Ok(true)
@@ -164,9 +164,9 @@ impl<C: RaftTypeConfig> Opened<C> {
 
     /// Detects the loss of whole segments. [`replay`](Self::replay) has already checked for the lost end of one.
     fn compare_with_high_water_mark(&mut self, is_demanded: bool) {
-        let Journal { disk, high_water_mark, reach, newest, .. } = &self.journal;
-        let (file, what) = match high_water_mark.reach() {
-            Some(named) if named.segment > reach.segment => (
+        let Journal { disk, high_water_mark, last_round, newest, .. } = &self.journal;
+        let (file, what) = match high_water_mark.last_round() {
+            Some(named) if named.segment > last_round.segment => (
                 format!("log segment {}", named.segment),
                 format!("all of its {} write batches are missing", named.round),
             ),

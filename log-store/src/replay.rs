@@ -35,7 +35,7 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
 
     pub(crate) fn record(&mut self, found: FoundRecord<'_>) -> Result<(), OpenError> {
         let FoundRecord { at, head, body } = found;
-        let damaged = |what: String| OpenError::from(self.segment.corruption_at(at, what));
+        let corrupt = |what: String| OpenError::from(self.segment.corruption_at(at, what));
         let group = self.groups.get(&head.group).cloned();
         let group = group.unwrap_or_else(|| Group::new(head.group));
         let first = head.first;
@@ -48,29 +48,29 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
                 return Ok(());
             }
             Kind::Group => {
-                let group = self.group(head.group, head.count as usize, body).map_err(damaged)?;
+                let group = self.group(head.group, head.count as usize, body).map_err(corrupt)?;
                 self.groups.insert(head.group, group);
                 return Ok(());
             }
             Kind::Moved => {
                 if first == end || end > group.state.lock().end_index() {
-                    return Err(damaged("a record rewrites entries that are not in the log".to_owned()));
+                    return Err(corrupt("a record rewrites entries that are not in the log".to_owned()));
                 }
                 self.points += group.index.lock().moved(&written);
                 return Ok(());
             }
             Kind::Entries => {
-                self.points += append(&group, self.heads(at, head, body)?, &written).map_err(damaged)?;
+                self.points += append(&group, self.heads(at, head, body)?, &written).map_err(corrupt)?;
                 self.groups.insert(head.group, group);
                 return Ok(());
             }
-            Kind::Vote => Work::Vote(decode_value(body).map_err(damaged)?),
+            Kind::Vote => Work::Vote(decode_value(body).map_err(corrupt)?),
             Kind::Truncate => Work::Truncate(first),
-            Kind::Purge => Work::Purge(decode_value(body).map_err(damaged)?),
-            Kind::Committed => Work::Committed(decode_value(body).map_err(damaged)?),
+            Kind::Purge => Work::Purge(decode_value(body).map_err(corrupt)?),
+            Kind::Committed => Work::Committed(decode_value(body).map_err(corrupt)?),
             Kind::Remove => Work::Remove,
         };
-        group.change(&work).map_err(|e| damaged(e.to_string()))?;
+        group.change(&work).map_err(|e| corrupt(e.to_string()))?;
         self.points += group.index.lock().publish(&work, &written);
         self.groups.insert(head.group, group);
         Ok(())

@@ -117,14 +117,14 @@ impl<'a> Rounds<'a> {
     }
 
     /// Determines what follows the last intact round. Call this after [`next`](Self::next) has returned false.
-    /// `is_named` says that the high-water mark is at a later round of this segment.
+    /// `is_next_synced` means that the high-water mark is at a later round of this segment.
     ///
     /// # Errors
     /// If the segment cannot be read.
-    pub(crate) fn end(&mut self, is_named: bool) -> Result<End, ReadFailure> {
+    pub(crate) fn end(&mut self, is_next_synced: bool) -> Result<End, ReadFailure> {
         let segment = self.window.segment;
         let next = self.ordinal + 1;
-        if is_named {
+        if is_next_synced {
             return Ok(End::Corrupt(self.corruption_at("a synced write batch is corrupt or missing")));
         }
         let mut newest = None;

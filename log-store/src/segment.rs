@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::disk::SegmentFile;
 use crate::error::{Damage, OpenError, ReadFailure};
-use crate::high_water_mark::Reach;
+use crate::high_water_mark::RoundId;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK, SECTOR, Stamp};
 
@@ -148,20 +148,20 @@ impl Segment {
     pub(crate) fn write_last_block(&self, synced: Option<u32>) -> io::Result<()> {
         let mut block = [0; BLOCK];
         if let Some(round) = synced {
-            block[..HEAD].copy_from_slice(&Reach { segment: self.seed.number, round }.seal(self.seed));
+            block[..HEAD].copy_from_slice(&RoundId { segment: self.seed.number, round }.seal(self.seed));
         }
         block[BLOCK - SECTOR..][..HEAD].copy_from_slice(&self.header(Self::copy_at(self.file.len())));
         self.file.write(&block, self.file.len() - BLOCK as u64)
     }
 
     /// The high-water mark in the last block. `None` if there is none yet, or the block is corrupt or missing.
-    pub(crate) fn read_high_water_mark(&self) -> Result<Option<Reach>, ReadFailure> {
+    pub(crate) fn read_high_water_mark(&self) -> Result<Option<RoundId>, ReadFailure> {
         if self.truncated_from.is_some() || !is_whole(self.file.len()) {
             return Ok(None);
         }
         let mut record = [0; HEAD];
         self.read(&mut record, self.file.len() - BLOCK as u64).map_err(|e| self.failed(e))?;
-        Ok(Reach::open(self.seed, &record))
+        Ok(RoundId::open(self.seed, &record))
     }
 
     /// How much payload the file holds.

@@ -182,7 +182,7 @@ impl<C: RaftTypeConfig> OpenStore<C> {
             format!("writing to the log in {}", dir.display()),
             "it was opened read-only",
         );
-        let has_evidence = journal.high_water_mark.reach().is_some();
+        let has_evidence = journal.high_water_mark.last_round().is_some();
         let read_only = Some(ReadOnly { refusal, _disk: journal.disk });
         Ok(Arc::new(Self { shared, thread: None, read_only, has_evidence }))
     }
@@ -207,7 +207,7 @@ impl<C: RaftTypeConfig> OpenStore<C> {
         let active_bytes = writer.journal.active.as_ref().map_or(0, |active| active.segment.file.len());
         writer.update_size_metrics(active_bytes);
         let shared = writer.shared.clone();
-        let has_evidence = writer.journal.high_water_mark.reach().is_some();
+        let has_evidence = writer.journal.high_water_mark.last_round().is_some();
         let thread = Thread::start("log-writer", Box::new(move || writer.run()));
         let thread = Some(thread.map_err(thread_start_failed)?);
         Ok(Arc::new(Self { shared, thread, read_only: None, has_evidence }))

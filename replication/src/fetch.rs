@@ -64,7 +64,7 @@ impl<C: RaftTypeConfig> LogSource<C> {
         };
         let entries = self.entries_in_memory(plan)?;
         let load = Load { prev, entries };
-        Some(self.judge(&load, plan).map(|()| load))
+        Some(self.check(&load, plan).map(|()| load))
     }
 
     /// Builds the planned message, and reads from the log store what is not in memory.
@@ -92,8 +92,8 @@ impl<C: RaftTypeConfig> LogSource<C> {
             },
         };
         let load = Load { prev, entries };
-        self.judge(&load, &plan)?;
-        self.judge_each(&load)?;
+        self.check(&load, &plan)?;
+        self.check_each(&load)?;
         Ok(Fetched::Load(load))
     }
 
@@ -168,41 +168,44 @@ impl<C: RaftTypeConfig> LogSource<C> {
     /// Checks that these are the planned entries, that they follow `prev`, and that no leader id is greater
     /// than ours. Once this node has lost its leadership, a later leader may replace entries while this task is
     /// still reading them.
-    fn judge(&self, load: &Load<C>, plan: &AppendPlan<C::NodeId>) -> Result<(), FetchError> {
-        let not_ours = |what: &str| {
-            let first = load.entries.first_log_id();
-            let last = load.entries.last_log_id();
-            Err(FetchError::NotOurs(format!(
-                "{what}: {first:?} to {last:?} after {:?}, under leader id {}, for indexes {:?}",
-                load.prev, self.leader_id, plan.entries
-            )))
-        };
+    fn check(&self, load: &Load<C>, plan: &AppendPlan<C::NodeId>) -> Result<(), FetchError> {
+        let Some(mismatch) = self.find_mismatch(load, plan) else { return Ok(()) };
+        let first = load.entries.first_log_id();
+        let last = load.entries.last_log_id();
+        Err(FetchError::NotOurs(format!(
+            "{mismatch}: {first:?} to {last:?} after {:?}, under leader id {}, for indexes {:?}",
+            load.prev, self.leader_id, plan.entries
+        )))
+    }
+
+    /// The first reason why `load` fails [`check`](Self::check), if there is one.
+    fn find_mismatch(&self, load: &Load<C>, plan: &AppendPlan<C::NodeId>) -> Option<&'static str> {
         if load.prev.next_index() != plan.entries.start {
-            return not_ours("the previous log id does not precede the first entry");
+            return Some("the previous log id does not precede the first entry");
         }
         if load.last().is_some_and(|last| last.leader_id > self.leader_id)
             || load.prev.is_some_and(|prev| prev.leader_id > self.leader_id)
         {
-            return not_ours("a later leader wrote it");
+            return Some("a later leader wrote it");
         }
         if plan.entries.is_empty() {
-            return if load.entries.is_empty() { Ok(()) } else { not_ours("no entries were requested") };
+            return if load.entries.is_empty() { None } else { Some("no entries were requested") };
         }
         let Some((first, end)) = load.entries.first_log_id().zip(load.entries.end_index()) else {
-            return not_ours("there are no entries");
+            return Some("there are no entries");
         };
         if first.index != plan.entries.start || end > plan.entries.end {
-            return not_ours("the entries differ from those requested");
+            return Some("the entries differ from those requested");
         }
         if load.prev.is_some_and(|prev| first.leader_id < prev.leader_id) {
-            return not_ours("leader ids decrease");
+            return Some("leader ids decrease");
         }
-        Ok(())
+        None
     }
 
     /// Checks each entry that the log store returned. Entries in memory were checked when the core accepted
     /// them.
-    fn judge_each(&self, load: &Load<C>) -> Result<(), FetchError> {
+    fn check_each(&self, load: &Load<C>) -> Result<(), FetchError> {
         let mut before = load.prev;
         for entry in load.entries.iter() {
             let id = entry.log_id;

@@ -231,8 +231,13 @@ impl Changes {
                 End::Before(end) => Some(Span { from: end.clone(), end: span.end }),
                 End::Never => None,
             };
-            let gap;
-            (gap, rest) = if direction == Direction::Up { (below, above) } else { (above, below) };
+            let gap = if direction == Direction::Up {
+                rest = above;
+                below
+            } else {
+                rest = below;
+                above
+            };
             Some(gap.unwrap_or(Span { from: Vec::new(), end: End::Before(Vec::new()) }))
         })
     }

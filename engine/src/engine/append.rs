@@ -177,7 +177,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             }
             _ => return false,
         }
-        self.timing.heard = Some(now);
+        self.timing.leader_contact = Some(now);
         self.timing.preferred = None;
         self.state.quiescent = false;
         self.state.leader_forgotten = false;

@@ -42,9 +42,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         let applied = self.state.applied.next_index();
         // If nothing else is being applied, a single entry may be of any size.
-        let least = if applied == since { since + 1 } else { since };
+        let min_end = if applied == since { since + 1 } else { since };
         let fitting = self.sizes.fitting(applied, self.config.max_unapplied_bytes).unwrap_or(u64::MAX);
-        let end = self.state.committed.next_index().min(self.state.lane.durable()).min(fitting.max(least));
+        let end = self.state.committed.next_index().min(self.state.lane.durable()).min(fitting.max(min_end));
         if end <= since {
             return;
         }

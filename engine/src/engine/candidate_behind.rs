@@ -25,11 +25,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if !matches!(self.state.role, Role::Follower) {
             return;
         }
-        let Some(heard) = self.timing.heard else { return };
+        let Some(leader_contact) = self.timing.leader_contact else { return };
         let me = self.id();
         let delay = self.config.campaign_delay();
-        let earliest_timeout = heard + self.config.election_timeout_min;
-        let latest_first_campaign = heard + self.config.election_timeout_max + delay;
+        let earliest_timeout = leader_contact + self.config.election_timeout_min;
+        let latest_first_campaign = leader_contact + self.config.election_timeout_max + delay;
         let Some(deadline) = &mut self.timing.election else { return };
         // A later deadline belongs to quiescence or to a second attempt, or the driver has postponed it.
         if *deadline > latest_first_campaign {

@@ -79,7 +79,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Whether this engine has received a message from a leader since it was created.
     pub fn has_heard_a_leader(&self) -> bool {
-        self.timing.heard.is_some()
+        self.timing.leader_contact.is_some()
     }
 
     /// Makes [`leader`](Self::leader) return `None` until a leader sends another message, so that callers are
@@ -357,10 +357,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     fn has_removed(&self, request: &VoteRequest<NID>) -> bool {
         let memberships = &self.state.memberships;
         let committed = memberships.first().filter(|stored| stored.log_id <= self.state.committed);
-        let is_named =
+        let is_member =
             memberships.iter().any(|stored| stored.membership.nodes().contains_key(&request.from.node_id));
         committed.is_some_and(|stored| {
-            !stored.membership.is_empty() && !is_named && request.last_log_id <= self.state.committed
+            !stored.membership.is_empty() && !is_member && request.last_log_id <= self.state.committed
         })
     }
 

@@ -176,9 +176,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         self.quiescence_is_over(now);
-        let heard = self.quorum_heard_at(now);
+        let quorum_contact = self.last_quorum_contact(now);
         self.update_watches(now);
-        if now.since(heard) > self.config.election_timeout_max {
+        if now.since(quorum_contact) > self.config.election_timeout_max {
             return self.step_down(now, StepDown::NoQuorum);
         }
         if let Some(stall) = self.stalled(now) {
@@ -197,7 +197,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The latest instant at which a quorum certainly still followed this leader. A follower's reply proves this
     /// for the instant at which the leader drew the position that it confirms. The result is never before the
     /// start of this leadership or the end of its last quiescence, because a quiescent leader polls nobody.
-    pub(super) fn quorum_heard_at(&self, now: Timestamp) -> Timestamp {
+    pub(super) fn last_quorum_contact(&self, now: Timestamp) -> Timestamp {
         let me = self.id();
         let confirmed = &self.timing.leader.confirmed_at;
         quorum::committed(self.membership().membership.voters(), now, |id| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::quarantine::stored_misfit;
+use super::quarantine::stored_quarantine;
 use super::state::{Role, State, WaitingKind};
 use super::timing::Timing;
 use super::{Engine, RestartState};
@@ -98,7 +98,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         engine.begin_quiet_period(now);
         engine.arm_election_at_start(now);
         engine.arm_snapshot(now);
-        if stored_misfit(found.promise_cap).is_some() {
+        if stored_quarantine(found.promise_cap).is_some() {
             engine.quarantine(now);
         }
         Ok(engine)

@@ -79,7 +79,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         match &self.state.role {
             Role::Leader(leader) => {
                 let released = ordered && leader.released;
-                !released && now.since(self.quorum_heard_at(now)) < self.config.election_timeout_min
+                !released && now.since(self.last_quorum_contact(now)) < self.config.election_timeout_min
             }
             _ => self.promise_stands(now) && !ordered,
         }

@@ -42,7 +42,7 @@ pub enum Misfit {
 const SKIPPED_AFTER_RESTART: Range<u64> = 1 << 10..1 << 16;
 
 /// The reason for a quarantine that a stored promise cap stands for.
-pub(super) fn stored_misfit(promise_cap: Duration) -> Option<Misfit> {
+pub(super) fn stored_quarantine(promise_cap: Duration) -> Option<Misfit> {
     match promise_cap {
         vote::LOST => Some(Misfit::LostVote),
         vote::ROLLED_BACK => Some(Misfit::SetBack),
@@ -56,7 +56,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     #[doc(alias = "quarantine")]
     pub fn misfit(&self) -> Option<Misfit> {
         if self.state.quarantined {
-            stored_misfit(self.state.promise_cap).or(Some(Misfit::SetBack))
+            stored_quarantine(self.state.promise_cap).or(Some(Misfit::SetBack))
         } else if self.timing.other_store {
             Some(Misfit::OtherStore)
         } else {

@@ -71,9 +71,9 @@ impl<NID> Default for Quiescence<NID> {
 }
 
 impl<NID> Quiescence<NID> {
-    /// Whether callers use this leader, and its followers were awake at `heard`.
-    pub(super) fn is_used_since(&self, heard: Timestamp) -> bool {
-        self.used && self.awake_since < heard
+    /// Whether callers use this leader, and its followers were awake at `time`.
+    pub(super) fn is_used_since(&self, time: Timestamp) -> bool {
+        self.used && self.awake_since < time
     }
 
     /// The leader has something to do.
@@ -131,7 +131,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         match &self.state.role {
             Role::Leader(_) => self.quiescence.quiescent && self.is_idle(),
             Role::Follower => {
-                self.state.quiescent || (self.timing.heard.is_none() && self.next_deadline().is_none())
+                self.state.quiescent
+                    || (self.timing.leader_contact.is_none() && self.next_deadline().is_none())
             }
             Role::PreCandidate(_) | Role::Candidate(_) => false,
         }

@@ -75,9 +75,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 // A leader never replaces entries that it has sent. If they are gone from the log, a peer is
                 // faulty.
                 let intact = matched.is_none_or(|matched| self.matches(&matched));
-                let damaged = self.first_withheld().is_some_and(|first| first < matched.next_index());
+                let is_withheld = self.first_withheld().is_some_and(|first| first < matched.next_index());
                 let result = match (holds, intact) {
-                    (true, true) if damaged => AppendResult::Busy,
+                    (true, true) if is_withheld => AppendResult::Busy,
                     (true, true) => AppendResult::Matched(matched),
                     (true, false) => AppendResult::Conflict { hint: self.state.log.last() },
                     (false, _) => AppendResult::HigherVote,

@@ -233,8 +233,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }
         // The others may have purged the entry that this node lacks.
-        let replaces_damage = self.is_repaired_by(&last);
-        if last.index < self.state.committed.next_index() && !replaces_damage {
+        let repairs_corruption = self.is_repaired_by(&last);
+        if last.index < self.state.committed.next_index() && !repairs_corruption {
             if last.index < self.state.lane.durable() {
                 let kind = WaitingKind::Snapshot { position, matched: last };
                 return self.respond_when_durable(self.state.vote_io, token, kind);
@@ -353,7 +353,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.applied = self.state.applied.max(Some(last));
         self.take_snapshot_membership(&meta.membership);
         // A node that has fetched the snapshot may have heard no leader yet.
-        self.settle_election_deadline(self.timing.heard.unwrap_or(Timestamp::ZERO));
+        self.settle_election_deadline(self.timing.leader_contact.unwrap_or(Timestamp::ZERO));
         self.release_reads();
         let kind = WaitingKind::Snapshot { position, matched: last };
         if vote.same_candidate(&self.state.vote) {

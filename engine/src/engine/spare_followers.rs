@@ -14,8 +14,8 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::Engine;
-use super::state::Role;
-use crate::{Command, Node, NodeId, Timestamp, quorum};
+use super::state::{Leader, Role};
+use crate::{Command, LogId, Node, NodeId, Timestamp, quorum};
 
 /// How long entries that are not committed may be kept from the spare followers.
 const LONGEST_WAIT: Duration = Duration::from_millis(5);
@@ -65,6 +65,13 @@ impl<NID> SpareFollowers<NID> {
     }
 }
 
+impl<NID: NodeId, N: Node> Leader<NID, N> {
+    /// Whether the follower `id` is reachable and has all entries up to `committed`.
+    fn keeps_up(&self, id: &NID, committed: Option<LogId<NID>>) -> bool {
+        self.followers.get(id).is_some_and(|follower| follower.reachable && follower.matched >= committed)
+    }
+}
+
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Decides who gets the entries of a [`Command::ReplicateInputEntries`] right away. Returns true for all
     /// followers, and false for all but the [spare](Self::is_spare) ones. A driver that never calls this sends
@@ -108,11 +115,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if state.committed == state.log.last() {
             spare.due_uncommitted = None;
         }
-        let keeps_up = |id: &NID| {
-            let follower = leader.followers.get(id);
-            follower.is_some_and(|follower| follower.reachable && follower.matched >= state.committed)
-        };
-        if !spare.needed.is_empty() && spare.needed.iter().all(keeps_up) {
+        if !spare.needed.is_empty() && spare.needed.iter().all(|id| leader.keeps_up(id, state.committed)) {
             return;
         }
         spare.needed.clear();
@@ -120,7 +123,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let [voters] = state.membership().membership.voters() else { return };
         let majority = quorum::majority(voters.len());
         let wanted = if voters.contains(&me) { majority - 1 } else { majority };
-        spare.needed.extend(voters.iter().copied().filter(keeps_up).take(wanted));
+        let candidates = voters.iter().copied().filter(|id| leader.keeps_up(id, state.committed));
+        spare.needed.extend(candidates.take(wanted));
         if spare.needed.len() < wanted {
             spare.needed.clear();
         }

@@ -32,7 +32,7 @@ pub(crate) struct Timing<NID> {
     /// Why the last leadership ended, if this node ended it.
     pub(crate) stepped_down: Option<StepDown>,
     /// When the last message from a leader arrived.
-    pub(crate) heard: Option<Timestamp>,
+    pub(crate) leader_contact: Option<Timestamp>,
     /// A node of higher priority that could not be elected because its log was behind, and the deadline for
     /// transferring leadership to it.
     pub(crate) preferred: Option<(NID, Timestamp)>,
@@ -59,7 +59,7 @@ impl<NID: NodeId> Timing<NID> {
             slow_disk_until: Timestamp::ZERO,
             commit_stalls: (0, 0),
             stepped_down: None,
-            heard: None,
+            leader_contact: None,
             preferred: None,
             promise_end: None,
             quiescent_until: Timestamp::ZERO,

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::disk::{Disk, HIGH_WATER_FILES, SegmentFile};
 use crate::group::{Group, Work};
-use crate::high_water_mark::Reach;
+use crate::high_water_mark::RoundId;
 use crate::mark::Mark;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK, Buffer};
@@ -55,10 +55,10 @@ const LOG_EVIDENCE: Decoder = Decoder {
     // Reads the log's high-water mark.
     // Limits: CRC-32; the stated length; a known kind.
     name: "log_evidence",
-    decode: |input| Ok(Reach::decode(input).ok_or("no evidence")?.encode().to_vec()),
+    decode: |input| Ok(RoundId::decode(input).ok_or("no evidence")?.encode().to_vec()),
     seeds: || {
-        [Reach::default(), Reach { segment: 1 << 40, round: 300 }]
-            .map(|reach| reach.encode().to_vec())
+        [RoundId::default(), RoundId { segment: 1 << 40, round: 300 }]
+            .map(|last_round| last_round.encode().to_vec())
             .to_vec()
     },
     guarded: true,

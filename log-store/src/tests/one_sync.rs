@@ -13,7 +13,7 @@ use super::model::{Model, entries, vote};
 use super::{open, start, start_demanding, write};
 use crate::disk::HIGH_WATER_FILES;
 use crate::group::Work;
-use crate::high_water_mark::Reach;
+use crate::high_water_mark::RoundId;
 use crate::mark::Mark;
 use crate::record::{HEAD, Seed};
 use crate::sectors::{BLOCK, SECTOR};
@@ -56,7 +56,7 @@ fn appends_sync_no_file_of_the_evidence_and_either_names_all_but_the_newest() {
     let named = HIGH_WATER_FILES.map(|id| {
         let mut record = [0; HEAD];
         disk.again().open(id).unwrap().read(&mut record, 0).unwrap();
-        Reach::decode(&record).unwrap().round
+        RoundId::decode(&record).unwrap().round
     });
     assert_eq!(named, [20, 19]);
 }
@@ -131,7 +131,7 @@ fn a_name_counts_only_in_the_use_of_the_file_that_has_written_it() {
     let segment = &writer.journal.segments[&1];
     let earlier = Seed { tag: !segment.seed.tag, ..segment.seed };
     for (seed, mark) in [(earlier, Mark::None), (segment.seed, Mark::RolledBack)] {
-        let (copy, name) = (disk.copy(), Reach { segment: 1, round: 4 }.seal(seed));
+        let (copy, name) = (disk.copy(), RoundId { segment: 1, round: 4 }.seal(seed));
         let at = segment.file.len() as usize - BLOCK;
         copy.change(segment.file.id(), |bytes| bytes[at..][..HEAD].copy_from_slice(&name));
         assert_eq!(mark_of(&copy), mark);
@@ -201,7 +201,7 @@ fn a_segment_that_is_cut_after_a_power_failure_is_set_back() {
     let mut writer = start(&disk, 1).unwrap();
     append(&mut writer, 0..30);
     // The power failure keeps none of the unsynced names, so the files name only a round before the cut.
-    let synced = Reach { segment: 1, round: 1 }.encode();
+    let synced = RoundId { segment: 1, round: 1 }.encode();
     HIGH_WATER_FILES
         .into_iter()
         .for_each(|id| disk.change(id, |bytes| bytes[..HEAD].copy_from_slice(&synced)));

@@ -75,7 +75,7 @@ fn a_block_that_is_unreadable_or_cut_off_is_never_a_torn_end() {
         let disk = MemoryDisk::new(4);
         let mut writer = start(&disk, 1).unwrap();
         write(&mut writer, 7, Work::Append(Box::new(entries(1, 0..1, bytes))));
-        let (segment, end) = (writer.journal.segments[&1].clone(), writer.journal.reach);
+        let (segment, end) = (writer.journal.segments[&1].clone(), writer.journal.last_round);
         let mut rounds = crate::rounds::Rounds::new(&segment);
         while rounds.next(|_| Ok::<_, crate::OpenError>(())).unwrap() {}
         assert_eq!(rounds.ordinal, end.round);

@@ -264,8 +264,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
             return Ok(running);
         }
         let store = &self.parts.store;
-        let failed = |error: StorageError| GroupError::failed(group, error);
-        let store_id = StoreId(store.draw().map_err(failed)?);
+        let store_id = StoreId(store.draw().map_err(|error| GroupError::failed(group, error))?);
         self.create_recorded(group, GroupRecord { store_id, group_id, stage }).await
     }
 
@@ -275,9 +274,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         group: u64,
         record: GroupRecord<C::Node>,
     ) -> Result<Arc<Running<C>>, GroupError> {
-        let failed = |error: StorageError| GroupError::failed(group, error);
         self.clear_leftover(group).await?;
-        if self.has_data(group).await.map_err(failed)? {
+        if self.has_data(group).await.map_err(|error| GroupError::failed(group, error))? {
             return Err(self.mark_failed(group, NO_RECORD));
         }
         self.check_not_rolled_back(group)?;
@@ -289,7 +287,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         });
         if let Err(error) = self.parts.store.record(group, Some(record.clone())).await {
             self.advance(group, |_| before);
-            return Err(failed(error));
+            return Err(GroupError::failed(group, error));
         }
         self.run_as(group, record, start).await
     }

@@ -174,8 +174,8 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
             }
             let current = snapshots.lend(request.from.node_id, request.offset).await;
             let rebuild = if current.is_err() { RaftMsg::SnapshotCorrupt } else { RaftMsg::BuildSnapshot };
-            let covers = |snapshot: &Snapshot<C>| snapshot.meta.last_log_id.next_index() >= request.covers;
-            let Some(lent) = current.ok().flatten().filter(|lent| covers(lent)) else {
+            let lent = current.ok().flatten();
+            let Some(lent) = lent.filter(|lent| lent.meta.last_log_id.next_index() >= request.covers) else {
                 snapshots.end_loan(request.from.node_id);
                 if let Some(shared) = shared.upgrade() {
                     // The peer will retry, and get the new snapshot.

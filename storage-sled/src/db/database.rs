@@ -19,6 +19,10 @@ use crate::directory::files;
 use crate::directory::lock::{REOPEN_PAUSE, REOPEN_TRIES};
 use crate::directory::names::{self, BLOBS, CONF, DB};
 
+/// Part of sled's error message when another handle holds its file lock. sled has no error kind for that, so
+/// this text is matched. It must not change unless sled's does.
+const SLED_LOCK_IS_HELD: &str = "could not acquire lock";
+
 /// The sizes with which sled is opened, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
@@ -127,7 +131,7 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<Tree, OpenError> 
         // that is still closing an earlier handle.
         match catch_unwind(AssertUnwindSafe(|| config.open())) {
             Ok(Ok(db)) => return Ok(Tree::Sled(db)),
-            Ok(Err(sled::Error::Io(e))) if e.to_string().contains("could not acquire lock") => {
+            Ok(Err(sled::Error::Io(e))) if e.to_string().contains(SLED_LOCK_IS_HELD) => {
                 if tries == 0 {
                     return Err(OpenError::InUse { dir: dir.to_owned(), process: std::process::id() });
                 }

@@ -10,7 +10,7 @@
 //! `state: recovering` means that the directory is being turned into a new cluster (see `recovery`). No node
 //! starts on it in that state, whether of this release or an earlier one.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use openraft_adapters::engine::{ClusterId, ClusterVersion, StoreId};
@@ -273,16 +273,17 @@ impl Marker {
 
     /// Replaces the marker atomically. The new one is durable when this returns.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+        self.write_and_rename(disk, dir).map_err(|e| OpenError::io(dir, format!("writing {MARKER}"), e))
+    }
+
+    fn write_and_rename(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let old = dir.join(MARKER);
         let new = dir.join(NEW_MARKER);
-        let write = || {
-            let mut file = disk.create(&new, Some(&old))?;
-            file.write_at(self.text().as_bytes(), 0)?;
-            file.sync_all()?;
-            disk.rename(&new, &old)?;
-            disk.sync_dir(dir)
-        };
-        write().map_err(|e| OpenError::io(dir, format!("writing {MARKER}"), e))
+        let mut file = disk.create(&new, Some(&old))?;
+        file.write_at(self.text().as_bytes(), 0)?;
+        file.sync_all()?;
+        disk.rename(&new, &old)?;
+        disk.sync_dir(dir)
     }
 }
 

@@ -85,13 +85,14 @@ pub(crate) fn find_missing_record<C: RaftTypeConfig>(
     snapshots: &FoundSnapshots<C>,
     me: ReplicaOf<C>,
 ) -> Option<String> {
-    let store_in = |group| store_id_in_membership(logs, snapshots, group, &me.node_id);
-    if store_in(0) != Some(me.store_id) {
+    if store_id_in_membership(logs, snapshots, 0, &me.node_id) != Some(me.store_id) {
         return None;
     }
     let group = logs.groups().into_iter().find(|&group| {
         let has_record = db.contains_key(format::group(group)).unwrap_or(false);
-        !has_record && store_in(group).is_some_and(|store_id| store_id != me.store_id)
+        !has_record
+            && store_id_in_membership(logs, snapshots, group, &me.node_id)
+                .is_some_and(|store_id| store_id != me.store_id)
     })?;
     Some(format!("group {group} has a log, but its record is missing from the file db"))
 }
