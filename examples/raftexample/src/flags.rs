@@ -39,8 +39,8 @@ impl Flags {
     /// # Errors
     /// If the list does not contain this node.
     pub(crate) fn own_address(&self) -> Result<String, String> {
-        let own = self.peers().find(|(id, _)| *id == self.id);
-        own.map(|(_, address)| address).ok_or_else(|| {
+        let own_peer = self.peers().find(|(id, _)| *id == self.id);
+        own_peer.map(|(_, address)| address).ok_or_else(|| {
             let count = self.cluster.len();
             format!(
                 "--id {} is not a position in --cluster, which has {count} URLs and counts from 1",

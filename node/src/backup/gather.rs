@@ -176,10 +176,10 @@ pub(crate) fn backup(
             confirmed = replica.confirmed(consistency).await?;
         }
         let sources = find_sources(replica, consistency).await?;
-        let own = backup_up_to(replica, confirmed, taken_at).await?;
+        let local = backup_up_to(replica, confirmed, taken_at).await?;
         let counts_from = if confirmed.is_some() { Some(taken_at) } else { None };
         if sources.is_empty() {
-            return Ok(record_on_completion(replica, own, counts_from));
+            return Ok(record_on_completion(replica, local, counts_from));
         }
         let node = replica.borrowed();
         let parts = 1 + sources.len();
@@ -190,7 +190,7 @@ pub(crate) fn backup(
             })
             .chain(check_hold(replica.borrowed(), hold))
             .inspect_err(|error| tracing::warn!(%error, "a backup is incomplete"));
-        Ok(record_on_completion(replica, bundle::encoded(parts, own.chain(others).boxed()), counts_from))
+        Ok(record_on_completion(replica, bundle::encoded(parts, local.chain(others).boxed()), counts_from))
     })
 }
 

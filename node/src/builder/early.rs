@@ -89,7 +89,7 @@ impl StartupAnswers {
             Err(denied) => denied.answer(),
         };
         let gate = self.gate.clone();
-        async move { gate.read_rest(request.into_body()).map(|()| answer).await }.boxed()
+        async move { gate.discard_body(request.into_body()).map(|()| answer).await }.boxed()
     }
 
     fn answer(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {

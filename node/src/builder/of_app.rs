@@ -227,7 +227,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// Give all nodes the same plan; a cluster keeps the first one it receives. With a plan, group 0 has up
     /// to five voters, and all other nodes are learners. See `docs/groups.md`.
     pub fn plan(mut self, plan: GroupPlan) -> Self {
-        self.settings.plan.wish = Some(plan);
+        self.settings.plan.configured_plan = Some(plan);
         self.spread_leaders()
     }
 
@@ -417,7 +417,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             let keyed = A::keys().map(|_| Box::new(states.clone()) as _);
             return Ok(Some(Planning::new(states.clone(), keyed, settings.clone())));
         }
-        if settings.wish.is_some() {
+        if settings.configured_plan.is_some() {
             return Err(StartError::Incomplete(
                 "a plan needs a group store and the built-in transport".to_owned(),
             ));

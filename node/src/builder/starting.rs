@@ -39,7 +39,7 @@ use crate::erased::groups::AnyGroups;
 use crate::erased::raft::AnyRaft;
 use crate::host::counters::Counters;
 use crate::host::features::Features;
-use crate::host::replica::{OwnGroup, Replica, WhichGroup};
+use crate::host::replica::{Group0Details, Replica, WhichGroup};
 use crate::host::{Host, OpenParts, Phase, ServerTask};
 use crate::http::access::Gate;
 use crate::http::access::origins::Origins;
@@ -220,7 +220,7 @@ impl Starting {
         let counters = Counters::new(self.env.now());
         let open = OpenParts {
             bootstrap,
-            arriving: task,
+            arrival_task: task,
             _leaders: counters.watch_leaders(&*raft, self.env.clone()),
             _jobs: jobs,
             groups,
@@ -251,8 +251,14 @@ impl Starting {
         });
         let details =
             crate::observe::status::with_names(self.settings.details.clone(), self.settings.names.clone());
-        let own = OwnGroup { listed: self.addresses.list.clone(), details };
-        let node = Arc::new(Replica { host, raft, standing, arrival: waiting, of: WhichGroup::Own(own) });
+        let group_0 = Group0Details { listed: self.addresses.list.clone(), details };
+        let node = Arc::new(Replica {
+            host,
+            raft,
+            standing,
+            initial_waiting: waiting,
+            of: WhichGroup::Owned(group_0),
+        });
         // With a custom transport, this node may be unable to dial the members' addresses.
         if network.is_http {
             start_dialling(&node);
@@ -359,7 +365,7 @@ impl Starting {
     /// Builds the routes of `node`.
     pub(super) fn port(&mut self, node: &Arc<Replica>) -> Port {
         #[cfg(feature = "routes")]
-        let rest = {
+        let client_routes = {
             let settings = &mut self.settings;
             // A monitor's token may be added to the token file while the node runs.
             let has_monitors = settings.token.is_some()
@@ -368,8 +374,8 @@ impl Starting {
             std::mem::take(&mut settings.routes).router(node, has_monitors)
         };
         #[cfg(not(feature = "routes"))]
-        let rest = crate::http::status_only::StatusOnly::new(node);
-        Port::Running(NodeService::new(node, rest))
+        let client_routes = crate::http::status_only::StatusOnly::new(node);
+        Port::Running(NodeService::new(node, client_routes))
     }
 
     /// Spawns the task that enforces the token and the application version, and then the server's task, which runs
@@ -408,7 +414,7 @@ impl Settings {
             token: self.token.clone(),
             probes: self.probes.clone(),
             origins: Origins { trusted: self.trusted_origins.clone(), unguarded_at },
-            largest: largest_request(&self.config),
+            max_request_bytes: largest_request(&self.config),
         })
     }
 }

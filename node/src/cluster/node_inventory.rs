@@ -56,8 +56,8 @@ pub(crate) struct NodeInventory {
     #[serde(default)]
     pub(crate) shortages: Shortages,
     /// Whether its replicas have [`received_bytes`](HeldReplica::received_bytes). Those of release 0.3.0 do not.
-    #[serde(default)]
-    pub(crate) tells_transfers: bool,
+    #[serde(default, rename = "tells_transfers")]
+    pub(crate) reports_transfers: bool,
     /// Whether its application has keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_keys: bool,
@@ -242,7 +242,7 @@ impl NodeInventory {
     }
 
     /// Why the node must not be replaced, if a leader has contradicted it in some group.
-    pub(crate) fn why_to_keep(&self) -> Option<String> {
+    pub(crate) fn replacement_blocker(&self) -> Option<String> {
         let (group, quarantine) =
             self.quarantined_groups().find(|(_, quarantine)| *quarantine == Quarantine::Contradicted)?;
         Some(quarantine.advice(self.id, &format!("group {group}"), false))
@@ -302,7 +302,7 @@ pub(crate) fn of(node: &Replica) -> NodeInventory {
         differences: differences(node),
         uncompared: gaps(&node.host),
         shortages: shortages::of(node),
-        tells_transfers: true,
+        reports_transfers: true,
         has_keys: plan.is_some_and(|plan| plan.has_keys()),
         of_an_earlier_release: false,
     }

@@ -7,7 +7,7 @@ use super::inventory::{Inventory, Planned};
 use crate::host::Host;
 use crate::host::replica::Replica;
 
-/// The `own` argument is always this node's replica of group 0.
+/// The `node` argument is always this node's replica of group 0.
 pub(crate) trait Placement: Send + Sync {
     /// Whether this node's replica of `group` has applied the entry that opens the group for data.
     fn is_open(&self, group: u64) -> bool;
@@ -16,16 +16,16 @@ pub(crate) trait Placement: Send + Sync {
     fn size_known_by(&self, group: u64) -> Option<u16>;
 
     /// Whether the application has asked for a plan, and this node has not applied one yet.
-    fn is_awaited(&self, own: &Replica) -> bool;
+    fn is_awaited(&self, node: &Replica) -> bool;
 
     /// The groups that the plan has.
-    fn planned_groups(&self, own: &Replica) -> BTreeMap<u64, Planned>;
+    fn planned_groups(&self, node: &Replica) -> BTreeMap<u64, Planned>;
 
     /// Whether this node's replica of `group` refuses its slots, until it is reconciled with the plan.
     fn awaits_slots(&self, group: u64) -> bool;
 
     /// Whether a member may have groups outside the plan.
-    fn may_have_own_groups(&self, own: &Replica) -> bool;
+    fn may_have_own_groups(&self, node: &Replica) -> bool;
 
     /// Whether the application has keys.
     fn has_keys(&self) -> bool;
@@ -33,7 +33,7 @@ pub(crate) trait Placement: Send + Sync {
     /// Refuses to remove running nodes that may still have planned replicas.
     fn check_drained(
         &self,
-        own: &Replica,
+        node: &Replica,
         inventory: &Inventory,
         leaving: &BTreeSet<u64>,
     ) -> Result<(), String>;

@@ -56,17 +56,17 @@ pub(crate) async fn handle_rejoin_request(
 
 async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, String> {
     let rejoining = &node.host.rejoining;
-    let own = node_inventory::of(node);
-    if request.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != request.cluster_id) {
+    let local = node_inventory::of(node);
+    if request.store_id != local.store_id || local.cluster_id.is_some_and(|id| id != request.cluster_id) {
         return Err("its store id or cluster id does not match the request".to_owned());
     }
     if rejoining.has_stopped_the_node() {
         return Ok(ReplacedNode::Restarts);
     }
-    if let Some(reason) = own.why_to_keep() {
+    if let Some(reason) = local.replacement_blocker() {
         return Err(reason);
     }
-    let is_intact = own.is_intact();
+    let is_intact = local.is_intact();
     if !is_removed(node, &request).await? {
         if is_intact {
             // It has rejoined automatically in the meantime.
@@ -76,7 +76,7 @@ async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, 
     }
     let is_new = is_intact && !node.raft.is_initialized();
     let marker = RejoinMarker {
-        old_store: if is_new { None } else { Some(own.store_id) },
+        old_store: if is_new { None } else { Some(local.store_id) },
         members: request.members.into_values().collect(),
         promote: is_meant_to_vote(node),
         cluster_id: Some(request.cluster_id),
@@ -89,7 +89,7 @@ async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, 
         return Ok(ReplacedNode::Joins);
     }
     tracing::warn!(
-        id = own.id,
+        id = local.id,
         "the cluster has removed this node: stopping. On its next start, it will move its files aside and \
          rejoin"
     );

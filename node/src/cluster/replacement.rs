@@ -95,7 +95,7 @@ fn is_working_member(inventory: &Inventory, node: &NodeInventory) -> bool {
 /// Decides which steps remain for node `id`. An error is the reason to do nothing.
 fn plan(inventory: &Inventory, id: u64) -> Result<ReplacementPlan, String> {
     let found = inventory.answers.get(&id);
-    if let Some(reason) = found.and_then(NodeInventory::why_to_keep) {
+    if let Some(reason) = found.and_then(NodeInventory::replacement_blocker) {
         return Err(reason);
     }
     let member = inventory.members.get(&id).map(|(store_id, _)| *store_id);
@@ -259,26 +259,30 @@ async fn is_final(node: &Replica, inventory: &Inventory) -> Result<bool, WriteEr
     Ok(unchanged == Changed::Done(inventory.membership.map(|stated| stated.index)))
 }
 
-async fn finish_replacement(own: &Replica, id: u64, confirmed: Confirmed) -> Result<Replacement, WriteError> {
+async fn finish_replacement(
+    node: &Replica,
+    id: u64,
+    confirmed: Confirmed,
+) -> Result<Replacement, WriteError> {
     let Confirmed { inventory, plan, address } = confirmed;
-    let node = match plan.store_to_rejoin.zip(address) {
-        Some((store_id, address)) => request_rejoin(own, &inventory, id, store_id, &address).await?,
+    let replaced_node = match plan.store_to_rejoin.zip(address) {
+        Some((store_id, address)) => request_rejoin(node, &inventory, id, store_id, &address).await?,
         None if plan.is_healthy => ReplacedNode::TakesPart,
         None => ReplacedNode::Removed,
     };
     let groups = plan.replicas.iter().map(|replica| replica.group).collect();
-    let seen_all = check_all_groups_seen(own, &inventory, id);
-    remove_replicas(own, inventory, id, plan.replicas).await?;
-    seen_all.map(|()| Replacement { node, groups })
+    let seen_all = check_all_groups_seen(node, &inventory, id);
+    remove_replicas(node, inventory, id, plan.replicas).await?;
+    seen_all.map(|()| Replacement { node: replaced_node, groups })
 }
 
 /// Only a group's own members know about it if it is outside the plan. It takes two of them to remove a third, so a
 /// single unreachable node cannot hide a group that this replacement could repair.
-fn check_all_groups_seen(own: &Replica, inventory: &Inventory, id: u64) -> Result<(), WriteError> {
+fn check_all_groups_seen(node: &Replica, inventory: &Inventory, id: u64) -> Result<(), WriteError> {
     let mut silent = inventory.unavailable();
     silent.remove(&id);
     let may_have_groups =
-        placement::on(&own.host).map_or(own.host.groups().is_some(), |plan| plan.may_have_own_groups(own));
+        placement::on(&node.host).map_or(node.host.groups().is_some(), |plan| plan.may_have_own_groups(node));
     if silent.len() < 2 || !may_have_groups {
         return Ok(());
     }
@@ -348,7 +352,12 @@ async fn remove_replicas(
 }
 
 /// Requests the removal once for each replica that its group still records. Returns those that remain.
-async fn ask_leaders(own: &Replica, inventory: &Inventory, id: u64, old: Vec<OldReplica>) -> Vec<OldReplica> {
+async fn ask_leaders(
+    node: &Replica,
+    inventory: &Inventory,
+    id: u64,
+    old: Vec<OldReplica>,
+) -> Vec<OldReplica> {
     let groups = inventory.groups();
     let mut removals = Vec::new();
     for replica in old {
@@ -371,7 +380,7 @@ async fn ask_leaders(own: &Replica, inventory: &Inventory, id: u64, old: Vec<Old
         removals.push(
             async move {
                 let is_removed = match leader {
-                    Some((to, address)) => request_removal(own, to, address, id, replica, membership).await,
+                    Some((to, address)) => request_removal(node, to, address, id, replica, membership).await,
                     None => false,
                 };
                 if is_removed { None } else { Some(replica) }
@@ -387,7 +396,7 @@ async fn ask_leaders(own: &Replica, inventory: &Inventory, id: u64, old: Vec<Old
 /// Asks the `leader` at `target` to remove `replica` of node `id`, but only from `membership` if that is given.
 /// Returns whether it has done so.
 async fn request_removal(
-    own: &Replica,
+    node: &Replica,
     leader: u64,
     target: &str,
     id: u64,
@@ -400,8 +409,8 @@ async fn request_removal(
     };
     let encoded = postcard::to_stdvec(&request).unwrap_or_default();
     let address =
-        Address { to: leader, cluster_id: replica.group_id, within_ms: own.host.config.write_timeout_ms };
-    match own.host.forwarder.send(target, Some(replica.group), address, &encoded).await {
+        Address { to: leader, cluster_id: replica.group_id, within_ms: node.host.config.write_timeout_ms };
+    match node.host.forwarder.send(target, Some(replica.group), address, &encoded).await {
         Outcome::Done(answer) => {
             membership.is_none() || matches!(values::decode(&answer), Ok(Changed::Done(_)))
         }

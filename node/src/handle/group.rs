@@ -118,7 +118,7 @@ impl<A: Protocol> Group<A> {
     async fn await_local_apply(&self, written: WriteReply<NodeTypes<A>>) -> Result<A::Reply, WriteError> {
         tokio::select! {
             biased;
-            _ = self.state.gauges().reaches(written.log_id.index) => {}
+            _ = self.state.gauges().wait_until_applied(written.log_id.index) => {}
             // A read makes the leader send its commit index to this follower immediately.
             confirmed = self.confirm(Consistency::Linearizable) => confirmed.map_err(|error| {
                 WriteError::OutcomeUnknown {

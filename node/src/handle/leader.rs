@@ -129,7 +129,7 @@ impl<A: Protocol> Leader<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn applied_beyond(&self, index: u64) -> u64 {
-        self.state.gauges().reaches(index.saturating_add(1)).await
+        self.state.gauges().wait_until_applied(index.saturating_add(1)).await
     }
 }
 

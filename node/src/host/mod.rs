@@ -93,7 +93,7 @@ pub(crate) enum Phase {
 /// are still handles to the node.
 pub(crate) struct OpenParts {
     pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
-    pub(crate) arriving: TaskHandle,
+    pub(crate) arrival_task: TaskHandle,
     /// Counts leader changes until dropped.
     pub(crate) _leaders: Box<dyn Send>,
     /// Runs the application's jobs while this node leads group 0.
@@ -113,7 +113,7 @@ pub(crate) struct ServerTask {
 
 impl Drop for OpenParts {
     fn drop(&mut self) {
-        self.arriving.abort();
+        self.arrival_task.abort();
         if let Some(server) = &self.server {
             server.task.abort();
         }

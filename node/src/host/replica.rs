@@ -21,14 +21,14 @@ pub(crate) struct Replica {
     pub(crate) raft: Arc<dyn AnyRaft>,
     pub(crate) standing: watch::Receiver<Standing>,
     /// What the replica waited for when it was started; see [`waiting`](Self::waiting).
-    pub(crate) arrival: Waiting,
+    pub(crate) initial_waiting: Waiting,
     pub(crate) of: WhichGroup,
 }
 
 /// The group to which a replica belongs.
 pub(crate) enum WhichGroup {
     /// Group 0, which every node has. The node stops when this replica is dropped.
-    Own(OwnGroup),
+    Owned(Group0Details),
     /// Group 0, for a task that must not keep the node running.
     Borrowed,
     /// The group with this number.
@@ -36,7 +36,7 @@ pub(crate) enum WhichGroup {
 }
 
 /// The parts of the status that only group 0 has.
-pub(crate) struct OwnGroup {
+pub(crate) struct Group0Details {
     /// The list of nodes with which this one was started.
     pub(crate) listed: BTreeMap<u64, BasicNode>,
     /// The part of the status that comes from the application.
@@ -45,7 +45,7 @@ pub(crate) struct OwnGroup {
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        if self.own().is_some() {
+        if self.group_0_details().is_some() {
             self.host.close();
         }
     }
@@ -58,7 +58,7 @@ impl Replica {
             host: self.host.clone(),
             raft: self.raft.clone(),
             standing: self.standing.clone(),
-            arrival: self.arrival.clone(),
+            initial_waiting: self.initial_waiting.clone(),
             of: WhichGroup::Borrowed,
         }
     }
@@ -85,9 +85,9 @@ impl Replica {
     }
 
     /// `None` unless this is the handle that owns group 0.
-    pub(crate) fn own(&self) -> Option<&OwnGroup> {
+    pub(crate) fn group_0_details(&self) -> Option<&Group0Details> {
         match &self.of {
-            WhichGroup::Own(own) => Some(own),
+            WhichGroup::Owned(details) => Some(details),
             WhichGroup::Borrowed | WhichGroup::Other(_) => None,
         }
     }
@@ -95,15 +95,15 @@ impl Replica {
     /// The group's number, or `None` for group 0.
     pub(crate) fn group(&self) -> Option<u64> {
         match self.of {
-            WhichGroup::Own(_) | WhichGroup::Borrowed => None,
+            WhichGroup::Owned(_) | WhichGroup::Borrowed => None,
             WhichGroup::Other(group) => Some(group),
         }
     }
 
     /// What the replica is waiting for while it is not a member yet.
     pub(crate) fn waiting(&self) -> Waiting {
-        let rejoining = self.own().and_then(|_| self.host.rejoining.waiting.borrow().clone());
-        rejoining.unwrap_or_else(|| self.arrival.clone())
+        let rejoining = self.group_0_details().and_then(|_| self.host.rejoining.waiting.borrow().clone());
+        rejoining.unwrap_or_else(|| self.initial_waiting.clone())
     }
 
     /// See [`RaftNode::read_body`](crate::RaftNode::read_body).

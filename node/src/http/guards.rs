@@ -32,6 +32,6 @@ pub(super) async fn for_clients(State(gate): State<Arc<Gate>>, request: Request,
 
 async fn pass(gate: &Gate, decision: Result<(), Denied>, request: Request, next: Next) -> Response {
     let Err(denied) = decision else { return next.run(request).await };
-    gate.read_rest(request.into_body()).await;
+    gate.discard_body(request.into_body()).await;
     denied.answer().into_response()
 }

@@ -42,7 +42,8 @@ impl Routes {
         }
         let admin = admin_routes(node).nest("/app", self.clients.map(|make| make(node)).unwrap_or_default());
         let admin = admin.method_not_allowed_fallback(method_not_allowed);
-        let own = Router::new().nest(api::PREFIX, admin).route("/node/{*unknown}", any(unknown_route));
-        application.merge(own)
+        let node_routes =
+            Router::new().nest(api::PREFIX, admin).route("/node/{*unknown}", any(unknown_route));
+        application.merge(node_routes)
     }
 }

@@ -37,18 +37,18 @@ use crate::safeguards::duplicates::{CLAIM_PATH, handle_claim};
 const FOR_NODES: &[&str] =
     &[REQUEST_PATH, DIALS_PATH, NODE_INVENTORY_PATH, REJOIN_PATH, CLAIM_PATH, REPLACED_PATH, HASHES_PATH];
 
-/// Checks the credentials of each request. Handles requests from other nodes, and passes all others to `rest`.
+/// Checks the credentials of each request. Handles requests from other nodes, and passes all others to `client_routes`.
 /// It does not keep the node alive.
 #[derive(Clone)]
 pub(crate) struct NodeService {
     node: Weak<Replica>,
     gate: Arc<Gate>,
-    rest: ClientRoutes,
+    client_routes: ClientRoutes,
 }
 
 impl NodeService {
-    pub(crate) fn new(node: &Arc<Replica>, rest: ClientRoutes) -> Self {
-        Self { node: Arc::downgrade(node), gate: Gate::on(&node.host).clone(), rest }
+    pub(crate) fn new(node: &Arc<Replica>, client_routes: ClientRoutes) -> Self {
+        Self { node: Arc::downgrade(node), gate: Gate::on(&node.host).clone(), client_routes }
     }
 
     fn refuse(
@@ -57,7 +57,7 @@ impl NodeService {
         request: Request<Incoming>,
     ) -> BoxFuture<'static, Response<Full<Bytes>>> {
         let gate = self.gate.clone();
-        async move { gate.read_rest(request.into_body()).map(|()| denied.answer()).await }.boxed()
+        async move { gate.discard_body(request.into_body()).map(|()| denied.answer()).await }.boxed()
     }
 }
 
@@ -92,7 +92,7 @@ impl Service<Request<Incoming>> for NodeService {
     type Future = NodeFuture;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Service::<Request<Incoming>>::poll_ready(&mut self.rest, cx)
+        Service::<Request<Incoming>>::poll_ready(&mut self.client_routes, cx)
     }
 
     fn call(&mut self, mut request: Request<Incoming>) -> Self::Future {
@@ -110,7 +110,7 @@ impl Service<Request<Incoming>> for NodeService {
             Err(not_now) => {
                 let gate = self.gate.clone();
                 return own_answer(
-                    async move { gate.read_rest(request.into_body()).map(|()| not_now.answer()).await }
+                    async move { gate.discard_body(request.into_body()).map(|()| not_now.answer()).await }
                         .boxed(),
                 );
             }
@@ -126,7 +126,7 @@ impl Service<Request<Incoming>> for NodeService {
             own_answer(
                 with_deadline(
                     deadline,
-                    handle_request(self.node.clone(), self.gate.largest, caller, request),
+                    handle_request(self.node.clone(), self.gate.max_request_bytes, caller, request),
                 )
                 .boxed(),
             )
@@ -135,7 +135,7 @@ impl Service<Request<Incoming>> for NodeService {
         } else {
             #[cfg(feature = "routes")]
             let may_lead_to_page = super::page::is_root_in_a_browser(&request);
-            let answer = at_address(caller.is_at_address_for_peers(), self.rest.call(request));
+            let answer = at_address(caller.is_at_address_for_peers(), self.client_routes.call(request));
             #[cfg(feature = "routes")]
             if may_lead_to_page {
                 return future::Either::Left(answer.map_ok(super::page::redirect_unless_served).boxed());

@@ -21,7 +21,7 @@ pub(crate) fn failing_snapshots(node: &Replica) -> BTreeMap<u64, SnapshotFailure
     if let Some(failure) = failure_of(&*node.raft) {
         failures.insert(node.group().unwrap_or(0), failure);
     }
-    if node.own().is_some() {
+    if node.group_0_details().is_some() {
         for (group, raft) in node.host.running_groups() {
             if let Some(failure) = failure_of(&*raft) {
                 failures.insert(group, failure);

@@ -142,7 +142,7 @@ fn disk(host: &Host) -> Option<DiskResources> {
 
 fn memory(node: &Replica, replicas: u64) -> MemoryResources {
     let Memory { limit, main_cache, store_cache, .. } = node.host.budget.memory;
-    let own = node.raft.metrics();
+    let metrics = node.raft.metrics();
     let in_groups: u64 = node.host.running_groups().map(|(_, raft)| raft.metrics().held_bytes).sum();
     #[cfg(feature = "sled")]
     let tables = node.host.budget.tables.get().map(|(pool, share)| (pool.used_bytes(), *share));
@@ -152,8 +152,8 @@ fn memory(node: &Replica, replicas: u64) -> MemoryResources {
     MemoryResources {
         limit_bytes: limit,
         resident_bytes: resident_bytes(),
-        entry_bytes: own.held_bytes + in_groups,
-        entry_share_bytes: own.held_bytes_limit.saturating_mul(if replicas == 0 { 1 } else { 2 }),
+        entry_bytes: metrics.held_bytes + in_groups,
+        entry_share_bytes: metrics.held_bytes_limit.saturating_mul(if replicas == 0 { 1 } else { 2 }),
         table_bytes: tables.map_or(0, |(used, _)| used),
         table_share_bytes: tables.map(|(_, share)| share),
         cache_share_bytes: limit.map(|_| store_cache.saturating_add(page_caches)),

@@ -47,8 +47,8 @@ pub(crate) fn with_names(details: Details, names: Option<MemberNames>) -> Detail
 /// See [`RaftNode::cluster_status`](crate::RaftNode::cluster_status).
 pub(crate) fn cluster_status(node: &Replica) -> BoxFuture<'_, Vec<FoundNode>> {
     Box::pin(async move {
-        let own = of(node);
-        let others = own.members.iter().filter(|member| member.id != own.id);
+        let local = of(node);
+        let others = local.members.iter().filter(|member| member.id != local.id);
         let others: Vec<_> = others.map(|member| (member.id, member.address.clone())).collect();
         let answers =
             node.host.forwarder.ask_members(others.clone(), STATUS_PATH, Some(STATUS_TIMEOUT)).await;
@@ -57,10 +57,10 @@ pub(crate) fn cluster_status(node: &Replica) -> BoxFuture<'_, Vec<FoundNode>> {
             .zip(answers)
             .map(|((id, address), (_, answer))| found_at(id, address, answer))
             .collect();
-        let position = own.members.iter().position(|member| member.id == own.id).unwrap_or(found.len());
+        let position = local.members.iter().position(|member| member.id == local.id).unwrap_or(found.len());
         found.insert(
             position,
-            FoundNode { id: own.id, address: own.address.clone(), status: Some(own), error: None },
+            FoundNode { id: local.id, address: local.address.clone(), status: Some(local), error: None },
         );
         found
     })
@@ -105,7 +105,7 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
         stepped_down: metrics.stepped_down.map(|reason| format!("{reason:?}")),
         disk: host.budget.probe().status(),
         waiting_for: replica.waiting_for(&metrics, &standing),
-        details: replica.own().map(|own| (own.details)()).unwrap_or_default(),
+        details: replica.group_0_details().map(|group_0| (group_0.details)()).unwrap_or_default(),
         ..NodeStatus::default()
     };
     AppVersion::on(host).add_to_status(&mut status.details);
@@ -116,7 +116,7 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
     add_conditions(&mut status, replica, &metrics);
     if standing == Standing::Member {
         add_raft_state(&mut status, replica, &metrics);
-    } else if let Some(group_0) = replica.own() {
+    } else if let Some(group_0) = replica.group_0_details() {
         // Until the node is a member, show the list that it was started with.
         for (&id, node) in &group_0.listed {
             status.members.push(MemberStatus {
@@ -149,14 +149,14 @@ fn add_conditions(status: &mut NodeStatus, replica: &Replica, metrics: &Metrics)
     if requires_token(replica) {
         status.details.insert(openraft_client::api::REQUIRES_TOKEN.to_owned(), true.into());
     }
-    match replica.own() {
+    match replica.group_0_details() {
         Some(_) => status.waiting_for.extend(Dials::on(host).lock().waiting_for()),
         None => status.waiting_for.extend(why_cut_off(replica, metrics)),
     }
-    if metrics.quarantine.is_none() && replica.own().is_some() {
+    if metrics.quarantine.is_none() && replica.group_0_details().is_some() {
         status.waiting_for.extend(replica.quarantine_advice_for_groups());
     }
-    if replica.own().is_some() {
+    if replica.group_0_details().is_some() {
         status.waiting_for.extend(advice([(metrics.id, &differences(replica))]));
         let uncompared = gaps::describe([&gaps(host)]);
         if !uncompared.is_empty() {

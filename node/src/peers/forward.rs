@@ -173,8 +173,8 @@ impl Forwarder {
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
         let request = peer_request(Method::POST, format!("{REQUEST_PATH}{query}")).body(body);
         let within = Duration::from_millis(address.within_ms);
-        let needs_deadline =
-            postcard::from_bytes::<LeaderRequest>(encoded).is_ok_and(|decoded| decoded.begins_only_in_time());
+        let needs_deadline = postcard::from_bytes::<LeaderRequest>(encoded)
+            .is_ok_and(|decoded| decoded.must_start_before_deadline());
         let answer = if needs_deadline {
             Box::pin(self.requests.order(target, request, deadline::cap_timeout(within), MARGIN)).await
         } else {

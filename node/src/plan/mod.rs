@@ -61,7 +61,7 @@ pub(crate) fn start_planning(replica: &Replica) {
 /// Runs the driver, the reconciler, and the watch for replaced replicas.
 async fn run_plan(node: &Replica, planning: &Planning) {
     // A node that does not ask for a plan still follows one that another node starts. Until then, this task costs nothing.
-    if planning.settings.wish.is_none() {
+    if planning.settings.configured_plan.is_none() {
         planning.until_begun().await;
     }
     futures::join!(

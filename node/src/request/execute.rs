@@ -35,7 +35,7 @@ const UNRESPONSIVE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 impl<D> LeaderRequest<D> {
     /// Whether the request changes the members, leader, settings or plan. Such a request is not started once its
     /// caller has timed out, because the caller will inspect the cluster next and act on what it sees.
-    pub(crate) fn begins_only_in_time(&self) -> bool {
+    pub(crate) fn must_start_before_deadline(&self) -> bool {
         !matches!(
             self,
             Self::Write(_)
@@ -82,7 +82,7 @@ pub(crate) async fn execute(
         // The core has not seen the request, so it is certainly not proposed.
         return Outcome::NotTaken(fatal.to_string());
     }
-    if leader_request.begins_only_in_time() {
+    if leader_request.must_start_before_deadline() {
         within = deadline::cap_timeout(within);
         if within.is_zero() {
             return Outcome::NotTaken(deadline::DEADLINE_PASSED.to_owned());

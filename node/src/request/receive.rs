@@ -23,7 +23,7 @@ use crate::host::replica::Replica;
 /// Executes a request that another node has forwarded, believing this node to be the leader.
 pub(crate) async fn handle_request(
     node: Weak<Replica>,
-    largest: usize,
+    max_request_bytes: usize,
     caller: impl Display + Sync,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
@@ -32,7 +32,7 @@ pub(crate) async fn handle_request(
     }
     let group = request.uri().query().and_then(|query| query.strip_prefix(GROUP_QUERY)).map(str::to_owned);
     let outcome = match node.upgrade() {
-        Some(node) => match node.read_body(request.into_body(), largest as u64).await {
+        Some(node) => match node.read_body(request.into_body(), max_request_bytes as u64).await {
             Ok(body) => in_group(&node, group, &caller, &body).await,
             // Report this as an outcome, which followers of all releases understand.
             Err(BodyError::Overloaded { reason }) => Outcome::Overloaded(reason),

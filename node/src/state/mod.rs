@@ -262,7 +262,7 @@ impl Gauges {
     }
 
     /// Waits until the entry at `index` is applied, and returns the last applied index.
-    pub(crate) async fn reaches(&self, index: u64) -> u64 {
+    pub(crate) async fn wait_until_applied(&self, index: u64) -> u64 {
         loop {
             let changed = self.changed.notified();
             match self.applied() {

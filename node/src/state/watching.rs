@@ -18,7 +18,7 @@ pub(crate) async fn await_applied(node: &Replica, gauges: &Gauges, index: u64) -
     tokio::select! {
         biased;
         error = gauges.until_fenced() => Err(error),
-        applied = gauges.reaches(index) => {
+        applied = gauges.wait_until_applied(index) => {
             let cut = gauges.cuts().into_iter().find(|cut| cut.has_lost(index.saturating_sub(1)));
             cut.map_or(Ok(applied), |cut| Err(ReadError::HistoryCut(cut)))
         }

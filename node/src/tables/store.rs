@@ -211,7 +211,7 @@ fn change_rows(
         return Ok(false);
     }
     match copy_step {
-        Some(CopyStep::BeginJournal { id, slots, most_bytes }) => tables.begin_journal(id, slots, most_bytes),
+        Some(CopyStep::BeginJournal { id, slots, max_bytes }) => tables.begin_journal(id, slots, max_bytes),
         Some(CopyStep::TrimJournal { id, position }) => tables.trim_journal(id, position)?,
         Some(CopyStep::CheckJournal { id, position })
             if tables.journal()?.is_none_or(|journal| journal.id != id || journal.end > position) =>
@@ -387,7 +387,7 @@ mod tests {
         let store = openraft_tables::Store::open(dir.path(), &Pool::new(1 << 20), 1 << 20).unwrap();
         let checked = store.write(|tables| {
             assert!(!take_step(tables, CopyStep::CheckJournal { id: 7, position: 0 })?);
-            take_step(tables, CopyStep::BeginJournal { id: 7, slots: 0..=SLOTS - 1, most_bytes: 1 << 20 })?;
+            take_step(tables, CopyStep::BeginJournal { id: 7, slots: 0..=SLOTS - 1, max_bytes: 1 << 20 })?;
             tables.command(1, Some(SlotSet::all()), |tables| {
                 tables.put(Table::slotted("rows").of("key"), "row", "value")
             });

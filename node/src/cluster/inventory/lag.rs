@@ -28,8 +28,8 @@ impl Lag {
     /// The voters that lack the last entry of another voter.
     pub(super) fn of(inventory: &Inventory) -> Self {
         let mut lag = Self::default();
-        let own = inventory.working_in_group_0().into_iter();
-        lag.add(GROUP, own.filter_map(|id| Some((id, inventory.answers[&id].last_log?))).collect());
+        let working = inventory.working_in_group_0().into_iter();
+        lag.add(GROUP, working.filter_map(|id| Some((id, inventory.answers[&id].last_log?))).collect());
         for group in inventory.live_groups() {
             let working = group.voters().1.into_iter();
             lag.add(

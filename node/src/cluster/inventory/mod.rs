@@ -342,9 +342,9 @@ pub(crate) fn take<'a>(
     within: Duration,
 ) -> BoxFuture<'a, Inventory> {
     Box::pin(async move {
-        let own = node_inventory::of(node);
-        let me = own.id;
-        let is_quarantined = own.quarantine.is_some();
+        let local = node_inventory::of(node);
+        let me = local.id;
+        let is_quarantined = local.quarantine.is_some();
         let members = members_now(node).members.into_iter().map(|(id, (_, address))| (id, address));
         let also = also.map(|(id, address)| (id, address.to_owned()));
         let mut addresses: BTreeMap<u64, String> = also.into_iter().collect();
@@ -354,12 +354,12 @@ pub(crate) fn take<'a>(
         for (id, found) in ask_nodes(node, addresses.into_iter().collect(), within).await {
             let Some(found) = found else { continue };
             // A node that has lost its disk is not in any cluster yet.
-            let is_ours = found.cluster_id.is_none() || found.cluster_id == own.cluster_id;
+            let is_ours = found.cluster_id.is_none() || found.cluster_id == local.cluster_id;
             if found.id == id && is_ours {
                 answers.insert(id, found);
             }
         }
-        answers.insert(me, own);
+        answers.insert(me, local);
         // Read the membership again, so that it is not older than any response.
         let members = members_now(node);
         let has_leader = members.has_leader || (is_quarantined && answers.values().any(|found| found.leads));

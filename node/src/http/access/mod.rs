@@ -95,7 +95,7 @@ pub(crate) struct Gate {
     pub(crate) probes: ProbePaths,
     pub(crate) origins: Origins,
     /// How many bytes of a body to read before a refusal.
-    pub(crate) largest: usize,
+    pub(crate) max_request_bytes: usize,
 }
 
 impl Gate {
@@ -157,16 +157,16 @@ impl Gate {
 
     /// Reads and discards the body of a request that is answered without it. If the connection were closed with
     /// unread data, the client might not receive the response.
-    pub(crate) async fn read_rest(&self, mut body: impl Body<Data = Bytes> + Unpin) {
-        let rest = async {
+    pub(crate) async fn discard_body(&self, mut body: impl Body<Data = Bytes> + Unpin) {
+        let discarding = async {
             let mut read = 0;
-            while read <= self.largest
+            while read <= self.max_request_bytes
                 && let Some(frame) = body.frame().await.and_then(Result::ok)
             {
                 read += frame.data_ref().map_or(0, Bytes::len);
             }
         };
-        let _ = self.env.timeout(DISCARD_BODY_TIMEOUT, rest).await;
+        let _ = self.env.timeout(DISCARD_BODY_TIMEOUT, discarding).await;
     }
 }
 

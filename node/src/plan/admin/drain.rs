@@ -98,7 +98,7 @@ pub(crate) async fn set_draining(
 }
 
 fn no_plan(planning: &Planning) -> WriteError {
-    if planning.settings.wish.is_some() {
+    if planning.settings.configured_plan.is_some() {
         refused("the group plan has not started yet: the leader's status shows why")
     } else {
         refused(NO_PLAN_TO_MOVE_GROUPS)

@@ -67,7 +67,7 @@ pub(super) fn announce(view: &PlanView, inventory: &Inventory, lost: &mut LostGr
     // If the source does not report its slots, assume that it has just those that the plan gives it and is not moving.
     let source_slots = match replica_on(inventory, source, group).and_then(slots_with_rows) {
         Some(slots) => slots.clone(),
-        None => view.layout.resting_slots_of(group),
+        None => view.layout.stationary_slots_of(group),
     };
 
     let mut unchosen = Vec::new();

@@ -69,7 +69,9 @@ enum StartError {
 
 /// See [`RaftNode::begin_plan`](crate::RaftNode::begin_plan).
 pub(crate) async fn begin_plan(node: &Replica, size: Size, existing: Existing) -> Result<(), WriteError> {
-    let Some(planning) = Planning::on(&node.host).filter(|planning| planning.settings.wish.is_some()) else {
+    let Some(planning) =
+        Planning::on(&node.host).filter(|planning| planning.settings.configured_plan.is_some())
+    else {
         return Err(WriteError::Refused { reason: "the node was built without a plan".to_owned() });
     };
     size.check().map_err(|reason| WriteError::Refused { reason })?;

@@ -245,7 +245,7 @@ impl Watch {
         for ((target, due_moves), response) in due.into_iter().zip(responses) {
             match response {
                 // Another node may answer at that address, and release 0.3.0 does not report the progress of a snapshot.
-                Some(inventory) if inventory.id == target && inventory.tells_transfers => {
+                Some(inventory) if inventory.id == target && inventory.reports_transfers => {
                     for group_id in due_moves.into_keys() {
                         let replica =
                             inventory.groups.iter().find(|replica| replica.group_id == Some(group_id));

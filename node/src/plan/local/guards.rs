@@ -171,7 +171,7 @@ fn replica_if(
         host: host.clone(),
         raft,
         standing,
-        arrival: Waiting::Joining(waiting),
+        initial_waiting: Waiting::Joining(waiting),
         of: WhichGroup::Other(group),
     })
 }
@@ -186,7 +186,7 @@ impl Placement for Planning {
     }
 
     fn is_awaited(&self, node: &Replica) -> bool {
-        self.settings.wish.is_some() && self.applied_view(node).is_none()
+        self.settings.configured_plan.is_some() && self.applied_view(node).is_none()
     }
 
     fn planned_groups(&self, node: &Replica) -> BTreeMap<u64, Planned> {

@@ -116,7 +116,8 @@ impl Planning {
     /// Whether this node sends each request to the group of its key. If the application asks for a plan, it does so even
     /// before that plan has started.
     pub(crate) fn routes_by_key(&self) -> bool {
-        self.keyed.is_some() && (self.settings.wish.is_some() || self.tables.table(0).get(LAYOUT).is_some())
+        self.keyed.is_some()
+            && (self.settings.configured_plan.is_some() || self.tables.table(0).get(LAYOUT).is_some())
     }
 
     /// Like [`check_key`], but relies on what this node has applied and never waits.

@@ -27,7 +27,7 @@ pub(crate) fn slot_map(node: &Replica) -> Result<SlotMap, ErrorBody> {
         if let Some(layout) = planning.layout() {
             return Ok(layout.slots);
         }
-        if planning.settings.wish.is_some() {
+        if planning.settings.configured_plan.is_some() {
             return Err(ErrorBody::new(Code::NotReady, "this node has no group plan yet"));
         }
     }
@@ -39,7 +39,7 @@ impl PlanView {
     pub(crate) fn route(&self, group: u64) -> Route {
         let row = self.group(group).unwrap_or_default();
         let mut targets = Vec::new();
-        for node in self.holders_in_order(group, &row) {
+        for node in self.holders_by_preference(group, &row) {
             if let Some(address) = self.address_of(node) {
                 targets.push(Target { node, address: address.to_owned() });
             }

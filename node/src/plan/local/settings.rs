@@ -133,19 +133,19 @@ impl GroupPlan {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PlanSettings {
     /// `None` if the node was built without a plan.
-    pub(crate) wish: Option<GroupPlan>,
+    pub(crate) configured_plan: Option<GroupPlan>,
     pub(crate) zone: Option<String>,
 }
 
 impl PlanSettings {
     /// The settings in effect. A node that was built without a plan follows its cluster's plan with the defaults.
     pub(crate) fn plan(&self) -> GroupPlan {
-        self.wish.unwrap_or(GroupPlan::deferred())
+        self.configured_plan.unwrap_or(GroupPlan::deferred())
     }
 
     /// `None` unless this node should start a plan automatically when it leads.
     pub(crate) fn size(&self) -> Option<Size> {
-        self.wish?.size
+        self.configured_plan?.size
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {

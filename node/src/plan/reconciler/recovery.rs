@@ -36,7 +36,7 @@ pub(super) async fn execute(
 ) -> Result<(), StepError> {
     match step {
         RecoveryStep::Halt(group_id) => groups.halt(group, group_id).await?,
-        RecoveryStep::Refound { halted, heir: source } => {
+        RecoveryStep::Refound { halted, source } => {
             hand_over_state(node, group, halted.store).await?;
             recreate_group(node, groups, group, halted.group_id, source).await?;
             tracing::warn!(group, last = ?halted.last, "recreated the group from this node's replica");

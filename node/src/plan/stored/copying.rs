@@ -75,8 +75,13 @@ impl Position {
 /// A step of an early copy, attached to an edit of the source's or the target's owned slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CopyStep {
-    /// The source starts to journal its writes to `slots`. It deletes the journal if that grows beyond `most_bytes`.
-    BeginJournal { id: u64, slots: RangeInclusive<u16>, most_bytes: u64 },
+    /// The source starts to journal its writes to `slots`. It deletes the journal if that grows beyond `max_bytes`.
+    BeginJournal {
+        id: u64,
+        slots: RangeInclusive<u16>,
+        #[serde(rename = "most_bytes")]
+        max_bytes: u64,
+    },
     /// The source drops the journal's writes up to `position`, because the target has them.
     TrimJournal { id: u64, position: u64 },
     /// The source's edit has no effect unless this journal exists and ends at or before `position`.

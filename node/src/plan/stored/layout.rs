@@ -93,7 +93,7 @@ impl Layout {
     }
 
     /// The slots of `group` that are not part of the active move.
-    pub(crate) fn resting_slots_of(&self, group: u64) -> SlotSet {
+    pub(crate) fn stationary_slots_of(&self, group: u64) -> SlotSet {
         &self.slots_of(group) - &self.moving_slots()
     }
 

@@ -316,7 +316,7 @@ impl GroupRow {
     /// Gives up on the recovery source, so that another can be chosen. It may already have started the new group, so that
     /// group's id is marked as replaced.
     pub(crate) fn without_source(mut self) -> Self {
-        let source = self.recovery.as_mut().and_then(|recovery| recovery.heir.take());
+        let source = self.recovery.as_mut().and_then(|recovery| recovery.source.take());
         self.replaced = with_former_id(&self.replaced, source.map(|source| source.group_id));
         self
     }
@@ -333,7 +333,8 @@ pub(crate) struct Recovering {
     /// The stores that have durably halted, each with its last readable entry. Also holds the entry of [`REQUEST_STORE`].
     pub(crate) halted: Vec<(StoreId, Option<LogId<u64>>)>,
     /// The recovery source, once it has been chosen.
-    pub(crate) heir: Option<RecoverySource>,
+    #[serde(rename = "heir")]
+    pub(crate) source: Option<RecoverySource>,
 }
 
 /// A store id that no replica has. Its entry in [`Recovering::halted`] holds the last log id that the operator's request

@@ -146,7 +146,7 @@ impl PlanView {
 
     /// The [holders](Self::holders) in the order in which requests try them: voters before learners, and within each kind
     /// the preferred leader first.
-    pub(crate) fn holders_in_order(&self, group: u64, row: &GroupRow) -> Vec<u64> {
+    pub(crate) fn holders_by_preference(&self, group: u64, row: &GroupRow) -> Vec<u64> {
         let preferred_leader = self.leader_of(group, row);
         let mut holders = self.holders(row);
         holders.sort_by_key(|&node| {

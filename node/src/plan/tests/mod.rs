@@ -455,9 +455,9 @@ fn a_node_that_comes_and_goes_keeps_no_other_one_alive() {
 fn the_stored_form_of_the_rows_never_changes() {
     let group = GroupRow { abandoned: vec![ClusterId(9)], declined: vec![4], ..on(&[2]) };
     assert_eq!(codec::encode_value(&group), [2, 7, 1, 2, 1, 2, 2, 102, 1, 2, 102, 1, 5, 1, 9, 1, 4, 0, 0, 0]);
-    let heir = Some(RecoverySource { claim: me(2).claim(store(8)), group_id: ClusterId(6) });
+    let source = Some(RecoverySource { claim: me(2).claim(store(8)), group_id: ClusterId(6) });
     let halted = vec![(store(102), Some(LogId::new(3, 2, 40)))];
-    let recovery = Some(Recovering { ordered_by: CLUSTER, may_be_empty: true, halted, heir });
+    let recovery = Some(Recovering { ordered_by: CLUSTER, may_be_empty: true, halted, source });
     let lost =
         GroupRow { replaced: vec![ClusterId(5)], recovery, emptied_by: Some(CLUSTER), ..GroupRow::default() };
     assert_eq!(
@@ -525,7 +525,7 @@ fn a_recovered_cluster_creates_no_group_and_enters_those_that_it_has() {
 /// A group on the nodes 1 to 3 whose recovery is ordered, and in which these nodes have halted with these last entries.
 fn in_recovery(halted: &[(u64, LogId<u64>)]) -> GroupRow {
     let halted = halted.iter().map(|(id, last)| (store(100 + id), Some(*last))).collect();
-    let recovery = Some(Recovering { ordered_by: CLUSTER, may_be_empty: false, halted, heir: None });
+    let recovery = Some(Recovering { ordered_by: CLUSTER, may_be_empty: false, halted, source: None });
     GroupRow { recovery, ..on(&[1, 2, 3]) }
 }
 
@@ -569,7 +569,7 @@ fn a_recovery_source_needs_all_reports_and_at_least_the_accepted_entry() {
     for (reports, accepted, expected) in table {
         let halted = (101..).map(store).zip(reports).collect();
         let recovery =
-            Recovering { ordered_by: CLUSTER, may_be_empty: false, halted, heir: None }.naming(accepted);
+            Recovering { ordered_by: CLUSTER, may_be_empty: false, halted, source: None }.naming(accepted);
         assert_eq!(
             recovering::choose_source(&bench.view, &on(&[1, 2, 3]), &recovery),
             expected,
@@ -582,10 +582,10 @@ fn a_recovery_source_needs_all_reports_and_at_least_the_accepted_entry() {
 fn an_heir_without_the_data_does_not_pass_for_the_group_and_each_id_is_later_than_those_before() {
     let bench = Bench::new(1, 3, 0);
     let row = recovering::inherited(in_recovery(&[]), me(1), 500, 1);
-    let first = row.recovery.as_ref().and_then(|recovery| recovery.heir).unwrap().group_id;
-    let heir = |is_open| Held { group_id: Some(first), store: store(500), is_open, ..held(&row, 1, 1) };
-    assert_eq!(steps::with_replica(&bench.view, &row, me(1), &heir(false)), Some(Step::Wait));
-    let Some(Step::Record(done)) = steps::with_replica(&bench.view, &row, me(1), &heir(true)) else {
+    let first = row.recovery.as_ref().and_then(|recovery| recovery.source).unwrap().group_id;
+    let source = |is_open| Held { group_id: Some(first), store: store(500), is_open, ..held(&row, 1, 1) };
+    assert_eq!(steps::with_replica(&bench.view, &row, me(1), &source(false)), Some(Step::Wait));
+    let Some(Step::Record(done)) = steps::with_replica(&bench.view, &row, me(1), &source(true)) else {
         panic!()
     };
     assert_eq!((done.stage, &done.replaced[..]), (Stage::Complete(first), &[GROUP_ID][..]));
@@ -601,14 +601,14 @@ fn an_heir_without_the_data_does_not_pass_for_the_group_and_each_id_is_later_tha
 fn a_recovery_whose_heir_has_none_of_the_data_says_so_and_goes_on_only_with_leave_to_be_empty() {
     let mut bench = Bench::new(1, 3, 0);
     let row = recovering::inherited(in_recovery(&[(1, LogId::new(2, 1, 4))]), me(1), 500, 1);
-    let heir = row.recovery.as_ref().and_then(|recovery| recovery.heir);
+    let source = row.recovery.as_ref().and_then(|recovery| recovery.source);
     bench.set(1, &row);
     bench.set_nodes([1], 0);
     // The heir has applied the entry 5.
     let judge = |bench: &Bench, last, is_open, may_be_empty| {
         let inventory = cluster(1, &[1]).with(1, &[1]).changed(1, |node| {
             let held = &mut node.groups[0];
-            (held.group_id, held.store_id) = (heir.map(|heir| heir.group_id), Some(store(500)));
+            (held.group_id, held.store_id) = (source.map(|source| source.group_id), Some(store(500)));
             (held.last_log, held.is_planned) = (Some(LogId::new(3, 1, last)), is_open);
         });
         let (view, removed) = (&bench.view, &BTreeMap::new());
@@ -624,7 +624,7 @@ fn a_recovery_whose_heir_has_none_of_the_data_says_so_and_goes_on_only_with_leav
     assert_eq!(judge(&bench, 5, false, true), (LostState::Refused, None), "node 4 may have an older replica");
     bench.set_nodes([1], 0);
     let ordered = judge(&bench, 5, false, true).1.unwrap();
-    assert_eq!(ordered.recovery.as_ref().map(|it| (it.may_be_empty, it.heir)), Some((true, heir)));
+    assert_eq!(ordered.recovery.as_ref().map(|it| (it.may_be_empty, it.source)), Some((true, source)));
     bench.set(1, &ordered);
     assert_eq!(judge(&bench, 5, false, false), (LostState::UnderWay, None));
 }
@@ -634,7 +634,7 @@ fn a_survivor_that_reads_more_than_the_heir_says_so_and_keeps_its_group_from_beg
     let (mut bench, [less, inherited, more]) =
         (Bench::new(1, 3, 0), [2, 4, 500].map(|index| LogId::new(2, 1, index)));
     let row = recovering::inherited(in_recovery(&[(1, inherited), (2, less)]), me(1), 500, 1);
-    let heir = row.recovery.as_ref().and_then(|recovery| recovery.heir).unwrap();
+    let source = row.recovery.as_ref().and_then(|recovery| recovery.source).unwrap();
     bench.set(1, &row);
     bench.set_nodes([1, 2], 0);
     for (reported, last, state) in [
@@ -648,7 +648,7 @@ fn a_survivor_that_reads_more_than_the_heir_says_so_and_keeps_its_group_from_beg
         let inventory = inventory.changed(1, |node| {
             let held = &mut node.groups[0];
             (held.group_id, held.store_id, held.last_log) =
-                (Some(heir.group_id), Some(store(500)), Some(LogId::new(3, 1, 5)));
+                (Some(source.group_id), Some(store(500)), Some(LogId::new(3, 1, 5)));
         });
         let inventory = inventory.changed(2, |node| {
             let held = &mut node.groups[0];
@@ -667,7 +667,7 @@ fn a_survivor_that_reads_more_than_the_heir_says_so_and_keeps_its_group_from_beg
         reaches: Some(more),
     };
     let recovery = recorded(recovering::of_halted(&bench.view, &row, me(2), &mended)).recovery.unwrap();
-    assert_eq!((recovery.report_of(store(102)), recovery.heir), (Some(Some(more)), Some(heir)));
+    assert_eq!((recovery.report_of(store(102)), recovery.source), (Some(Some(more)), Some(source)));
 }
 
 #[test]
@@ -679,7 +679,7 @@ fn an_empty_heir_takes_back_the_leave_to_be_empty_if_a_survivor_has_reported_mor
         let mut row = recovering::inherited(in_recovery(&[(1, inherited), (2, last)]), me(1), 500, 1);
         let recovery = row.recovery.as_mut().unwrap();
         recovery.may_be_empty = true;
-        let group_id = recovery.heir.map(|heir| heir.group_id);
+        let group_id = recovery.source.map(|source| source.group_id);
         let empty = Held { group_id, store: store(500), is_open: false, ..held(&on(&[1]), 1, 1) };
         bench.set(1, &row);
         let next = recorded(recovering::of_running(&bench.view, &row, me(1), &empty));
@@ -739,7 +739,7 @@ fn an_heir_that_finds_damage_steps_back_also_if_the_order_has_named_no_entry() {
     let row = recorded(recovering::of_halted(&bench.view, &row, me(1), &damaged));
     let recovery = row.recovery.clone().unwrap();
     let less = recovering::SourceChoice::LessThanAccepted { node: 1, last: cut, accepted: whole };
-    assert_eq!((recovery.heir, recovering::choose_source(&bench.view, &row, &recovery)), (None, less));
+    assert_eq!((recovery.source, recovering::choose_source(&bench.view, &row, &recovery)), (None, less));
     assert_eq!(recovering::of_halted(&bench.view, &row, me(1), &damaged), None);
 }
 
@@ -761,9 +761,9 @@ fn a_group_restarts_empty_only_if_the_operator_allowed_it_and_no_recovery_source
     let source = RecoverySource { claim: me(2).claim(store(8)), group_id: ClusterId(6) };
     let cases =
         [(true, None, true), (false, None, false), (true, Some(source), false), (false, Some(source), false)];
-    for (may_be_empty, heir, expected) in cases {
+    for (may_be_empty, source, expected) in cases {
         let halted = (1..=3).map(|id| (store(100 + id), None)).collect();
-        let recovery = Recovering { ordered_by: CLUSTER, may_be_empty, halted, heir };
+        let recovery = Recovering { ordered_by: CLUSTER, may_be_empty, halted, source };
         let row = GroupRow { recovery: Some(recovery), ..on(&[1, 2, 3]) };
         assert_eq!(recovering::emptied(&bench.view, &row, CLUSTER).is_some(), expected, "{row:?}");
     }

@@ -246,7 +246,7 @@ impl<'a> Case<'a> {
         for group in order {
             let donors = copies.iter().filter(|(donor, _)| **donor != group);
             while let Some((donor, slots)) =
-                recovered::next_return(&layout.resting_slots_of(group), &copies[&group], donors.clone())
+                recovered::next_return(&layout.stationary_slots_of(group), &copies[&group], donors.clone())
             {
                 let returned = layout.with_slots(donor, &slots);
                 assert_ne!(returned, layout, "slots {slots} return for ever");

@@ -334,7 +334,7 @@ fn slots_return_to_the_latest_copy_and_only_if_the_owner_has_none_as_new() {
     ] {
         let expected = expected.map(|(donor, slots)| (donor, SlotSet::from(slots)));
         assert_eq!(
-            recovered::next_return(&plan.resting_slots_of(1), std::slice::from_ref(&own), donors.iter()),
+            recovered::next_return(&plan.stationary_slots_of(1), std::slice::from_ref(&own), donors.iter()),
             expected,
             "{own:?}"
         );
@@ -470,7 +470,7 @@ fn the_stored_form_of_holdings_never_changes() {
 #[test]
 fn the_stored_forms_of_an_early_copy_never_change() {
     for (step, form) in [
-        (CopyStep::BeginJournal { id: 5, slots: 6..=7, most_bytes: 8 }, &[0, 5, 6, 7, 8][..]),
+        (CopyStep::BeginJournal { id: 5, slots: 6..=7, max_bytes: 8 }, &[0, 5, 6, 7, 8][..]),
         (CopyStep::TrimJournal { id: 5, position: 6 }, &[1, 5, 6]),
         (CopyStep::CheckJournal { id: 5, position: 6 }, &[2, 5, 6]),
         (CopyStep::EndJournal, &[3]),

@@ -197,9 +197,9 @@ impl DialResults {
     /// The messages for [`NodeStatus::waiting_for`](crate::NodeStatus::waiting_for).
     pub(crate) fn waiting_for(&self) -> Vec<String> {
         let mut messages = Vec::new();
-        messages.extend(self.lost_leaders().values().map(|why| format!("for a connection: {why}")));
-        messages.extend(self.reasons_for_leading.iter().map(|why| format!("for connections: {why}")));
-        messages.extend(self.second_cluster_messages().map(|why| format!("for an operator: {why}")));
+        messages.extend(self.lost_leaders().values().map(|reason| format!("for a connection: {reason}")));
+        messages.extend(self.reasons_for_leading.iter().map(|reason| format!("for connections: {reason}")));
+        messages.extend(self.second_cluster_messages().map(|reason| format!("for an operator: {reason}")));
         messages
     }
 }

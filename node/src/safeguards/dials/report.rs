@@ -42,7 +42,7 @@ fn local_state_limit(node: &Replica) -> Option<u64> {
 /// answer, or else the one that this node was started with. That applies only to group 0, because nodes set their own
 /// addresses in the other groups.
 pub(crate) fn addresses_of(node: &Replica, id: u64, address: &str) -> (String, Option<String>) {
-    let Some(group_0) = node.own() else { return (address.to_owned(), None) };
+    let Some(group_0) = node.group_0_details() else { return (address.to_owned(), None) };
     let results = Dials::on(&node.host).lock();
     let configured = group_0.listed.get(&id).map(|listed| &listed.addr);
     let previous = results.last_working_addresses.get(&id).or(configured);

@@ -65,7 +65,7 @@ impl Guard<'_> {
     async fn check(&self, node: &Node<Store>, counts: fn(Conflict) -> bool) -> Option<String> {
         let status = node.status();
         let own_id = status.cluster_id.as_deref()?;
-        let own = Member::of(&status, Some(&self.options.settings.name), self.origin.of(node).await);
+        let this_member = Member::of(&status, Some(&self.options.settings.name), self.origin.of(node).await);
         let listed: BTreeMap<&str, &str> =
             self.options.others.iter().map(|(name, peer)| (&**peer, &**name)).collect();
         let addresses: Vec<&str> = match &status.members[..] {
@@ -84,7 +84,7 @@ impl Guard<'_> {
             let origin = origin::ask(self.peers, address, other_id).await;
             let name = listed.get(address).copied();
             let other = Member::of(&other, facts::name_of(&other, other.id).or(name), origin);
-            let (rule, conflict) = Conflict::of(&Facts::of(&own, &other, name));
+            let (rule, conflict) = Conflict::of(&Facts::of(&this_member, &other, name));
             tracing::debug!(address, rule, twin = ?conflict, "a peer is in another cluster");
             Some(conflict.filter(|conflict| counts(*conflict))?.reason(name.unwrap_or(address)))
         });

@@ -29,7 +29,7 @@ pub(super) struct EtcdMember {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RestoredLog {
     /// The id of the member that the directory is for.
-    pub(super) own: u64,
+    pub(super) own_id: u64,
     /// All members including this one, sorted by id.
     pub(super) members: Vec<EtcdMember>,
 }
@@ -79,13 +79,13 @@ pub(super) fn read(log: &[u8]) -> Option<RestoredLog> {
         .collect::<Option<Vec<_>>>()?;
     let count = entries.len() as u64;
     members.sort_by_key(|member| member.id);
-    let own = Pair::decode(&metadata.data[..]).ok()?.first;
+    let own_id = Pair::decode(&metadata.data[..]).ok()?.first;
     let state = Triple::decode(&state.data[..]).ok()?;
     let is_restored = kinds == [CHECKSUM, METADATA, SNAPSHOT, STATE, SNAPSHOT]
         && (state.first, state.third) == (1, count)
         && Pair::decode(&snapshot.data[..]).ok()? == Pair { first: count, second: 1 }
-        && members.iter().any(|member| member.id == own);
-    is_restored.then_some(RestoredLog { own, members })
+        && members.iter().any(|member| member.id == own_id);
+    is_restored.then_some(RestoredLog { own_id, members })
 }
 
 /// The member that `record` adds, if it is a membership change of term 1 at `index`.
@@ -140,8 +140,9 @@ mod tests {
 
     #[test]
     fn only_the_log_of_a_restore_is_taken() {
-        let RestoredLog { own, members } = read(RESTORED).unwrap();
-        let found: Vec<_> = members.iter().map(|it| (&*it.name, &*it.peer_urls[0], it.id == own)).collect();
+        let RestoredLog { own_id, members } = read(RESTORED).unwrap();
+        let found: Vec<_> =
+            members.iter().map(|it| (&*it.name, &*it.peer_urls[0], it.id == own_id)).collect();
         assert_eq!(found, [("b", "http://127.0.0.1:2382", false), ("a", "http://127.0.0.1:2380", true)]);
         assert_eq!([read(RUN), read(BOOTSTRAPPED), read(&[]), read(&[0; 64])], [None, None, None, None]);
     }

@@ -186,7 +186,7 @@ fn request_from_survivor(facts: &GroupFacts<'_>, row: GroupRow, accepted: Option
 fn request_empty_restart(facts: &GroupFacts<'_>, row: GroupRow, accepted: Option<LogId<u64>>) -> GroupRow {
     let recovery = Recovering { may_be_empty: true, ..current_or_new_recovery(facts, &row) };
     let has_source =
-        recovery.heir.is_some_and(|source| facts.view.claimed(&row, source.claim.node).is_some());
+        recovery.source.is_some_and(|source| facts.view.claimed(&row, source.claim.node).is_some());
     if has_source {
         // The source has already recreated the group, without data. It only needs the permission to publish it.
         return GroupRow { recovery: Some(recovery), ..row };
@@ -198,6 +198,8 @@ fn request_empty_restart(facts: &GroupFacts<'_>, row: GroupRow, accepted: Option
 fn current_or_new_recovery(facts: &GroupFacts<'_>, row: &GroupRow) -> Recovering {
     match row.recovery_in(facts.cluster) {
         Some(recovery) => recovery.clone(),
-        None => Recovering { ordered_by: facts.cluster, may_be_empty: false, halted: Vec::new(), heir: None },
+        None => {
+            Recovering { ordered_by: facts.cluster, may_be_empty: false, halted: Vec::new(), source: None }
+        }
     }
 }

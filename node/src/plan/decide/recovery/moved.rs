@@ -26,7 +26,7 @@ pub(super) fn compare(view: &PlanView, group: u64, stored: &SlotSet) -> SlotDiff
         return SlotDifference::default();
     }
     // The slots of the active move are expected in its source, and tolerated in its target.
-    let mut expected = layout.resting_slots_of(group);
+    let mut expected = layout.stationary_slots_of(group);
     if layout.move_of(group).is_some_and(|moving| moving.from == group) {
         expected = &expected | &layout.moving_slots();
     }

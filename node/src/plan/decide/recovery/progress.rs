@@ -14,7 +14,7 @@ use crate::plan::stored::rows::{GroupRow, Recovering, RecoverySource};
 
 /// `None` if the recovery cannot continue, because none of the replicas that its request counted is left with data.
 pub(super) fn assess(facts: &GroupFacts<'_>, row: &GroupRow, recovery: &Recovering) -> Option<Assessment> {
-    match recovery.heir {
+    match recovery.source {
         None => assess_before_choice(facts, row, recovery),
         Some(source) if facts.view.claimed(row, source.claim.node).is_some() => {
             Some(assess_with_source(facts, row, recovery, source))

@@ -53,8 +53,8 @@ pub(crate) enum RecoveryStep {
     Halt(ClusterId),
     /// Record this node as the recovery source, with new ids: see [`inherited`].
     Inherit,
-    /// Recreate the group from the `halted` replica, under the ids in `heir`.
-    Refound { halted: Halted, heir: RecoverySource },
+    /// Recreate the group from the `halted` replica, under the ids in `source`.
+    Refound { halted: Halted, source: RecoverySource },
     /// Move the data of a replaced replica into a subdirectory.
     SetAside,
 }
@@ -108,7 +108,7 @@ pub(super) fn reported_by(
 
 /// The survivors that have reported more than the recovery source. A survivor can correct its report after the choice.
 pub(super) fn ahead_of_source(view: &PlanView, row: &GroupRow, recovery: &Recovering) -> Vec<u64> {
-    let source_last = recovery.heir.and_then(|source| reported_by(view, row, recovery, source.claim.node));
+    let source_last = recovery.source.and_then(|source| reported_by(view, row, recovery, source.claim.node));
     let survivors = view.claimants(row).into_iter().map(|(node, _)| node);
     survivors.filter(|node| reported_by(view, row, recovery, *node) > source_last).collect()
 }
@@ -124,7 +124,7 @@ pub(crate) fn of_running(view: &PlanView, row: &GroupRow, me: Me, held: &Held) -
 
     let recovery = recovery?;
     let this_replica = RecoverySource { claim: me.claim(held.store), group_id };
-    if recovery.heir != Some(this_replica) {
+    if recovery.source != Some(this_replica) {
         return Some(Step::Wait);
     }
     Some(of_running_source(view, row, recovery, this_replica, held))
@@ -186,7 +186,7 @@ fn of_survivor(
     if view.claimed(row, me.id) != Some(halted.store) {
         // The request did not count this replica, or a node of release 0.3.0 has dropped its claim. It may be the most
         // advanced, so it enters the choice unless that has been made.
-        if recovery.heir.is_some() {
+        if recovery.source.is_some() {
             return None;
         }
         return Some(Step::Record(row.clone().with_claim(me.claim(halted.store))));
@@ -198,9 +198,9 @@ fn of_survivor(
         return Some(Step::Record(row_with_report(row, recovery, me, halted)));
     }
 
-    match recovery.heir {
+    match recovery.source {
         Some(source) if source.claim.node == me.id => {
-            Some(Step::Recover(RecoveryStep::Refound { halted: *halted, heir: source }))
+            Some(Step::Recover(RecoveryStep::Refound { halted: *halted, source }))
         }
         None if choose_source(view, row, recovery) == SourceChoice::Best(me.id) => {
             Some(Step::Recover(RecoveryStep::Inherit))
@@ -210,7 +210,7 @@ fn of_survivor(
 }
 
 fn is_source(recovery: &Recovering, node: u64) -> bool {
-    recovery.heir.is_some_and(|source| source.claim.node == node)
+    recovery.source.is_some_and(|source| source.claim.node == node)
 }
 
 /// Whether this node's report is missing or outdated. After a restart, a replica may read more or less than before.
@@ -284,17 +284,17 @@ pub(crate) fn inherited(mut row: GroupRow, me: Me, store_random: u128, group_ran
         RecoverySource { claim: me.claim(StoreId(store_random)), group_id: row.next_id(group_random) };
     let recovery = row.recovery.as_mut().expect("this step is taken only in a recovery");
     debug_assert!(
-        recovery.heir.is_none(),
+        recovery.source.is_none(),
         "{source:?} would overwrite a recovery source, whose group may be running: {recovery:?}"
     );
-    recovery.heir = Some(source);
+    recovery.source = Some(source);
     row
 }
 
 /// The row that restarts the group empty, if no survivor has data and the operator has allowed that.
 pub(crate) fn emptied(view: &PlanView, row: &GroupRow, cluster: ClusterId) -> Option<GroupRow> {
     let recovery = row.recovery_in(cluster)?;
-    if !recovery.may_be_empty || recovery.heir.is_some() {
+    if !recovery.may_be_empty || recovery.source.is_some() {
         return None;
     }
     if choose_source(view, row, recovery) != SourceChoice::NoData {

@@ -132,7 +132,7 @@ impl Copier<'_> {
     async fn begin_journal(&self, source: &Side) -> Result<u64, StepError> {
         let id = random_id()?;
         let max_bytes = self.settings.move_bytes.saturating_mul(JOURNAL_FACTOR);
-        let begin = CopyStep::BeginJournal { id, slots: self.moving.range(), most_bytes: max_bytes };
+        let begin = CopyStep::BeginJournal { id, slots: self.moving.range(), max_bytes };
         let owned_slots = OwnedSlots { limits_rows: true, ..source.owned_slots.clone() };
         source.write(self.node, self.view, owned_slots, RowChange::of(begin)).await?;
         Ok(id)

@@ -174,7 +174,7 @@ impl RecoveredGroup<'_> {
     /// The next edit towards returning slots to a donor with newer rows. `None` if there is no such donor.
     fn return_slots(&self) -> Option<PlanEdit> {
         let Self { view, group, survey, .. } = *self;
-        let planned = view.layout.resting_slots_of(group);
+        let planned = view.layout.stationary_slots_of(group);
         let (donor, slots) = recovered::next_return(&planned, &self.copies, self.copies_elsewhere())?;
 
         // The donor must continue above every version that this group may have issued.
@@ -261,7 +261,7 @@ pub(super) async fn settle(
     let leftovers = survey.leftovers();
 
     let deleted =
-        match SettleStep::next(&view.layout.resting_slots_of(group), &owned_slots.whole(), &leftovers) {
+        match SettleStep::next(&view.layout.stationary_slots_of(group), &owned_slots.whole(), &leftovers) {
             SettleStep::TakeBack(returned) => {
                 // A partial copy is never served. Such slots begin empty.
                 let partial = &SlotCopy::partial(&leftovers) & &returned;
