@@ -33,7 +33,7 @@ use crate::{
 
 /// The timeout of a call, unless [`Client::within`] sets another.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest timeout that [`Client::within`] accepts.
+/// [`Client::within`] reduces any longer timeout to this.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// The timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

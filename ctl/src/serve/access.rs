@@ -103,8 +103,9 @@ impl AccessOptions {
         for (variable, given, lacks, option) in options {
             if given.is_none() && is_set(variable) {
                 warnings.push(format!(
-"{variable} is set, but only clients read it: this node has {lacks} unless you pass {option}"
-));
+                    "{variable} is set, but only clients read it: this node has {lacks} unless you pass \
+                     {option}"
+                ));
             }
         }
         warnings

@@ -56,7 +56,7 @@ impl SharedClient {
         self.tokens.lock().as_ref().map(TokenSet::authorization)
     }
 
-    /// Sends a plain request to `path`, and returns the response. If `recipient` names the recipient, the
+    /// Sends a plain request to `path`, and returns the response. If there is a `recipient`, the
     /// connection is kept for reuse.
     pub(super) fn ask<'a>(
         &'a self,

@@ -76,7 +76,7 @@ mod tests {
         let whole = chunks.is_single_batch(&entries);
         let ends: Vec<u64> =
             chunks.split(entries).map(|batch| batch.last_log_id().expect("never empty").index).collect();
-        assert!(!whole || ends.len() <= 1, "`is_one` is true, but the batches end at {ends:?}");
+        assert!(!whole || ends.len() <= 1, "`is_single_batch` is true, but the batches end at {ends:?}");
         ends
     }
 

@@ -214,7 +214,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.execute(None)
     }
 
-    /// Returns whether there was anything to do.
+    /// Returns whether there was anything to do. For [`Triggered::Lacks`], returns the answer to that query.
     fn handle_trigger(&mut self, now: Timestamp, triggered: Triggered<C>) -> bool {
         match triggered {
             Triggered::Elect => self.engine.trigger_elect(now),

@@ -360,10 +360,7 @@ fn a_contradiction_in_one_group_holds_for_all_groups_of_the_two_directories() {
     assert_eq!(last_kept(own(), committed(id(1, 3), log(7, 4))), id(1, 15), "the source is only behind");
     assert_eq!(last_kept(own(), committed(id(2, 9), log(7, 9).next_term(6))), id(1, 9));
     assert_eq!(last_kept(own(), committed(id(2, 7), log(7, 7).next_term(6))), id(1, 9));
-    assert_eq!(
-        last_kept(GroupExamination { fault: Some(LogFault::Contradicted), ..own() }, own()),
-        id(1, 9)
-    );
+    assert_eq!(last_kept(GroupExamination { fault: Some(LogFault::Contradicted), ..own() }, own()), id(1, 9));
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! `import`: many keys, many writes in flight.
+//! The `import` command, which writes many keys concurrently.
 //!
-//! Every key is written once, with its last value in the input. Writing the same value again does no harm to
-//! an import. So this command, unlike the others, retries writes with an unknown outcome until they succeed.
+//! Every key is written once, with its last value in the input, so a write can safely be repeated. Unlike the
+//! other commands, this one therefore retries a write whose outcome is unknown.
 //!
-//! `client::input` reads the file; `progress` counts and shows; `pace` says how many writes are in flight;
-//! this file sends.
+//! `client::input` reads the file, `progress` reports how far the import is, and `pace` decides how many writes
+//! are in flight. This file sends them.
 
 mod pace;
 mod progress;

@@ -9,8 +9,8 @@
 //! - `moved`: what happens to slots that moved while a survivor was behind.
 //!
 //! Once the request is in the plan, each node's reconciler follows `steps`. All survivors halt, the best one by `ranking`
-//! recreates the group under a new id, and the others set their data aside.
-//! That best survivor is the *recovery source*.
+//! recreates the group under a new id, and the others set their data aside. That best survivor is the
+//! *recovery source*.
 
 mod blockers;
 mod facts;
