@@ -10,12 +10,12 @@ use crate::{ReadError, WriteError};
 ///
 /// | kind | written? | what to do |
 /// |---|---|---|
-/// | `Unavailable` | no | Retry, on any node |
+/// | `Unavailable` | no | Retry, on any node. After `Leader::write`, wait until this node leads again |
 /// | `Overloaded` | no | Back off, then retry |
 /// | `DiskFull` | no | Free some disk space on the nodes that the message names, or delete data. Then retry |
 /// | `StateLimit` | no | Delete data, or raise `state_limit` on all nodes. Then retry |
 /// | `TooLarge` | no | Split the command, or raise `max_proposal_bytes` on all nodes |
-/// | `TooCostly` | no | Split the command so that each part changes less data |
+/// | `TooCostly` | no | Split the command so that each part changes less data. Or add the memory or disk space that the message asks for |
 /// | `AppVersionTooLow` | no | Upgrade the application on all nodes, and run `raise-version --app`. Then retry |
 /// | `Refused` | no | Don't retry. Fix the cause in the message |
 /// | `Moved` | no | Retry without specifying a group |
@@ -126,6 +126,9 @@ const REFUSAL_PREFIXES: &[(&str, WriteErrorKind)] = &[
 const VIEW_CANCELLED_PREFIX: &str =
     "reading a view of the state failed: it was cancelled because the disk is nearly full";
 
+/// How the reason of a [`ReadError::Refused`] begins if a node has answered with [`ReadError::LeasesOff`].
+const LEASES_OFF_PREFIX: &str = "a lease read was requested, but lease reads are off";
+
 impl WriteError {
     /// Returns the cause of this error. It is more specific than the variant: for example, it tells a full disk from an
     /// oversized command. [`WriteErrorKind`] says what to do about each kind.
@@ -163,6 +166,7 @@ impl ReadError {
         match self {
             Self::NotConfirmed { .. } => ReadErrorKind::NotConfirmed,
             Self::NoMember { .. } => ReadErrorKind::NoMember,
+            Self::Refused { reason } if reason.starts_with(LEASES_OFF_PREFIX) => ReadErrorKind::LeasesOff,
             Self::Refused { .. } => ReadErrorKind::Refused,
             Self::LeasesOff => ReadErrorKind::LeasesOff,
             Self::Stopped(_) => ReadErrorKind::Stopped,
@@ -187,10 +191,11 @@ fn kind_of_refusal(reason: &str) -> WriteErrorKind {
     WriteErrorKind::Refused
 }
 
-/// The leader's own words, if a follower quotes them as "the leader ADDRESS responded: WORDS".
+/// The leader's own words, if a follower quotes them as "the leader ADDRESS responded: WORDS". Releases
+/// 0.3.0 and 0.4.0 say "answers" instead.
 fn forwarded_reason(reason: &str) -> Option<&str> {
     let (_address, rest) = reason.strip_prefix("the leader ")?.split_once(' ')?;
-    rest.strip_prefix("responded: ")
+    rest.strip_prefix("responded: ").or_else(|| rest.strip_prefix("answers: "))
 }
 
 /// Whether `reason` begins with `prefix`, in which one `#` may stand for a decimal number.
@@ -233,6 +238,7 @@ mod tests {
             ("the body has more than 8 bytes", TooLarge),
             ("the request body is larger than 8 bytes", TooLarge),
             ("the leader [::1]:7000 responded: the request is too large: split it", TooLarge),
+            ("the leader node-1:7000 answers: the body has more than 8 bytes", TooLarge),
             ("the command changes about 20 MiB, but the leader's memory limit allows 8 MiB", TooCostly),
             ("the command needs about 9 MiB of disk space, but only 2 MiB are available", TooCostly),
             ("the command touches too much data to measure its cost in time", TooCostly),
@@ -259,6 +265,18 @@ mod tests {
         for reason in others {
             assert_eq!(kind_of(reason), WriteErrorKind::Refused, "{reason}");
         }
+    }
+
+    /// A client receives this error as a refusal that has only its text.
+    #[test]
+    fn a_lease_read_without_leases_has_the_same_kind_on_a_node_and_in_a_client() {
+        let on_a_node = ReadError::LeasesOff;
+        let in_a_client = ReadError::Refused { reason: on_a_node.to_string() };
+        assert_eq!(on_a_node.kind(), ReadErrorKind::LeasesOff);
+        assert_eq!(in_a_client.kind(), ReadErrorKind::LeasesOff);
+
+        let other = ReadError::Refused { reason: "the query cannot be decoded".to_owned() };
+        assert_eq!(other.kind(), ReadErrorKind::Refused);
     }
 
     #[test]
