@@ -28,7 +28,7 @@ mod tools;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use openraft_adapters::simulation::sleep;
+use openraft_adapters::simulation::{Conditions, World, sleep};
 use openraft_node::{Consistency, Node, TestCluster};
 use openraft_node_simulation::{Ledger, Write, run, run_on_disk};
 use openraft_simulation::sim::Options;
@@ -84,6 +84,22 @@ async fn a_new_node_joins_and_gets_the_state() {
     cluster.join(2).await.unwrap();
     cluster.on(2, async |node| node.ready().await).await.unwrap().unwrap();
     assert_eq!(value_on(&cluster, 2).await, Some(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_wait_long_for_the_last_founder_still_bootstrap_with_it() {
+    let world = World::new(5, Conditions::default());
+    let cluster = Cluster::new(world, 1..=3, |_, builder| builder.serve_clients());
+    cluster.launch(1);
+    cluster.launch(2);
+    sleep(10 * SECOND).await;
+    cluster.launch(3);
+    sleep(10 * SECOND).await;
+
+    cluster.client().write(Write::named(7)).await.unwrap();
+    for id in 1..=3 {
+        assert_eq!(value_on(&cluster, id).await, Some(7));
+    }
 }
 
 #[tokio::test(start_paused = true)]
