@@ -107,7 +107,7 @@ impl EtcdFiles {
         let is_in_use = matches!(database.try_lock(), Err(TryLockError::WouldBlock));
         // etcd prepares a second file as soon as it starts.
         let has_one_log = fs::read_dir(self.0.join("wal")).is_ok_and(|files| files.count() == 1);
-        let Some(RestoredLog { own, members }) = self.log() else { return Ok(None) };
+        let Some(RestoredLog { own_id, members }) = self.log() else { return Ok(None) };
         if !has_one_log {
             return Ok(None);
         }
@@ -123,7 +123,7 @@ impl EtcdFiles {
             Failure::error(format!("{} cannot be used: {error}", self.database().display()))
         })?;
         let own =
-            members.iter().find(|member| member.id == own).cloned().expect("the log lists its own member");
+            members.iter().find(|member| member.id == own_id).cloned().expect("the log lists its own member");
         // A restore writes this index last.
         Ok((index == members.len() as u64).then_some(Restored { database, own, members }))
     }
