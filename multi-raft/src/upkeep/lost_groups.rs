@@ -57,7 +57,7 @@ impl LostGroups {
         let surveys = surveys.clone();
         replicas.parts.env.spawn("group-ends", async move {
             let work = async {
-                retry_leave_requests(&owned).await;
+                resend_leave_requests(&owned).await;
                 lost.check_leaderless(&owned, &surveys, doubted).await;
                 check_restoring(&owned).await;
             };
@@ -91,8 +91,8 @@ impl LostGroups {
     }
 }
 
-/// Retries recent requests to leave: a late request to join may have added the replica again.
-async fn retry_leave_requests<C: RaftTypeConfig>(replicas: &Replicas<C>) {
+/// Resends recent requests to leave: a late request to join may have added the replica again.
+async fn resend_leave_requests<C: RaftTypeConfig>(replicas: &Replicas<C>) {
     let left = std::mem::take(&mut replicas.lock().left);
     for_each(left, |left| ask_to_leave(replicas, left)).await;
 }

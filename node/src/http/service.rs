@@ -38,8 +38,7 @@ const FOR_NODES: &[&str] =
     &[REQUEST_PATH, DIALS_PATH, NODE_INVENTORY_PATH, REJOIN_PATH, CLAIM_PATH, REPLACED_PATH, HASHES_PATH];
 
 /// Checks the credentials of each request. Handles requests from other nodes, and passes all others to
-/// `client_routes`.
-/// It does not keep the node alive.
+/// `client_routes`. It does not keep the node alive.
 #[derive(Clone)]
 pub(crate) struct NodeService {
     node: Weak<Replica>,
