@@ -5,6 +5,14 @@ use std::any::type_name;
 
 use openraft_adapters::codec::NOT_SELF_DESCRIBING;
 pub use openraft_adapters::codec::decode_value as decode;
+use serde::de::DeserializeOwned;
+
+use crate::json::lenient;
+
+/// Decodes a command or query. A [`Json`](crate::Json) in it must meet the limits for a client's text.
+pub fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    lenient::strictly(|| decode(bytes))
+}
 
 /// The error message for a value that does not decode from its own bytes.
 pub fn unreadable<T>(cause: &str) -> String {

@@ -1,17 +1,18 @@
 //! `Json`: a self-describing value inside a message or row that is encoded with postcard.
 
 mod checked;
+pub(crate) mod lenient;
 
 use std::io::{self, Write};
 use std::ops::{Deref, DerefMut};
 use std::str::FromStr;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, DeserializeSeed};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::Value;
 use serde_json::ser::Formatter;
 
-use self::checked::Checked;
+use self::checked::Checker;
 
 /// Wraps a value that needs a self-describing format, so that you can use it in commands, replies, queries
 /// and rows.
@@ -32,11 +33,15 @@ use self::checked::Checked;
 /// names, and a reserved name with which a small input can overflow the stack. Integers beyond 64 bits become
 /// floats.
 ///
-/// JSON has no NaN or infinity, cannot tell `Some(None)` from `None`, and is read only to a depth of 127. A
-/// command that does not decode is refused, but a row that does not decode stops the replicas that read it.
-/// So store a client's `Json` as it came, rather than inside another `Json`, and check floats before you put
-/// them into one. Nor may a client's text become the key of a map in it, because the name
-/// `$serde_json::private::RawValue` does not decode: use a list of pairs.
+/// A command or query is refused if it has that reserved name, `$serde_json::private::RawValue`, or more than
+/// 127 levels of nesting. A row may have 255 levels, and any text as the key of a map. So you can safely
+/// combine what clients send, with two exceptions that make a row undecodable and stop the replicas that read it:
+///
+/// - JSON has no NaN or infinity, so check floats before you put them into a `Json`.
+/// - A `Value` cannot hold the reserved name. If a client's text becomes a key, use a `BTreeMap` or a
+///   `serde_json::Map` at that level.
+///
+/// JSON also cannot tell `Some(None)` from `None`.
 ///
 /// ```
 /// use openraft_client::Json;
@@ -77,14 +82,18 @@ impl<T: Serialize> Serialize for Json<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Json<T> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         if input.is_human_readable() {
-            return T::deserialize(Checked::deserialize(input)?.0).map(Self).map_err(de::Error::custom);
+            let value = Checker::STRICT.deserialize(input)?;
+            return T::deserialize(value).map(Self).map_err(de::Error::custom);
         }
         let text = bytes::Bytes::deserialize(input)?;
         // Only these characters can spell the reserved name.
         let is_plain = !text.contains(&b'$') && !text.contains(&b'\\');
         let parsed =
             if is_plain { serde_json::from_slice(&text).map(Self) } else { serde_json::from_slice(&text) };
-        parsed.map_err(de::Error::custom)
+        match parsed {
+            Err(_) if lenient::is_allowed() => lenient::decode(&text).map(Self).map_err(de::Error::custom),
+            parsed => parsed.map_err(de::Error::custom),
+        }
     }
 }
 
@@ -122,7 +131,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::values::decode;
+    use crate::values::{decode, decode_request};
 
     #[test]
     fn the_stored_text_never_changes_and_decodes_to_the_same_value() {
@@ -143,7 +152,7 @@ mod tests {
             (r#"{"a":{"j":41,"\u006a":3}}"#, "appears twice"),
         ] {
             assert!(text.parse::<Json>().unwrap_err().to_string().contains(cause), "{text}");
-            assert!(decode::<Json>(&postcard::to_stdvec(text).unwrap()).is_err(), "{text}");
+            assert!(decode_request::<Json>(&postcard::to_stdvec(text).unwrap()).is_err(), "{text}");
         }
         let text = r#"{"$ref":["$serde_json::private::RawValue",true,-1,2.5,null]}"#;
         assert_eq!(format!("\u{feff}{text}").parse::<Json>().unwrap().to_string(), text);

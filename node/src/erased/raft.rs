@@ -211,7 +211,7 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
     }
 
     fn decode_request(&self, encoded: &[u8]) -> Result<LeaderRequest<Proposal>, String> {
-        values::decode::<LeaderRequest<C::D>>(encoded).map(LeaderRequest::erased)
+        values::decode_request::<LeaderRequest<C::D>>(encoded).map(LeaderRequest::erased)
     }
 
     fn foreign_command(&self, cause: &str) -> String {

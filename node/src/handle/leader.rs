@@ -90,7 +90,7 @@ impl<A: Protocol> Leader<A> {
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         // The leader must apply the command as its followers decode it.
         let encoded = postcard::to_stdvec(&command).map_err(|error| error.to_string());
-        let command = encoded.and_then(|encoded| values::decode::<A::Command>(&encoded));
+        let command = encoded.and_then(|encoded| values::decode_request::<A::Command>(&encoded));
         let command = command
             .map_err(|cause| WriteError::Refused { reason: values::unreadable::<A::Command>(&cause) })?;
         if let Some((planning, key)) =

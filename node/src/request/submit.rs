@@ -216,6 +216,6 @@ fn check_write<C: NodeTypeConfig>(encoded: &[u8], limit: u64) -> Result<LeaderRe
         let too_large = openraft_core::WriteError::<C>::TooLarge { size, limit };
         return Err(WriteError::Refused { reason: too_large.to_string() });
     }
-    values::decode(encoded)
+    values::decode_request(encoded)
         .map_err(|cause| WriteError::Refused { reason: values::unreadable::<C::D>(&cause) })
 }

@@ -264,7 +264,7 @@ impl Encoding {
     fn decode<T: DeserializeOwned>(self, body: &[u8]) -> Result<T, AdminError> {
         let decoded = match self {
             Self::Json => serde_json::from_slice(body).map_err(|error| error.to_string()),
-            Self::Postcard => values::decode(body),
+            Self::Postcard => values::decode_request(body),
         };
         decoded.map_err(|cause| {
             let message = format!("the body is not a valid {}: {cause}", std::any::type_name::<T>());
