@@ -452,11 +452,13 @@ impl<A: Protocol> Client<A> {
     ///
     /// # Errors
     /// Fails if no node that has a leader responds within the [call timeout](Self::within). Returns
-    /// [`ReadError::HistoryCut`] if a restore or recovery lost the entry at `index`.
+    /// [`ReadError::HistoryCut`] if a restore or recovery lost the entry at `index`. With
+    /// [keys](Protocol::keys) and a plan, the call is refused unless this client names a key or a group.
     ///
     /// # Cancellation
     /// The future can safely be dropped at any time.
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
+        self.check_group_is_known().await?;
         let path = format!("applied?beyond={index}");
         loop {
             let answer = self.read_with_retries(self.slot, &path, Bytes::new()).await?;
@@ -464,6 +466,22 @@ impl<A: Protocol> Client<A> {
             if applied > index {
                 return Ok(applied);
             }
+        }
+    }
+
+    /// Refuses a keyless call that would silently go to group 0, although the plan puts all keys elsewhere.
+    async fn check_group_is_known(&self) -> Result<(), ReadError> {
+        if A::keys().is_none() || self.names_group || self.slot.is_some() {
+            return Ok(());
+        }
+        match self.slots_until(self.env().now() + self.within).await {
+            Ok(_) => {
+                let reason = "the cluster has a group plan: choose what to watch with `key` or `group`";
+                Err(ReadError::Refused { reason: reason.to_owned() })
+            }
+            // There is no plan.
+            Err(ReadError::Refused { .. }) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 

@@ -47,6 +47,8 @@ impl<A: App> Node<A> {
     ///
     /// This blocks the calling thread while commands are being applied. If `apply` or `inspect` can be slow, use
     /// [`read`](Self::read) or call this inside `spawn_blocking`.
+    ///
+    /// This is always the state of group 0. With a plan, use [`read`](Self::read) or [`Group::peek`].
     pub fn peek<T>(&self, inspect: impl FnOnce(&A) -> T) -> T {
         self.group_0.peek(inspect)
     }
@@ -145,7 +147,18 @@ impl<A: Protocol> Node<A> {
         (A::keys().is_some() && routes_by_key(replica)).then_some(replica)
     }
 
-    /// Returns group 0, for methods that cannot route by key. Fails if requests are routed by key.
+    /// Returns group 0, for reads that have no key. Fails if requests are routed by key, because group 0 then has
+    /// none of the rows that the caller expects.
+    pub(super) fn group_0_for_read(&self) -> Result<&Group<A>, ReadError> {
+        if self.by_key().is_some() {
+            let reason = "with keys and a plan, this method cannot tell which group to read: use `Node::read` \
+                          or `Node::follow`, or name the group with `Node::group`";
+            return Err(ReadError::Refused { reason: reason.to_owned() });
+        }
+        Ok(&self.group_0)
+    }
+
+    /// Returns group 0, for writes that cannot route by key. Fails if requests are routed by key.
     fn unless_by_key(&self) -> Result<&Group<A>, WriteError> {
         if self.by_key().is_some() {
             let reason = "with keys and a plan, call this method on the replica that `Node::group` returns, \
@@ -213,10 +226,11 @@ impl<A: Protocol> Node<A> {
     /// Waits until this node has applied an entry after `index`. See [`Group::applied_beyond`].
     ///
     /// # Errors
-    /// The same as for [`Group::applied_beyond`].
+    /// The same as for [`Group::applied_beyond`]. With [keys](Protocol::keys) and a plan, the call is refused,
+    /// because each [`group`](Self::group) has its own log.
     #[doc(alias = "watch")]
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
-        self.group_0.applied_beyond(index).await
+        self.group_0_for_read()?.applied_beyond(index).await
     }
 
     /// Returns the points where restores and recoveries have cut the history. See [`Group::history_cuts`].

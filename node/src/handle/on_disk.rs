@@ -119,25 +119,26 @@ impl<A: DiskApp> Node<A> {
     /// Calls `inspect` with a view of group 0's state. See [`Group::read_with`].
     ///
     /// # Errors
-    /// The same as for [`read`](Self::read).
+    /// The same as for [`read`](Self::read). With [keys](crate::Protocol::keys) and a plan, the call is
+    /// refused: send a query to [`read`](Self::read), or name a [`group`](Self::group).
     pub async fn read_with<T: Send + 'static>(
         &self,
         consistency: Consistency,
         inspect: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        self.group_0().read_with(consistency, inspect).await
+        self.group_0_for_read()?.read_with(consistency, inspect).await
     }
 
     /// Streams a large result from group 0's state. See [`Group::stream`].
     ///
     /// # Errors
-    /// The same as for [`Group::stream`].
+    /// The same as for [`Group::stream`]. With [keys](crate::Protocol::keys) and a plan, the call is refused.
     pub async fn stream(
         &self,
         consistency: Consistency,
         write: impl FnOnce(&A::View, &mut dyn Write) -> Result<(), StateError> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<Bytes, ReadError>>, ReadError> {
-        self.group_0().stream(consistency, write).await
+        self.group_0_for_read()?.stream(consistency, write).await
     }
 
     /// Shrinks this node's state files for group 0. See [`Group::shrink_state`].
@@ -153,13 +154,13 @@ impl<A: DiskApp<View: Send + Sync>> Node<A> {
     /// Opens a view of group 0's state and keeps it open. See [`Group::hold_view`].
     ///
     /// # Errors
-    /// The same as for [`Group::hold_view`].
+    /// The same as for [`Group::hold_view`]. With [keys](crate::Protocol::keys) and a plan, the call is refused.
     pub async fn hold_view(
         &self,
         consistency: Consistency,
         idle: Duration,
         total: Option<Duration>,
     ) -> Result<HeldView<A>, ReadError> {
-        self.group_0().hold_view(consistency, idle, total).await
+        self.group_0_for_read()?.hold_view(consistency, idle, total).await
     }
 }
