@@ -17,6 +17,7 @@ use axum::extract::Request;
 use axum::response::IntoResponse;
 use openraft_client::api::Effect;
 use openraft_client::{ReadError, WriteError};
+use tonic::metadata::MetadataValue;
 use tonic::server::NamedService;
 use tonic::{Code, Status};
 use tower_service::Service;
@@ -40,10 +41,10 @@ where
 /// |---|---|
 /// | Not written. Retry after a pause, on any node | `ABORTED` |
 /// | Not written, and retrying will not help | `FAILED_PRECONDITION` |
-/// | Written, but the reply is gone | `ALREADY_EXISTS` |
+/// | Written, but the reply is gone | `UNKNOWN`, with [`WRITTEN`] in the metadata |
 /// | The outcome is unknown | `UNKNOWN` |
 ///
-/// gRPC libraries never generate the first three codes themselves, so a client can rely on them. **After any other code, the write
+/// gRPC libraries never generate the first two codes themselves, so a client can rely on them. **After any other code, the write
 /// may have taken effect.** That includes `UNAVAILABLE` and `UNKNOWN`, which a broken connection also gives.
 ///
 /// | read or change feed | code |
@@ -53,13 +54,26 @@ where
 /// | The feed no longer has the next events | `OUT_OF_RANGE` |
 /// | A restore or recovery has lost events that the consumer saw | `DATA_LOSS` |
 pub fn status(error: impl HasCode) -> Status {
-    Status::new(error.grpc_code(), error.to_string())
+    let mut status = Status::new(error.grpc_code(), error.to_string());
+    if error.is_written() {
+        status.metadata_mut().insert(WRITTEN, MetadataValue::from_static("true"));
+    }
+    status
 }
+
+/// The metadata key by which [`status`] says that a write has taken effect, although its reply is lost. The value is
+/// `true`.
+pub const WRITTEN: &str = "openraft-written";
 
 /// An error that [`status`] can convert.
 pub trait HasCode: std::error::Error {
     /// Returns its gRPC status code.
     fn grpc_code(&self) -> Code;
+
+    /// Whether the request is a write that has certainly taken effect. The default is `false`.
+    fn is_written(&self) -> bool {
+        false
+    }
 }
 
 impl HasCode for WriteError {
@@ -68,9 +82,13 @@ impl HasCode for WriteError {
             (Self::Moved { .. } | Self::SessionOver { .. }, _)
             | (_, Effect::NotTaken | Effect::Overloaded) => Code::Aborted,
             (_, Effect::Refused) => Code::FailedPrecondition,
-            (_, Effect::Done) => Code::AlreadyExists,
+            // No code means "done, but without a result". Clients would read any specific one as a failure.
             _ => Code::Unknown,
         }
+    }
+
+    fn is_written(&self) -> bool {
+        self.code().effect() == Effect::Done
     }
 }
 
@@ -100,11 +118,12 @@ mod tests {
             (WriteError::NoMember { reason: reason() }, Code::Aborted),
             (WriteError::Moved { reason: reason() }, Code::Aborted),
             (WriteError::Refused { reason: reason() }, Code::FailedPrecondition),
-            (WriteError::ReplyDropped, Code::AlreadyExists),
+            (WriteError::ReplyDropped, Code::Unknown),
             (WriteError::OutcomeUnknown { reason: reason() }, Code::Unknown),
         ] {
             let status = status(error.clone());
             assert_eq!((status.code(), status.message()), (code, &*error.to_string()));
+            assert_eq!(status.metadata().contains_key(WRITTEN), error == WriteError::ReplyDropped);
         }
     }
 
