@@ -288,7 +288,7 @@ impl<A: Protocol> Node<A> {
     }
 
     /// Raises the [application version](crate::NodeBuilder::app_version) to `to`, or with `None` to the
-    /// highest version that the leader supports. Returns the resulting version, which never decreases.
+    /// highest version that the nodes support. Returns the resulting version, which never decreases.
     ///
     /// You can call this on any node. The leaders of other groups follow as soon as their nodes learn of the
     /// change.

@@ -240,15 +240,21 @@ fn version_known_by(id: u64, node: &BasicNode, answer: Found) -> Result<u16, Not
 }
 
 /// Executes `LeaderRequest::RaiseAppVersion` on the leader `raft`, in about `within`. `to` defaults to the newest version that
-/// the leader knows.
+/// the leader knows or, if the cluster already has that one, that any member knows.
 pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, within: Duration) -> Outcome {
     let started_at = host.env.now();
     let metrics = raft.metrics();
     let current = metrics.membership.membership.app_version();
-    let to = to.unwrap_or(AppVersion::on(host).known);
-    if to > current {
-        let objections = objections_to(host, &metrics, to, whois::TIMEOUT.min(within / 2)).await;
-        if !objections.is_empty() {
+    let wants_newest = to.is_none();
+    let mut to = to.unwrap_or(AppVersion::on(host).known);
+    if to > current || wants_newest {
+        let known = versions_known_by_members(host, &metrics, whois::TIMEOUT.min(within / 2)).await;
+        if to <= current {
+            // Midway through an upgrade, the leader may be a node that still runs the older application.
+            to = known.values().flatten().copied().fold(to, u16::max);
+        }
+        let objections = objections_to(to, &known);
+        if to > current && !objections.is_empty() {
             return Outcome::Refused(format!(
                 "cannot raise the application version to {to}: {}",
                 objections.join("; ")
@@ -269,11 +275,13 @@ pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, with
     }
 }
 
-/// Asks the members for their versions. Returns a message for each one that does not know version `to` or does not answer.
-async fn objections_to(host: &Host, metrics: &Metrics, to: u16, timeout: Duration) -> Vec<String> {
+/// The newest version that each member knows.
+type KnownVersions = BTreeMap<u64, Result<u16, NotResponding>>;
+
+async fn versions_known_by_members(host: &Host, metrics: &Metrics, timeout: Duration) -> KnownVersions {
     let answers = host.forwarder.ask_members(metrics.other_members(), STATUS_PATH, Some(timeout)).await;
     let mut answers: BTreeMap<u64, Found> = answers.into_iter().collect();
-    let mut objections = Vec::new();
+    let mut versions = KnownVersions::new();
     for (id, member) in metrics.membership.membership.nodes() {
         let known = match answers.remove(id) {
             Some(answer) => version_known_by(*id, &member.node, answer),
@@ -283,8 +291,17 @@ async fn objections_to(host: &Host, metrics: &Metrics, to: u16, timeout: Duratio
                 Ok(AppVersion::on(host).known)
             }
         };
+        versions.insert(*id, known);
+    }
+    versions
+}
+
+/// A message for each member that does not know version `to`, or did not answer.
+fn objections_to(to: u16, versions: &KnownVersions) -> Vec<String> {
+    let mut objections = Vec::new();
+    for (id, known) in versions {
         match known {
-            Ok(known) if known < to => objections.push(format!("node {id} knows versions up to {known}")),
+            Ok(known) if *known < to => objections.push(format!("node {id} knows versions up to {known}")),
             Ok(_) => {}
             Err(error) => objections.push(error.to_string()),
         }

@@ -270,6 +270,17 @@ async fn a_new_command_is_refused_in_all_groups_until_every_member_knows_it_and_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_raise_midway_through_an_upgrade_is_refused_although_the_leader_runs_the_older_application() {
+    let build = |id, builder: Builder| builder.app_version(if id == 3 { 2 } else { 0 }, |_| 0);
+    let cluster = Cluster::start_with(3, 1, build).await;
+    cluster.on(1, async |node| node.transfer_leader(Some(1)).await).await.unwrap().unwrap();
+    let refused = cluster.on(3, async |node| node.raise_app_version(None).await).await.unwrap().unwrap_err();
+    let expected = "to 2: node 1 knows versions up to 0; node 2 knows versions up to 0";
+    assert!(refused.to_string().contains(expected), "{refused}");
+    assert_eq!(cluster.on(3, async |node| node.raise_app_version(Some(0)).await).await.unwrap(), Ok(0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_older_program_stops_when_a_version_reaches_it_that_it_does_not_know() {
     let old = Arc::new(Mutex::new(None));
     let of_start = old.clone();
