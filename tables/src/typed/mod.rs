@@ -27,10 +27,27 @@ use crate::table::checked;
 /// [`SlottedTable`](crate::SlottedTable). Those rows move to other groups with their key.
 ///
 /// ```
-/// use openraft_tables::{Slotted, TypedTable};
+/// use std::time::Duration;
+///
+/// use openraft_tables::{Deadlines, Error, Feed, Slotted, Tick, TypedTable, Writer};
 ///
 /// const SIZES: Slotted<TypedTable<String, u64>> = Slotted::new("sizes");
-/// let of_one_bucket = SIZES.of("photos");
+/// const DEADLINES: Slotted<Deadlines<String>> = Slotted::new("deadlines");
+/// const DELETIONS: Slotted<Feed<String>> = Slotted::new("deletions");
+///
+/// fn create(tables: &mut Writer, directory: u64, name: &str, ttl: Duration) -> Result<(), Error> {
+///     // `of` borrows the routing key, so bind one that you compute. `Key::of` must get the same bytes.
+///     let directory = directory.to_be_bytes();
+///     SIZES.of(&directory).put(tables, name, &0)?;
+///     DEADLINES.of(&directory).set(tables, name, ttl)
+/// }
+///
+/// fn expire(tables: &mut Writer, tick: &Tick) -> Result<(), Error> {
+///     DEADLINES.expire(tables, tick, |tables, directory: &[u8], name: String| {
+///         SIZES.of(directory).delete(tables, &name);
+///         DELETIONS.of(directory).emit(tables, &name)
+///     })
+/// }
 /// ```
 pub struct Slotted<T>(&'static str, PhantomData<fn() -> T>);
 
@@ -41,6 +58,11 @@ impl<T> Slotted<T> {
     /// Unless `name` has 1 to 64 bytes.
     pub const fn new(name: &'static str) -> Self {
         Self(checked(name), PhantomData)
+    }
+
+    /// Returns the name under which it was declared, for example for a `Listing`.
+    pub const fn name(&self) -> &'static str {
+        self.0
     }
 }
 

@@ -50,9 +50,20 @@ impl<K, V> TypedTable<'static, K, V> {
 }
 
 impl<K, V> Slotted<TypedTable<'_, K, V>> {
-    /// The rows of one routing key.
+    /// The rows of one routing key. Pass the key by reference, as in `.of(&id.to_be_bytes())`.
     pub fn of(self, routing_key: &(impl AsRef<[u8]> + ?Sized)) -> TypedTable<'_, K, V> {
         TypedTable::over(Table::slotted(self.0).of(routing_key))
+    }
+}
+
+impl<K: TableKey, V: DeserializeOwned> Slotted<TypedTable<'_, K, V>> {
+    /// Decodes the stored bytes of a row's key and value, such as those of a `ListedRow`.
+    ///
+    /// # Errors
+    /// Fails if either does not have this table's type.
+    pub fn decode(self, key: &[u8], value: &[u8]) -> Result<(K, V), Error> {
+        let table = self.of("").table;
+        Ok((decode_key(table, key)?, decode(table, value)?))
     }
 }
 
@@ -73,6 +84,21 @@ impl<'a, K: TableKey, V: Serialize + DeserializeOwned> TypedTable<'a, K, V> {
 
     /// Returns the rows of a range in order. Use [`rev`](Iterator::rev) to start from the end. A row that
     /// does not decode is an error.
+    ///
+    /// To read in pages, start each one after the last key of the previous one:
+    ///
+    /// ```
+    /// use std::ops::Bound::{Excluded, Unbounded};
+    ///
+    /// use openraft_tables::{Error, TypedTable, View};
+    ///
+    /// const SIZES: TypedTable<String, u64> = TypedTable::new("sizes");
+    ///
+    /// fn page(tables: &View, after: Option<&str>) -> Result<Vec<(String, u64)>, Error> {
+    ///     let start = after.map_or(Unbounded, Excluded);
+    ///     SIZES.range(tables, (start, Unbounded)).take(100).collect()
+    /// }
+    /// ```
     #[doc(alias = "scan")]
     pub fn range<'v, R: TypedRange<K>>(
         self,
