@@ -15,6 +15,7 @@ use openraft_network_http::Role;
 use openraft_storage_sled::SledOptions;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
+use tokio::sync::watch;
 
 use super::parts::{GroupParts, OfParts};
 use super::start::start;
@@ -478,6 +479,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             Storage::Store(store) => store.identity.identity().replica.node_id,
         };
         let is_existing = self.settings.is_existing;
+        let kind = self.machine.kind.clone();
+        let (started_tx, started) = watch::channel(None);
         let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>, budget| {
             let OfApp { kind, state, states, settings, jobs, storage } = app;
             let store = storage.open(is_existing, budget.memory.store_cache).await?;
@@ -504,14 +507,17 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             let state_machine = kind.machine(&context, 0, state, snapshots);
             let groups =
                 groups.map(|store| GroupParts { store, state_machines: states.machines(kind, context) });
-            let jobs = Jobs { jobs, states, app_version, env, planning };
+            let jobs = Jobs { jobs, states, app_version, env, planning, node: started };
             let on_start: OnStart<NodeTypes<A>> = Arc::new(move |group, id, raft| {
                 screen_writes(raft, group, &sizes, &jobs.app_version, jobs.planning.as_ref());
                 jobs.watch(group, id, raft)
             });
             Ok(OfParts { identity, log, state_machine, groups, on_start: Some(on_start), disk, dir })
         });
-        Ok(Node::of(node.await?, state, states))
+        let node = node.await?;
+        started_tx.send_replace(Some(Arc::downgrade(&node.replica)));
+        kind.start_tasks(&node.replica, &states);
+        Ok(Node::of(node, state, states))
     }
 }
 

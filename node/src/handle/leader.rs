@@ -2,24 +2,30 @@
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 use openraft_adapters::{Env, TaskHandle, panic_text};
 use openraft_client::shared::values;
-use openraft_client::{Protocol, ReadError, WriteError};
-use openraft_core::{LeadershipChange, Raft, ReadIndexError, ReadPolicy};
+use openraft_client::{Consistency, Key, Protocol, ReadError, SlotSet, WriteError};
+use openraft_core::{Fatal, LeadershipChange, Raft, ReadIndexError, ReadPolicy};
 use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
 use crate::base::message::Outcome;
 use crate::base::types::NodeTypes;
 use crate::erased::raft::not_written;
+use crate::host::replica::Replica;
 use crate::plan::local::Planning;
+use crate::routing::Known;
 use crate::safeguards::app_version::AppVersion;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
+use crate::state::keyed::{read_by_key, write_once_by_key};
+
+/// The node's replica of group 0. It is `None` until the node has started, which a job may precede.
+type NodeOnceStarted = watch::Receiver<Option<Weak<Replica>>>;
 
 /// The handle passed to a [leader job](crate::NodeBuilder::while_leader). It gives access to the group for
 /// one term in which this node leads it.
@@ -32,6 +38,7 @@ pub struct Leader<A: Protocol> {
     pub(super) env: Env,
     app_version: Arc<AppVersion>,
     planning: Option<Arc<Planning>>,
+    node: NodeOnceStarted,
     group: u64,
     term: u64,
 }
@@ -44,6 +51,7 @@ impl<A: Protocol> Clone for Leader<A> {
             env: self.env.clone(),
             app_version: self.app_version.clone(),
             planning: self.planning.clone(),
+            node: self.node.clone(),
             ..*self
         }
     }
@@ -83,7 +91,7 @@ impl<A: Protocol> Leader<A> {
     ///
     /// # Errors
     /// See [`WriteError`]. Returns `NotWritten` if the term has ended. A command whose [key](Protocol::keys)
-    /// belongs to another group is refused.
+    /// belongs to another group is refused: use [`write_by_key`](Self::write_by_key) for that.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect, but not after any write from a later term.
@@ -131,6 +139,78 @@ impl<A: Protocol> Leader<A> {
     pub async fn applied_beyond(&self, index: u64) -> u64 {
         self.state.gauges().wait_until_applied(index.saturating_add(1)).await
     }
+
+    /// Returns the slots that this group serves, as far as this replica has applied its log. Without a plan,
+    /// that is all of them. With a plan, group 0 has none.
+    ///
+    /// The answer changes when slots move, so ask again for each round of work. A frozen slot belongs to no
+    /// group until its move ends.
+    pub fn slots(&self) -> SlotSet {
+        if let Some(gate) = self.state.gauges().gate() {
+            return gate.slots_for(None).unwrap_or_default();
+        }
+        match &self.planning {
+            Some(planning) => planning.slots_before_key_checks(self.group),
+            None => SlotSet::all(),
+        }
+    }
+
+    /// Whether `key` is in one of this group's [`slots`](Self::slots).
+    ///
+    /// Use this to run a job for one key only on the leader of that key's group. It is not a lock: the slot may
+    /// have moved by the time the job acts. If it has, [`write`](Self::write) is refused.
+    pub fn owns(&self, key: Key) -> bool {
+        self.slots().contains(key.slot())
+    }
+
+    /// Writes a command in whichever group owns its [key](Protocol::keys), like
+    /// [`Node::write_once`](crate::Node::write_once). Without a plan, it is the same as [`write`](Self::write).
+    ///
+    /// **The write is not tied to this term**, so it may take effect after another node has taken over the job.
+    /// If that matters, put a version from this group's state into the command, and have `apply` reject an old one.
+    ///
+    /// # Errors
+    /// The same as for [`Node::write_once`](crate::Node::write_once).
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the write may still take effect.
+    pub async fn write_by_key(&self, command: A::Command) -> Result<A::Reply, WriteError> {
+        if !self.routes_by_key() {
+            return self.write(command).await;
+        }
+        let node = self.node().await.map_err(WriteError::Stopped)?;
+        Box::pin(write_once_by_key::<A>(&node, command)).await
+    }
+
+    /// Answers a query linearizably, in whichever group owns its [key](Protocol::keys). Without a plan, it is the
+    /// same as [`read`](Self::read).
+    ///
+    /// # Errors
+    /// The same as for [`Node::read`](crate::Node::read).
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn read_by_key(&self, query: A::Query) -> Result<A::Answer, ReadError> {
+        if !self.routes_by_key() {
+            return self.read(query).await;
+        }
+        let node = self.node().await?;
+        let known = Known::default();
+        let reading = read_by_key::<A>(&node, None, &known, query, Consistency::Linearizable);
+        Ok(Box::pin(reading).await?.value)
+    }
+
+    fn routes_by_key(&self) -> bool {
+        self.planning.as_ref().is_some_and(|planning| planning.routes_by_key())
+    }
+
+    /// A handle to group 0 that does not keep the node running.
+    async fn node(&self) -> Result<Replica, Fatal> {
+        let mut started = self.node.clone();
+        let node = started.wait_for(Option::is_some).await.map_err(|_| Fatal::Stopped)?;
+        let node = node.as_ref().and_then(Weak::upgrade).ok_or(Fatal::Stopped)?;
+        Ok(node.borrowed())
+    }
 }
 
 fn into_write_error(failure: Outcome) -> WriteError {
@@ -146,6 +226,7 @@ pub(crate) struct Jobs<A: Protocol> {
     pub(crate) app_version: Arc<AppVersion>,
     pub(crate) env: Env,
     pub(crate) planning: Option<Arc<Planning>>,
+    pub(crate) node: NodeOnceStarted,
 }
 
 /// Aborts a task when dropped.
@@ -183,6 +264,7 @@ impl<A: Protocol> Jobs<A> {
                 env: self.env.clone(),
                 app_version: self.app_version.clone(),
                 planning: self.planning.clone(),
+                node: self.node.clone(),
                 group,
                 term: 0,
             };

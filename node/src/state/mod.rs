@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::base::types::NodeTypes;
+use crate::host::replica::Replica;
 use crate::plan::local::keyed::{moved, without_tables};
 use crate::plan::stored::messages::TableQuery;
 use crate::plan::stored::owned_slots::Gate;
@@ -279,6 +280,9 @@ pub(crate) trait StateKind<A: Protocol>: Send + Sync {
 
     /// Whether such a state knows its size and its hash without [`StateSettings`].
     fn measures_itself(&self) -> bool;
+
+    /// Starts the tasks that serve all of a node's states. `node` is its replica of group 0.
+    fn start_tasks(&self, _node: &Replica, _states: &groups::GroupStates<A>) {}
 
     /// `state` must come from [`new_state`](Self::new_state).
     fn machine(

@@ -138,6 +138,19 @@ impl Planning {
         Err(format!("the command's key is in slot {slot}, which belongs to group {owner}, not group {group}"))
     }
 
+    /// The slots for which [`check_key`](Self::check_key) accepts commands in a `group` that does not check keys itself.
+    /// It is empty while the group does not serve.
+    pub(crate) fn slots_before_key_checks(&self, group: u64) -> SlotSet {
+        if !self.routes_by_key() {
+            return SlotSet::all();
+        }
+        let Some(layout) = self.layout() else { return SlotSet::default() };
+        if group == 0 || self.lacks_owned_slots(group) {
+            return SlotSet::default();
+        }
+        if layout.groups().contains(&group) { layout.slots_of(group) } else { SlotSet::all() }
+    }
+
     /// The slots of which the local replica of `group` has all rows. `None` if it does not check keys.
     pub(crate) fn copies(&self, group: u64) -> Option<Copies> {
         Copies::in_table(&self.tables.table(group))
