@@ -134,6 +134,7 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
                 Ok((health, still_leaderless)) => {
                     options.output.show(&health, fit_to_terminal(summary_line(&health, &names)))?;
                     warn(&health.uncompared, &names);
+                    warn(&health.overdue, &names);
                     check_groups(&health, still_leaderless, scope, &names)
                 }
                 Err(reason) => Err(reason),
@@ -207,6 +208,7 @@ fn summary_line(health: &GroupsHealth, names: &Names) -> String {
 pub(crate) fn warn_about_groups(health: &GroupsHealth, names: &Names) {
     warn(&health.faults(), names);
     warn(&health.uncompared, names);
+    warn(&health.overdue, names);
 }
 
 fn warn(messages: &[String], names: &Names) {

@@ -73,6 +73,6 @@ pub use store::{Observer, Store};
 pub use table::{SlottedTable, Table};
 pub use typed::{AsKey, Deadlines, Feed, Slotted, TableKey, Tick, TypedRange, TypedTable};
 #[doc(hidden)]
-pub use typed::{Clock, FeedPage, Next, Ticker};
+pub use typed::{Clock, FeedPage, Next, OverdueDetector, Ticker};
 pub use view::{Sizes, View};
 pub use writer::Writer;

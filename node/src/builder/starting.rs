@@ -58,6 +58,7 @@ use crate::safeguards::app_version::stop_when_too_old;
 use crate::safeguards::comparison::round::start_comparing;
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::round::start_dialling;
+use crate::safeguards::overdue::OverdueDeadlines;
 use crate::safeguards::space::Capacity;
 use crate::safeguards::space::log_bound::start_bounding_log;
 use crate::safeguards::token::enforcement::{self, DemandToken};
@@ -293,6 +294,7 @@ impl Starting {
             .with(token)
             .with(self.gate.clone())
             .with(SessionPool::default())
+            .with(OverdueDeadlines::default())
             .with(Removing::default())
             .with(HealthCache::default())
             .with(Certificates { of_node: tls.clone(), of_server: server_tls.clone() })

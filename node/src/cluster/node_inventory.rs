@@ -18,6 +18,7 @@ use crate::peers::whois::Found;
 use crate::safeguards::comparison::advice::{Differences, differences};
 use crate::safeguards::comparison::gaps::{Gaps, gaps};
 use crate::safeguards::dials::knowledge::Dials;
+use crate::safeguards::overdue::{OverdueDeadlines, OverdueTables};
 use crate::safeguards::space::Capacity;
 use crate::safeguards::space::shortages::{self, Shortages};
 
@@ -55,6 +56,9 @@ pub(crate) struct NodeInventory {
     pub(crate) uncompared: Gaps,
     #[serde(default)]
     pub(crate) shortages: Shortages,
+    /// The deadlines that are not expiring in the groups that it leads. Release 0.5.0 does not report them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) overdue: OverdueTables,
     /// Whether its replicas have [`received_bytes`](HeldReplica::received_bytes). Those of release 0.3.0 do not.
     #[serde(default, rename = "tells_transfers")]
     pub(crate) reports_transfers: bool,
@@ -302,6 +306,7 @@ pub(crate) fn of(node: &Replica) -> NodeInventory {
         differences: differences(node),
         uncompared: gaps(&node.host),
         shortages: shortages::of(node),
+        overdue: OverdueDeadlines::on(&node.host).0.lock().clone(),
         reports_transfers: true,
         has_keys: plan.is_some_and(|plan| plan.has_keys()),
         of_an_earlier_release: false,

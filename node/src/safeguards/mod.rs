@@ -7,6 +7,7 @@
 //! | `comparison` | Replicas whose states have diverged |
 //! | `shutdown` | An outage when a node stops, whether on request or because a safeguard stops it |
 //! | `app_version` | An application that is too old for a command |
+//! | `overdue` | Deadlines that silently stop expiring |
 //! | `token` | Nodes without the cluster's token |
 //! | `duplicates` | A member that has bootstrapped a second cluster |
 //! | `succession` | A node that keeps serving after its cluster was replaced |
@@ -16,6 +17,7 @@ pub(crate) mod app_version;
 pub(crate) mod comparison;
 pub(crate) mod dials;
 pub(crate) mod duplicates;
+pub(crate) mod overdue;
 pub(crate) mod shutdown;
 pub(crate) mod space;
 pub(crate) mod succession;

@@ -301,6 +301,14 @@ impl<'a> Queue<'a> {
     }
 }
 
+impl Clock {
+    /// The version of the command that set the oldest deadline which no tick has armed yet.
+    pub(super) fn oldest_waiting(&self, tables: &View) -> Result<Option<u64>, Error> {
+        let queue = Queue { name: &self.table, slot: self.slot };
+        Ok(queue.first(tables, WAITING)?.map(|(version, ..)| version))
+    }
+}
+
 /// A group also holds rows that it does not serve: those of frozen slots, and of slots that are still
 /// arriving.
 fn is_served(tables: &View, slot: Option<u16>) -> bool {

@@ -1,12 +1,13 @@
 //! Typed layers over the byte tables. They use only reads and writes that are also available to applications.
 //!
 //! - `key`: the encoding of keys, and ranges of them. `table`: rows with a key type and a value type.
-//! - `deadlines`: keys that expire. `ticker` is the leader's side of that.
+//! - `deadlines`: keys that expire. `ticker` is the leader's side of that, and `overdue` notices when it fails.
 //! - `feed`: the events that commands have emitted. `renumbering` moves the last ones after a recovery.
 
 mod deadlines;
 mod feed;
 mod key;
+mod overdue;
 mod renumbering;
 mod table;
 mod ticker;
@@ -17,6 +18,7 @@ use std::marker::PhantomData;
 pub use deadlines::{Clock, Deadlines, Tick};
 pub use feed::{Feed, FeedPage};
 pub use key::{AsKey, TableKey, TypedRange};
+pub use overdue::OverdueDetector;
 pub(crate) use renumbering::MarkedCommand;
 pub use table::TypedTable;
 pub use ticker::{Next, Ticker};

@@ -121,7 +121,7 @@ impl Ticker {
 }
 
 /// How long after its last tick a clock needs the next one.
-fn interval(Reading { now_us, waiting, due_us, .. }: Reading) -> Duration {
+pub(super) fn interval(Reading { now_us, waiting, due_us, .. }: Reading) -> Duration {
     match due_us {
         Some(due_us) if waiting.is_none() => {
             let left = Duration::from_micros(due_us.saturating_sub(now_us));

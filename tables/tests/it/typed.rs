@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use openraft_adapters::slots::{SlotSet, slot_of};
 use openraft_tables::{
-    Deadlines, Error, Feed, FeedPage, Next, Pool, Prefix, Slotted, Store, Table, Tick, Ticker, TypedRange,
-    TypedTable, Writer,
+    Deadlines, Error, Feed, FeedPage, Next, OverdueDetector, Pool, Prefix, Slotted, Store, Table, Tick,
+    Ticker, TypedRange, TypedTable, Writer,
 };
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -367,4 +367,65 @@ fn thousands_of_marked_events_all_move() {
 
     let expected = (COMMANDS + 1..=2 * COMMANDS).map(|position| (position, 1)).collect();
     assert_eq!(replica.page(0, u64::MAX), Ok(expected));
+}
+
+fn overdue_at(replica: &Replica, detector: &mut OverdueDetector, now_s: u64) -> Vec<String> {
+    detector.check(&replica.0.view(), Duration::from_secs(now_s)).unwrap().into_iter().collect()
+}
+
+#[test]
+fn deadlines_are_overdue_from_ten_seconds_after_a_missing_tick_until_the_next_one() {
+    let mut replica = Replica::new();
+    let mut detector = OverdueDetector::default();
+    let mut ticker = Ticker::default();
+    replica.run(|tables| LEASES.of("a").set(tables, 1, Duration::from_secs(3_600)));
+    for now_s in [0, 5] {
+        assert_eq!(overdue_at(&replica, &mut detector, now_s), [""; 0]);
+        // Further deadlines must not hide that the first one is still waiting.
+        replica.run(|tables| LEASES.of("a").set(tables, 2, Duration::from_secs(3_600)));
+    }
+    assert_eq!(overdue_at(&replica, &mut detector, 10), ["leases"]);
+
+    let tick = replica.next(&mut ticker, 10_000, 8).unwrap();
+    replica.apply(None, &tick);
+    // A distant deadline needs a tick only once a minute.
+    for now_s in [15, 70, 75, 80] {
+        assert_eq!(overdue_at(&replica, &mut detector, now_s), [""; 0], "after {now_s} s");
+    }
+    assert_eq!(overdue_at(&replica, &mut detector, 85), ["leases"]);
+}
+
+#[test]
+fn deadlines_that_get_their_ticks_are_never_overdue() {
+    for seed in seeds(0..10) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut replica = Replica::new();
+        let mut detector = OverdueDetector::default();
+        let mut ticker = Ticker::default();
+        let writes_per_100_s = [2, 100][rng.random_range(0..2)];
+        for now_s in 0..300 {
+            if let Some(tick) = replica.next(&mut ticker, now_s * 1_000, rng.random()) {
+                replica.apply(None, &tick);
+            }
+            if rng.random_ratio(writes_per_100_s, 100) {
+                let ttl = Duration::from_secs([0, 3, 40, 3_600][rng.random_range(0..4)]);
+                replica.run(|tables| LEASES.of("a").set(tables, 1, ttl));
+            }
+            if now_s % 5 == 0 {
+                assert_eq!(overdue_at(&replica, &mut detector, now_s), [""; 0], "seed {seed}, {now_s} s");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_listed_row_decodes_with_the_types_of_its_table() {
+    const SIZES: Slotted<TypedTable<(u8, String), u64>> = Slotted::new("sizes");
+    let mut replica = Replica::new();
+    replica.run(|tables| SIZES.of("home").put(tables, (1, "file"), &300));
+    let view = replica.0.view();
+    let (key, value) = view.range(Table::slotted(SIZES.name()).of("home"), ..).next().unwrap().unwrap();
+    assert_eq!(SIZES.decode(&key, &value).unwrap(), ((1, "file".to_owned()), 300));
+    assert!(SIZES.decode(&key, &[]).is_err());
+    assert!(SIZES.decode(&[], &value).is_err());
 }

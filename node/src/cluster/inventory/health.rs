@@ -18,6 +18,7 @@ use crate::host::quarantine::{Quarantine, advice_for_groups};
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::advice;
 use crate::safeguards::comparison::gaps;
+use crate::safeguards::overdue;
 
 /// The health of a cluster's groups, as reported by the members that respond. Group 0 is only included where
 /// a field says so.
@@ -63,6 +64,10 @@ pub struct GroupsHealth {
     /// limit, with advice on what to do. Includes group 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refusing: Vec<String>,
+    /// Messages about deadlines that have stopped expiring, with advice on what to do. They make the cluster degraded, but
+    /// are not [faults](Self::faults), because every replica still serves. Includes group 0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub overdue: Vec<String>,
     /// Whether the reporting node was configured with a group plan that has not started yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_plan: bool,
@@ -150,7 +155,8 @@ impl GroupsHealth {
         };
         let verdict = self.verdict.map(|verdict| format!("the cluster is {verdict}: ")).unwrap_or_default();
         format!(
-            "{verdict}{lead}{under_replicated}{}{}{}",
+            "{verdict}{lead}{under_replicated}{}{}{}{}",
+            self.overdue_suffix(),
             self.lag_suffix(),
             self.refusal_suffix(),
             self.silent_nodes_suffix()
@@ -171,6 +177,10 @@ impl GroupsHealth {
         } else {
             format!("; waiting for {} to catch up", nodes(&self.behind))
         }
+    }
+
+    fn overdue_suffix(&self) -> &'static str {
+        if self.overdue.is_empty() { "" } else { "; some deadlines are not expiring" }
     }
 
     fn refusal_suffix(&self) -> &'static str {
@@ -198,6 +208,7 @@ impl GroupsHealth {
             || !self.too_few_replicas.is_empty()
             || !self.differing.is_empty()
             || !self.refusing.is_empty()
+            || !self.overdue.is_empty()
             || !self.silent.is_empty()
             || !self.behind.is_empty()
     }
@@ -232,7 +243,8 @@ impl GroupsHealth {
         let states = if self.differing.is_empty() { "" } else { "; replicas have diverged" };
         let gaps = if self.uncompared.is_empty() { "" } else { "; some replicas are not being compared" };
         let summary = format!(
-            "the cluster is {verdict}: {summary}{faults}{states}{gaps}{}{}{}",
+            "the cluster is {verdict}: {summary}{faults}{states}{gaps}{}{}{}{}",
+            self.overdue_suffix(),
             self.lag_suffix(),
             self.refusal_suffix(),
             self.silent_nodes_suffix()
@@ -310,6 +322,7 @@ impl Inventory {
             differing: forks.iter().map(Fork::advice).chain(advice(differences)).collect(),
             uncompared: gaps::describe(self.answers.values().map(|answer| &answer.uncompared)),
             refusing,
+            overdue: overdue::describe(self.answers.values().map(|answer| &answer.overdue)),
             ..GroupsHealth::default()
         };
         health.with_status(has_group_0_leader)

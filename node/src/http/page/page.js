@@ -50,7 +50,7 @@ function duration(seconds) {
 // The verdict
 
 /** What the operator should do, the most urgent first. */
-function advice({ verdict, silent, leaderless, misfits, undialled = [], differing = [], refusing = [], behind = [], bears_failures, too_few_replicas }) {
+function advice({ verdict, silent, leaderless, misfits, undialled = [], differing = [], refusing = [], overdue = [], behind = [], bears_failures, too_few_replicas }) {
   const steps = [];
   if (silent.length) {
     steps.push(`Start ${named(silent)}, or fix the network between the nodes.`);
@@ -66,7 +66,7 @@ function advice({ verdict, silent, leaderless, misfits, undialled = [], differin
   } else if (bears_failures === 0 && !misfits.length) {
     steps.push("A group needs three voters to tolerate a node failure: add nodes.");
   }
-  return [...[...differing, ...refusing].map(withNames), ...steps, ...[...misfits, ...undialled].map(withNames)].slice(0, 5);
+  return [...[...differing, ...refusing].map(withNames), ...steps, ...overdue, ...[...misfits, ...undialled].map(withNames)].slice(0, 5);
 }
 
 function otherPages() {

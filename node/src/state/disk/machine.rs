@@ -42,6 +42,7 @@ use crate::budget::disk::Purpose;
 use crate::plan::stored::owned_slots::OWNED_SLOTS;
 use crate::safeguards::comparison::Comparisons;
 use crate::safeguards::comparison::gaps::{Gap, MissingHash};
+use crate::state::groups::GroupStates;
 use crate::state::{Context, SharedState, StateKind, downcast};
 
 const RECORDING_CUT: &str = "recording a history cut in";
@@ -56,6 +57,10 @@ impl<A: DiskApp> StateKind<A> for OnDisk<A> {
 
     fn measures_itself(&self) -> bool {
         true
+    }
+
+    fn start_tasks(&self, node: &crate::host::replica::Replica, states: &GroupStates<A>) {
+        super::overdue::watch(node, states.clone());
     }
 
     fn machine(

@@ -12,6 +12,7 @@
 //! | Reads | `reader` answers queries, `sharing` lets them share a view, and `held` keeps a view between calls |
 //! | Moving slots | `slots` reads their rows. `last_copy` decides when rows must be saved before a deletion, `set_aside` writes them to a file, and `unapplied` saves the log entries that they lack |
 //! | Comparing replicas | `rehash` gives a hash to tables that have none |
+//! | Deadlines | `overdue` notices when they stop expiring |
 //! | Offline tools | `offline` reads the state of a stopped node, and `salvage` extracts rows from it |
 //! | Simulation | `mirror` runs a database that uses real files on a simulated disk |
 
@@ -32,6 +33,7 @@ pub(crate) mod machine;
 pub(crate) mod mirror;
 pub(crate) mod offline;
 pub(crate) mod outgoing;
+mod overdue;
 pub(crate) mod reader;
 pub(crate) mod records;
 pub(crate) mod rehash;
