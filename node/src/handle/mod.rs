@@ -2,8 +2,9 @@
 //! documentation, and delegate the work.
 //!
 //! `node`, `group`, `groups` and `leader` are the application's handles. `operating` and `resizing` add the
-//! methods for managing the cluster, and `on_disk` and `backup` those for a state on disk. `feeds` and the job
-//! in `expiry` need tables. `raft_node` is the underlying handle, for any state machine.
+//! methods for managing the cluster, `sessions` those for retry tokens, and `on_disk` and `backup` those for a
+//! state on disk. `feeds` and the job in `expiry` need tables. `raft_node` is the underlying handle, for any
+//! state machine.
 
 #[cfg(feature = "sled")]
 mod backup;
@@ -20,3 +21,4 @@ mod on_disk;
 mod operating;
 pub(crate) mod raft_node;
 mod resizing;
+pub(crate) mod sessions;

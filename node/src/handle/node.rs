@@ -162,7 +162,7 @@ impl<A: Protocol> Node<A> {
     fn unless_by_key(&self) -> Result<&Group<A>, WriteError> {
         if self.by_key().is_some() {
             let reason = "with keys and a plan, call this method on the replica that `Node::group` returns, \
-                          or use a `Client`";
+                          or use `write_once` or `write_in_group_session`";
             return Err(WriteError::Refused { reason: reason.to_owned() });
         }
         Ok(&self.group_0)

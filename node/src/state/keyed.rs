@@ -82,6 +82,16 @@ pub(crate) async fn write_once_by_key<A: Protocol>(
     decode_reply::<A>(&once::write(node, slot, encode_command::<A>(command)?).await?)
 }
 
+/// Writes `command` in a `session` that the application has opened in `group`.
+pub(crate) async fn write_in_group_session<A: Protocol>(
+    node: &Replica,
+    group: once::SessionGroup,
+    session: ClientSession,
+    command: A::Command,
+) -> Result<A::Reply, WriteError> {
+    decode_reply::<A>(&once::write_in_session(node, group, session, encode_command::<A>(command)?).await?)
+}
+
 fn slot_of_command<A: Protocol>(named: Option<u16>, command: &A::Command) -> Result<u16, WriteError> {
     let slot = one_slot(named, keys::<A>().of_command(command));
     slot.and_then(|slot| slot.ok_or_else(|| NAMES_NO_GROUP.to_owned()))
