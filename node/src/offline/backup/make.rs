@@ -1,16 +1,16 @@
 //! Writes backups without a running cluster: from another system's data, or by transforming an existing backup.
 //!
-//! The output is always in format 2, because its length is not known in advance. The checksum is written only if the
+//! A group's backup is always in format 2, because its length is not known in advance. The checksum is written only if the
 //! application's callback succeeds, so the output of a failed conversion cannot be restored.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
-use openraft_adapters::{ClientSessions, UNKNOWN_LENGTH};
+use openraft_adapters::{ClientSessions, PlanEdit, PlanTable, UNKNOWN_LENGTH, codec};
 use openraft_engine::ClusterVersion;
 
-use super::Backup;
 use super::format::{Head, first_lines, framed, last_line};
 use super::origin::BackupOrigin;
+use super::{Backup, bundle};
 use crate::base::any_types::AnyTypes;
 use crate::base::checksum::Checksum;
 use crate::base::pipe::CHUNK_BYTES;
@@ -97,6 +97,40 @@ impl Backup {
     }
 }
 
+/// Writes a backup of several groups to `out`, in a bundle. Group 0 comes first, and the others follow without gaps.
+///
+/// `plan_edits` has the edits that create each group's plan table, and `write_state` writes the state of the given group.
+pub(crate) fn write_groups(
+    out: &mut dyn Write,
+    origin: &BackupOrigin,
+    plan_edits: &[Vec<PlanEdit>],
+    mut write_state: impl FnMut(u64, &mut dyn Write) -> Result<(), StateError>,
+) -> Result<(), StateError> {
+    let mut bundle = HashingWriter { out, hasher: Checksum::default() };
+    bundle.write_all(bundle::first_lines(plan_edits.len()).as_bytes())?;
+    for (group, edits) in (0..).zip(plan_edits) {
+        let head = Head { group, ..origin.0.clone() };
+        let sessions = sessions_with_plan(edits, head.last_log_id.index)?;
+        write_backup(&mut bundle, &head, |content| {
+            content.write_all(&sessions.encode(ClusterVersion(head.cluster_version)))?;
+            write_state(group, content)
+        })?;
+    }
+    Ok(bundle.finish()?)
+}
+
+/// The library's part of a snapshot that has no client sessions, and whose plan table was written by `edits` at `index`.
+fn sessions_with_plan(edits: &[PlanEdit], index: u64) -> io::Result<ClientSessions<AnyTypes>> {
+    let mut table = PlanTable::default();
+    let written = table.apply(index, &PlanEdit::encode(edits));
+    assert_eq!(written.len(), edits.len(), "an edit of an empty plan table has failed: {edits:?}");
+
+    let rows: Vec<Vec<u8>> = table.rows().iter().map(codec::encode_value).collect();
+    let mut sessions = ClientSessions::new();
+    sessions.read_plan_rows(rows.iter().map(Vec::as_slice))?;
+    Ok(sessions)
+}
+
 /// Copies the client sessions from the `old` snapshot to the `new` one, and has `change` convert all the rest.
 fn change_snapshot(
     version: ClusterVersion,
@@ -122,9 +156,10 @@ fn write_backup(
     head: &Head,
     write_content: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
 ) -> Result<(), StateError> {
-    let mut frames = FrameWriter { out, hasher: Checksum::default() };
-    frames.write_hashed(first_lines(head).as_bytes())?;
+    let mut file = HashingWriter { out, hasher: Checksum::default() };
+    file.write_all(first_lines(head).as_bytes())?;
 
+    let mut frames = FrameWriter(file);
     let mut buffered = BufWriter::with_capacity(CHUNK_BYTES, &mut frames);
     write_content(&mut buffered)?;
     buffered.flush()?;
@@ -134,25 +169,41 @@ fn write_backup(
     Ok(())
 }
 
-/// Writes its input as frames of format 2, and hashes them.
-struct FrameWriter<'a> {
+/// Passes its input through, and hashes it.
+struct HashingWriter<'a> {
     out: &'a mut dyn Write,
     hasher: Checksum,
 }
 
-impl FrameWriter<'_> {
-    /// Writes `bytes` as they are, without a frame.
-    fn write_hashed(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.hasher.add_blocking(bytes);
-        self.out.write_all(bytes)
-    }
-
-    /// Writes the empty frame that ends the content, and the checksum.
-    fn finish(mut self) -> io::Result<()> {
-        self.write_hashed(&framed(&[]))?;
+impl HashingWriter<'_> {
+    /// Writes the line with the checksum.
+    fn finish(self) -> io::Result<()> {
         let hash = self.hasher.finish_blocking();
         self.out.write_all(last_line(hash).as_bytes())?;
         self.out.flush()
+    }
+}
+
+impl Write for HashingWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write_all(bytes)?;
+        self.hasher.add_blocking(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// Writes its input as frames of format 2.
+struct FrameWriter<'a>(HashingWriter<'a>);
+
+impl FrameWriter<'_> {
+    /// Writes the empty frame that ends the content, and the checksum.
+    fn finish(mut self) -> io::Result<()> {
+        self.0.write_all(&framed(&[]))?;
+        self.0.finish()
     }
 }
 
@@ -161,12 +212,12 @@ impl Write for FrameWriter<'_> {
         let piece = &bytes[..bytes.len().min(CHUNK_BYTES)];
         // An empty frame would end the content.
         if !piece.is_empty() {
-            self.write_hashed(&framed(piece))?;
+            self.0.write_all(&framed(piece))?;
         }
         Ok(piece.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+        self.0.flush()
     }
 }

@@ -17,7 +17,7 @@ mod building;
 pub(crate) mod bundle;
 pub(crate) mod format;
 #[cfg(feature = "sled")]
-mod make;
+pub(crate) mod make;
 #[cfg(feature = "sled")]
 pub(crate) mod origin;
 #[cfg(feature = "sled")]

@@ -77,6 +77,11 @@ impl GroupPlan {
         }
     }
 
+    /// `None` if the plan is deferred.
+    pub(crate) fn size(self) -> Option<Size> {
+        self.size
+    }
+
     /// Sets how long a node may be unreachable before its replicas are rebuilt on other nodes. Default: ten
     /// minutes.
     ///
@@ -145,7 +150,7 @@ impl PlanSettings {
 
     /// `None` unless this node should start a plan automatically when it leads.
     pub(crate) fn size(&self) -> Option<Size> {
-        self.configured_plan?.size
+        self.configured_plan?.size()
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {

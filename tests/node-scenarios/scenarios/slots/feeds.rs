@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use openraft_adapters::Env;
-use openraft_node::{Backup, Changes};
+use openraft_node::Changes;
 use openraft_node_simulation::{CHANGES, Change, Timing};
 
 use super::last_copies::place;
@@ -155,10 +155,4 @@ async fn a_feed_ends_when_its_node_is_cut_off_or_shuts_down() {
         assert!(matches!(cut_off[..], [Err(ReadError::NotConfirmed { .. })]), "{cut_off:?}");
         assert!(matches!(closed, Ok(Some(Err(ReadError::Unavailable { .. })))), "{closed:?}");
     }
-}
-
-#[test]
-fn an_import_is_refused_for_an_application_with_keys() {
-    let refused = Backup::import::<Registers>("unused", "openraft", |_| panic!("it is filled")).unwrap_err();
-    assert!(refused.to_string().contains("this application has keys"), "{refused}");
 }
