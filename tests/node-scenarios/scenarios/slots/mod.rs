@@ -3,6 +3,9 @@
 mod budget;
 mod bulk;
 mod feeds;
+mod files;
+mod handlers;
+mod imports;
 mod large;
 mod last_copies;
 mod removed_replicas;
