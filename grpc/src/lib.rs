@@ -41,11 +41,16 @@ where
 /// |---|---|
 /// | Not written. Retry after a pause, on any node | `ABORTED` |
 /// | Not written, and retrying will not help | `FAILED_PRECONDITION` |
+/// | Not written, because its key has moved to another group | `ABORTED`, with [`MOVED`] in the metadata |
 /// | Written, but the reply is gone | `UNKNOWN`, with [`WRITTEN`] in the metadata |
-/// | The outcome is unknown | `UNKNOWN` |
+/// | The outcome is unknown, or its session is over | `UNKNOWN` |
 ///
-/// gRPC libraries never generate the first two codes themselves, so a client can rely on them. **After any other code, the write
-/// may have taken effect.** That includes `UNAVAILABLE` and `UNKNOWN`, which a broken connection also gives.
+/// gRPC libraries never generate `ABORTED` or `FAILED_PRECONDITION` themselves, so a client can rely on them. **After any
+/// other code, the write may have taken effect.** That includes `UNAVAILABLE` and `UNKNOWN`, which a broken connection also
+/// gives.
+///
+/// If your callers pass a retry token, "not written" covers only this call. They must keep their token, unless they get
+/// [`MOVED`].
 ///
 /// | read or change feed | code |
 /// |---|---|
@@ -55,8 +60,8 @@ where
 /// | A restore or recovery has lost events that the consumer saw | `DATA_LOSS` |
 pub fn status(error: impl HasCode) -> Status {
     let mut status = Status::new(error.grpc_code(), error.to_string());
-    if error.is_written() {
-        status.metadata_mut().insert(WRITTEN, MetadataValue::from_static("true"));
+    if let Some(flag) = error.grpc_flag() {
+        status.metadata_mut().insert(flag, MetadataValue::from_static("true"));
     }
     status
 }
@@ -65,30 +70,39 @@ pub fn status(error: impl HasCode) -> Status {
 /// `true`.
 pub const WRITTEN: &str = "openraft-written";
 
+/// The metadata key by which [`status`] says that a write's key has left the group. No call with the same retry token has
+/// written it or ever will, so the caller needs a new token. The value is `true`.
+pub const MOVED: &str = "openraft-moved";
+
 /// An error that [`status`] can convert.
 pub trait HasCode: std::error::Error {
     /// Returns its gRPC status code.
     fn grpc_code(&self) -> Code;
 
-    /// Whether the request is a write that has certainly taken effect. The default is `false`.
-    fn is_written(&self) -> bool {
-        false
+    /// Returns a metadata key that says more than the code can. The default is `None`.
+    fn grpc_flag(&self) -> Option<&'static str> {
+        None
     }
 }
 
 impl HasCode for WriteError {
     fn grpc_code(&self) -> Code {
         match (self, self.code().effect()) {
-            (Self::Moved { .. } | Self::SessionOver { .. }, _)
-            | (_, Effect::NotTaken | Effect::Overloaded) => Code::Aborted,
+            // An earlier call in the same session may have taken effect.
+            (Self::SessionOver { .. }, _) => Code::Unknown,
+            (Self::Moved { .. }, _) | (_, Effect::NotTaken | Effect::Overloaded) => Code::Aborted,
             (_, Effect::Refused) => Code::FailedPrecondition,
             // No code means "done, but without a result". Clients would read any specific one as a failure.
             _ => Code::Unknown,
         }
     }
 
-    fn is_written(&self) -> bool {
-        self.code().effect() == Effect::Done
+    fn grpc_flag(&self) -> Option<&'static str> {
+        match self {
+            Self::ReplyDropped => Some(WRITTEN),
+            Self::Moved { .. } => Some(MOVED),
+            _ => None,
+        }
     }
 }
 
@@ -119,11 +133,13 @@ mod tests {
             (WriteError::Moved { reason: reason() }, Code::Aborted),
             (WriteError::Refused { reason: reason() }, Code::FailedPrecondition),
             (WriteError::ReplyDropped, Code::Unknown),
+            (WriteError::SessionOver { reason: reason() }, Code::Unknown),
             (WriteError::OutcomeUnknown { reason: reason() }, Code::Unknown),
         ] {
             let status = status(error.clone());
             assert_eq!((status.code(), status.message()), (code, &*error.to_string()));
             assert_eq!(status.metadata().contains_key(WRITTEN), error == WriteError::ReplyDropped);
+            assert_eq!(status.metadata().contains_key(MOVED), matches!(error, WriteError::Moved { .. }));
         }
     }
 
