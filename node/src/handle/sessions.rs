@@ -58,7 +58,7 @@ impl<A: Protocol> Node<A> {
     /// # Errors
     /// | error | was it written? | what to do |
     /// |---|---|---|
-    /// | [`WriteError::Moved`] | No, and no call with this token will ever write it | Open a new session for the key |
+    /// | [`WriteError::Moved`] | No, and no call with this token will ever write it | Pause briefly, because the move may be in progress. Then open a new session for the key |
     /// | [`WriteError::SessionOver`] | Perhaps by an earlier call | The session has expired, or its group was removed or recovered. Open a new one, and first read the state if this was a retry |
     /// | Any other | As for [`write_in_session`](Self::write_in_session) | Call this again with the same token, if retrying can help |
     ///
@@ -71,9 +71,9 @@ impl<A: Protocol> Node<A> {
     ) -> Result<A::Reply, WriteError> {
         let GroupSession { group, session } = session;
         let Some(group) = group else {
-            // Group 0 still recognizes a retry if a plan has started since.
-            let group_0 = self.group(0).expect("every node has group 0");
-            return group_0.write_in_session(session, command).await;
+            // If a plan has started since, the leader refuses a new command, but still recognizes a retry.
+            let written = self.raft_node().write_in_session(session, command).await?;
+            return Ok(written.reply);
         };
         Box::pin(write_in_group_session::<A>(&self.raft_node().replica, group, session, command)).await
     }

@@ -58,7 +58,9 @@ async fn a_read_that_names_no_group_is_refused_under_a_plan() {
             }
         }
         cluster.client().group(0).applied_beyond(0).await.unwrap();
-        cluster.client().key("a").applied_beyond(0).await.unwrap();
+        if plan.is_some() {
+            cluster.client().key("a").applied_beyond(0).await.unwrap();
+        }
     }
 }
 
@@ -94,6 +96,26 @@ async fn a_retry_token_gets_the_first_reply_on_every_node() {
         assert!(matches!(late, Err(WriteError::SessionOver { .. })), "{late:?}");
         assert_eq!(names(&cluster, &moving_key()).await, [1, 2]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_token_from_before_the_plan_still_gets_its_reply_but_writes_nothing_new() {
+    let has_plan = Arc::new(AtomicBool::new(false));
+    let of_start = has_plan.clone();
+    let cluster = Cluster::start_on_disk(3, 1, Registers::open, move |_, builder| {
+        if of_start.load(Ordering::Relaxed) { builder.plan(GroupPlan::new(1, 3)) } else { builder }
+    })
+    .await;
+    let session = open_for_moving_key(&cluster, 1).await;
+    let done = write_with(&cluster, 1, session, 1).await.unwrap();
+
+    has_plan.store(true, Ordering::Relaxed);
+    for id in 1..=3 {
+        cluster.restart(id).await.unwrap();
+    }
+    settled(&cluster, |_| true).await;
+    assert_eq!(write_with(&cluster, 2, session, 1).await, Ok(done));
+    refusal(write_with(&cluster, 2, session.next(), 2).await);
 }
 
 #[tokio::test(start_paused = true)]
