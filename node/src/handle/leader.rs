@@ -24,6 +24,9 @@ use crate::state::SharedState;
 use crate::state::groups::GroupStates;
 use crate::state::keyed::{read_by_key, write_once_by_key};
 
+const NEEDS_KEYS: &str =
+    "the request cannot be routed to a group, because the application does not define keys";
+
 /// The node's replica of group 0. It is `None` until the node has started, which a job may precede.
 type NodeOnceStarted = watch::Receiver<Option<Weak<Replica>>>;
 
@@ -175,8 +178,11 @@ impl<A: Protocol> Leader<A> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write_by_key(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        if !self.routes_by_key() {
+        if !self.has_plan() {
             return self.write(command).await;
+        }
+        if A::keys().is_none() {
+            return Err(WriteError::Refused { reason: NEEDS_KEYS.to_owned() });
         }
         let node = self.node().await.map_err(WriteError::Stopped)?;
         Box::pin(write_once_by_key::<A>(&node, command)).await
@@ -191,8 +197,11 @@ impl<A: Protocol> Leader<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn read_by_key(&self, query: A::Query) -> Result<A::Answer, ReadError> {
-        if !self.routes_by_key() {
+        if !self.has_plan() {
             return self.read(query).await;
+        }
+        if A::keys().is_none() {
+            return Err(ReadError::Refused { reason: NEEDS_KEYS.to_owned() });
         }
         let node = self.node().await?;
         let known = Known::default();
@@ -200,8 +209,8 @@ impl<A: Protocol> Leader<A> {
         Ok(Box::pin(reading).await?.value)
     }
 
-    fn routes_by_key(&self) -> bool {
-        self.planning.as_ref().is_some_and(|planning| planning.routes_by_key())
+    fn has_plan(&self) -> bool {
+        self.planning.as_ref().is_some_and(|planning| planning.has_plan())
     }
 
     /// A handle to group 0 that does not keep the node running.

@@ -116,8 +116,12 @@ impl Planning {
     /// Whether this node sends each request to the group of its key. If the application asks for a plan, it does so even
     /// before that plan has started.
     pub(crate) fn routes_by_key(&self) -> bool {
-        self.keyed.is_some()
-            && (self.settings.configured_plan.is_some() || self.tables.table(0).get(LAYOUT).is_some())
+        self.keyed.is_some() && self.has_plan()
+    }
+
+    /// Whether a plan has started, or the application asks for one.
+    pub(crate) fn has_plan(&self) -> bool {
+        self.settings.configured_plan.is_some() || self.tables.table(0).get(LAYOUT).is_some()
     }
 
     /// Like [`check_key`], but relies on what this node has applied and never waits.
@@ -138,10 +142,10 @@ impl Planning {
         Err(format!("the command's key is in slot {slot}, which belongs to group {owner}, not group {group}"))
     }
 
-    /// The slots for which [`check_key`](Self::check_key) accepts commands in a `group` that does not check keys itself.
-    /// It is empty while the group does not serve.
+    /// The slots of a `group` that does not check keys itself. It has none while it does not serve, and all if no plan
+    /// covers it.
     pub(crate) fn slots_before_key_checks(&self, group: u64) -> SlotSet {
-        if !self.routes_by_key() {
+        if !self.has_plan() {
             return SlotSet::all();
         }
         let Some(layout) = self.layout() else { return SlotSet::default() };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use openraft_node::{GroupSession, Json, Leader, Verdict};
+use openraft_node_simulation::{Ledger, Write};
 use parking_lot::Mutex;
 
 use super::feeds::start_with;
@@ -172,6 +173,33 @@ async fn a_leader_job_knows_its_slots_and_reaches_the_keys_of_other_groups() {
         assert_eq!(cluster.on(id, write_and_read).await.unwrap(), Some(group));
     }
     assert_eq!(names(&cluster, &moving_key()).await, [0, 1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_job_without_keys_knows_its_slots_but_cannot_route() {
+    let found = Arc::new(Mutex::new(BTreeMap::new()));
+    let of_jobs = found.clone();
+    let job = move |leader: Leader<Ledger>| {
+        let found = of_jobs.clone();
+        async move {
+            let written = leader.write_by_key(Write::named(1)).await;
+            found.lock().insert(leader.group(), (leader.slots(), written));
+        }
+    };
+    let build = move |_, builder: openraft_node::NodeBuilder<_, _>| {
+        builder.plan(GroupPlan::new(2, 3)).while_leader(job.clone())
+    };
+    let cluster = TestCluster::<Ledger>::start_with(3, 1, build).await;
+    let mut owners = settled(&cluster, |_| true).await.slots.owners();
+    owners.insert(0, SlotSet::default());
+    sleep(30 * SECOND).await;
+
+    let found = std::mem::take(&mut *found.lock());
+    assert_eq!(found.len(), 3);
+    for (group, (slots, written)) in found {
+        assert_eq!(slots, owners[&group]);
+        assert!(refusal(written).contains("does not define keys"));
+    }
 }
 
 async fn health_of(cluster: &FilesCluster) -> openraft_node::GroupsHealth {
