@@ -12,35 +12,56 @@ use serde_json::{Error, Value};
 
 use super::checked::{Checker, RESERVED_NAME};
 
+/// What this thread is decoding. serde has no other way to pass that to a nested value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Context {
+    /// Anything but the following, such as a row or a reply.
+    Other,
+    /// A command or a query.
+    Request,
+    /// The content of a `Json` that needs leniency. It may contain another `Json`.
+    Lenient,
+}
+
 thread_local! {
-    /// Whether this thread is inside [`strictly`]. serde has no other way to pass this to a nested value.
-    static IS_STRICT: Cell<bool> = const { Cell::new(false) };
+    static CONTEXT: Cell<Context> = const { Cell::new(Context::Other) };
 }
 
-/// Restores [`IS_STRICT`], even if the application's `Deserialize` panics.
-struct StrictScope {
-    was_strict: bool,
+/// Restores the outer context, even if the application's `Deserialize` panics.
+struct ContextGuard {
+    outer: Context,
 }
 
-impl Drop for StrictScope {
+impl Drop for ContextGuard {
     fn drop(&mut self) {
-        IS_STRICT.set(self.was_strict);
+        CONTEXT.set(self.outer);
+    }
+}
+
+impl Context {
+    pub(super) fn current() -> Self {
+        CONTEXT.get()
+    }
+
+    fn enter(self) -> ContextGuard {
+        ContextGuard { outer: CONTEXT.replace(self) }
     }
 }
 
 /// Calls `decode`, during which a `Json` accepts only what it would accept as a client's text.
 pub(crate) fn strictly<T>(decode: impl FnOnce() -> T) -> T {
-    let _scope = StrictScope { was_strict: IS_STRICT.replace(true) };
+    let _guard = Context::Request.enter();
     decode()
 }
 
-pub(super) fn is_allowed() -> bool {
-    !IS_STRICT.get()
+/// Decodes `text` without serde_json's limits on names and depth.
+pub(super) fn from_text<T: DeserializeOwned>(text: &[u8]) -> Result<T, Error> {
+    from_value(parse(text)?)
 }
 
-/// Decodes `text` without serde_json's limits on names and depth.
-pub(super) fn decode<T: DeserializeOwned>(text: &[u8]) -> Result<T, Error> {
-    let value = parse(text)?;
+/// Like [`from_text`], for a value from [`Checker::LENIENT`].
+pub(super) fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, Error> {
+    let _guard = Context::Lenient.enter();
 
     // Only a `Value` inside `T` treats the reserved name specially, and it fails on an empty string there. So a trial
     // with empty strings tells whether the real ones would be parsed as JSON.
@@ -145,6 +166,7 @@ mod tests {
             }
             let kinds = attributes.keys().map(|name| (name.clone(), Kind::File)).collect();
             assert_round_trip(vec![attributes.clone()]);
+            assert_round_trip(vec![Json(attributes.clone())]);
             assert_round_trip(Inode::File { size: 7, kinds, attributes });
         }
     }

@@ -13,6 +13,7 @@ use serde_json::Value;
 use serde_json::ser::Formatter;
 
 use self::checked::Checker;
+use self::lenient::Context;
 
 /// Wraps a value that needs a self-describing format, so that you can use it in commands, replies, queries
 /// and rows.
@@ -33,13 +34,15 @@ use self::checked::Checker;
 /// names, and a reserved name with which a small input can overflow the stack. Integers beyond 64 bits become
 /// floats.
 ///
-/// A command or query is refused if it has that reserved name, `$serde_json::private::RawValue`, or more than
-/// 127 levels of nesting. A row may have 255 levels, and any text as the key of a map. So you can safely
-/// combine what clients send, with two exceptions that make a row undecodable and stop the replicas that read it:
+/// A command is refused if it has that reserved name, `$serde_json::private::RawValue`, or more than 127 levels
+/// of nesting. A row may have 255 levels, and any text as the key of a map. So you can combine what clients send.
+/// Only these cases make a row undecodable, which stops the replicas that read it:
 ///
 /// - JSON has no NaN or infinity, so check floats before you put them into a `Json`.
 /// - A `Value` cannot hold the reserved name. If a client's text becomes a key, use a `BTreeMap` or a
-///   `serde_json::Map` at that level.
+///   `serde_json::Map` at that level. The map's values must not be strings that look like JSON but may not be
+///   empty, as those of a decimal type are.
+/// - If each command wraps the stored value again, a client can exceed 255 levels.
 ///
 /// JSON also cannot tell `Some(None)` from `None`.
 ///
@@ -82,18 +85,21 @@ impl<T: Serialize> Serialize for Json<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Json<T> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         if input.is_human_readable() {
-            let value = Checker::STRICT.deserialize(input)?;
-            return T::deserialize(value).map(Self).map_err(de::Error::custom);
+            let decoded = match Context::current() {
+                Context::Lenient => lenient::from_value(Checker::LENIENT.deserialize(input)?),
+                Context::Request | Context::Other => T::deserialize(Checker::STRICT.deserialize(input)?),
+            };
+            return decoded.map(Self).map_err(de::Error::custom);
         }
         let text = bytes::Bytes::deserialize(input)?;
         // Only these characters can spell the reserved name.
         let is_plain = !text.contains(&b'$') && !text.contains(&b'\\');
         let parsed =
             if is_plain { serde_json::from_slice(&text).map(Self) } else { serde_json::from_slice(&text) };
-        match parsed {
-            Err(_) if lenient::is_allowed() => lenient::decode(&text).map(Self).map_err(de::Error::custom),
-            parsed => parsed.map_err(de::Error::custom),
+        if parsed.is_err() && Context::current() != Context::Request {
+            return lenient::from_text(&text).map(Self).map_err(de::Error::custom);
         }
+        parsed.map_err(de::Error::custom)
     }
 }
 
