@@ -29,7 +29,7 @@ enum Progress {
     Ticked(u64),
     /// The clock has had no tick. It may have been deleted and created again since the last check, but then its oldest
     /// deadline has another version.
-    New { oldest_version: Option<u64> },
+    New { oldest_version: u64 },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ impl OverdueDetector {
         let earlier = std::mem::take(&mut self.clocks);
         let mut overdue = BTreeSet::new();
         for clock in tables.clocks()? {
-            let progress = progress_of(&clock, tables)?;
+            let Some(progress) = progress_of(&clock, tables)? else { continue };
             let name = (clock.table, clock.slot);
             let mut watched = match earlier.get(&name) {
                 Some(watched) if watched.progress == progress => *watched,
@@ -73,9 +73,10 @@ impl OverdueDetector {
     }
 }
 
-fn progress_of(clock: &Clock, tables: &View) -> Result<Progress, Error> {
+/// `None` for a new clock whose deadlines have all been cancelled.
+fn progress_of(clock: &Clock, tables: &View) -> Result<Option<Progress>, Error> {
     if clock.reading.mark != 0 {
-        return Ok(Progress::Ticked(clock.reading.mark));
+        return Ok(Some(Progress::Ticked(clock.reading.mark)));
     }
-    Ok(Progress::New { oldest_version: clock.oldest_waiting(tables)? })
+    Ok(clock.oldest_waiting(tables)?.map(|oldest_version| Progress::New { oldest_version }))
 }

@@ -397,12 +397,13 @@ fn deadlines_are_overdue_from_ten_seconds_after_a_missing_tick_until_the_next_on
 
 #[test]
 fn deadlines_that_get_their_ticks_are_never_overdue() {
-    for seed in seeds(0..10) {
+    for seed in seeds(0..12) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut replica = Replica::new();
         let mut detector = OverdueDetector::default();
         let mut ticker = Ticker::default();
-        let writes_per_100_s = [2, 100][rng.random_range(0..2)];
+        let writes_per_100_s = [2, 100][seed as usize % 2];
+        let cancellations_per_100 = [0, 50, 100][seed as usize % 3];
         for now_s in 0..300 {
             if let Some(tick) = replica.next(&mut ticker, now_s * 1_000, rng.random()) {
                 replica.apply(None, &tick);
@@ -410,6 +411,9 @@ fn deadlines_that_get_their_ticks_are_never_overdue() {
             if rng.random_ratio(writes_per_100_s, 100) {
                 let ttl = Duration::from_secs([0, 3, 40, 3_600][rng.random_range(0..4)]);
                 replica.run(|tables| LEASES.of("a").set(tables, 1, ttl));
+                if rng.random_ratio(cancellations_per_100, 100) {
+                    replica.run(|tables| LEASES.of("a").cancel(tables, 1));
+                }
             }
             if now_s % 5 == 0 {
                 assert_eq!(overdue_at(&replica, &mut detector, now_s), [""; 0], "seed {seed}, {now_s} s");

@@ -19,6 +19,8 @@ use crate::state::groups::GroupStates;
 use crate::state::{AnyState, downcast};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a group whose queries are stuck may delay the others. It is well below the time after which a tick is overdue.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is remembered about a group for as long as this node leads it.
 #[derive(Default)]
@@ -47,7 +49,8 @@ async fn run<A: DiskApp>(node: Replica, states: GroupStates<A>) {
             let watch = earlier.remove(&group).unwrap_or_default();
             let now = env.now().since(node.host.started);
             // A state that cannot be read is reported elsewhere. Its clocks are then watched afresh.
-            let Ok((watch, tables)) = check::<A>(downcast(state), watch, now).await else { continue };
+            let checking = env.timeout(READ_TIMEOUT, check::<A>(downcast(state), watch, now));
+            let Ok(Ok((watch, tables))) = checking.await else { continue };
             watches.insert(group, watch);
             for table in tables {
                 overdue.entry(table).or_default().insert(group);
