@@ -474,15 +474,13 @@ impl<A: Protocol> Client<A> {
         if A::keys().is_none() || self.names_group || self.slot.is_some() {
             return Ok(());
         }
-        match self.slots_until(self.env().now() + self.within).await {
-            Ok(_) => {
-                let reason = "the cluster has a group plan: choose what to watch with `key` or `group`";
-                Err(ReadError::Refused { reason: reason.to_owned() })
-            }
-            // There is no plan.
-            Err(ReadError::Refused { .. }) => Ok(()),
-            Err(error) => Err(error),
+        // Any slot will do: a client stays unrouted only if there is no plan.
+        let routed = self.routed(0, self.env().now() + self.within).await?;
+        if routed.slot.is_some() {
+            let reason = "the cluster has a group plan: choose what to watch with `key` or `group`";
+            return Err(ReadError::Refused { reason: reason.to_owned() });
         }
+        Ok(())
     }
 
     /// Retries a read-only request until a node answers or refuses it. With a `slot`, it follows that slot

@@ -46,9 +46,9 @@ impl Backup {
     /// # }
     /// ```
     ///
-    /// If `A` has [keys](crate::Protocol::keys), the cluster gets a plan of one group with three replicas, which
-    /// you can [resize](crate::Node::resize) later. To choose these numbers, call
-    /// [`import_sharded`](Self::import_sharded).
+    /// If `A` has [keys](crate::Protocol::keys), the cluster gets a plan of one group with three replicas,
+    /// even if its nodes ask for another plan or for none. You can [resize](crate::Node::resize) it later, but **the
+    /// number of replicas is permanent**. To choose both numbers, call [`import_sharded`](Self::import_sharded).
     ///
     /// # Errors
     /// Fails if `file` exists, or if `fill` or the disk fails. No file is left behind.
