@@ -5,7 +5,9 @@ use openraft_client::{Key, Protocol, WriteError};
 use serde::{Deserialize, Serialize};
 
 use super::node::Node;
+use crate::base::types::NodeTypes;
 use crate::plan::local::once::{self, SessionGroup};
+use crate::request::submit;
 use crate::state::keyed::write_in_group_session;
 
 /// Identifies one write in a client session of one group. [`Node::open_session_for`] creates it.
@@ -70,11 +72,12 @@ impl<A: Protocol> Node<A> {
         command: A::Command,
     ) -> Result<A::Reply, WriteError> {
         let GroupSession { group, session } = session;
+        let node = &*self.raft_node().replica;
         let Some(group) = group else {
-            // If a plan has started since, the leader refuses a new command, but still recognizes a retry.
-            let written = self.raft_node().write_in_session(session, command).await?;
+            // A plan may have started since. Leave the key check to the leader, which can tell a retry from a new command.
+            let written = submit::write::<NodeTypes<A>>(node, Some(session), command).await?;
             return Ok(written.reply);
         };
-        Box::pin(write_in_group_session::<A>(&self.raft_node().replica, group, session, command)).await
+        Box::pin(write_in_group_session::<A>(node, group, session, command)).await
     }
 }
