@@ -69,5 +69,5 @@ async fn a_wait_continues_until_a_node_has_applied_a_later_entry() {
     for applied in [6_u64, 7, 9] {
         rig.answer_next_read(&applied);
     }
-    assert_eq!(rig.client.applied_beyond(7).await.unwrap(), 9);
+    assert_eq!(rig.client.group(0).applied_beyond(7).await.unwrap(), 9);
 }
