@@ -40,8 +40,8 @@ use self::lenient::Context;
 ///
 /// - JSON has no NaN or infinity, so check floats before you put them into a `Json`.
 /// - A `Value` cannot hold the reserved name. If a client's text becomes a key, use a `BTreeMap` or a
-///   `serde_json::Map` at that level. The map's values must not be strings that look like JSON but may not be
-///   empty, as those of a decimal type are.
+///   `serde_json::Map` at that level.
+/// - Under that name, a map cannot hold a type that is written as a numeric string, such as a decimal.
 /// - If each command wraps the stored value again, a client can exceed 255 levels.
 ///
 /// JSON also cannot tell `Some(None)` from `None`.

@@ -168,7 +168,7 @@ impl Starting {
         self.settings.tls.clone().map(|tls| tls.open_to_probes(self.settings.probes.open()))
     }
 
-    /// The nodes with which this one may bootstrap a cluster. A node that rejoins takes no part in any bootstrap.
+    /// The nodes with which this one may bootstrap a cluster. A node that rejoins never bootstraps.
     pub(super) fn founders(&self) -> BTreeMap<u64, BasicNode> {
         if self.marker.is_some() { BTreeMap::new() } else { self.addresses.list.clone() }
     }

@@ -12,8 +12,8 @@ use crate::state::keyed::write_in_group_session;
 
 /// Identifies one write in a client session of one group. [`Node::open_session_for`] creates it.
 ///
-/// Give it to your caller as an opaque retry token, in any serde format. It is valid on every node, and in later
-/// releases. It is not a secret and grants no access, but whoever has it can ask for the reply to its write.
+/// Give it to your caller as an opaque retry token, in any serde format. It is valid on every node. Whoever has it
+/// can ask for the reply to its write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupSession {
     /// `None` for group 0 of a cluster without a plan.
