@@ -61,6 +61,16 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// restart until you deploy a version that does not panic.
     fn apply(&mut self, log_id: LogId<u64>, command: &Self::Command) -> Self::Reply;
 
+    /// Tells the state its group's application version, for [`apply`](App::apply) and [`snapshot`](App::snapshot) to
+    /// consult. The version is 0 until the first call. The default does nothing.
+    ///
+    /// This is called at the log entry that raises the version, so every replica switches at the same point. It is also
+    /// called for a state that was [restored](App::restore), so a `#[serde(skip)]` field can hold the version. A call that
+    /// repeats the current version must change nothing. See `docs/changing-a-service.md`.
+    fn set_app_version(&mut self, version: u16) {
+        let _ = version;
+    }
+
     /// Notifies the state that a restore or recovery cut its history at this point. If the state hands out
     /// counters that clients remember, such as event numbers, continue them from [`HistoryCut::resumed_at`].
     /// The default does nothing.

@@ -36,6 +36,9 @@ impl ClusterVersion {
     pub const SAFE_RECOVERY: Self = Self(11);
     /// Slots of any size move, because their rows are copied before they are frozen. Groups are split by bytes.
     pub const LARGE_SLOTS: Self = Self(12);
+    /// Commands see the [application version](crate::Membership::effective_app_version), an operator can skip a
+    /// command that fails, and an expiry that leaves its group's slots is rolled back alone.
+    pub const VERSIONED_APPLY: Self = Self(13);
     /// A fictitious future release, with an addition of every kind: see `docs/upgrading.md`.
     /// Its number is far ahead, so that real releases never reach it.
     #[cfg(feature = "next-release")]
@@ -43,7 +46,7 @@ impl ClusterVersion {
 
     /// The newest version that this library understands.
     #[cfg(not(feature = "next-release"))]
-    pub const NEWEST: Self = Self::LARGE_SLOTS;
+    pub const NEWEST: Self = Self::VERSIONED_APPLY;
     /// The newest version that this library understands.
     #[cfg(feature = "next-release")]
     pub const NEWEST: Self = Self::MADE_UP;

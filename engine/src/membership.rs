@@ -110,6 +110,12 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         self.0.voters.app_version
     }
 
+    /// The application version that commands see, from this membership's entry until the next one. It is 0 below
+    /// [`ClusterVersion::VERSIONED_APPLY`], because members on an earlier release cannot pass it to their application.
+    pub fn effective_app_version(&self) -> u16 {
+        if self.version() >= ClusterVersion::VERSIONED_APPLY { self.app_version() } else { 0 }
+    }
+
     /// The same members, with this version of the application. Without voters, or in a version of the cluster
     /// before [`ClusterVersion::APP_VERSION`], it is 0.
     pub fn with_app_version(mut self, app_version: u16) -> Self {

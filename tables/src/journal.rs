@@ -66,6 +66,15 @@ impl Recording {
         }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Forgets what was recorded since it had this `length`.
+    pub(crate) fn truncate(&mut self, length: usize) {
+        self.items.truncate(length);
+    }
+
     pub(crate) fn store(self, tables: &mut Writer) {
         let Self { mut journal, items } = self;
         journal.end += items.len() as u64;

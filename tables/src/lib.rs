@@ -24,7 +24,8 @@
 //! - `table`, `span`: names, the layout of keys, and ranges of keys. `error`: what can go wrong.
 //! - `file`: the database on disk. Only this module knows redb.
 //! - `layer`: the changes that are in memory. `budget` counts their bytes.
-//! - `view`, `rows`: reads, which merge two layers with the file. `writer`: one batch.
+//! - `view`, `rows`: reads, which merge two layers with the file. `writer`: one batch. `bundle`: commands that
+//!   consist of several writes.
 //! - `typed`: typed tables, deadlines and change feeds, on top of those.
 //! - `load`: the bulk loader, which appends sorted rows to a `run`.
 //! - `store`: the handle. `shared`: when a layer is frozen, and who waits for what.
@@ -36,6 +37,7 @@
 //!   `journal` records what changes meanwhile.
 
 mod budget;
+mod bundle;
 mod error;
 mod file;
 #[cfg(feature = "fuzzing")]
@@ -76,3 +78,5 @@ pub use typed::{AsKey, Deadlines, Feed, Slotted, TableKey, Tick, TypedRange, Typ
 pub use typed::{Clock, FeedPage, Next, OverdueDetector, Ticker};
 pub use view::{Sizes, View};
 pub use writer::Writer;
+#[doc(hidden)]
+pub use writer::{Rules, Savepoint};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use openraft_adapters::slots::SlotSet;
 use twox_hash::XxHash3_64;
 
+use crate::bundle::Bundle;
 use crate::error::Error;
 use crate::journal::Recording;
 use crate::load::Loader;
@@ -32,7 +33,33 @@ pub struct Writer {
     recording: Option<Recording>,
     has_changes: bool,
     version: u64,
+    rules: Rules,
+    pub(crate) bundle: Bundle,
     pub(crate) marked_command: Option<MarkedCommand>,
+}
+
+/// What a group's membership says about how commands are applied.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    /// See [`Writer::app_version`].
+    pub app_version: u16,
+    /// Whether an expiry that uses a slot outside its group is rolled back alone. Otherwise it takes its whole tick along.
+    pub isolates_expiries: bool,
+}
+
+/// A point in a batch to which the writer can [roll back](Writer::roll_back_to).
+#[doc(hidden)]
+pub struct Savepoint {
+    layers: Arc<Layers>,
+    recorded_bytes: usize,
+    marked_command: Option<MarkedCommand>,
+}
+
+impl fmt::Debug for Savepoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Savepoint")
+    }
 }
 
 enum Mode {
@@ -115,6 +142,62 @@ impl Writer {
     #[doc(alias("revision", "etag"))]
     pub fn version(&self) -> u64 {
         self.version
+    }
+
+    /// The application version of this group at the command that is being applied. Use it to change what a command
+    /// writes: it rises at one log entry, so every replica switches at the same point, in every replay.
+    ///
+    /// It is 0 until an operator raises it, in a cluster below version 13, and during an import or a restore. It never
+    /// falls for a key, even if the key's slot moves. See `docs/changing-a-service.md`.
+    pub fn app_version(&self) -> u16 {
+        self.rules.app_version
+    }
+
+    /// Sets the rules for the following commands.
+    #[doc(hidden)]
+    pub fn set_rules(&mut self, rules: Rules) {
+        self.rules = rules;
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        self.rules
+    }
+
+    /// Marks the writes so far. The next write copies part of the memtable, so this is not free.
+    #[doc(hidden)]
+    pub fn savepoint(&self) -> Savepoint {
+        debug_assert!(self.loader.is_none(), "a load commits in parts, and cannot be rolled back");
+        Savepoint {
+            layers: self.view.0.clone(),
+            recorded_bytes: self.recording.as_ref().map_or(0, Recording::len),
+            marked_command: self.marked_command,
+        }
+    }
+
+    /// Undoes all writes since `savepoint`, including their part in the hash and in the journal.
+    #[doc(hidden)]
+    pub fn roll_back_to(&mut self, savepoint: Savepoint) {
+        self.view.0 = savepoint.layers;
+        self.marked_command = savepoint.marked_command;
+        if let Some(recording) = &mut self.recording {
+            recording.truncate(savepoint.recorded_bytes);
+        }
+    }
+
+    /// Runs one step of a command. If the step uses slotted rows outside the command's slots, only its own writes are
+    /// rolled back, and the result is `None`.
+    pub(crate) fn isolated<T>(&mut self, step: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let Some(slots) = self.view.slots().cloned() else { return Some(step(self)) };
+        let savepoint = self.savepoint();
+        let step_limit = Limit::new(slots);
+        let command_limit = self.view.2.replace(step_limit.clone());
+        let result = step(self);
+        self.view.2 = command_limit;
+        if step_limit.was_crossed() {
+            self.roll_back_to(savepoint);
+            return None;
+        }
+        Some(result)
     }
 
     /// Runs a command with this `version`. If it uses slotted rows outside `slots`, its writes are rolled
@@ -258,6 +341,8 @@ impl Writer {
             recording: None,
             has_changes: false,
             version: 0,
+            rules: Rules::default(),
+            bundle: Bundle::default(),
             marked_command: None,
         })
     }

@@ -273,8 +273,9 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// version is 0 until you call [`Node::raise_app_version`]. Once it is raised, a build that does not
     /// support it can neither start nor join.
     ///
-    /// This only holds back new commands. An existing command must make the same writes in every build, whatever
-    /// the version, or replicas diverge.
+    /// An existing command must make the same writes in every build, or replicas diverge. To change it, make it
+    /// depend on the version that `apply` sees: `Writer::app_version` for tables, [`App::set_app_version`] in
+    /// memory, and `Batch::run_versioned` for your own database. See `docs/changing-a-service.md`.
     pub fn app_version(mut self, known: u16, needed_by: fn(&A::Command) -> u16) -> Self {
         self.settings.app_version = Arc::new(AppVersion::new(known, needed_by));
         self

@@ -54,7 +54,7 @@ use crate::peers::forward::Forwarder;
 use crate::plan::start_planning;
 use crate::request::execute::Calls;
 use crate::request::sessions::SessionPool;
-use crate::safeguards::app_version::stop_when_too_old;
+use crate::safeguards::app_version::{start_raising_groups, stop_when_too_old};
 use crate::safeguards::comparison::round::start_comparing;
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::round::start_dialling;
@@ -274,6 +274,7 @@ impl Starting {
             }
         }
         start_bounding_log(&node);
+        start_raising_groups(&node);
         start_planning(&node);
         node
     }

@@ -56,6 +56,9 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     fn metrics(&self) -> Metrics;
     fn metrics_reader(&self) -> MetricsReader;
 
+    /// The application version in the latest membership. Cheaper than [`metrics`](Self::metrics).
+    fn app_version(&self) -> u16;
+
     /// Why the replica has stopped, if it has.
     fn end_cause(&self) -> Option<Fatal>;
 
@@ -188,6 +191,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
     fn metrics_reader(&self) -> MetricsReader {
         let metrics = Raft::metrics(self);
         Box::new(move || Metrics::of(&metrics.borrow()))
+    }
+
+    fn app_version(&self) -> u16 {
+        Raft::metrics(self).borrow().membership.membership.app_version()
     }
 
     fn end_cause(&self) -> Option<Fatal> {

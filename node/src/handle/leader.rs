@@ -110,7 +110,7 @@ impl<A: Protocol> Leader<A> {
             planning.check_key(self.group, key).map_err(|reason| WriteError::Refused { reason })?;
         }
         let needed_version = self.app_version.needed_by(&command);
-        if needed_version > 0 {
+        if self.app_version.must_admit(&self.raft, needed_version) {
             self.app_version.admit(&self.raft, needed_version).await.map_err(into_write_error)?;
         }
         let written = self.raft.client_write_in_term(self.term, command).await;

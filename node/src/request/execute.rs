@@ -96,11 +96,14 @@ pub(crate) async fn execute(
 
     // A write may have to wait for throttling, for disk space, and for the application version.
     let mut admission = None;
-    let mut needed_version = 0;
+    let mut version_to_admit = None;
     let mut delay = Duration::ZERO;
     if let LeaderRequest::Write(data) | LeaderRequest::WriteInSession(_, data) = &leader_request {
         admission = Request::of((raft, host, group), session, data.as_any(), bytes);
-        needed_version = AppVersion::on(host).needed_by(data.as_any());
+        let needed_version = AppVersion::on(host).needed_by(data.as_any());
+        if AppVersion::on(host).must_admit(raft, needed_version) {
+            version_to_admit = Some(needed_version);
+        }
         delay = host.budget.write_delay().min(within / 2);
     }
     if !delay.is_zero() {
@@ -122,7 +125,7 @@ pub(crate) async fn execute(
         }
         within = within.saturating_sub(env.now().since(started));
     }
-    if needed_version > 0 {
+    if let Some(needed_version) = version_to_admit {
         let started = env.now();
         match env.timeout(within, AppVersion::on(host).admit(raft, needed_version).boxed()).await {
             Ok(Ok(())) => within = within.saturating_sub(env.now().since(started)),

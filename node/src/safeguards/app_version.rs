@@ -6,6 +6,8 @@
 //! - An application that is too old does not start and cannot join. If it receives such a membership anyway, it stops.
 //! - Other groups may have replicas on nodes that the cluster has removed. So a group's leader writes the version into the
 //!   group's own membership before the first command that needs it, and no older application applies beyond that entry.
+//! - From cluster version 13, commands see the version in their group's membership. A leader then raises its group before
+//!   any write, and [`start_raising_groups`] raises the idle ones.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -14,6 +16,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::{Env, JoinReply, JoinRequest, JoinServer};
 use openraft_client::api::STATUS_PATH;
 use openraft_core::Fatal;
@@ -40,6 +43,12 @@ const KNOWN_VERSION_FIELD: &str = "known_app_version";
 /// How long a node waits for the version that a command needs, in case it was raised a moment ago.
 const VERSION_WAIT: Duration = Duration::from_millis(300);
 
+/// How often a node checks for groups that are behind the cluster's version.
+const GROUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the node waits for one group to be raised.
+const RAISE_TIMEOUT: Duration = Duration::from_secs(2);
+const CONCURRENT_RAISES: usize = 64;
+
 /// Returns the version that a command needs.
 type VersionRule = Box<dyn Fn(&dyn Any) -> u16 + Send + Sync>;
 
@@ -53,6 +62,8 @@ pub(crate) struct AppVersion {
     metrics: OnceLock<MetricsReader>,
     /// The highest version that was seen committed. It is a cache, which [`read_latest`](Self::read_latest) updates.
     committed: AtomicU16,
+    /// The same for the version that commands see.
+    effective: AtomicU16,
 }
 
 /// Why the cluster does not allow a command yet.
@@ -124,12 +135,33 @@ impl AppVersion {
         let latest = metrics.membership.membership.app_version();
         if metrics.membership.log_id <= metrics.committed {
             self.committed.fetch_max(latest, Ordering::Relaxed);
+            self.effective
+                .fetch_max(metrics.membership.membership.effective_app_version(), Ordering::Relaxed);
         }
         latest
     }
 
     fn cached_committed(&self) -> u16 {
         self.committed.load(Ordering::Relaxed)
+    }
+
+    /// The version that commands should see in every group, as far as this node knows.
+    fn effective_in_cluster(&self) -> u16 {
+        if self.effective.load(Ordering::Relaxed) < self.known {
+            self.read_latest();
+        }
+        self.effective.load(Ordering::Relaxed)
+    }
+
+    /// Whether the leader `raft` must call [`admit`](Self::admit) before it appends a command of version `needed`.
+    pub(crate) fn must_admit(&self, raft: &dyn AnyRaft, needed: u16) -> bool {
+        needed > 0 || self.is_ahead_of(raft)
+    }
+
+    /// Whether the group of `raft` has yet to be raised to the version that commands should see.
+    fn is_ahead_of(&self, raft: &dyn AnyRaft) -> bool {
+        let cluster = self.effective_in_cluster();
+        cluster > 0 && raft.app_version() < cluster
     }
 
     /// Checks that the cluster has committed version `needed`.
@@ -158,16 +190,20 @@ impl AppVersion {
         self.check_committed(needed).map_err(VersionUnavailable::into_outcome)
     }
 
-    /// Checks that the leader `raft` may append a command of version `needed`. If its group has not committed that version,
-    /// first raises the group to the cluster's version.
+    /// Checks that the leader `raft` may append a command of version `needed`. If its group is behind, first raises it to
+    /// the cluster's version.
     pub(crate) async fn admit(&self, raft: &dyn AnyRaft, needed: u16) -> Result<(), Outcome> {
         self.check_committed(needed).map_err(VersionUnavailable::into_outcome)?;
         let Metrics { membership, committed, .. } = raft.metrics();
-        if membership.membership.app_version() >= needed && membership.log_id <= committed {
+        let is_committed = membership.log_id <= committed;
+        let has_needed = needed == 0 || (is_committed && membership.membership.app_version() >= needed);
+        if has_needed && !self.is_ahead_of(raft) {
             return Ok(());
         }
         match raft.raise_app_version(self.cached_committed(), Vec::new()).await {
             Ok(_) => Ok(()),
+            // A change of members may be under way, which must not hold up writes. The command sees the old version.
+            Err(_) if has_needed => Ok(()),
             Err(error) => Err(Outcome::NotTaken(format!(
                 "the group has not yet been raised to application version {needed}: {error}"
             ))),
@@ -193,6 +229,42 @@ impl AppVersion {
             details.insert(CLUSTER_VERSION_FIELD.to_owned(), self.read_latest().into());
             details.insert(KNOWN_VERSION_FIELD.to_owned(), self.known.into());
         }
+    }
+}
+
+/// Starts the task that raises the groups which this node leads, so that idle ones follow the cluster too.
+pub(crate) fn start_raising_groups(node: &Replica) {
+    if AppVersion::on(&node.host).known > 0 {
+        node.run_until_closing("app-versions", raise_groups);
+    }
+}
+
+async fn raise_groups(node: Replica) {
+    let host = &node.host;
+    // The cluster's version and the revision of the groups, when all of them were last found raised.
+    let mut settled_at = None;
+    loop {
+        host.env.sleep(GROUP_CHECK_INTERVAL).await;
+        let version = AppVersion::on(host).effective_in_cluster();
+        let situation = Some((version, host.groups().map(|groups| groups.revision())));
+        if version == 0 || settled_at == situation {
+            continue;
+        }
+        let mut raises = Vec::new();
+        for (group, raft) in host.running_groups() {
+            if raft.app_version() < version && raft.metrics().leads() {
+                raises.push(raise_group(&host.env, group, raft, version).boxed());
+            }
+        }
+        settled_at = if raises.is_empty() { situation } else { None };
+        stream::iter(raises).buffer_unordered(CONCURRENT_RAISES).collect::<()>().await;
+    }
+}
+
+async fn raise_group(env: &Env, group: u64, raft: Arc<dyn AnyRaft>, version: u16) {
+    // The next check tries again.
+    if let Ok(Err(error)) = env.timeout(RAISE_TIMEOUT, raft.raise_app_version(version, Vec::new())).await {
+        tracing::debug!(group, version, %error, "the group's application version is not raised yet");
     }
 }
 

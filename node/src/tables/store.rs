@@ -9,16 +9,15 @@ use futures::future::BoxFuture;
 use openraft_adapters::system::scaled;
 use openraft_adapters::system::thread::SlowMutex;
 use openraft_client::{Keys, Protocol, SlotSet};
-use openraft_engine::LogId;
 use openraft_tables::{Error, Observer, Sizes, View, Writer};
 
 use super::TableApp;
 use super::migration::check_nothing_is_left;
 use crate::plan::stored::copying::CopyStep;
-use crate::plan::stored::owned_slots::{OWNED_SLOTS, RowChange, Scope};
+use crate::plan::stored::owned_slots::{OWNED_SLOTS, RowChange};
 use crate::state::Pages;
 use crate::state::disk::app::{DiskApp, Opening};
-use crate::state::disk::batch::Batch;
+use crate::state::disk::batch::{Batch, Execution};
 use crate::state::disk::error::StateError;
 use crate::state::disk::records::{RECORDS, key_of_row};
 use crate::state::disk::rehash;
@@ -149,8 +148,9 @@ impl<A: TableApp> Store<A> {
         B: Protocol<Command = A::Command, Reply = A::Reply>,
     {
         let expected_cut = batch.expected_cut();
-        let execute = |tables: &mut Writer, log_id: LogId<u64>, command: &_, Scope { slots, version }| {
-            let reply = tables.command(version, slots, |tables| {
+        let execute = |tables: &mut Writer, Execution { log_id, scope, rules }, command: &_| {
+            tables.set_rules(rules);
+            let reply = tables.command(scope.version, scope.slots, |tables| {
                 if expected_cut.is_some_and(|cut| cut.has_lost(log_id.index)) {
                     tables.mark_events(log_id.index);
                 }
@@ -161,7 +161,8 @@ impl<A: TableApp> Store<A> {
         // At a cut, this is the only member, so it can rehash without agreeing on that through the log.
         let needs_hash = batch.history_cut().is_some() && Self::needs_rehash(&self.tables.view());
         let (mut published, has_owned_slots) = self.tables.write(|tables| {
-            if let Some(cut) = batch.history_cut() {
+            if let Some((cut, rules)) = batch.cut_with_rules() {
+                tables.set_rules(rules);
                 // The target of a slot copy may have received writes that the cut has lost.
                 tables.end_journal()?;
                 let arriving =

@@ -10,7 +10,11 @@
 //! | The application's | `BY_KEY`, routing key, key | The first two parts of its row below |
 //! | | `WAITING`, its command's version, routing key, key | The TTL in microseconds |
 //! | | `ARMED`, the time when it is due, routing key, key | 0 |
+//! | | `POSTPONED`, the time of the next attempt, routing key, key | 0 |
 //! | `CLOCKS` | The name of the application's table | A [`Reading`] |
+//!
+//! From cluster version 13, an expiry that uses a slot outside its group is rolled back alone. Its deadline is
+//! *postponed*: it stays set, and is tried again later, after any others that are due.
 //!
 //! These, and the tick, are stored formats. Slotted rows have their slot and an empty routing key, so that a
 //! slot has one queue.
@@ -33,6 +37,9 @@ const CLOCKS: &str = "openraft: clocks of deadlines";
 const BY_KEY: u8 = 0;
 const WAITING: u8 = 1;
 const ARMED: u8 = 2;
+const POSTPONED: u8 = 3;
+/// How long a deadline is postponed.
+const POSTPONEMENT_US: u64 = 60_000_000;
 
 /// Deadlines for keys of type `K`. `apply` [sets](Self::set) them, and is notified when they
 /// [expire](Self::expire).
@@ -84,7 +91,7 @@ pub(super) struct Reading {
     pub(super) mark: u64,
     /// The version of the newest waiting deadline.
     pub(super) waiting: Option<u64>,
-    /// No armed deadline is due before this.
+    /// No armed or postponed deadline is due before this.
     pub(super) due_us: Option<u64>,
     /// Whether the last tick has left work undone.
     pub(super) is_behind: bool,
@@ -153,6 +160,9 @@ impl<K: TableKey> Slotted<Deadlines<'_, K>> {
     /// Like [`Deadlines::expire`], for all routing keys. `expired` gets the routing key and the key, and may
     /// use only rows of that routing key.
     ///
+    /// If it uses a slot that the group does not serve, that expiry is rolled back and retried every minute,
+    /// and `health` reports the table. Below cluster version 13, the whole tick is rolled back instead.
+    ///
     /// # Errors
     /// Fails if a read or `expired` fails.
     pub fn expire<E: From<Error>>(
@@ -181,7 +191,15 @@ fn apply<K: TableKey, E: From<Error>>(
         for _ in 0..tick.most_rows {
             // One at a time, because `expired` may change the other deadlines.
             let Some((routing_key, key)) = queue.take_due(tables, now_us)? else { break };
-            expired(tables, &routing_key, decode_key(table, &key)?)?;
+            let typed_key = decode_key(table, &key)?;
+            if !tables.rules().isolates_expiries {
+                expired(tables, &routing_key, typed_key)?;
+                continue;
+            }
+            match tables.isolated(|tables| expired(tables, &routing_key, typed_key)) {
+                Some(result) => result?,
+                None => queue.postpone(tables, (&routing_key, &key), now_us)?,
+            }
         }
         queue.settle(tables, step)?;
     }
@@ -278,11 +296,27 @@ impl<'a> Queue<'a> {
     }
 
     fn take_due(self, tables: &mut Writer, now_us: u64) -> Result<Option<OwnedId>, Error> {
-        let Some((_, id, _)) = self.first(tables, ARMED)?.filter(|(due_us, ..)| *due_us <= now_us) else {
-            return Ok(None);
-        };
-        self.cancel(tables, (&id.0, &id.1))?;
-        Ok(Some(id))
+        for kind in [ARMED, POSTPONED] {
+            if let Some((due_us, id, _)) = self.first(tables, kind)?
+                && due_us <= now_us
+            {
+                self.cancel(tables, (&id.0, &id.1))?;
+                return Ok(Some(id));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Puts back a deadline whose expiry was rolled back.
+    fn postpone(self, tables: &mut Writer, id: Id<'_>, now_us: u64) -> Result<(), Error> {
+        self.insert(tables, id, (POSTPONED, now_us.saturating_add(POSTPONEMENT_US)), 0)
+    }
+
+    /// When the first armed or postponed deadline is due.
+    fn next_due_us(self, tables: &View) -> Result<Option<u64>, Error> {
+        let armed = self.first(tables, ARMED)?;
+        let postponed = self.first(tables, POSTPONED)?;
+        Ok(armed.into_iter().chain(postponed).map(|(due_us, ..)| due_us).min())
     }
 
     /// Records what is left for the next tick.
@@ -290,7 +324,7 @@ impl<'a> Queue<'a> {
         let mut reading = self.clocks().get(tables, self.name)?.unwrap_or_default();
         let oldest_waiting = self.first(tables, WAITING)?.map(|(version, ..)| version);
         reading.waiting = oldest_waiting.and(reading.waiting);
-        reading.due_us = self.first(tables, ARMED)?.map(|(due_us, ..)| due_us);
+        reading.due_us = self.next_due_us(tables)?;
         reading.is_behind = oldest_waiting.is_some_and(|version| Some(version) <= step.arms)
             || reading.due_us.is_some_and(|due_us| due_us <= reading.now_us);
         if reading.waiting.or(reading.due_us).is_none() {
@@ -306,6 +340,12 @@ impl Clock {
     pub(super) fn oldest_waiting(&self, tables: &View) -> Result<Option<u64>, Error> {
         let queue = Queue { name: &self.table, slot: self.slot };
         Ok(queue.first(tables, WAITING)?.map(|(version, ..)| version))
+    }
+
+    /// Whether one of its deadlines is due, but its expiry was rolled back.
+    pub(super) fn has_postponed(&self, tables: &View) -> Result<bool, Error> {
+        let queue = Queue { name: &self.table, slot: self.slot };
+        Ok(queue.first(tables, POSTPONED)?.is_some())
     }
 }
 

@@ -1,4 +1,5 @@
-//! `OverdueDetector`: notices deadlines whose clock has stopped, whatever the reason. It has no clock of its own.
+//! `OverdueDetector`: notices deadlines that were postponed, or whose clock has stopped for whatever reason. It has no
+//! clock of its own.
 //!
 //! It is independent of the [`Ticker`](super::Ticker), so it also works if the application never starts one. It only
 //! compares what it reads from one check to the next.
@@ -47,7 +48,7 @@ impl OverdueDetector {
         self.clocks.is_empty()
     }
 
-    /// Returns the names of the tables with a stopped clock. `now` must never decrease.
+    /// Returns the names of the tables with a stopped clock or a postponed deadline. `now` must never decrease.
     ///
     /// # Errors
     /// If a read fails.
@@ -56,6 +57,9 @@ impl OverdueDetector {
         let mut overdue = BTreeSet::new();
         for clock in tables.clocks()? {
             let Some(progress) = progress_of(&clock, tables)? else { continue };
+            if clock.has_postponed(tables)? {
+                overdue.insert(clock.table.clone());
+            }
             let name = (clock.table, clock.slot);
             let mut watched = match earlier.get(&name) {
                 Some(watched) if watched.progress == progress => *watched,

@@ -79,7 +79,8 @@ impl<'a, K: TableKey, V: Serialize + DeserializeOwned> TypedTable<'a, K, V> {
     /// # Errors
     /// Like [`View::get`]. Also fails if the value does not decode.
     pub fn get(self, tables: &View, key: impl AsKey<K>) -> Result<Option<V>, Error> {
-        tables.get(self.table, key::encode(&key))?.map(|bytes| decode(self.table, &bytes)).transpose()
+        let key = key::encode(&key);
+        tables.get(self.table, &key)?.map(|value| decode_row(self.table, &key, &value)).transpose()
     }
 
     /// Returns the rows of a range in order. Use [`rev`](Iterator::rev) to start from the end. A row that
@@ -111,7 +112,7 @@ impl<'a, K: TableKey, V: Serialize + DeserializeOwned> TypedTable<'a, K, V> {
         let table: Table<'v> = self.table;
         tables.range(table, Ends(keys.encoded())).map(move |row| {
             let (key, value) = row?;
-            Ok((decode_key(table, &key)?, decode(table, &value)?))
+            Ok((decode_key(table, &key)?, decode_row(table, &key, &value)?))
         })
     }
 
@@ -145,11 +146,12 @@ impl KeyRange for Ends {
 }
 
 pub(super) fn decode_key<K: TableKey>(table: Table<'_>, bytes: &[u8]) -> Result<K, Error> {
-    let table = table.name.1;
+    let name = table.name.1;
     let expected = type_name::<K>();
     key::decode(bytes).ok_or_else(|| {
         Error::other(format_args!(
-            "a key in table {table} cannot be decoded as {expected}: has its type changed?"
+            "a key in table {name} cannot be decoded as {expected}: has its type changed? {}",
+            describe_row(table, bytes)
         ))
     })
 }
@@ -171,6 +173,29 @@ pub(super) fn encode<V: Serialize + DeserializeOwned>(
 
 pub(super) fn decode<V: DeserializeOwned>(table: Table<'_>, bytes: &[u8]) -> Result<V, Error> {
     decode_value(bytes).map_err(|cause| unsuitable(table, "decoded", type_name::<V>(), &cause))
+}
+
+/// Like [`decode`], but the error also names the row.
+fn decode_row<V: DeserializeOwned>(table: Table<'_>, key: &[u8], value: &[u8]) -> Result<V, Error> {
+    decode(table, value).map_err(|error| Error::other(format_args!("{error}. {}", describe_row(table, key))))
+}
+
+/// A sentence that names a row by the stored bytes of its keys.
+fn describe_row(table: Table<'_>, key: &[u8]) -> String {
+    match table.routing_key() {
+        None | Some([]) => format!("The row has the key {}", quoted(key)),
+        Some(routing_key) => {
+            format!("The row has the routing key {} and the key {}", quoted(routing_key), quoted(key))
+        }
+    }
+}
+
+fn quoted(key: &[u8]) -> String {
+    const MAX_SHOWN_BYTES: usize = 100;
+    if key.len() <= MAX_SHOWN_BYTES {
+        return format!("\"{}\"", key.escape_ascii());
+    }
+    format!("\"{}\"… ({} bytes)", key[..MAX_SHOWN_BYTES].escape_ascii(), key.len())
 }
 
 fn unsuitable(table: Table<'_>, verb: &str, expected: &str, cause: &str) -> Error {

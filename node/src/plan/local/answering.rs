@@ -133,6 +133,10 @@ impl Handler<'_> {
                 let has_version = has_committed(&replica.raft.metrics(), ClusterVersion(version));
                 Ok(codec::encode_value(&has_version))
             }
+            Call::AppVersion { at_least } => {
+                let version = self.raise_app_version(at_least).await?;
+                Ok(codec::encode_value(&version))
+            }
             Call::SetAside(slots) => {
                 self.confirm_read().await?;
                 keyed.set_aside(group, slots, self.data_dir()?).await.map_err(to_write_error)?;
@@ -167,6 +171,23 @@ impl Handler<'_> {
     /// Waits until the replica has applied everything that was committed before this call. Returns the read index.
     async fn confirm_read(&self) -> Result<LogId<u64>, WriteError> {
         self.replica.confirm(Consistency::Linearizable).await.map_err(to_write_error)
+    }
+
+    /// Returns a version that the group has committed, and that is at least as high as any that it had before this call.
+    async fn raise_app_version(&self, at_least: u16) -> Result<u16, WriteError> {
+        let replica = self.replica;
+        if replica.raft.app_version() < at_least {
+            submit::request::<u16>(replica, LeaderRequest::RaiseAppVersion(Some(at_least))).await?;
+        }
+        let read_index = self.confirm_read().await?;
+        // The metrics lag behind the read, and their membership may be newer than the committed one.
+        let settled = replica.raft.wait_for(|metrics| {
+            metrics.applied >= Some(read_index) && metrics.membership.log_id <= metrics.committed
+        });
+        match settled.await {
+            Some(metrics) => Ok(metrics.membership.membership.effective_app_version()),
+            None => Err(WriteError::NotWritten { reason: "the replica has stopped".to_owned() }),
+        }
     }
 
     fn data_dir(&self) -> Result<PathBuf, WriteError> {

@@ -45,6 +45,9 @@ pub(crate) enum Call {
     WriteInSession(ClientSession, Bytes),
     /// Long-polls a change feed. Returns a [`FeedAnswer`].
     Follow(FeedRequest),
+    /// Raises the group's application version to `at_least` if it is lower, and returns the version that its commands see
+    /// from now on. Needs cluster version 13.
+    AppVersion { at_least: u16 },
 }
 
 /// The wire format of [`Consistency`].

@@ -9,7 +9,8 @@ use openraft_adapters::{
     ClientSessions, Entry, EntryPayload, EntryRange, HistoryCut, SessionError, SessionResult,
 };
 use openraft_client::Protocol;
-use openraft_engine::{LogId, StoredMembership};
+use openraft_engine::{BasicNode, ClusterVersion, LogId, Membership, StoredMembership};
+use openraft_tables::Rules;
 
 use super::app::DiskApp;
 use super::error::StateError;
@@ -31,8 +32,23 @@ enum Content<'a, A: Protocol> {
     /// No commands: only the library's records change.
     Records {
         records: Vec<Record>,
-        cut: Option<HistoryCut>,
+        cut: Option<(HistoryCut, Rules)>,
     },
+}
+
+/// How one command is to be executed.
+pub(crate) struct Execution {
+    pub(crate) log_id: LogId<u64>,
+    pub(crate) scope: Scope,
+    pub(crate) rules: Rules,
+}
+
+/// The rules for the commands that follow `membership` in the log.
+fn rules_of(membership: &Membership<u64, BasicNode>) -> Rules {
+    Rules {
+        app_version: membership.effective_app_version(),
+        isolates_expiries: membership.version() >= ClusterVersion::VERSIONED_APPLY,
+    }
 }
 
 struct EntriesToApply<'a, A: Protocol> {
@@ -102,6 +118,11 @@ impl<A: Protocol> Batch<'_, A> {
     /// Only the first member receives this batch, before it starts serving. The others receive the result in
     /// a snapshot.
     pub fn history_cut(&self) -> Option<HistoryCut> {
+        self.cut_with_rules().map(|(cut, _)| cut)
+    }
+
+    /// The [history cut](Self::history_cut), and the rules that are in force at it.
+    pub(crate) fn cut_with_rules(&self) -> Option<(HistoryCut, Rules)> {
         match self.content {
             Content::Records { cut, .. } => cut,
             Content::Entries(_) => None,
@@ -129,10 +150,24 @@ impl<A: Protocol> Batch<'_, A> {
         self,
         mut execute: impl FnMut(LogId<u64>, &A::Command) -> Result<A::Reply, StateError>,
     ) -> Result<Vec<(Vec<u8>, Option<Vec<u8>>)>, StateError> {
+        self.run_versioned(|log_id, _app_version, command| execute(log_id, command))
+    }
+
+    /// Like [`run`](Self::run), but `execute` also gets the group's application version at each command. Use it
+    /// to change what a command writes: it rises at one log entry, so every replica switches at the same point,
+    /// in every replay. See `docs/changing-a-service.md`.
+    ///
+    /// # Errors
+    /// Like [`run`](Self::run).
+    #[allow(clippy::type_complexity)]
+    pub fn run_versioned(
+        self,
+        mut execute: impl FnMut(LogId<u64>, u16, &A::Command) -> Result<A::Reply, StateError>,
+    ) -> Result<Vec<(Vec<u8>, Option<Vec<u8>>)>, StateError> {
         self.run_on(
             &mut (),
-            |(), log_id, command, scope| match scope.slots {
-                None => execute(log_id, command).map(Some),
+            |(), execution, command| match execution.scope.slots {
+                None => execute(execution.log_id, execution.rules.app_version, command).map(Some),
                 Some(_) => Err(StateError::new(NEEDS_TABLES)),
             },
             |(), _| Err(StateError::new(NEEDS_TABLES)),
@@ -148,7 +183,7 @@ impl<A: Protocol> Batch<'_, A> {
     pub(crate) fn run_on<T>(
         self,
         tables: &mut T,
-        mut execute: impl FnMut(&mut T, LogId<u64>, &A::Command, Scope) -> Result<Option<A::Reply>, StateError>,
+        mut execute: impl FnMut(&mut T, Execution, &A::Command) -> Result<Option<A::Reply>, StateError>,
         change_rows: impl Fn(&mut T, RowChange) -> Result<bool, StateError>,
         hash_rows: impl Fn(&mut T) -> Result<(), StateError>,
     ) -> Result<Vec<Record>, StateError> {
@@ -167,11 +202,12 @@ impl<A: Protocol> Batch<'_, A> {
                 None => true,
             };
             if takes_effect {
+                let rules = rules_of(&ledger.position.membership.membership);
                 // The session is consulted before the slot, so a retry gets its original result even if the
                 // slot has moved since.
                 let result = ledger.sessions.apply_or_refuse(entry, |command| {
                     execute_if_admitted::<A>(gate.as_ref(), entry.log_id, command, |scope| {
-                        execute(tables, entry.log_id, command, scope)
+                        execute(tables, Execution { log_id: entry.log_id, scope, rules }, command)
                     })
                 })?;
                 if let Some(result) = result {
@@ -260,7 +296,7 @@ impl<A: DiskApp> Ledger<A> {
         record_cut(&mut self.sessions, cut, meta);
         self.position.applied = meta.last_log_id;
         let records = self.position.records(&mut self.sessions, false);
-        store_with_cut(app, records, Some(cut))
+        store_with_cut(app, records, Some((cut, rules_of(&meta.membership.membership))))
     }
 }
 
@@ -272,7 +308,7 @@ pub(crate) fn store<A: DiskApp>(app: &A, records: Vec<Record>) -> Result<(), Sta
 fn store_with_cut<A: DiskApp>(
     app: &A,
     records: Vec<Record>,
-    cut: Option<HistoryCut>,
+    cut: Option<(HistoryCut, Rules)>,
 ) -> Result<(), StateError> {
     let mut has_run = false;
     app.apply(Batch { content: Content::Records { records, cut }, has_run: &mut has_run })?;

@@ -25,7 +25,8 @@ use openraft_adapters::{
 };
 use openraft_client::App;
 use openraft_engine::{
-    BasicNode, ClusterVersion, Lineage, LogId, LogIdOptionExt, Replica, SnapshotMeta, StoredMembership,
+    BasicNode, ClusterVersion, Lineage, LogId, LogIdOptionExt, Membership, Replica, SnapshotMeta,
+    StoredMembership,
 };
 
 use super::shared::SharedApp;
@@ -179,6 +180,7 @@ impl<A: App> AppMachine<A> {
             let mut results = Vec::with_capacity(entries.len());
             for entry in entries.iter() {
                 results.extend(apply(&mut sessions, state, entry));
+                announce_version_of(entry, state);
                 last_applied = Some(entry.log_id);
             }
             (results, sessions, last_applied, size.map(|size| size(state)))
@@ -204,6 +206,20 @@ pub(crate) fn record_cut<C: RaftTypeConfig>(
         && meta.membership.membership.version() >= ClusterVersion::SESSIONS
     {
         sessions.note_cut(cut, last.leader_id.node_id);
+    }
+}
+
+/// Tells `state` the application version, if `entry` is a membership.
+fn announce_version_of<A: App>(entry: &Entry<NodeTypes<A>>, state: &mut A) {
+    if let EntryPayload::Membership(membership) = &entry.payload {
+        announce_version(membership, state);
+    }
+}
+
+fn announce_version<A: App>(membership: &Membership<u64, BasicNode>, state: &mut A) {
+    let version = membership.effective_app_version();
+    if version > 0 {
+        state.set_app_version(version);
     }
 }
 
@@ -262,14 +278,16 @@ fn fail_apply(name: &str, log_id: impl Display, command: &impl Debug, panic: &(d
 /// How many characters of the command this message shows.
 const MAX_COMMAND_CHARS: usize = 200;
 
-/// Reads the content of a snapshot that was written under a membership of this version.
+/// Reads the content of a snapshot that was written under `membership`.
 fn decode<A: App>(
-    version: ClusterVersion,
+    membership: &Membership<u64, BasicNode>,
     input: &mut dyn Read,
 ) -> io::Result<(ClientSessions<NodeTypes<A>>, A)> {
     let mut sessions = ClientSessions::new();
-    sessions.read(version, input)?;
-    Ok((sessions, A::restore(input)?))
+    sessions.read(membership.version(), input)?;
+    let mut state = A::restore(input)?;
+    announce_version(membership, &mut state);
+    Ok((sessions, state))
 }
 
 /// Checks that [`decode`] would succeed.
@@ -287,8 +305,8 @@ async fn read<A: App>(
         let reason = "this node keeps its state on disk: run the application that implements DiskApp";
         return Err(StorageError::message(format!("restoring snapshot {:?}", meta.name()), reason));
     }
-    let version = meta.membership.membership.version();
-    snapshots::load(meta.name(), &**source, move |input| decode(version, input)).await
+    let membership = meta.membership.membership.clone();
+    snapshots::load(meta.name(), &**source, move |input| decode(&membership, input)).await
 }
 
 #[async_trait]
@@ -485,6 +503,7 @@ impl<A: App> SnapshotAccess<NodeTypes<A>> for Access<A> {
         let applying = APPLY.run(false, move || {
             for entry in entries.iter() {
                 apply_in_session(&mut sessions, &mut state, entry);
+                announce_version_of(entry, &mut state);
                 if let EntryPayload::Membership(membership) = &entry.payload {
                     meta.membership = StoredMembership::new(entry.log_id, (**membership).clone());
                 }

@@ -60,6 +60,11 @@ pub(super) enum Wait {
     ClusterVersionNotCommitted,
     #[error("group {group} has not reached cluster version {version} yet")]
     GroupVersion { group: u64, version: ClusterVersion },
+    #[error(
+        "group {group} has not reached application version {needed} yet: all its replicas must be running, and the \
+         cluster version must be raised"
+    )]
+    AppVersion { group: u64, needed: u16 },
     #[error("the application on {} does not define keys", named("node", .nodes))]
     NodesWithoutKeys { nodes: BTreeSet<u64> },
     #[error("key checks are not enabled yet in {}", named("group", .groups))]

@@ -8,6 +8,7 @@
 //! - `fit` checks that the nodes can take more groups. `splitter` picks a group that is too large, after `measuring` it.
 //! - `mover` moves a range of slots between two `sides`, if it passes the `preflight` checks. `meter` records the progress.
 //! - `copier` copies a large range ahead of its move, until `catch_up` decides that it is time to freeze.
+//! - `app_versions` raises the target to the source's application version.
 //! - `hold` keeps all slots in place during a backup.
 //!
 //! **The `reconciling` loop** assigns each group its slots, initially and after a recovery.
@@ -17,6 +18,7 @@
 //! Both loops use `redundancy`, which checks that the new group of some rows has enough voters, and `disposal`, which saves
 //! rows that may be the only copy. `requests` has the typed requests to the plan and the groups, and `error` the ways to fail.
 
+mod app_versions;
 pub(in crate::plan) mod cancelling;
 mod catch_up;
 mod copier;

@@ -28,7 +28,7 @@ use super::meter::Meter;
 use super::preflight::Preflight;
 use super::redundancy::{self, Before};
 use super::sides::{Side, Sides};
-use super::{disposal, group_id, requests};
+use super::{app_versions, disposal, group_id, requests};
 use crate::host::replica::Replica;
 use crate::plan::decide::move_steps::{self, Shipment, Step};
 use crate::plan::local::settings::GroupPlan;
@@ -170,6 +170,8 @@ impl Mover<'_> {
             "{moving:?} overlaps {:?}",
             view.early_copy()
         );
+        // Doing this before the freeze keeps clients from waiting for a target that cannot be raised yet.
+        app_versions::raise_target(self.node, view, moving, view.members.membership.version()).await?;
         let layout = view.layout.with_moves(|moves| {
             moves.epoch += 1;
             moves.current = Some(moving);
@@ -356,14 +358,14 @@ impl Mover<'_> {
         match step {
             Step::Freeze => self.freeze_or_decline(view, moving, &source?, target.as_ref().ok()).await,
             Step::Copy => {
-                self.check_not_cancelled(view, moving).await?;
+                self.prepare_target(view, moving).await?;
                 match CopyMode::of(view, moving) {
                     CopyMode::Early => self.finish_early_copy(view, moving, &source?, &target?).await,
                     CopyMode::Frozen => self.copy_frozen_rows(view, moving, &source?, target?).await,
                 }
             }
             Step::BeginEmpty => {
-                self.check_not_cancelled(view, moving).await?;
+                self.prepare_target(view, moving).await?;
                 tracing::warn!(group = moving.to, slots = %moving.slots(), "a recovery lost all rows of these slots");
                 self.serve_without_rows(view, moving, &source?, &target?).await
             }
@@ -464,18 +466,19 @@ impl Mover<'_> {
         Ok(())
     }
 
-    /// Call this between reading the target and sending it rows.
+    /// Checks that the move was not cancelled, and raises the target's application version. Call this between reading both
+    /// groups and sending rows.
     ///
     /// `cancelling` rewrites the target, which fails every edit that is based on an earlier read. This check covers the later
     /// reads: by then, the recovery has given the source a new id in the plan.
-    async fn check_not_cancelled(&self, view: &PlanView, moving: SlotMove) -> Result<(), StepError> {
+    async fn prepare_target(&self, view: &PlanView, moving: SlotMove) -> Result<(), StepError> {
         let latest = requests::confirmed_plan(self.node).await?;
         if latest.layout.epoch() != view.layout.epoch()
             || group_id(&latest, moving.from) != group_id(view, moving.from)
         {
             return Err(Retry::PlanChanged.into());
         }
-        Ok(())
+        app_versions::raise_target(self.node, view, moving, latest.members.membership.version()).await
     }
 
     /// Sends the next part of an early copy whose source is frozen. After a recovery, the copy may have to start again.

@@ -71,6 +71,16 @@ pub(super) async fn has_version(
     calls::ask(node, view, group, Call::HasVersion(version.0)).await.map_err(request_failed)
 }
 
+/// Raises `group` to application version `at_least`, and returns the version that its commands see from now on.
+pub(super) async fn app_version(
+    node: &Replica,
+    view: &PlanView,
+    group: u64,
+    at_least: u16,
+) -> Result<u16, StepError> {
+    calls::ask(node, view, group, Call::AppVersion { at_least }).await.map_err(request_failed)
+}
+
 /// Why the rows of `group` cannot move, if there is a reason. A group without tables answers only this query.
 pub(super) async fn obstacle(
     node: &Replica,
