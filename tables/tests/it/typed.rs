@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use openraft_adapters::slots::{SlotSet, slot_of};
 use openraft_tables::{
-    Deadlines, Error, Feed, FeedPage, Next, OverdueDetector, Pool, Prefix, Slotted, Store, Table, Tick,
-    Ticker, TypedRange, TypedTable, Writer,
+    Deadlines, Error, Feed, FeedPage, Next, OverdueDetector, Pool, Prefix, Rules, Slotted, Store, Table,
+    Tick, Ticker, TypedRange, TypedTable, Writer,
 };
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -98,7 +98,7 @@ fn ranges_and_prefixes_select_rows_in_their_natural_order() {
 }
 
 #[test]
-fn a_row_that_does_not_decode_names_its_table() {
+fn a_row_that_does_not_decode_names_its_table_and_its_key() {
     let mut replica = Replica::new();
     replica.run(|tables| TypedTable::<String, String>::new("ports").put(tables, "a", &"text".to_owned()));
     let view = replica.0.view();
@@ -109,6 +109,13 @@ fn a_row_that_does_not_decode_names_its_table() {
         of_value.starts_with("a value in table ports cannot be decoded as u16") && of_value.contains("Json"),
         "{of_value}"
     );
+    assert!(of_value.ends_with("The row has the key \"a\""), "{of_value}");
+
+    let as_text = Slotted::<TypedTable<String, String>>::new("sizes");
+    replica.run(|tables| as_text.of("dir\n").put(tables, "file", &"text".to_owned()));
+    let as_number = Slotted::<TypedTable<String, u16>>::new("sizes");
+    let slotted = as_number.of("dir\n").range(&replica.0.view(), ..).next().unwrap().unwrap_err().to_string();
+    assert!(slotted.ends_with(r#"The row has the routing key "dir\n" and the key "file""#), "{slotted}");
 }
 
 #[test]
@@ -432,4 +439,79 @@ fn a_listed_row_decodes_with_the_types_of_its_table() {
     assert_eq!(SIZES.decode(&key, &value).unwrap(), ((1, "file".to_owned()), 300));
     assert!(SIZES.decode(&key, &[]).is_err());
     assert!(SIZES.decode(&[], &value).is_err());
+}
+
+const NOTES: Slotted<TypedTable<u32, ()>> = Slotted::new("notes");
+
+/// Applies the next tick to a group that serves only the slot of "a". Every expiry writes a note, and then `rest` runs.
+fn tick_with(
+    replica: &mut Replica,
+    ticker: &mut Ticker,
+    now_ms: u64,
+    rest: impl Fn(&mut Writer, u32) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let tick = replica.next(ticker, now_ms, now_ms + 2).unwrap();
+    let slots = SlotSet::from(slot_of(b"a")..=slot_of(b"a"));
+    let expired = |tables: &mut Writer, routing_key: &[u8], key: u32| {
+        NOTES.of(routing_key).put(tables, key, &())?;
+        rest(tables, key)
+    };
+    replica.1 += 1;
+    replica.0.write(|tables| {
+        tables.set_rules(Rules { app_version: 0, isolates_expiries: true });
+        let applied = tables.command(replica.1, Some(slots), |tables| LEASES.expire(tables, &tick, expired));
+        applied.expect("the tick is not rolled back")
+    })
+}
+
+fn with_three_due_leases() -> Replica {
+    let mut replica = Replica::new();
+    replica.run(|tables| (1..=3).try_for_each(|key| LEASES.of("a").set(tables, key, Duration::ZERO)));
+    replica
+}
+
+fn notes(replica: &Replica) -> Vec<u32> {
+    NOTES.of("a").range(&replica.0.view(), ..).map(|row| row.unwrap().0).collect()
+}
+
+#[test]
+fn an_expiry_that_leaves_the_group_is_rolled_back_alone_and_is_overdue_until_it_succeeds() {
+    type Stray = fn(&mut Writer) -> Result<(), Error>;
+    let reads: Stray = |tables| NOTES.of("b").get(tables, 0).map(drop);
+    let writes: Stray = |tables| NOTES.of("b").put(tables, 0, &());
+    for stray in [reads, writes] {
+        let mut replica = with_three_due_leases();
+        let mut ticker = Ticker::default();
+        let mut detector = OverdueDetector::default();
+        let second_strays = |tables: &mut Writer, key| if key == 2 { stray(tables) } else { Ok(()) };
+        tick_with(&mut replica, &mut ticker, 0, second_strays).unwrap();
+        assert_eq!(notes(&replica), [1, 3]);
+        assert_eq!(NOTES.of("b").get(&replica.0.view(), 0).unwrap(), None);
+        assert_eq!(overdue_at(&replica, &mut detector, 0), ["leases"]);
+
+        tick_with(&mut replica, &mut ticker, 59_000, |_, _| Ok(())).unwrap();
+        assert_eq!(notes(&replica), [1, 3]);
+        tick_with(&mut replica, &mut ticker, 60_000, |_, _| Ok(())).unwrap();
+        assert_eq!(notes(&replica), [1, 2, 3]);
+        assert_eq!(overdue_at(&replica, &mut detector, 60), [""; 0]);
+    }
+}
+
+#[test]
+fn a_postponed_deadline_can_be_cancelled() {
+    let mut replica = with_three_due_leases();
+    tick_with(&mut replica, &mut Ticker::default(), 0, |tables, _| NOTES.of("b").put(tables, 0, &()))
+        .unwrap();
+    replica.run(|tables| (1..=3).try_for_each(|key| LEASES.of("a").cancel(tables, key)));
+    assert_eq!(overdue_at(&replica, &mut OverdueDetector::default(), 0), [""; 0]);
+}
+
+#[test]
+fn any_other_error_of_an_expiry_fails_the_tick() {
+    let mut replica = with_three_due_leases();
+    let undecodable = |tables: &mut Writer, key| {
+        Slotted::<TypedTable<u32, u64>>::new("notes").of("a").get(tables, key).map(drop)
+    };
+    let error = tick_with(&mut replica, &mut Ticker::default(), 0, undecodable).unwrap_err();
+    assert!(error.to_string().contains("cannot be decoded"), "{error}");
 }

@@ -1,5 +1,6 @@
 //! Applications with keys, and slots that move between groups.
 
+mod app_versions;
 mod budget;
 mod bulk;
 mod feeds;
