@@ -85,6 +85,10 @@ pub enum Fatal {
         /// The id of the new cluster.
         by: openraft_engine::ClusterId,
     },
+    /// The application has failed on a command, or has run one that its group has skipped. The log is intact. The
+    /// message names the entry, and says what to do.
+    #[error("the replica stopped because of its application: {0}")]
+    Application(String),
 }
 
 /// Converts `error` without the name of its Rust type, which means nothing to an operator.

@@ -38,6 +38,8 @@ const MAX_TABLE_BYTES: u64 = 64 << 20;
 
 /// No entry has this term. A session stores it instead of the real term if its last write was refused.
 const REFUSED: u64 = u64::MAX;
+/// The same for a write that an operator has skipped. It needs cluster version 13.
+const SKIPPED: u64 = u64::MAX - 1;
 
 /// Why a write in a session was not executed, or why a group that checks keys refused a write of any kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -64,6 +66,10 @@ pub enum SessionError {
     /// retries.
     #[error("the command accessed rows outside its key's slot, or in a slot that its group does not serve")]
     OtherSlot,
+    /// The application failed on the command, and an operator has skipped it. It has no effect, and neither have its
+    /// retries.
+    #[error("the application failed on this command, and an operator has skipped it")]
+    Skipped,
 }
 
 /// The outcome of a proposal: the log id of the entry that executed it, and the reply. For a retry, this is
@@ -234,7 +240,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
     }
 
     /// Like [`try_apply`](Self::try_apply), for an `execute` that may refuse a proposal with
-    /// [`SessionError::Moved`] or [`SessionError::OtherSlot`]. The session is consulted first, and stores a
+    /// [`SessionError::Moved`], [`SessionError::OtherSlot`] or [`SessionError::Skipped`]. The session is consulted first, and stores a
     /// refusal like a reply, because the slot may move back before a late duplicate of the write arrives.
     ///
     /// # Errors
@@ -271,7 +277,9 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         })
     }
 
-    fn apply_plan_change(&mut self, index: u64, change: &[u8]) {
+    /// Edits the plan as part of the entry at `index`. Every replica must do so at the same entry.
+    #[doc(hidden)]
+    pub fn apply_plan_change(&mut self, index: u64, change: &[u8]) {
         let keys = self.plan.apply(index, change);
         if let Some(changed) = &mut self.changed_in_plan {
             changed.extend(keys);
@@ -292,6 +300,9 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             return Some(Err(SessionError::Superseded));
         }
         if write.sequence == last.sequence {
+            if last.log_id.leader_id.term == SKIPPED {
+                return Some(Err(SessionError::Skipped));
+            }
             if last.log_id.leader_id.term == REFUSED {
                 return Some(Err(if last.reply.is_some() {
                     SessionError::OtherSlot
@@ -330,7 +341,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
     ) -> SessionError {
         let ClientSession { client_id, sequence } = *write;
         self.forget(self.by_client[&client_id]);
-        log_id.leader_id.term = REFUSED;
+        log_id.leader_id.term = if refusal == SessionError::Skipped { SKIPPED } else { REFUSED };
         let reply = (refusal == SessionError::OtherSlot).then(Bytes::new);
         self.insert(Session { client_id, used_ms: self.time_ms, sequence, log_id, reply });
         refusal

@@ -58,7 +58,7 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// random numbers or a hash map's iteration order. To reject a command, say so in the reply.
     ///
     /// A panic stops the node or, in any group other than group 0, just the replica. It recurs on every
-    /// restart until you deploy a version that does not panic.
+    /// restart until you deploy a version that does not panic, or skip the command: see `docs/failed-commands.md`.
     fn apply(&mut self, log_id: LogId<u64>, command: &Self::Command) -> Self::Reply;
 
     /// Tells the state its group's application version, for [`apply`](App::apply) and [`snapshot`](App::snapshot) to

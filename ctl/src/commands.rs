@@ -25,10 +25,11 @@ use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
 use crate::resize::{self, ResizeOptions};
 use crate::resume::{self, ResumeOptions};
+use crate::skip::{self, SkipOptions};
 use crate::{backup, can_stop, doctor, go_back, groups, orders, recover, resources, status};
 
 /// The admin commands. Besides those of [`Command`](crate::Command), it has `discard`, `drain`,
-/// `recover-groups`, `report`, `require-token`, `resume-cluster`, `groups resize`, `groups move`,
+/// `recover-groups`, `report`, `require-token`, `resume-cluster`, `skip-command`, `groups resize`, `groups move`,
 /// `member replace`, `status --resources`, `recover --combine`, `member remove --despite-groups`,
 /// `raise-version --app`, `doctor --entries`, `health --cluster`, `health --can-stop` and `health --wait`.
 #[derive(Debug)]
@@ -111,6 +112,7 @@ pub(crate) enum Tree {
     },
     RecoverGroups(RecoverGroupsOptions),
     Discard(DiscardOptions),
+    SkipCommand(SkipOptions),
     ResumeCluster(ResumeOptions),
     Drain(DrainOptions),
     RequireToken(RequireTokenOptions),
@@ -198,6 +200,7 @@ impl Tree {
             Self::Report(options) => report::report(program.name, options).await,
             Self::RecoverGroups(options) => recover_groups::recover_groups(options).await,
             Self::Discard(options) => discard::discard(options).await,
+            Self::SkipCommand(options) => skip::skip(options).await,
         }
     }
 }

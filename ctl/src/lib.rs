@@ -59,6 +59,7 @@
 //! - `groups` lists the groups, `resize` changes their number, `move_group` places one, and `discard` drops a
 //!   replica. `orders` transfers leadership, takes snapshots and raises the version. `require_token` makes
 //!   nodes require the token from each other.
+//! - `skip` gets a group past a command on which the application fails.
 //! - `backup` takes and restores backups, which `download` fetches. `report` gathers details for a bug report.
 //! - `doctor`, `recover` and `go_back` work on the directories of stopped nodes: corruption checks, disaster
 //!   recovery and downgrades.
@@ -117,6 +118,7 @@ mod resources;
 mod resume;
 pub mod serve;
 mod shell;
+mod skip;
 #[doc(hidden)]
 pub mod spoken;
 #[doc(hidden)]

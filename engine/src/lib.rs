@@ -56,7 +56,7 @@ pub use command::{
 pub use config::{ConfigError, EngineConfig};
 pub use engine::{Engine, Misfit, NotProposed, Proposed, RestartState, ServerState, Stall, StepDown};
 pub use lineage::Lineage;
-pub use log_id::{LeaderId, LogId, LogIdOptionExt};
+pub use log_id::{InvalidLogId, LeaderId, LogId, LogIdOptionExt};
 pub use log_ids::LogIds;
 pub use membership::{InvalidMembership, Member, Membership, StoredMembership};
 pub use membership_change::{ChangePrecondition, InvalidChange, MembershipChange, NewNode};

@@ -1,6 +1,7 @@
 //! `LeaderId` and `LogId`: which leader proposed an entry, and at which index it is.
 
 use std::fmt;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +55,26 @@ impl<NID: fmt::Display> fmt::Display for LogId<NID> {
     }
 }
 
+/// Parses the form that `Display` writes, such as `T2-N1-57`.
+impl FromStr for LogId<u64> {
+    type Err = InvalidLogId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidLogId> {
+        parse_log_id(text.trim()).ok_or_else(|| InvalidLogId(text.to_owned()))
+    }
+}
+
+fn parse_log_id(text: &str) -> Option<LogId<u64>> {
+    let (term, rest) = text.strip_prefix('T')?.split_once("-N")?;
+    let (node_id, index) = rest.split_once('-')?;
+    Some(LogId::new(term.parse().ok()?, node_id.parse().ok()?, index.parse().ok()?))
+}
+
+/// A text that is not a [`LogId`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a log id: write its term, leader and index, as in T2-N1-57")]
+pub struct InvalidLogId(String);
+
 /// Index arithmetic on `Option<LogId>`, where `None` is "before the first".
 pub trait LogIdOptionExt {
     /// The index, `None` before the first entry.
@@ -72,5 +93,30 @@ impl<NID> LogIdOptionExt for Option<LogId<NID>> {
         // A peer may send any index, including `u64::MAX`, which has no successor. The engine rejects entries
         // with such an index (`NUMBER_MAX`).
         self.as_ref().map_or(0, |id| id.index.saturating_add(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn a_log_id_parses_from_its_text_and_from_no_part_that_lacks_the_index() {
+        for seed in 0..100 {
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let [term, node_id, index] = [(); 3].map(|()| rng.random::<u64>() >> rng.random_range(0..64));
+            let log_id = LogId::new(term, node_id, index);
+            let text = log_id.to_string();
+            assert_eq!(text.parse(), Ok(log_id), "seed {seed}");
+            for length in 0..=text.rfind('-').unwrap() + 1 {
+                assert!(text[..length].parse::<LogId<u64>>().is_err(), "{}", &text[..length]);
+            }
+        }
+        for text in ["57", "2-1-57", "T2-N1-57-1", "T2-N1--57", "T2-N1-18446744073709551616"] {
+            assert_eq!(text.parse::<LogId<u64>>(), Err(InvalidLogId(text.to_owned())));
+        }
     }
 }

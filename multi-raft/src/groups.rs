@@ -19,7 +19,7 @@ use crate::lifecycle::founding::Founder;
 use crate::lifecycle::halting::{self, KeepAnyCut};
 use crate::lifecycle::joining::JoinAs;
 use crate::lifecycle::replicas::Replicas;
-use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving};
+use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving, restarting};
 use crate::running::address::announce_address;
 use crate::upkeep;
 use crate::upkeep::leaders;
@@ -54,6 +54,7 @@ pub(crate) trait Groups<C: RaftTypeConfig>: Send + Sync {
     async fn drop_empty(&self, group: u64) -> Result<(), GroupError>;
     async fn drop_if_removed(&self, group: u64);
     async fn check(&self, group: u64) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError>;
+    async fn restart_failed(&self, group: u64) -> Result<(), GroupError>;
     async fn halt(&self, group: u64, group_id: ClusterId) -> Result<(), GroupError>;
     async fn refound(
         &self,
@@ -163,6 +164,10 @@ impl<C: RaftTypeConfig> Groups<C> for NodeGroups<C> {
 
     async fn check(&self, group: u64) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
         halting::check(&self.inner, group).await
+    }
+
+    async fn restart_failed(&self, group: u64) -> Result<(), GroupError> {
+        restarting::restart_failed(&self.inner, group).await
     }
 
     async fn halt(&self, group: u64, group_id: ClusterId) -> Result<(), GroupError> {

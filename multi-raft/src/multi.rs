@@ -310,6 +310,16 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.halt(group, group_id).await
     }
 
+    /// Starts this node's replica of a group again, if it has [failed](crate::GroupReplica::failure), or could not start.
+    /// Does nothing to a replica that is running.
+    ///
+    /// # Errors
+    /// [`GroupError::NoReplica`] if there is no such replica, and the error of the start if that fails.
+    #[doc(hidden)]
+    pub async fn restart_failed(&self, group: u64) -> Result<(), GroupError> {
+        self.groups.restart_failed(group).await
+    }
+
     /// Whether this node's replica of a group could not start, and its log is
     /// [contradicted](openraft_engine::Misfit::Contradicted). A running replica reports that in its metrics.
     pub fn has_failed_contradicted(&self, group: u64) -> bool {

@@ -6,6 +6,7 @@
 //! | What is corrupt or lost | Use |
 //! |---|---|
 //! | One node's disk | [`Node::replace_member`](crate::Node::replace_member) |
+//! | Nothing, but `apply` fails on a command | [`Node::failed_command`](crate::Node::failed_command), or [`failed_command_in`] for a stopped node |
 //! | A majority of a planned group | [`Node::recover_groups`](crate::Node::recover_groups) |
 //! | A majority of the cluster | [`Survivor`], on the directory of a stopped node |
 //! | All nodes | [`Restore`] |
@@ -16,6 +17,7 @@ pub use crate::cluster::discard::Discard;
 pub use crate::cluster::rejoin::ReplacedNode;
 pub use crate::cluster::removal::Removal;
 pub use crate::cluster::replacement::Replacement;
+pub use crate::cluster::skip::assessment::{FailedCommand, SkipState};
 #[cfg(feature = "sled")]
 pub use crate::offline::backup::Restore;
 #[cfg(feature = "sled")]
@@ -35,6 +37,8 @@ pub use crate::offline::recovery::combination::Combination;
 pub use crate::offline::recovery::comparison::{Choice, Comparison, GroupComparison};
 #[cfg(feature = "sled")]
 pub use crate::offline::recovery::{Recovery, RecoveryError, Survivor};
+#[cfg(feature = "sled")]
+pub use crate::offline::skip::{failed_command_in, skip_command_in};
 pub use crate::plan::admin::recover::GroupRecovery;
 pub use crate::plan::decide::recovery::lost::{LostGroup, LostState};
 pub use crate::safeguards::succession::resume_old_cluster;

@@ -50,6 +50,7 @@ pub struct Rules {
 
 /// A point in a batch to which the writer can [roll back](Writer::roll_back_to).
 #[doc(hidden)]
+#[derive(Clone)]
 pub struct Savepoint {
     layers: Arc<Layers>,
     recorded_bytes: usize,

@@ -201,7 +201,7 @@ fn a_restored_machine_continues_like_the_one_that_was_stored() {
 
 #[test]
 fn a_refusal_is_kept_like_a_reply_also_in_a_snapshot() {
-    for refusal in [SessionError::Moved, SessionError::OtherSlot] {
+    for refusal in [SessionError::Moved, SessionError::OtherSlot, SessionError::Skipped] {
         let entry = |index, payload, sequence| {
             Entry::<crate::T>::new(openraft_engine::LogId::new(1, 1, index), payload)
                 .in_session(ClientSession { client_id: 7, sequence })

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::{
-    ClientSession, EntryRange, HistoryCut, LogIdOf, RaftTypeConfig, ReplicaOf, SessionResult, SnapshotMetaOf,
-    SnapshotStore, StateFence, StorageError,
+    ClientSession, EntryRange, Fatal, HistoryCut, LogIdOf, RaftTypeConfig, ReplicaOf, SessionResult,
+    SnapshotMetaOf, SnapshotStore, StateFence, StorageError,
 };
 
 /// A snapshot and its metadata.
@@ -302,6 +302,36 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     #[doc(hidden)]
     fn may_refuse(&self) -> bool {
         false
+    }
+
+    /// Why the replica stops, if the last call failed because of the application rather than its storage.
+    #[doc(hidden)]
+    fn take_failure(&mut self) -> Option<Fatal> {
+        None
+    }
+
+    /// The index of the first of `entries` that must go to [`apply_alone`](Self::apply_alone).
+    #[doc(hidden)]
+    fn first_to_apply_alone(&self, entries: &EntryRange<C>) -> Option<u64> {
+        let _ = entries;
+        None
+    }
+
+    /// Like [`apply_in_sessions`](Self::apply_in_sessions), for one entry that an operator wants skipped. Returns `None`
+    /// to hold it: nothing is applied, and the replica keeps voting and replicating until it is told to resume.
+    #[doc(hidden)]
+    async fn apply_alone(
+        &mut self,
+        entry: EntryRange<C>,
+    ) -> Result<Option<Vec<SessionResult<C>>>, StorageError> {
+        self.apply_in_sessions(entry).await.map(Some)
+    }
+
+    /// Shows the state machine entries that it will apply before an [expected cut](Self::expect_cut). It sees all of them,
+    /// in order, before it applies the first.
+    #[doc(hidden)]
+    fn look_ahead(&mut self, entries: &EntryRange<C>) {
+        let _ = entries;
     }
 
     /// Whether the state machine implements [`pass_cut`](Self::pass_cut). With `false`, the default, a

@@ -24,6 +24,8 @@ pub(crate) struct Timing<NID> {
     /// How far flushing and applying have come, for the watchdog.
     pub(crate) flush_watch: Watch,
     pub(crate) apply_watch: Watch,
+    /// Whether the state machine is deliberately applying nothing, which the watchdog must not count as a stall.
+    pub(crate) is_apply_held: bool,
     /// Until when this node's disk counts as slow, so that it campaigns last.
     pub(crate) slow_disk_until: Timestamp,
     /// The end of the committed entries when this node last stepped down over a commit stall, and how often it
@@ -56,6 +58,7 @@ impl<NID: NodeId> Timing<NID> {
             snapshot: None,
             flush_watch: Watch::default(),
             apply_watch: Watch::default(),
+            is_apply_held: false,
             slow_disk_until: Timestamp::ZERO,
             commit_stalls: (0, 0),
             stepped_down: None,

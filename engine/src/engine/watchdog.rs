@@ -136,12 +136,27 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
+    /// Reports whether the state machine is waiting for a decision that the group has yet to commit. Meanwhile, this node
+    /// may campaign and lead although it applies nothing.
+    #[doc(hidden)]
+    pub fn handle_apply_held(&mut self, is_held: bool) {
+        self.enter("handle_apply_held");
+        self.timing.is_apply_held = is_held;
+    }
+
+    /// See [`handle_apply_held`](Self::handle_apply_held).
+    #[doc(hidden)]
+    pub fn is_apply_held(&self) -> bool {
+        self.timing.is_apply_held
+    }
+
     /// Records the current progress of flush, apply and commit.
     pub(super) fn update_watches(&mut self, now: Timestamp) {
         let state = &self.state;
         let timing = &mut self.timing;
         timing.flush_watch.update(now, state.lane.flushed(), state.lane.submitted());
-        timing.apply_watch.update(now, state.applied.next_index(), state.apply_ordered.next_index());
+        let expected = if timing.is_apply_held { state.applied } else { state.apply_ordered };
+        timing.apply_watch.update(now, state.applied.next_index(), expected.next_index());
         // Only a leader decides what is committed.
         if matches!(state.role, Role::Leader(_)) {
             timing.leader.commit_watch.update(

@@ -1,4 +1,4 @@
-//! What a node does with its replicas on request: it creates, joins, leaves, destroys, discards and halts.
+//! What a node does with its replicas on request: it creates, joins, leaves, destroys, discards, halts and restarts.
 //!
 //! `replicas` is the base: only it starts a replica, or removes data. Each of the other modules is one
 //! procedure on top of it.
@@ -15,3 +15,4 @@ pub(crate) mod halting;
 pub(crate) mod joining;
 pub(crate) mod leaving;
 pub(crate) mod replicas;
+pub(crate) mod restarting;

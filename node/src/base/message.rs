@@ -230,7 +230,7 @@ impl Outcome {
             Self::NotInSession(error @ SessionError::Moved) => {
                 WriteError::Moved { reason: error.to_string() }
             }
-            Self::NotInSession(error @ SessionError::OtherSlot) => {
+            Self::NotInSession(error @ (SessionError::OtherSlot | SessionError::Skipped)) => {
                 WriteError::Refused { reason: error.to_string() }
             }
             Self::NotInSession(error) => WriteError::SessionOver { reason: error.to_string() },

@@ -30,8 +30,8 @@ use crate::handle::raft_node::RaftNode;
 use crate::http::clients;
 #[cfg(feature = "routes")]
 use crate::http::routes::Make;
-use crate::plan::local::Planning;
 use crate::plan::local::settings::GroupPlan;
+use crate::plan::local::{Planning, Tables};
 use crate::safeguards::app_version::AppVersion;
 #[cfg(feature = "sled")]
 use crate::state::disk::app::{DiskApp, Opening};
@@ -472,6 +472,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         let env = self.settings.env.get_or_insert_with(Env::tokio).clone();
         let comparisons = self.settings.comparisons.clone();
         let fences = self.settings.fences;
+        let failed_commands = self.settings.failed_commands.clone();
         let state = self.machine.state.clone();
         let states = self.machine.states.clone();
         let id = match &self.machine.storage {
@@ -491,9 +492,16 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
                     .open(dir)
                     .map_err(|reason| StartError::Directory { dir: dir.clone(), reason })?;
             }
+            if let Some(dir) = &store.dir {
+                let states = states.clone();
+                failed_commands
+                    .open(dir, Box::new(move |group| states.table(group)))
+                    .map_err(|reason| StartError::Directory { dir: dir.clone(), reason })?;
+            }
             let context = Arc::new(Context {
                 settings,
                 comparisons,
+                failed_commands,
                 known_app_version: app_version.known(),
                 #[cfg(feature = "sled")]
                 env: env.clone(),

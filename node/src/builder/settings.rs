@@ -25,6 +25,7 @@ use crate::plan::local::Planning;
 use crate::plan::local::settings::PlanSettings;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::{Comparisons, DEFAULT_INTERVAL};
+use crate::safeguards::failed_commands::FailedCommands;
 use crate::safeguards::space::StateSizes;
 
 /// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
@@ -67,6 +68,7 @@ pub(super) struct Settings {
     pub(super) states: Option<Arc<dyn StateSizes>>,
     pub(super) compares_every: Option<Duration>,
     pub(super) fences: bool,
+    pub(super) failed_commands: Arc<FailedCommands>,
     pub(super) comparisons: Arc<Comparisons>,
     pub(super) plan: PlanSettings,
     pub(super) planning: Option<Arc<Planning>>,
@@ -124,6 +126,7 @@ impl Settings {
             states: None,
             compares_every: None,
             fences: false,
+            failed_commands: Arc::default(),
             comparisons: Arc::default(),
             plan: PlanSettings::default(),
             planning: None,

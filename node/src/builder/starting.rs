@@ -34,6 +34,7 @@ use crate::bootstrap::waiting::Waiting;
 use crate::budget::Budget;
 use crate::cluster::placement::Placement;
 use crate::cluster::removal::Removing;
+use crate::cluster::skip::driver::start_skipping;
 use crate::erased::bootstrap::AnyBootstrap;
 use crate::erased::groups::AnyGroups;
 use crate::erased::raft::AnyRaft;
@@ -275,6 +276,7 @@ impl Starting {
         }
         start_bounding_log(&node);
         start_raising_groups(&node);
+        start_skipping(&node);
         start_planning(&node);
         node
     }
@@ -292,6 +294,7 @@ impl Starting {
             .with(planning.clone().map(|planning| planning as Arc<dyn Calls>))
             .with(self.dials.clone())
             .with(comparisons.clone())
+            .with(self.settings.failed_commands.clone())
             .with(token)
             .with(self.gate.clone())
             .with(SessionPool::default())

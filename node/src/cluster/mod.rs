@@ -4,7 +4,7 @@
 //! - `placement`: what inventories and removals need to know about the plan.
 //! - `removal` and `replacement` of a member. `rejoin` is the replaced node's side.
 //! - `expected`: lets the application decide who may join. `token`: whether members must present the token.
-//! - `discard`: discards this node's replica of a group.
+//! - `discard`: discards this node's replica of a group. `skip`: gets a group past a command that fails.
 
 #[cfg(feature = "sled")]
 pub(crate) mod discard;
@@ -15,4 +15,5 @@ pub(crate) mod placement;
 pub(crate) mod rejoin;
 pub(crate) mod removal;
 pub(crate) mod replacement;
+pub(crate) mod skip;
 pub(crate) mod token;

@@ -8,6 +8,7 @@ use openraft_engine::{ClusterId, LogId, ServerState, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::placement;
+use super::skip::report::own_stops;
 use crate::erased::groups::AnyGroupStatus;
 use crate::host::group_info::{self, GroupInfo, GroupLoad};
 use crate::host::quarantine::Quarantine;
@@ -18,6 +19,7 @@ use crate::peers::whois::Found;
 use crate::safeguards::comparison::advice::{Differences, differences};
 use crate::safeguards::comparison::gaps::{Gaps, gaps};
 use crate::safeguards::dials::knowledge::Dials;
+use crate::safeguards::failed_commands::Stop;
 use crate::safeguards::overdue::{OverdueDeadlines, OverdueTables};
 use crate::safeguards::space::Capacity;
 use crate::safeguards::space::shortages::{self, Shortages};
@@ -59,6 +61,9 @@ pub(crate) struct NodeInventory {
     /// The deadlines that are not expiring in the groups that it leads. Release 0.5.0 does not report them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) overdue: OverdueTables,
+    /// The commands at which its replicas have stopped. Release 0.5.0 does not report them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) stops: Vec<Stop>,
     /// Whether its replicas have [`received_bytes`](HeldReplica::received_bytes). Those of release 0.3.0 do not.
     #[serde(default, rename = "tells_transfers")]
     pub(crate) reports_transfers: bool,
@@ -307,6 +312,7 @@ pub(crate) fn of(node: &Replica) -> NodeInventory {
         uncompared: gaps(&node.host),
         shortages: shortages::of(node),
         overdue: OverdueDeadlines::on(&node.host).0.lock().clone(),
+        stops: own_stops(node),
         reports_transfers: true,
         has_keys: plan.is_some_and(|plan| plan.has_keys()),
         of_an_earlier_release: false,

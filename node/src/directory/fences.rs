@@ -222,33 +222,37 @@ impl Fences {
         }
     }
 
-    /// Saves an in-memory state, which `write` serializes, in the same kind of subdirectory as an on-disk state. This
-    /// call blocks.
-    pub(crate) fn set_aside(
-        &self,
-        group: u64,
-        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let dir = self.dir.get().expect("only then is there a fence");
-        let aside = SetAside::states(dir, group).free();
-        fs::create_dir(&aside, 0o700)?;
-        let written = File::private(&aside.join("snapshot"), Open::New).and_then(|mut file| {
-            let mut out = BufWriter::new(&mut file);
-            write(&mut out).and_then(|()| out.flush())?;
-            drop(out);
-            file.sync_all().and_then(|()| fs::sync_dir(&aside)).and_then(|()| fs::sync_dir(dir))
-        });
-        match &written {
-            Ok(()) => tracing::warn!(
-                group,
-                to = %aside.display(),
-                "moved an old state aside; keep it until the cluster serves all your data without it"
-            ),
-            // The state is still in memory, and the next attempt writes it again.
-            Err(_) => drop(fs::remove_dir_all(&aside)),
-        }
-        written
+    /// Whether a state that differs from the majority's is fenced.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.dir.get().is_some()
     }
+}
+
+/// Saves an in-memory state, which `write` serializes, in the same kind of subdirectory as an on-disk state. This
+/// call blocks.
+pub(crate) fn set_state_aside(
+    dir: &Path,
+    group: u64,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
+    let aside = SetAside::states(dir, group).free();
+    fs::create_dir(&aside, 0o700)?;
+    let written = File::private(&aside.join("snapshot"), Open::New).and_then(|mut file| {
+        let mut out = BufWriter::new(&mut file);
+        write(&mut out).and_then(|()| out.flush())?;
+        drop(out);
+        file.sync_all().and_then(|()| fs::sync_dir(&aside)).and_then(|()| fs::sync_dir(dir))
+    });
+    match &written {
+        Ok(()) => tracing::warn!(
+            group,
+            to = %aside.display(),
+            "moved an old state aside; keep it until the cluster serves all your data without it"
+        ),
+        // The state is still in memory, and the next attempt writes it again.
+        Err(_) => drop(fs::remove_dir_all(&aside)),
+    }
+    written
 }
 
 #[cfg(test)]

@@ -78,6 +78,7 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
     async fn drop_empty(&self, group: u64) -> Result<(), GroupError>;
     async fn drop_if_removed(&self, group: u64);
     async fn check(&self, group: u64) -> Result<ReplicaCheck<LogId<u64>>, GroupError>;
+    async fn restart_failed(&self, group: u64) -> Result<(), GroupError>;
     fn close(&self, group: u64, id: ClusterId);
     async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
     async fn refound(
@@ -150,6 +151,10 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
 
     async fn check(&self, group: u64) -> Result<ReplicaCheck<LogId<u64>>, GroupError> {
         MultiRaft::check(self, group).await
+    }
+
+    async fn restart_failed(&self, group: u64) -> Result<(), GroupError> {
+        MultiRaft::restart_failed(self, group).await
     }
 
     fn close(&self, group: u64, id: ClusterId) {

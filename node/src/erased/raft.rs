@@ -2,10 +2,12 @@
 
 use std::any::Any;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use openraft_adapters::{ClientSession, PlanEdit, Snapshot, SnapshotSource, StateFence, StorageError};
 use openraft_client::shared::values;
 use openraft_core::{
@@ -111,6 +113,16 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
         preconditions: Vec<ChangePrecondition<u64>>,
     ) -> Result<LogId<u64>, ChangeError>;
     async fn transfer_leader(&self, to: Option<u64>) -> Result<(), CallError<TransferRefused<u64>>>;
+
+    async fn propose_decision(
+        &self,
+        term: u64,
+        membership: Option<LogId<u64>>,
+        edit: PlanEdit,
+        within: Duration,
+    ) -> Result<LogId<u64>, Outcome>;
+    async fn plan_changes(&self, indexes: Range<u64>) -> Option<(Vec<Bytes>, u64)>;
+    async fn release_hold(&self) -> Result<bool, Fatal>;
 
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal>;
     async fn retry_followers(&self) -> Result<bool, Fatal>;
@@ -297,6 +309,24 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 
     async fn transfer_leader(&self, to: Option<u64>) -> Result<(), CallError<TransferRefused<u64>>> {
         Ok(Raft::transfer_leader(self, to).await?)
+    }
+
+    async fn propose_decision(
+        &self,
+        term: u64,
+        membership: Option<LogId<u64>>,
+        edit: PlanEdit,
+        within: Duration,
+    ) -> Result<LogId<u64>, Outcome> {
+        Raft::propose_decision(self, term, membership, edit, within).await.map_err(not_written)
+    }
+
+    async fn plan_changes(&self, indexes: Range<u64>) -> Option<(Vec<Bytes>, u64)> {
+        Raft::plan_changes(self, indexes).await
+    }
+
+    async fn release_hold(&self) -> Result<bool, Fatal> {
+        self.trigger().release_hold().await
     }
 
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal> {

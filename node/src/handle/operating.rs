@@ -14,7 +14,7 @@ use hyper::body::Body;
 use openraft_adapters::StorageError;
 use openraft_client::{Consistency, Protocol, ReadError, WriteError};
 use openraft_core::Config;
-use openraft_engine::{BasicNode, ClusterVersion, MembershipChange};
+use openraft_engine::{BasicNode, ClusterVersion, LogId, MembershipChange};
 #[cfg(feature = "sled")]
 use openraft_multi::GroupError;
 
@@ -28,6 +28,7 @@ use crate::cluster::discard::Discard;
 use crate::cluster::inventory::health::GroupsHealth;
 use crate::cluster::removal::Removal;
 use crate::cluster::replacement::Replacement;
+use crate::cluster::skip::assessment::FailedCommand;
 use crate::offline::backup::BackupError;
 use crate::plan::admin::drain::Drain;
 use crate::plan::admin::recover::GroupRecovery;
@@ -167,6 +168,19 @@ impl<A: Protocol> Node<A> {
     /// The same as for [`RaftNode::recover_groups`].
     pub async fn recover_groups(&self, request: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
         self.raft_node().recover_groups(request).await
+    }
+
+    /// Returns the command on which the application has failed in `group`. See [`RaftNode::failed_command`].
+    pub async fn failed_command(&self, group: u64) -> Option<FailedCommand> {
+        self.raft_node().failed_command(group).await
+    }
+
+    /// Asks the replicas of `group` to skip the command at `log_id`. See [`RaftNode::skip_command`].
+    ///
+    /// # Errors
+    /// The same as for [`RaftNode::skip_command`].
+    pub async fn skip_command(&self, group: u64, log_id: LogId<u64>) -> Result<FailedCommand, WriteError> {
+        self.raft_node().skip_command(group, log_id).await
     }
 
     /// Returns the status of this node and of every member. See [`RaftNode::cluster_status`].

@@ -87,7 +87,9 @@ impl Counters {
                 &self.done
             }
             Outcome::NotTaken(_) | Outcome::Refused(_) | Outcome::NoSessions(_) => &self.not_proposed,
-            Outcome::NotInSession(SessionError::Moved | SessionError::OtherSlot) => &self.not_proposed,
+            Outcome::NotInSession(SessionError::Moved | SessionError::OtherSlot | SessionError::Skipped) => {
+                &self.not_proposed
+            }
             Outcome::Overloaded(_) => &self.overloaded,
             Outcome::Unknown(_) | Outcome::NotInSession(_) => &self.unknown,
         };

@@ -14,6 +14,7 @@ use super::{Host, Phase};
 use crate::base::bodies::{self, BodyError};
 use crate::base::status::Details;
 use crate::bootstrap::waiting::Waiting;
+use crate::erased::groups::AnyGroupReplica;
 use crate::erased::raft::AnyRaft;
 
 pub(crate) struct Replica {
@@ -60,6 +61,17 @@ impl Replica {
             standing: self.standing.clone(),
             initial_waiting: self.initial_waiting.clone(),
             of: WhichGroup::Borrowed,
+        }
+    }
+
+    /// A handle to the running `replica` of `group`, which is not group 0.
+    pub(crate) fn of_group(host: &Arc<Host>, group: u64, replica: AnyGroupReplica) -> Self {
+        Self {
+            host: host.clone(),
+            raft: replica.raft,
+            standing: replica.standing,
+            initial_waiting: Waiting::Joining(replica.waiting),
+            of: WhichGroup::Other(group),
         }
     }
 

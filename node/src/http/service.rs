@@ -22,6 +22,7 @@ use crate::base::deadline::{Deadline, WithDeadline, with_deadline};
 use crate::base::message::{MAX_CHANGE_BYTES, REQUEST_PATH};
 use crate::cluster::node_inventory::{self, NODE_INVENTORY_PATH};
 use crate::cluster::rejoin::{REJOIN_PATH, handle_rejoin_request};
+use crate::cluster::skip::report::{self, SKIP_PATH};
 use crate::host::replica::Replica;
 use crate::observe::readiness::check_ready;
 use crate::peers::report::DIALS_PATH;
@@ -34,8 +35,16 @@ use crate::safeguards::dials::report::dial_report;
 use crate::safeguards::duplicates::{CLAIM_PATH, handle_claim};
 
 /// The paths that only other nodes use. They need the node role.
-const FOR_NODES: &[&str] =
-    &[REQUEST_PATH, DIALS_PATH, NODE_INVENTORY_PATH, REJOIN_PATH, CLAIM_PATH, REPLACED_PATH, HASHES_PATH];
+const FOR_NODES: &[&str] = &[
+    REQUEST_PATH,
+    DIALS_PATH,
+    NODE_INVENTORY_PATH,
+    REJOIN_PATH,
+    CLAIM_PATH,
+    REPLACED_PATH,
+    HASHES_PATH,
+    SKIP_PATH,
+];
 
 /// Checks the credentials of each request. Handles requests from other nodes, and passes all others to
 /// `client_routes`. It does not keep the node alive.
@@ -154,11 +163,12 @@ async fn answer_probe(node: Weak<Replica>, probe: Probe) -> Response<Full<Bytes>
 }
 
 /// Handles a request from another member. A `GET` asks for this node's inventory, dial report or replaced ids. A
-/// `POST` carries a rejoin request, a leader claim, or a request for state hashes.
+/// `POST` carries a rejoin request, a leader claim, or a query for state hashes or failed commands.
 async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let is_claim = request.uri().path() == CLAIM_PATH;
     let is_for_hashes = request.uri().path() == HASHES_PATH;
-    let has_body = is_claim || is_for_hashes || request.uri().path() == REJOIN_PATH;
+    let is_for_skip = request.uri().path() == SKIP_PATH;
+    let has_body = is_claim || is_for_hashes || is_for_skip || request.uri().path() == REJOIN_PATH;
     let method = if has_body { "POST" } else { "GET" };
     if request.method() != method {
         return only_for_nodes(method);
@@ -182,6 +192,10 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
                 json(&Comparisons::on(&node.host).report(&groups, AppVersion::on(&node.host).known()))
             }
             Err(_) => refusal(Code::BadQuery, "the body is not a valid list of groups"),
+        },
+        Ok(body) if is_for_skip => match serde_json::from_slice(&body) {
+            Ok(query) => json(&report::answer(&node, query).await),
+            Err(_) => refusal(Code::BadQuery, "the body is not a valid query for failed commands"),
         },
         Ok(body) if is_claim => match serde_json::from_slice(&body) {
             Ok(claim) => json(&handle_claim(&node, claim).await),

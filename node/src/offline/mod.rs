@@ -5,6 +5,7 @@
 //! | `backup` | Reads, writes and restores backup files |
 //! | `examination` | Reports what a stopped node's directory holds, and what is corrupt |
 //! | `recovery` | Creates a new cluster from surviving directories, after the loss of a quorum |
+//! | `skip` | Shows the command that has stopped a node, and requests its skip |
 //! | `downgrade` | Prepares a directory for a downgrade |
 
 pub(crate) mod backup;
@@ -14,3 +15,5 @@ pub(crate) mod downgrade;
 pub(crate) mod examination;
 #[cfg(feature = "sled")]
 pub(crate) mod recovery;
+#[cfg(feature = "sled")]
+pub(crate) mod skip;

@@ -25,6 +25,7 @@ use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::safeguards::app_version::{self, AppVersion};
+use crate::safeguards::failed_commands::FailedCommands;
 use crate::safeguards::space::admission::{Attempt, Request};
 
 /// How long a request waits for an unresponsive member before it is refused. A member that has just restarted
@@ -87,6 +88,12 @@ pub(crate) async fn execute(
         if within.is_zero() {
             return Outcome::NotTaken(deadline::DEADLINE_PASSED.to_owned());
         }
+    }
+    if let LeaderRequest::Write(_) | LeaderRequest::WriteInSession(..) | LeaderRequest::OpenSession(_) =
+        leader_request
+        && let Some(log_id) = FailedCommands::on(host).held_entry(group)
+    {
+        return Outcome::NotTaken(format!("group {group} is about to skip the command at entry {log_id}"));
     }
     let session = match &leader_request {
         LeaderRequest::WriteInSession(session, _) => Some(*session),

@@ -7,6 +7,7 @@
 //! | `comparison` | Replicas whose states have diverged |
 //! | `shutdown` | An outage when a node stops, whether on request or because a safeguard stops it |
 //! | `app_version` | An application that is too old for a command |
+//! | `failed_commands` | A command that stops its group for good, or is skipped by only some replicas |
 //! | `overdue` | Deadlines that silently stop expiring |
 //! | `token` | Nodes without the cluster's token |
 //! | `duplicates` | A member that has bootstrapped a second cluster |
@@ -17,6 +18,7 @@ pub(crate) mod app_version;
 pub(crate) mod comparison;
 pub(crate) mod dials;
 pub(crate) mod duplicates;
+pub(crate) mod failed_commands;
 pub(crate) mod overdue;
 pub(crate) mod shutdown;
 pub(crate) mod space;

@@ -4,12 +4,14 @@
 //! - `groups` holds the states of all groups, `limit` tracks their sizes, and `traffic` their request rates.
 //! - `watching` waits until a state has applied an entry, and `following` until a feed has events.
 //! - `keyed` routes writes and reads by the application's keys.
+//! - `guard` deals with commands that fail.
 //! - `screen` checks writes that go directly through the Raft handle.
 
 #[cfg(feature = "sled")]
 pub(crate) mod disk;
 pub(crate) mod following;
 pub(crate) mod groups;
+pub(crate) mod guard;
 pub(crate) mod keyed;
 pub(crate) mod limit;
 pub(crate) mod memory;
@@ -24,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use openraft_adapters::{
-    Fenced, HistoryCut, PlanKey, PlanTable, RaftStateMachine, SnapshotStore, StateFence,
+    Fenced, HistoryCut, PlanKey, PlanTable, RaftStateMachine, SessionResult, SnapshotStore, StateFence,
 };
 use openraft_client::{Key, Protocol, ReadError, SlotSet};
 use openraft_engine::StoreId;
@@ -37,6 +39,8 @@ use crate::plan::local::keyed::{moved, without_tables};
 use crate::plan::stored::messages::TableQuery;
 use crate::plan::stored::owned_slots::Gate;
 use crate::safeguards::comparison::Comparisons;
+use crate::safeguards::failed_commands::FailedCommands;
+use crate::state::guard::CommandGuard;
 
 /// The state of one replica, as its readers see it.
 #[async_trait]
@@ -79,6 +83,12 @@ pub(crate) fn downcast<A: Protocol, T: AnyState<A>>(state: SharedState<A>) -> Ar
 /// This can only happen to a type that implements both traits.
 pub(crate) const OTHER_KIND: &str = "an App method was called on a DiskApp node, or vice versa";
 
+/// The reply in the result of a batch that has no sessions, in a group that refuses nothing.
+fn into_reply<A: Protocol>(result: SessionResult<NodeTypes<A>>) -> A::Reply {
+    let (_log_id, reply) = result.expect("a batch in which a write may be refused is applied in sessions");
+    reply
+}
+
 /// Fails while `fence` is raised.
 pub(crate) fn check_fence(fence: Option<&Arc<StateFence<u64>>>) -> Result<(), ReadError> {
     fence.and_then(|fence| fence.fenced()).map_or(Ok(()), |fenced| Err(refusal(&fenced)))
@@ -120,7 +130,7 @@ pub(crate) struct Gauges {
     /// Notified when `plan` changes.
     plan_changed: Notify,
     cuts: Mutex<Box<[HistoryCut]>>,
-    /// Unset if fencing is disabled.
+    /// Unset if fencing is disabled, unless the state has run a command that was skipped.
     fence: OnceLock<Arc<StateFence<u64>>>,
     pub(crate) traffic: traffic::Traffic,
 }
@@ -147,10 +157,11 @@ impl Gauges {
     pub(crate) fn make_fence(
         &self,
         comparisons: &Comparisons,
+        guard: &mut CommandGuard,
         group: u64,
         store_id: StoreId,
     ) -> Option<Arc<StateFence<u64>>> {
-        let fence = comparisons.fences.make(group, store_id)?;
+        let fence = guard.start(store_id, comparisons.fences.make(group, store_id))?;
         Some(self.fence.get_or_init(|| fence).clone())
     }
 
@@ -298,6 +309,7 @@ pub(crate) trait StateKind<A: Protocol>: Send + Sync {
 pub(crate) struct Context<A: Protocol> {
     pub(crate) settings: StateSettings<A>,
     pub(crate) comparisons: Arc<Comparisons>,
+    pub(crate) failed_commands: Arc<FailedCommands>,
     pub(crate) known_app_version: u16,
     #[cfg(feature = "sled")]
     pub(crate) env: openraft_adapters::Env,

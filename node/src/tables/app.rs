@@ -22,7 +22,8 @@ pub trait TableApp: Protocol + Sized {
     /// deterministic. To reject a command, say so in the reply rather than returning an error.
     ///
     /// # Errors
-    /// Return an error if a read fails. Any other error stops the replica.
+    /// Return an error if a read fails. Any other error, or a panic, stops the replica until you deploy a build
+    /// that handles the command, or skip it: see `docs/failed-commands.md`.
     fn apply(
         &self,
         tables: &mut Writer,

@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
+use openraft_adapters::HistoryCut;
 use openraft_adapters::system::scaled;
 use openraft_adapters::system::thread::SlowMutex;
 use openraft_client::{Keys, Protocol, SlotSet};
@@ -15,14 +16,16 @@ use super::TableApp;
 use super::migration::check_nothing_is_left;
 use crate::plan::stored::copying::CopyStep;
 use crate::plan::stored::owned_slots::{OWNED_SLOTS, RowChange};
+use crate::safeguards::failed_commands::decision::Extent;
 use crate::state::Pages;
 use crate::state::disk::app::{DiskApp, Opening};
-use crate::state::disk::batch::{Batch, Execution};
+use crate::state::disk::batch::{Batch, BatchError, Execution, call_application};
 use crate::state::disk::error::StateError;
 use crate::state::disk::records::{RECORDS, key_of_row};
 use crate::state::disk::rehash;
 use crate::state::disk::reporter::StateReporter;
 use crate::state::disk::slots::owned_slots_in;
+use crate::state::guard::Interruption;
 
 const GROUP_0_CACHE_BYTES: usize = 32 << 20;
 /// The cache of each other group. They also share the operating system's page cache.
@@ -148,15 +151,11 @@ impl<A: TableApp> Store<A> {
         B: Protocol<Command = A::Command, Reply = A::Reply>,
     {
         let expected_cut = batch.expected_cut();
-        let execute = |tables: &mut Writer, Execution { log_id, scope, rules }, command: &_| {
-            tables.set_rules(rules);
-            let reply = tables.command(scope.version, scope.slots, |tables| {
-                if expected_cut.is_some_and(|cut| cut.has_lost(log_id.index)) {
-                    tables.mark_events(log_id.index);
-                }
-                self.app.apply(tables, log_id, command)
-            });
-            reply.transpose()
+        let execute = |tables: &mut Writer, execution: Execution, command: &_| {
+            if execution.is_trial {
+                return self.try_command(tables, execution, expected_cut, command);
+            }
+            self.run_command(tables, &execution, expected_cut, command)
         };
         // At a cut, this is the only member, so it can rehash without agreeing on that through the log.
         let needs_hash = batch.history_cut().is_some() && Self::needs_rehash(&self.tables.view());
@@ -189,6 +188,56 @@ impl<A: TableApp> Store<A> {
             published.served = None;
         }
         self.publish(&mut published.is_published)
+    }
+
+    /// Returns `None` if the command was rolled back for touching rows outside its scope.
+    fn run_command(
+        &self,
+        tables: &mut Writer,
+        execution: &Execution,
+        expected_cut: Option<HistoryCut>,
+        command: &A::Command,
+    ) -> Result<Option<A::Reply>, BatchError> {
+        let Execution { log_id, ref scope, rules, .. } = *execution;
+        tables.set_rules(rules);
+        tables.begin_bundle(execution.skipped_writes.clone());
+        call_application(log_id, command, || {
+            let reply = tables.command(scope.version, scope.slots.clone(), |tables| {
+                if expected_cut.is_some_and(|cut| cut.has_lost(log_id.index)) {
+                    tables.mark_events(log_id.index);
+                }
+                self.app.apply(tables, log_id, command)
+            });
+            reply.transpose()
+        })
+    }
+
+    /// Like [`run_command`](Self::run_command), but if a bundle fails, this finds out which of its writes to skip. It runs
+    /// the bundle again without each write that has failed, until the rest succeeds. The batch fails either way.
+    fn try_command(
+        &self,
+        tables: &mut Writer,
+        mut execution: Execution,
+        expected_cut: Option<HistoryCut>,
+        command: &A::Command,
+    ) -> Result<Option<A::Reply>, BatchError> {
+        let before = tables.savepoint();
+        let mut first_error = match self.run_command(tables, &execution, expected_cut, command) {
+            Ok(reply) => return Ok(reply),
+            Err(error) => error,
+        };
+        let Some(Interruption::Failed(failure)) = &mut first_error.interruption else {
+            return Err(first_error);
+        };
+        while let Some(failed_write) = tables.last_bundled_write() {
+            execution.skipped_writes.insert(failed_write);
+            tables.roll_back_to(before.clone());
+            if self.run_command(tables, &execution, expected_cut, command).is_ok() {
+                failure.extent = Extent::Writes(execution.skipped_writes);
+                break;
+            }
+        }
+        Err(first_error)
     }
 
     /// Calls [`TableApp::published`], if the tables are in service.

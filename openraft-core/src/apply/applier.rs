@@ -84,7 +84,7 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     /// True while the task calls the state machine. It stays true if the state machine fails or panics, so
     /// that the core does not call it again.
     pub(crate) in_use: bool,
-    /// The index at which applying has stopped, because the stored entry is corrupt or the state was lost. No
+    /// The index at which applying has stopped, because the stored entry is corrupt or held, or the state was lost. No
     /// later entry is applied until the core submits this one again.
     pub(crate) missing: Option<u64>,
     /// The last entry whose effect is in the state. Batches and snapshots are checked against it here,
@@ -295,6 +295,9 @@ impl<C: RaftTypeConfig> Applier<C> {
                 }
             };
             next = self.apply_entries(entries, next).await?;
+            if self.missing.is_some() {
+                return Ok(());
+            }
         }
         if !tail.is_empty() {
             self.apply_entries(tail, next).await?;
@@ -303,7 +306,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     }
 
     /// Applies entries in batches. The first one must have the index `next`. Returns the index after the last
-    /// one.
+    /// one that was applied, which is the last of all unless the state machine holds one.
     async fn apply_entries(&mut self, entries: EntryRange<C>, next: u64) -> Result<u64, StorageError> {
         let last = match entries.last_log_id() {
             Some(last) if entries.first_index() == Some(next) => last,
@@ -322,8 +325,18 @@ impl<C: RaftTypeConfig> Applier<C> {
                     self.wait_for_space(&batch.slice(first..first + 1)).boxed().await?;
                 }
                 let cut = cut.min(first + fitting.max(1) as u64);
+                let alone = self.machine.first_to_apply_alone(&batch);
+                let cut = alone.map_or(cut, |index| cut.min(index.max(first + 1)));
                 let rest = if cut < end { batch.slice(cut..end) } else { EntryRange::empty() };
-                self.apply_batch(if cut < end { batch.slice(first..cut) } else { batch }).await?;
+                let part = if cut < end { batch.slice(first..cut) } else { batch };
+                if alone == Some(first) {
+                    self.apply_or_hold(part).boxed().await?;
+                } else {
+                    self.apply_batch(part).await?;
+                }
+                if self.missing.is_some() {
+                    return Ok(first);
+                }
                 self.hash(cut - 1).await;
                 batch = rest;
             }
@@ -382,6 +395,20 @@ impl<C: RaftTypeConfig> Applier<C> {
             Replies::Plain(self.machine.apply(entries.clone()).await?.into_iter())
         };
         self.finish_batch(&entries, content, replies)
+    }
+
+    /// Applies one entry that an operator wants skipped. If the state machine holds it, applying stops there.
+    async fn apply_or_hold(&mut self, entry: EntryRange<C>) -> Result<(), StorageError> {
+        self.check_fence()?;
+        self.check_version(&entry)?;
+        self.check_follows(&entry)?;
+        if let Some(results) = self.machine.apply_alone(entry.clone()).await? {
+            return self.finish_batch(&entry, Content::of(&entry), Replies::InSessions(results.into_iter()));
+        }
+        let next = self.applied.next_index();
+        self.missing = Some(next);
+        self.inbox.notify(Notification::ApplyHeld { next });
+        Ok(())
     }
 
     /// Answers the writes of a batch that was just applied, and updates the membership.

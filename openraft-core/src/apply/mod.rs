@@ -223,7 +223,7 @@ impl<C: RaftTypeConfig> Worker<C> {
     async fn run(self: Arc<Self>) {
         let fatal = match AssertUnwindSafe(self.execute_all()).catch_unwind().await {
             Ok(Ok(())) => return,
-            Ok(Err(error)) => Fatal::Storage(error),
+            Ok(Err(fatal)) => fatal,
             Err(panic) => Fatal::Panicked(panic_text(&*panic)),
         };
         let unexecuted = {
@@ -236,12 +236,14 @@ impl<C: RaftTypeConfig> Worker<C> {
         self.inbox.notify(Notification::StateMachineFailed { fatal });
     }
 
-    async fn execute_all(&self) -> Result<(), StorageError> {
+    async fn execute_all(&self) -> Result<(), Fatal> {
         while let Some(command) = self.next() {
             let is_from_core = command.is_from_core();
             let mut applier = self.applier.lock().await;
             applier.in_use = true;
-            applier.execute(command).await?;
+            if let Err(error) = applier.execute(command).await {
+                return Err(applier.machine.take_failure().unwrap_or(Fatal::Storage(error)));
+            }
             applier.in_use = false;
             if is_from_core {
                 self.core_commands.fetch_sub(1, Ordering::Release);

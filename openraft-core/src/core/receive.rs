@@ -73,6 +73,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.engine.handle_snapshot_installed(result.is_ok());
                 self.checkpoint_if_owed();
                 self.check_state()?;
+                // The snapshot may cover the held entry.
+                self.release_hold();
             }
             Notification::EntriesCorrupt { error } => self.handle_corruption(error),
             Notification::ApplyStopped { next, error } => {
@@ -80,6 +82,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.handle_corruption(error);
                 self.handle_apply_stopped(next);
             }
+            Notification::ApplyHeld { next } => self.handle_apply_held(next),
             Notification::StateFault { stopped_at } => self.handle_state_fault(stopped_at)?,
             Notification::EntriesRepaired { result } => self.handle_repaired(result)?,
             Notification::MayCampaign { ticket } => self.begin_campaign(now, ticket),
@@ -228,6 +231,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             Triggered::PurgeForSpace { end, spares_transfers } => {
                 self.engine.purge_for_space(now, end, spares_transfers)
             }
+            Triggered::ReleaseHold => self.release_hold(),
             Triggered::Contradiction => {
                 self.engine.handle_contradiction(now);
                 true
@@ -240,11 +244,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Only the leader's next entries can commit or replace them, and those do not fit. So the flushed
     /// entries stop counting against the budget; if they are applied later, they are read from the log store.
     /// This is unnecessary while the disk or the state machine has work, because finishing it frees memory. A
-    /// lost state does no work.
+    /// state that is lost or held does no work.
     fn free_memory(&self) {
         let is_idle_follower = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
         if let Some(flushed) = self.engine.flushed()
-            && (is_idle_follower || self.engine.has_lost_state())
+            && (is_idle_follower || self.engine.has_lost_state() || self.engine.is_apply_held())
         {
             self.tail.settle(flushed.index + 1);
         }

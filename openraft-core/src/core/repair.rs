@@ -170,6 +170,25 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.turn.apply = None;
     }
 
+    /// The state machine holds the entry `next`, until the group has decided whether to skip it. The flushed entries stop
+    /// counting against the memory budget, which must have space for that decision.
+    pub(super) fn handle_apply_held(&mut self, next: u64) {
+        self.handle_apply_stopped(next);
+        self.engine.handle_apply_held(true);
+        self.tail.settle(self.engine.flushed().next_index());
+    }
+
+    /// Offers a held entry to the state machine again. Returns whether one was held.
+    pub(super) fn release_hold(&mut self) -> bool {
+        let was_held = self.engine.is_apply_held();
+        self.engine.handle_apply_held(false);
+        // A repair resumes at the end of the turn. While a snapshot is being installed, this is called again afterwards.
+        if self.awake.repair.cause.is_none() {
+            self.resume_applying();
+        }
+        was_held
+    }
+
     /// At the end of each turn: takes the next step of a repair.
     #[inline]
     pub(super) fn repair(&mut self, now: Timestamp) -> Result<(), Fatal> {
@@ -234,11 +253,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             .find(|range| !range.is_empty())
     }
 
-    /// Resubmits the remaining entries once the entry at which applying stopped has been repaired.
+    /// Resubmits the remaining entries once the entry at which applying stopped has been repaired or released.
     fn resume_applying(&mut self) {
         let repair = &mut self.awake.repair;
         let Some(next) = repair.stopped_at else { return };
-        let must_wait = repair.installing || self.engine.has_lost_state();
+        let must_wait = repair.installing || self.engine.has_lost_state() || self.engine.is_apply_held();
         if must_wait || self.engine.damaged().is_some_and(|first| first <= next) {
             return;
         }

@@ -1,8 +1,10 @@
 //! `Raft`: the handle through which an application uses its node.
 //!
 //! `membership` has its methods that change the membership, `trigger` starts an election or a snapshot on
-//! request, `screen` refuses proposals for the layer above, and `server` takes the calls of peers.
+//! request, and `server` takes the calls of peers. For the layer above, `screen` refuses proposals, and `holds`
+//! helps it to skip a command.
 
+mod holds;
 mod membership;
 pub(crate) mod screen;
 mod server;

@@ -80,7 +80,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             Proposals::One(data) => self.screen_one(data),
             Proposals::InTerm(write) => self.screen_one(&write.1),
             Proposals::Many(all) => all.iter().try_for_each(|data| self.screen_one(data)),
-            Proposals::InSession(_) | Proposals::OfPlan(_) => Ok(()),
+            Proposals::InSession(_) | Proposals::OfPlan(_) | Proposals::Decision(_) => Ok(()),
         }
     }
 

@@ -127,6 +127,12 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::Contradiction).await
     }
 
+    /// For `openraft-node`: offers the entry that the state machine holds to it again. Returns whether it held one.
+    #[doc(hidden)]
+    pub async fn release_hold(&self) -> Result<bool, Fatal> {
+        self.ask(Triggered::ReleaseHold).await
+    }
+
     async fn ask(&self, what: Triggered<C>) -> Result<bool, Fatal> {
         let (tx, rx) = oneshot::channel();
         self.raft.send(RaftMsg::Trigger { what, tx })?;

@@ -36,6 +36,14 @@ pub(crate) enum Proposals<C: RaftTypeConfig> {
     InTerm(Box<(u64, C::D)>),
     /// Edits of the plan, encoded.
     OfPlan(Vec<u8>),
+    Decision(Box<Decision<C>>),
+}
+
+/// Edits of the plan that end a hold. They are proposed only in this term, and directly under this membership.
+pub(crate) struct Decision<C: RaftTypeConfig> {
+    pub(crate) term: u64,
+    pub(crate) membership: Option<LogIdOf<C>>,
+    pub(crate) change: Vec<u8>,
 }
 
 /// A write in a client session.
@@ -48,7 +56,7 @@ pub(crate) struct SessionWrite<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Proposals<C> {
     pub(crate) fn len(&self) -> usize {
         match self {
-            Self::One(_) | Self::InSession(_) | Self::InTerm(_) | Self::OfPlan(_) => 1,
+            Self::One(_) | Self::InSession(_) | Self::InTerm(_) | Self::OfPlan(_) | Self::Decision(_) => 1,
             Self::Many(all) => all.len(),
         }
     }
@@ -172,6 +180,7 @@ pub(crate) enum Triggered<C: RaftTypeConfig> {
     /// Only asks whether the history lacks this entry.
     Lacks(LogIdOf<C>),
     Contradiction,
+    ReleaseHold,
     PurgeForSpace {
         end: u64,
         spares_transfers: bool,
@@ -229,6 +238,8 @@ pub(crate) enum Notification<C: RaftTypeConfig> {
     EntriesCorrupt { error: StorageError },
     /// The state machine has applied everything before the entry `next`, whose stored copy is corrupt.
     ApplyStopped { next: u64, error: StorageError },
+    /// The state machine has applied everything before the entry `next`, and holds that one.
+    ApplyHeld { next: u64 },
     /// The state has a fault. If `stopped_at` is set, applying has stopped before that entry.
     StateFault { stopped_at: Option<u64> },
     /// The log store has overwritten corrupt entries with good copies, or failed to.

@@ -10,12 +10,13 @@
 //! have committed different entries in place of its later ones. Those are applied too, and the snapshot's
 //! index leaves a new number for each of them.
 
+use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
 use openraft_adapters::{
-    Fatal, HistoryCut, RaftLogStorage, RaftStateMachine, RaftTypeConfig, ReplicaOf, SnapshotMetaOf,
-    StorageError, StoredMembershipOf, panic_text,
+    EntryRange, Fatal, HistoryCut, RaftLogReader, RaftLogStorage, RaftStateMachine, RaftTypeConfig,
+    ReplicaOf, SnapshotMetaOf, StorageError, StoredMembershipOf, panic_text,
 };
 use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, LogIds, RestartState, SavedVote, Vote};
 
@@ -59,7 +60,14 @@ pub(super) async fn pass<C: RaftTypeConfig>(
         SnapshotMetaOf::<C> { last_log_id: Some(resumed), membership, snapshot_id: resumed.to_string() };
     let passing = async {
         machine.expect_cut(cut);
-        apply(found.applied.next_index(), last.index + 1, log, machine, max_apply_bytes).await?;
+        let unapplied = found.applied.next_index()..last.index + 1;
+        if meta.membership.membership.version() >= ClusterVersion::VERSIONED_APPLY {
+            look_ahead(unapplied.clone(), log, machine, max_apply_bytes).await?;
+        }
+        if let Err(error) = apply(unapplied, log, machine, max_apply_bytes).await {
+            let failure = machine.take_failure();
+            return Err(failure.map_or(error, |fatal| StorageError::message("applying the log", fatal)));
+        }
         machine.pass_cut(cut, &meta).await.map_err(|error| StorageError::new(PASSING, &error))
     };
     match AssertUnwindSafe(passing).catch_unwind().await {
@@ -117,28 +125,61 @@ fn founding_entry<C: RaftTypeConfig>(
     (is_founding && is_untouched && !is_passed).then(|| (last, stored.clone()))
 }
 
-async fn apply<C: RaftTypeConfig>(
-    mut next: u64,
-    end: u64,
+/// Shows `machine` the entries at `indexes`. One of them may record that an earlier one was skipped.
+async fn look_ahead<C: RaftTypeConfig>(
+    mut indexes: Range<u64>,
     log: &dyn RaftLogStorage<C>,
     machine: &mut dyn RaftStateMachine<C>,
     max_bytes: u64,
 ) -> Result<(), StorageError> {
     let reader = log.reader();
-    while next < end {
-        let action = format!("reading entries {next}..{end} to apply them");
-        let entries =
-            reader.read(next..end, max_bytes).await.map_err(|error| StorageError::new(&action, &error))?;
-        let entries = entries.slice(next..next + machine.entries_with_room(&entries).max(1) as u64);
-        let Some(read_end) = entries.end_index().filter(|read_end| *read_end > next) else {
-            return Err(StorageError::message(action, "the log store returned no entries"));
-        };
-        next = read_end;
-        if machine.keeps_sessions() {
+    while !indexes.is_empty() {
+        let entries = read(&*reader, indexes.clone(), max_bytes).await?;
+        indexes.start += entries.len() as u64;
+        machine.look_ahead(&entries);
+    }
+    Ok(())
+}
+
+async fn apply<C: RaftTypeConfig>(
+    mut indexes: Range<u64>,
+    log: &dyn RaftLogStorage<C>,
+    machine: &mut dyn RaftStateMachine<C>,
+    max_bytes: u64,
+) -> Result<(), StorageError> {
+    let reader = log.reader();
+    while !indexes.is_empty() {
+        let first = indexes.start;
+        let entries = read(&*reader, indexes.clone(), max_bytes).await?;
+        let alone = machine.first_to_apply_alone(&entries);
+        let fitting_end = first + machine.entries_with_room(&entries) as u64;
+        let end = alone.map_or(fitting_end, |index| index.min(fitting_end)).max(first + 1);
+        let entries = entries.slice(first..end);
+        indexes.start = end;
+        if alone == Some(first) {
+            let results = machine.apply_alone(entries).await?;
+            assert!(results.is_some(), "the only member has no one to wait for at entry {first}");
+        } else if machine.keeps_sessions() {
             machine.apply_in_sessions(entries).await?;
         } else {
             machine.apply(entries).await?;
         }
     }
     Ok(())
+}
+
+/// Reads at least the first of the entries at `indexes`.
+async fn read<C: RaftTypeConfig>(
+    reader: &dyn RaftLogReader<C>,
+    indexes: Range<u64>,
+    max_bytes: u64,
+) -> Result<EntryRange<C>, StorageError> {
+    let action = format!("reading entries {indexes:?} to apply them");
+    match reader.read(indexes, max_bytes).await {
+        Ok(entries) if entries.is_empty() => {
+            Err(StorageError::message(action, "the log store returned no entries"))
+        }
+        Ok(entries) => Ok(entries),
+        Err(error) => Err(StorageError::new(action, &error)),
+    }
 }

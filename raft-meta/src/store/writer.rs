@@ -74,7 +74,11 @@ impl<'a> Writer<'a> {
             return self.answer(is_awaited.then_some(command.request), outcome);
         };
         for (nth, write) in (0..).zip(writes) {
-            let outcome = self.write_keys(command, write, is_awaited);
+            let outcome = if self.tables.begin_bundled_write() {
+                self.write_keys(command, write, is_awaited)
+            } else {
+                Err(Error::TIMED_OUT.because("the write has stopped the cluster, and was skipped").into())
+            };
             self.answer(is_awaited.then_some(command.request.wrapping_add(nth)), outcome)?;
         }
         Ok(())

@@ -22,6 +22,7 @@ mod recovered_plans;
 mod repairs;
 mod rolled_back_volumes;
 mod services;
+mod skips;
 mod slots;
 mod tools;
 

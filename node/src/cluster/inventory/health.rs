@@ -14,6 +14,7 @@ use crate::base::sets::named;
 use crate::base::status::Verdict;
 use crate::cluster::node_inventory::NodeInventory;
 use crate::cluster::placement;
+use crate::cluster::skip::assessment::describe_stops;
 use crate::host::quarantine::{Quarantine, advice_for_groups};
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::advice;
@@ -68,6 +69,9 @@ pub struct GroupsHealth {
     /// are not [faults](Self::faults), because every replica still serves. Includes group 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub overdue: Vec<String>,
+    /// Messages about commands on which the application has failed, with advice on what to do. Includes group 0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_commands: Vec<String>,
     /// Whether the reporting node was configured with a group plan that has not started yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_plan: bool,
@@ -128,7 +132,8 @@ impl GroupsHealth {
     /// Returns a message for each problem that keeps groups or replicas from serving. The list is empty if
     /// there are none.
     pub fn faults(&self) -> Vec<String> {
-        let mut faults = Vec::new();
+        // These come first, because they explain why a group has no leader.
+        let mut faults = self.failed_commands.clone();
         if !self.leaderless.is_empty() {
             faults.push(format!("no leader in {}{}", groups(&self.leaderless), self.silent_nodes_suffix()));
         }
@@ -155,7 +160,8 @@ impl GroupsHealth {
         };
         let verdict = self.verdict.map(|verdict| format!("the cluster is {verdict}: ")).unwrap_or_default();
         format!(
-            "{verdict}{lead}{under_replicated}{}{}{}{}",
+            "{verdict}{lead}{under_replicated}{}{}{}{}{}",
+            self.failure_suffix(),
             self.overdue_suffix(),
             self.lag_suffix(),
             self.refusal_suffix(),
@@ -177,6 +183,10 @@ impl GroupsHealth {
         } else {
             format!("; waiting for {} to catch up", nodes(&self.behind))
         }
+    }
+
+    fn failure_suffix(&self) -> &'static str {
+        if self.failed_commands.is_empty() { "" } else { "; the application has failed on a command" }
     }
 
     fn overdue_suffix(&self) -> &'static str {
@@ -209,6 +219,7 @@ impl GroupsHealth {
             || !self.differing.is_empty()
             || !self.refusing.is_empty()
             || !self.overdue.is_empty()
+            || !self.failed_commands.is_empty()
             || !self.silent.is_empty()
             || !self.behind.is_empty()
     }
@@ -243,7 +254,8 @@ impl GroupsHealth {
         let states = if self.differing.is_empty() { "" } else { "; replicas have diverged" };
         let gaps = if self.uncompared.is_empty() { "" } else { "; some replicas are not being compared" };
         let summary = format!(
-            "the cluster is {verdict}: {summary}{faults}{states}{gaps}{}{}{}{}",
+            "the cluster is {verdict}: {summary}{faults}{states}{gaps}{}{}{}{}{}",
+            self.failure_suffix(),
             self.overdue_suffix(),
             self.lag_suffix(),
             self.refusal_suffix(),
@@ -323,6 +335,7 @@ impl Inventory {
             uncompared: gaps::describe(self.answers.values().map(|answer| &answer.uncompared)),
             refusing,
             overdue: overdue::describe(self.answers.values().map(|answer| &answer.overdue)),
+            failed_commands: describe_stops(self.stops()),
             ..GroupsHealth::default()
         };
         health.with_status(has_group_0_leader)

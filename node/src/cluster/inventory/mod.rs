@@ -23,6 +23,7 @@ use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
 use crate::host::role::ReplicaRole;
 use crate::peers::members::ask_each;
+use crate::safeguards::failed_commands::Stop;
 
 /// How long a member may take to respond, unless the caller has less time.
 pub(crate) const INVENTORY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -319,6 +320,11 @@ impl Inventory {
                 && self.answers[id].quarantine.is_none()
         });
         working
+    }
+
+    /// The commands at which replicas have stopped, each with the id of the replica's node.
+    pub(crate) fn stops(&self) -> impl Iterator<Item = (u64, &Stop)> {
+        self.answers.iter().flat_map(|(id, answer)| answer.stops.iter().map(|stop| (*id, stop)))
     }
 
     /// The members that do not respond.

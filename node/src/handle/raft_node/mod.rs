@@ -7,6 +7,7 @@ mod data;
 mod members;
 mod observe;
 mod plan;
+mod skipping;
 
 use std::any::Any;
 use std::fmt::Display;

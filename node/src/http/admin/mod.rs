@@ -5,6 +5,7 @@ pub(crate) mod error;
 mod monitor;
 mod operator;
 pub(crate) mod queries;
+mod skip;
 pub(crate) mod weak_node;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/ready", get(monitor::ready));
     let operator_routes = Router::new()
         .route("/groups/{group}/discard", post(operator::discard))
+        .route("/groups/{group}/skip", get(skip::skip).post(skip::skip))
         .route("/groups/{group}/move", post(operator::move_group))
         .route("/plan/resize", post(operator::resize).delete(operator::resize))
         .route("/recover-groups", get(operator::recover_groups).post(operator::recover_groups))

@@ -17,13 +17,11 @@ use openraft_multi::GroupError;
 use super::Planning;
 use super::own_groups::may_have_own_groups;
 use crate::base::sets::named;
-use crate::bootstrap::waiting::Waiting;
 use crate::cluster::inventory::{Inventory, Planned};
 use crate::cluster::placement::Placement;
-use crate::erased::groups::AnyGroupReplica;
 use crate::erased::metrics::Metrics;
 use crate::host::Host;
-use crate::host::replica::{Replica, WhichGroup};
+use crate::host::replica::Replica;
 use crate::plan::stored::owned_slots::{Gate, OWNED_SLOTS};
 use crate::plan::stored::rows::{self, NodeState, OPEN, Stage, is_marked};
 use crate::plan::stored::view::PlanView;
@@ -161,19 +159,13 @@ fn replica_if(
     group: u64,
     is_allowed: impl Fn(&Planning, Option<ClusterId>) -> bool,
 ) -> Option<Replica> {
-    let AnyGroupReplica { raft, standing, waiting, named_group, .. } = host.groups()?.replica(group)?;
+    let replica = host.groups()?.replica(group)?;
     if let Some(planning) = Planning::on(host)
-        && !is_allowed(planning, named_group)
+        && !is_allowed(planning, replica.named_group)
     {
         return None;
     }
-    Some(Replica {
-        host: host.clone(),
-        raft,
-        standing,
-        initial_waiting: Waiting::Joining(waiting),
-        of: WhichGroup::Other(group),
-    })
+    Some(Replica::of_group(host, group, replica))
 }
 
 impl Placement for Planning {

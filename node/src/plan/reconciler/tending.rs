@@ -19,6 +19,7 @@ use crate::plan::decide::retirement::Retirement;
 use crate::plan::decide::steps::{Held, Step, possible_retirement};
 use crate::plan::stored::rows::{self, OPEN};
 use crate::plan::stored::view::PlanView;
+use crate::safeguards::failed_commands::FailedCommands;
 
 /// How long the members of a group may take to acknowledge a test entry, and its leader to answer a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -122,7 +123,12 @@ impl RunningReplica<'_> {
     ///
     /// A quiescent leader does not know which members are alive. So it writes a test entry, and checks who acknowledges it.
     async fn retire(&self, retirement: &Retirement) -> Result<(), StepError> {
-        let test_entry = self.write(&[]).await?;
+        let is_held = FailedCommands::on(&self.node.host).held_entry(self.group).is_some();
+        let test_entry = match self.raft.metrics().last_log {
+            // The write would not be applied, and the skip may be waiting for this very removal. Such a leader is awake.
+            Some(last_entry) if is_held => last_entry,
+            _ => self.write(&[]).await?,
+        };
         // While we are still waiting, no member counts as silent.
         let enough_caught_up = self.raft.wait_for(|metrics| {
             !retirement.removable(|node| has_entry(metrics, node, test_entry), |_| false).is_empty()

@@ -14,8 +14,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 // A row's key is a kind and a number. The `u8` constants are kinds with one row per node or per group. Rows are in group
-// 0's table unless stated otherwise. Three kinds are defined elsewhere: 5 is `OWNED_SLOTS`, 10 is `REHASH`, and 11 is in
-// `copying`.
+// 0's table unless stated otherwise. Some kinds are defined elsewhere: 5 is `OWNED_SLOTS`, 10 is `REHASH`, 11 is in
+// `copying`, and 12 and 13 are in `safeguards::failed_commands`.
 
 /// The [`Layout`](super::layout::Layout). The plan exists once this row does.
 pub(crate) const LAYOUT: PlanKey = (0, 0);

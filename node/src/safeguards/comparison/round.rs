@@ -197,7 +197,7 @@ fn judge_state(
 ) {
     let group = subject.group;
     let me = subject.raft.replica();
-    let fence = subject.raft.state_fence();
+    let fence = if comparisons.fences.is_enabled() { subject.raft.state_fence() } else { None };
     let differed_from_leader_at = subject.raft.metrics().differed_from_leader_at;
 
     let mut records = comparisons.replicas.lock();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use openraft_adapters::system::timed;
 use openraft_adapters::{EntryRange, StorageError};
-use openraft_engine::LogIdOptionExt;
+use openraft_engine::{ClusterVersion, LogIdOptionExt};
 use parking_lot::Mutex;
 
 use super::app::DiskApp;
@@ -22,8 +22,28 @@ use super::space::{ChangeError, RETRY_BACKOFF};
 use super::state::DiskState;
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
+use crate::state::guard::{Interruption, Treatment};
 
 pub(super) const APPLYING: &str = "applying entries to";
+
+/// How an attempt has ended, unless the storage has failed.
+enum Attempt {
+    Committed,
+    /// Nothing was committed, and the ledger is gone. This has the cluster version at the entry that was reached.
+    Interrupted(Interruption, ClusterVersion),
+}
+
+enum ApplyError {
+    Storage(StorageError),
+    /// See [`Attempt::Interrupted`].
+    Interrupted(Interruption, ClusterVersion),
+}
+
+impl From<StorageError> for ApplyError {
+    fn from(cause: StorageError) -> Self {
+        Self::Storage(cause)
+    }
+}
 
 /// What was measured when a batch was applied.
 struct Measurements {
@@ -40,8 +60,47 @@ impl<A: DiskApp> DiskMachine<A> {
         &mut self,
         entries: EntryRange<NodeTypes<A>>,
     ) -> Result<Results<A>, StorageError> {
+        match self.apply_as(&entries, &Treatment::default()).await {
+            Ok(results) => Ok(results),
+            Err(error) => Err(self.stop_for(error).await),
+        }
+    }
+
+    /// Applies one entry that an operator wants skipped. Returns `None` if it must be held.
+    pub(super) async fn apply_or_hold(
+        &mut self,
+        entry: EntryRange<NodeTypes<A>>,
+    ) -> Result<Option<Results<A>>, StorageError> {
+        let log_id = entry.last_log_id().expect("it is one entry");
+        while let Some(treatment) = self.guard.treatment_of(log_id) {
+            match self.apply_as(&entry, &treatment).await {
+                Ok(results) => return Ok(Some(results)),
+                Err(ApplyError::Interrupted(Interruption::Failed(failure), version))
+                    if treatment.is_trial =>
+                {
+                    self.reopen_after_trial().await?;
+                    self.guard.agree(failure, version).await?;
+                }
+                Err(error) => return Err(self.stop_for(error).await),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn stop_for(&mut self, error: ApplyError) -> StorageError {
+        match error {
+            ApplyError::Storage(cause) => cause,
+            ApplyError::Interrupted(interruption, version) => self.guard.stop(interruption, version).await,
+        }
+    }
+
+    async fn apply_as(
+        &mut self,
+        entries: &EntryRange<NodeTypes<A>>,
+        treatment: &Treatment,
+    ) -> Result<Results<A>, ApplyError> {
         self.state.lineage.lock().record_entries(entries.runs());
-        let applied = self.apply_in_parts(&entries).await;
+        let applied = self.apply_in_parts(entries, treatment).await;
         self.clear_waiting();
         let results = applied?;
         self.state.gauges.traffic.record_commands(results.len());
@@ -53,15 +112,16 @@ impl<A: DiskApp> DiskMachine<A> {
     async fn apply_in_parts(
         &mut self,
         entries: &EntryRange<NodeTypes<A>>,
-    ) -> Result<Results<A>, StorageError> {
+        treatment: &Treatment,
+    ) -> Result<Results<A>, ApplyError> {
         let may_delete_rows =
             self.has_movable_rows() && entries.iter().any(|entry| entry.plan_change().is_some());
         if !may_delete_rows {
-            return self.apply_with_retries(entries).await;
+            return self.apply_with_retries(entries, treatment).await;
         }
         let mut results = Vec::new();
         for part in last_copy::split(entries) {
-            results.extend(self.apply_with_retries(&part).await?);
+            results.extend(self.apply_with_retries(&part, treatment).await?);
         }
         Ok(results)
     }
@@ -70,18 +130,23 @@ impl<A: DiskApp> DiskMachine<A> {
     async fn apply_with_retries(
         &mut self,
         entries: &EntryRange<NodeTypes<A>>,
-    ) -> Result<Results<A>, StorageError> {
+        treatment: &Treatment,
+    ) -> Result<Results<A>, ApplyError> {
         let mut backoff = RETRY_BACKOFF;
         loop {
             self.state.current()?;
             self.state.wait_for_space(APPLYING, Purpose::Apply, self.space_needed_for(entries)).await?;
 
             let results_out = Arc::default();
-            let attempt = self.try_to_apply(entries.clone(), Arc::clone(&results_out)).await;
+            let attempt =
+                self.try_to_apply(entries.clone(), treatment.clone(), Arc::clone(&results_out)).await;
             let results = std::mem::take(&mut *results_out.lock());
             let cause = match attempt {
-                Ok(()) => return Ok(results),
-                Err(ChangeError::Fault(cause)) => return Err(cause),
+                Ok(Attempt::Committed) => return Ok(results),
+                Ok(Attempt::Interrupted(interruption, version)) => {
+                    return Err(ApplyError::Interrupted(interruption, version));
+                }
+                Err(ChangeError::Fault(cause)) => return Err(cause.into()),
                 Err(ChangeError::NoSpace(cause)) => cause,
             };
 
@@ -99,8 +164,9 @@ impl<A: DiskApp> DiskMachine<A> {
     async fn try_to_apply(
         &mut self,
         entries: EntryRange<NodeTypes<A>>,
+        treatment: Treatment,
         results_out: Arc<Mutex<Results<A>>>,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<Attempt, ChangeError> {
         self.sync_if_due().await?;
         self.save_rows_deleted_by(&entries).await?;
         let reporter = wait_until_ready(&self.state).await?;
@@ -112,6 +178,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let mut ledger = self.take_ledger();
         // After a recovery, these entries may lie before a gap in the history, which changes the positions of their events.
         ledger.expected_cut = self.expected_cut;
+        ledger.treatment = treatment;
         let batch_bytes = entries.weight();
         let applied_end = entries.last_log_id().next_index();
         let size_limit = self.context.settings.limit;
@@ -122,10 +189,18 @@ impl<A: DiskApp> DiskMachine<A> {
             let no_probe = &mut || Ok(());
             let (applied, duration) = timed(|| ledger.apply_into(app, &entries, no_probe, &mut results));
             *results_out.lock() = results;
-            applied?;
-            Ok((ledger, measure(opened, duration, size_limit)?))
+            if let Err(error) = applied {
+                let interruption =
+                    ledger.interruption.take().filter(|found| is_to_blame::<A>(found, opened, &error));
+                let version = ledger.position.membership.membership.version();
+                return Ok(Err(Attempt::Interrupted(interruption.ok_or(error)?, version)));
+            }
+            Ok(Ok((ledger, measure(opened, duration, size_limit)?)))
         });
-        let (ledger, measurements) = applying.await?;
+        let (ledger, measurements) = match applying.await? {
+            Ok(committed) => committed,
+            Err(interrupted) => return Ok(interrupted),
+        };
 
         self.unsynced.add(measurements.duration, batch_bytes);
         self.state.gauges.record_plan(ledger.sessions.plan());
@@ -138,7 +213,22 @@ impl<A: DiskApp> DiskMachine<A> {
             // A database may keep counting deleted data until its next sync.
             self.start_background_sync();
         }
-        Ok(())
+        Ok(Attempt::Committed)
+    }
+}
+
+/// Whether `interruption` is the real reason why a batch has failed with `error`. An application may also fail or panic
+/// because its database does.
+fn is_to_blame<A: DiskApp>(interruption: &Interruption, opened: &OpenDatabase, error: &StateError) -> bool {
+    if error.is_damage() || error.is_lack_of_room() || opened.reporter.check().is_err() {
+        return false;
+    }
+    match interruption {
+        // Unlike the library's tables, another database may report a full disk as any kind of error.
+        Interruption::Failed(failure) if !failure.is_panic && A::TABLES.is_none() => {
+            !opened.site.is_out_of_space(error)
+        }
+        Interruption::Failed(_) | Interruption::Diverged(_) => true,
     }
 }
 

@@ -3,7 +3,8 @@
 //! The application calls [`Batch::run`] inside its own transaction, and stores the returned records there. So
 //! the last applied entry, the sessions and the plan are always committed together with the commands' effects.
 
-use std::fmt;
+use std::collections::BTreeSet;
+use std::fmt::{self, Debug};
 
 use openraft_adapters::{
     ClientSessions, Entry, EntryPayload, EntryRange, HistoryCut, SessionError, SessionResult,
@@ -11,6 +12,7 @@ use openraft_adapters::{
 use openraft_client::Protocol;
 use openraft_engine::{BasicNode, ClusterVersion, LogId, Membership, StoredMembership};
 use openraft_tables::Rules;
+use serde::Serialize;
 
 use super::app::DiskApp;
 use super::error::StateError;
@@ -18,7 +20,8 @@ use super::records::{Meta, Position, Record, Stored};
 use super::rehash;
 use crate::base::types::NodeTypes;
 use crate::plan::stored::owned_slots::{Gate, NEEDS_TABLES, RowChange, Scope, admit};
-use crate::state::memory::machine::{execute_with, record_cut};
+use crate::state::guard::{CommandFailure, Interruption, Treatment, apply_entry, catch_panic};
+use crate::state::memory::machine::record_cut;
 
 /// The commands passed to [`DiskApp::apply`]. A batch may be empty.
 pub struct Batch<'a, A: Protocol> {
@@ -41,6 +44,46 @@ pub(crate) struct Execution {
     pub(crate) log_id: LogId<u64>,
     pub(crate) scope: Scope,
     pub(crate) rules: Rules,
+    /// The writes that must be left out of a bundle.
+    pub(crate) skipped_writes: BTreeSet<u32>,
+    /// See [`Treatment::is_trial`].
+    pub(crate) is_trial: bool,
+}
+
+/// Why a batch cannot continue.
+pub(crate) struct BatchError {
+    /// What the application's `apply` gets, so that it does not commit.
+    error: StateError,
+    /// Set unless the library or the storage is certainly at fault.
+    pub(crate) interruption: Option<Interruption>,
+}
+
+impl From<StateError> for BatchError {
+    fn from(error: StateError) -> Self {
+        Self { error, interruption: None }
+    }
+}
+
+impl From<Interruption> for BatchError {
+    fn from(interruption: Interruption) -> Self {
+        Self { error: StateError::new(interruption.describe("DiskApp")), interruption: Some(interruption) }
+    }
+}
+
+/// Calls the application's code for `command`, and blames it for a panic, or for an error that is not the disk's.
+pub(crate) fn call_application<T>(
+    log_id: LogId<u64>,
+    command: &(impl Debug + Serialize),
+    apply: impl FnOnce() -> Result<T, StateError>,
+) -> Result<T, BatchError> {
+    match catch_panic(log_id, command, apply).map_err(Interruption::Failed)? {
+        Ok(reply) => Ok(reply),
+        Err(error) if error.is_damage() || error.is_lack_of_room() => Err(error.into()),
+        Err(error) => {
+            let failure = CommandFailure::new(log_id, command, error.to_string());
+            Err(BatchError { error, interruption: Some(Interruption::Failed(Box::new(failure))) })
+        }
+    }
 }
 
 /// The rules for the commands that follow `membership` in the log.
@@ -73,11 +116,21 @@ pub(crate) struct Ledger<A: Protocol> {
     pub(crate) sessions: ClientSessions<NodeTypes<A>>,
     /// In the first start after a recovery, the cut that will follow the entries being applied. It is not stored.
     pub(super) expected_cut: Option<HistoryCut>,
+    /// How to apply the next batch. It is not stored either.
+    pub(super) treatment: Treatment,
+    /// Why the last batch has ended early. It is kept here, because the application may convert the batch's error.
+    pub(super) interruption: Option<Interruption>,
 }
 
 impl<A: Protocol> Ledger<A> {
     pub(crate) fn of(stored: &Stored) -> Result<Self, StateError> {
-        Ok(Self { position: stored.position.clone(), sessions: stored.sessions()?, expected_cut: None })
+        Ok(Self {
+            position: stored.position.clone(),
+            sessions: stored.sessions()?,
+            expected_cut: None,
+            treatment: Treatment::default(),
+            interruption: None,
+        })
     }
 
     /// Decides which keys the group accepts. `None` if it does not check keys.
@@ -144,7 +197,7 @@ impl<A: Protocol> Batch<'_, A> {
     /// `None` if the key must be deleted.
     ///
     /// # Errors
-    /// Returns the first error from `execute`. Do not commit in that case.
+    /// Returns the first error from `execute`, or an error if it panics. Do not commit in that case.
     #[allow(clippy::type_complexity)]
     pub fn run(
         self,
@@ -166,9 +219,10 @@ impl<A: Protocol> Batch<'_, A> {
     ) -> Result<Vec<(Vec<u8>, Option<Vec<u8>>)>, StateError> {
         self.run_on(
             &mut (),
-            |(), execution, command| match execution.scope.slots {
-                None => execute(execution.log_id, execution.rules.app_version, command).map(Some),
-                Some(_) => Err(StateError::new(NEEDS_TABLES)),
+            |(), Execution { log_id, scope, rules, .. }, command| match scope.slots {
+                None => call_application(log_id, command, || execute(log_id, rules.app_version, command))
+                    .map(Some),
+                Some(_) => Err(StateError::new(NEEDS_TABLES).into()),
             },
             |(), _| Err(StateError::new(NEEDS_TABLES)),
             |()| Ok(()),
@@ -183,7 +237,7 @@ impl<A: Protocol> Batch<'_, A> {
     pub(crate) fn run_on<T>(
         self,
         tables: &mut T,
-        mut execute: impl FnMut(&mut T, Execution, &A::Command) -> Result<Option<A::Reply>, StateError>,
+        mut execute: impl FnMut(&mut T, Execution, &A::Command) -> Result<Option<A::Reply>, BatchError>,
         change_rows: impl Fn(&mut T, RowChange) -> Result<bool, StateError>,
         hash_rows: impl Fn(&mut T) -> Result<(), StateError>,
     ) -> Result<Vec<Record>, StateError> {
@@ -205,13 +259,27 @@ impl<A: Protocol> Batch<'_, A> {
                 let rules = rules_of(&ledger.position.membership.membership);
                 // The session is consulted before the slot, so a retry gets its original result even if the
                 // slot has moved since.
-                let result = ledger.sessions.apply_or_refuse(entry, |command| {
-                    execute_if_admitted::<A>(gate.as_ref(), entry.log_id, command, |scope| {
-                        execute(tables, Execution { log_id: entry.log_id, scope, rules }, command)
-                    })
-                })?;
-                if let Some(result) = result {
-                    results.push(result);
+                let is_trial = ledger.treatment.is_trial;
+                let log_id = entry.log_id;
+                let applied = apply_entry::<A, BatchError>(
+                    &mut ledger.sessions,
+                    entry,
+                    &ledger.treatment,
+                    |command, skipped_writes| {
+                        let scope = match admit::<A>(gate.as_ref(), log_id.index, command) {
+                            Ok(scope) => scope,
+                            Err(refusal) => return Ok(Err(refusal)),
+                        };
+                        let execution = Execution { log_id, scope, rules, skipped_writes, is_trial };
+                        Ok(execute(tables, execution, command)?.ok_or(SessionError::OtherSlot))
+                    },
+                );
+                match applied {
+                    Ok(result) => results.extend(result),
+                    Err(BatchError { error, interruption }) => {
+                        ledger.interruption = interruption;
+                        return Err(error);
+                    }
                 }
             }
             ledger.advance_to(entry);
@@ -229,22 +297,6 @@ impl<A: Protocol> Batch<'_, A> {
         *self.has_run = true;
         Ok(records)
     }
-}
-
-/// Calls `execute` if the group serves the slot of `command`. The inner error is a refusal, which goes to the
-/// client. The outer one is a failure of the database.
-fn execute_if_admitted<A: Protocol>(
-    gate: Option<&Gate>,
-    log_id: LogId<u64>,
-    command: &A::Command,
-    execute: impl FnOnce(Scope) -> Result<Option<A::Reply>, StateError>,
-) -> Result<Result<A::Reply, SessionError>, StateError> {
-    let scope = match admit::<A>(gate, log_id.index, command) {
-        Ok(scope) => scope,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
-    let reply = execute_with("DiskApp", log_id, command, |_, _| execute(scope))?;
-    Ok(reply.ok_or(SessionError::OtherSlot))
 }
 
 impl<A: DiskApp> Ledger<A> {

@@ -16,10 +16,10 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, ready, select};
 use openraft_adapters::{
-    ClientSession, DurableState, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, SessionResult, Snapshot,
-    SnapshotAccess, SnapshotBuilder, SnapshotSink, SnapshotStore, StateFault, StateFence, StorageError,
-    StoredMembershipOf,
+    ClientSession, DurableState, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, Snapshot, SnapshotAccess,
+    SnapshotBuilder, SnapshotSink, SnapshotStore, StateFault, StateFence, StorageError, StoredMembershipOf,
 };
+use openraft_core::Fatal;
 use openraft_engine::{Backoff, Lineage, LogId, Replica};
 use tokio::sync::oneshot;
 
@@ -43,7 +43,8 @@ use crate::plan::stored::owned_slots::OWNED_SLOTS;
 use crate::safeguards::comparison::Comparisons;
 use crate::safeguards::comparison::gaps::{Gap, MissingHash};
 use crate::state::groups::GroupStates;
-use crate::state::{Context, SharedState, StateKind, downcast};
+use crate::state::guard::{CommandGuard, ReplaySource};
+use crate::state::{Context, SharedState, StateKind, downcast, into_reply};
 
 const RECORDING_CUT: &str = "recording a history cut in";
 
@@ -92,8 +93,14 @@ impl<A: DiskApp> StateKind<A> for OnDisk<A> {
             background_sync: Arc::default(),
             reopen_backoff: None,
             expected_cut: None,
+            guard: CommandGuard::new(context.failed_commands.clone(), trait_name::<A>(), group),
         })
     }
+}
+
+/// The trait that the application implements, for messages.
+fn trait_name<A: DiskApp>() -> &'static str {
+    if A::TABLES.is_some() { "TableApp" } else { "DiskApp" }
 }
 
 pub(super) struct DiskMachine<A: DiskApp> {
@@ -121,6 +128,7 @@ pub(super) struct DiskMachine<A: DiskApp> {
     /// The cut that the core has announced in the first start after a recovery. It is kept here because
     /// reopening the database replaces the ledger.
     pub(super) expected_cut: Option<HistoryCut>,
+    pub(super) guard: CommandGuard,
 }
 
 impl<A: DiskApp> Drop for DiskMachine<A> {
@@ -235,6 +243,26 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     fn expect_cut(&mut self, cut: HistoryCut) {
         self.expected_cut = Some(cut);
+        self.guard.begin_recovery();
+    }
+
+    fn look_ahead(&mut self, entries: &EntryRange<NodeTypes<A>>) {
+        self.guard.look_ahead::<A>(entries);
+    }
+
+    fn take_failure(&mut self) -> Option<Fatal> {
+        self.guard.take_failure()
+    }
+
+    fn first_to_apply_alone(&self, entries: &EntryRange<NodeTypes<A>>) -> Option<u64> {
+        self.guard.first_special(entries.first_index()?..entries.end_index()?)
+    }
+
+    async fn apply_alone(
+        &mut self,
+        entry: EntryRange<NodeTypes<A>>,
+    ) -> Result<Option<Results<A>>, StorageError> {
+        self.apply_or_hold(entry).await
     }
 
     async fn pass_cut(&mut self, cut: HistoryCut, meta: &Meta) -> Result<(), StorageError> {
@@ -257,6 +285,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
         self.make_checkpoint().await?;
         self.mark_checkpointed().await;
+        self.guard.end_recovery();
         Ok(())
     }
 
@@ -285,7 +314,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
     }
 
     fn fence(&mut self, replica: Replica<u64>) -> Option<Arc<StateFence<u64>>> {
-        self.state.gauges.make_fence(&self.context.comparisons, self.group, replica.store_id)
+        self.state.gauges.make_fence(&self.context.comparisons, &mut self.guard, self.group, replica.store_id)
     }
 
     async fn snapshot_builder(
@@ -304,7 +333,8 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
     }
 
     fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<NodeTypes<A>>>> {
-        Some(Arc::new(Transfers::<A> { state: self.state.clone(), _app: PhantomData }))
+        let skipped = self.guard.replay_source();
+        Some(Arc::new(Transfers::<A> { state: self.state.clone(), skipped, _app: PhantomData }))
     }
 
     fn durable_state(&self) -> Option<Arc<dyn DurableState>> {
@@ -342,11 +372,6 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         self.mark_checkpointed().await;
         Ok(())
     }
-}
-
-fn into_reply<A: DiskApp>(result: SessionResult<NodeTypes<A>>) -> A::Reply {
-    let (_log_id, reply) = result.expect("a batch in which a write may be refused is applied in sessions");
-    reply
 }
 
 /// Hashes the state that is in service, and records the outcome in `comparisons`. This blocks.
@@ -395,6 +420,7 @@ fn hash_view(
 /// Sends and receives snapshots without waiting for the state machine, which may be busy applying.
 struct Transfers<A> {
     state: Arc<DiskState>,
+    skipped: ReplaySource,
     _app: PhantomData<fn() -> A>,
 }
 
@@ -418,7 +444,9 @@ impl<A: DiskApp> SnapshotAccess<NodeTypes<A>> for Transfers<A> {
         let mut lineage = Lineage::of(meta);
         lineage.record_entries(entries.runs());
 
-        let (applied, staged) = APPLY.run(false, move || (staged.apply::<A>(&entries), staged)).await;
+        let treatment = self.skipped.treatment();
+        let (applied, staged) =
+            APPLY.run(false, move || (staged.apply::<A>(&entries, treatment), staged)).await;
         let mut new_meta =
             applied.map_err(|error| site.error("applying entries to the replacement of", error))?;
         new_meta.snapshot_id = lineage.snapshot_id(new_meta.last_log_id);

@@ -1,4 +1,4 @@
-//! Brings a database back into service after it has run out of disk space.
+//! Brings a database back into service after it has run out of disk space, or after a command has failed its trial.
 //!
 //! The failed call is never retried on the same handle: after a failed sync, the next one may succeed without
 //! the pages that were lost. Instead the database is closed, and then:
@@ -50,6 +50,20 @@ impl<A: DiskApp> DiskMachine<A> {
         }
     }
 
+    /// Reopens the database after a command has failed its trial. Its transaction was not committed, but the application may
+    /// have kept some of its effects in memory.
+    pub(super) async fn reopen_after_trial(&mut self) -> Result<(), StorageError> {
+        let opened = self.state.current()?;
+        self.state.take_out_of_service();
+        opened.close().await;
+        let visible_end = self.state.gauges.applied().map_or(0, |index| index + 1);
+        match self.try_to_reopen(visible_end).await {
+            Ok(()) => Ok(()),
+            Err(ChangeError::Fault(cause)) => Err(cause),
+            Err(ChangeError::NoSpace(cause)) => self.reopen(cause).await,
+        }
+    }
+
     /// `visible_end` is the index after the last entry that readers have seen.
     async fn try_to_reopen(&mut self, visible_end: u64) -> Result<(), ChangeError> {
         // A read may have found corruption while the failed call was running.
@@ -95,6 +109,7 @@ impl<A: DiskApp> DiskMachine<A> {
         end: u64,
     ) -> Result<(), ChangeError> {
         ledger.expected_cut = self.expected_cut;
+        ledger.treatment = self.guard.replay();
         let Some(log) = self.context.store.upgrade().map(|store| store.log(self.group).reader()) else {
             return Err(ChangeError::Fault(opened.site.error("opening", "the node has stopped")));
         };

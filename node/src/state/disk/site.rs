@@ -29,6 +29,7 @@ use super::records::{Meta, Stored};
 use super::reporter::StateReporter;
 use crate::base::types::NodeTypes;
 use crate::budget::Budget;
+use crate::state::guard::Treatment;
 
 /// Everything that uses the replica's files holds a reference to this, so shutdown can wait for all of them.
 pub(super) struct Site {
@@ -249,9 +250,14 @@ impl StagedState {
     }
 
     /// Applies entries that directly follow this state, syncs it, and returns its new snapshot metadata.
-    pub(super) fn apply<A: DiskApp>(&self, entries: &EntryRange<NodeTypes<A>>) -> Result<Meta, StateError> {
+    pub(super) fn apply<A: DiskApp>(
+        &self,
+        entries: &EntryRange<NodeTypes<A>>,
+        treatment: Treatment,
+    ) -> Result<Meta, StateError> {
         let (database, stored) = self.open()?;
         let mut ledger = Ledger::<A>::of(&stored)?;
+        ledger.treatment = treatment;
         ledger.apply(database.typed(), entries)?;
         database.sync()?;
         Ok(ledger.position.meta())

@@ -146,10 +146,13 @@ impl DiskState {
 
     /// Takes the database out of service because the disk is full. Reads fail with `cause` until it is reopened.
     pub(super) fn withdraw(&self, cause: &StorageError) {
-        let mut inner = self.inner.lock();
-        inner.shortage = Some(cause.clone());
-        let withdrawn = inner.current.take();
-        drop(inner);
+        self.record_shortage(cause);
+        self.take_out_of_service();
+    }
+
+    /// Makes reads fail until a database is put into service again.
+    pub(super) fn take_out_of_service(&self) {
+        let withdrawn = self.inner.lock().current.take();
         drop(withdrawn);
     }
 

@@ -253,6 +253,7 @@ impl<D: Database> Replica<D> {
         let settings =
             StateSettings { table_memory: Some(2 << 20), limit: Some(1 << 40), ..StateSettings::default() };
         let context = Arc::new(Context {
+            failed_commands: Arc::default(),
             settings,
             comparisons: Arc::default(),
             known_app_version: 0,

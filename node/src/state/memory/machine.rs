@@ -6,11 +6,7 @@
 //!
 //! If the cluster version supports client sessions, a snapshot stores them before the application's state.
 
-use std::any::Any;
-use std::convert::Infallible;
-use std::fmt::{Debug, Display};
 use std::io::{self, Read};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,23 +15,27 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use openraft_adapters::system::data_dir::CHECKPOINT;
 use openraft_adapters::{
-    ClientSession, ClientSessions, Entry, EntryPayload, EntryRange, HistoryCut, LogIdOf, RaftStateMachine,
+    ClientSession, ClientSessions, EntryPayload, EntryRange, HistoryCut, LogIdOf, RaftStateMachine,
     RaftTypeConfig, SessionResult, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotMetaOf, SnapshotSink,
-    SnapshotStore, StateFence, StorageError, StoredMembershipOf, panic_text,
+    SnapshotStore, StateFence, StorageError, StoredMembershipOf,
 };
 use openraft_client::App;
+use openraft_core::Fatal;
 use openraft_engine::{
-    BasicNode, ClusterVersion, Lineage, LogId, LogIdOptionExt, Membership, Replica, SnapshotMeta,
+    BasicNode, ClusterVersion, Lineage, LogId, LogIdOptionExt, Membership, RaftEntry, Replica, SnapshotMeta,
     StoredMembership,
 };
 
+use super::applying::{Results, announce_version, apply_all};
 use super::shared::SharedApp;
 use super::snapshots::{self, CheckContent, WriteContent};
 use crate::base::threads::{APPLY, SNAPSHOTS};
 use crate::base::types::NodeTypes;
-use crate::plan::stored::owned_slots::{Gate, NEEDS_TABLES, OWNED_SLOTS, admit};
+use crate::directory::fences::set_state_aside;
+use crate::plan::stored::owned_slots::OWNED_SLOTS;
 use crate::safeguards::comparison::gaps::Gap;
-use crate::state::{Context, SharedState, StateKind};
+use crate::state::guard::{CommandGuard, Interruption, ReplaySource, Treatment};
+use crate::state::{Context, SharedState, StateKind, into_reply};
 
 /// The kind of state that is an in-memory value of `A`.
 pub(crate) struct InMemory;
@@ -58,6 +58,7 @@ impl<A: App> StateKind<A> for InMemory {
     ) -> Box<dyn RaftStateMachine<NodeTypes<A>>> {
         Box::new(AppMachine {
             of_node: Some((context.clone(), group)),
+            guard: CommandGuard::new(context.failed_commands.clone(), "App", group),
             ..AppMachine::new(SharedApp::of(state), snapshots)
         })
     }
@@ -76,6 +77,9 @@ struct AppMachine<A: App> {
     of_node: OfNode<A>,
     /// Whether the current state is fenced, and a copy of it has been saved.
     is_set_aside: bool,
+    guard: CommandGuard,
+    /// That of the last membership that was applied, or was in an interrupted batch.
+    cluster_version: ClusterVersion,
 }
 
 type OfNode<A> = Option<(Arc<Context<A>>, u64)>;
@@ -101,6 +105,8 @@ impl<A: App> AppMachine<A> {
             read_back: Arc::default(),
             of_node: None,
             is_set_aside: false,
+            guard: CommandGuard::new(Arc::default(), "App", 0),
+            cluster_version: ClusterVersion::FIRST,
         }
     }
 
@@ -141,7 +147,10 @@ impl<A: App> AppMachine<A> {
                 ));
             }
             let view = self.state.view().await;
-            let writing = move || context.comparisons.fences.set_aside(group, |out| view.snapshot(out));
+            let writing = move || {
+                let dir = context.failed_commands.dir().expect("only a node with a directory has fences");
+                set_state_aside(dir, group, |out| view.snapshot(out))
+            };
             SNAPSHOTS.run(false, writing).await.map_err(|error| StorageError::new(ACTION, &error))?;
             self.is_set_aside = true;
         }
@@ -165,33 +174,40 @@ impl<A: App> AppMachine<A> {
         self.state.gauges().record_applied(last.next_index(), size);
     }
 
-    /// Applies the entries in order with `apply`, and returns what it returns.
-    async fn apply_by<T: Send + 'static>(
+    /// Applies the entries in order. After an interruption, the state is half changed, unless this was a trial.
+    async fn try_to_apply(
         &mut self,
         entries: EntryRange<NodeTypes<A>>,
-        apply: Apply<A, T>,
-    ) -> Vec<T> {
-        self.lineage.record_entries(entries.runs());
+        treatment: Treatment,
+    ) -> Result<Results<A>, Interruption> {
         // If this panics, the state machine is not used again.
         let mut sessions = std::mem::take(&mut self.sessions);
-        let mut last_applied = self.last_applied;
         let size = self.size();
+        let batch = entries.clone();
         let applying = self.state.change(move |state| {
-            let mut results = Vec::with_capacity(entries.len());
-            for entry in entries.iter() {
-                results.extend(apply(&mut sessions, state, entry));
-                announce_version_of(entry, state);
-                last_applied = Some(entry.log_id);
+            let before = if treatment.is_trial { Some(state.clone()) } else { None };
+            let applied = apply_all(&mut sessions, state, &batch, &treatment);
+            if applied.is_err()
+                && let Some(before) = before
+            {
+                *state = before;
             }
-            (results, sessions, last_applied, size.map(|size| size(state)))
+            (applied.map(|results| (results, size.map(|size| size(state)))), sessions)
         });
-        let (results, sessions, last_applied, size) = applying.await;
+        let (applied, sessions) = applying.await;
+        // A command that fails leaves the sessions unchanged.
         self.sessions = sessions;
-        self.last_applied = last_applied;
+        if let Some(version) = entries.runs().filter_map(|run| Some(run.membership()?.version())).last() {
+            self.cluster_version = version;
+        }
+        let (results, size) = applied?;
+
+        self.lineage.record_entries(entries.runs());
+        self.last_applied = entries.last_log_id().or(self.last_applied);
         self.state.gauges().record_plan(self.sessions.plan());
         self.state.gauges().record_applied(self.last_applied.next_index(), size);
         self.state.gauges().traffic.record_commands(results.len());
-        results
+        Ok(results)
     }
 }
 
@@ -208,75 +224,6 @@ pub(crate) fn record_cut<C: RaftTypeConfig>(
         sessions.note_cut(cut, last.leader_id.node_id);
     }
 }
-
-/// Tells `state` the application version, if `entry` is a membership.
-fn announce_version_of<A: App>(entry: &Entry<NodeTypes<A>>, state: &mut A) {
-    if let EntryPayload::Membership(membership) = &entry.payload {
-        announce_version(membership, state);
-    }
-}
-
-fn announce_version<A: App>(membership: &Membership<u64, BasicNode>, state: &mut A) {
-    let version = membership.effective_app_version();
-    if version > 0 {
-        state.set_app_version(version);
-    }
-}
-
-/// Applies one entry, and returns its result if it has one.
-type Apply<A, T> = fn(&mut ClientSessions<NodeTypes<A>>, &mut A, &Entry<NodeTypes<A>>) -> Option<T>;
-
-/// Applies one entry, unless its session or its key check rejects it.
-fn apply_in_session<A: App>(
-    sessions: &mut ClientSessions<NodeTypes<A>>,
-    state: &mut A,
-    entry: &Entry<NodeTypes<A>>,
-) -> Option<SessionResult<NodeTypes<A>>> {
-    let moves_rows = entry.plan_change().is_some_and(|change| sessions.plan().attachment(change).is_some());
-    assert!(!moves_rows, "{NEEDS_TABLES}");
-    let gate = Gate::of(sessions.plan(), || sessions.cuts());
-    let log_id = entry.log_id;
-    let Ok(result) = sessions.apply_or_refuse(entry, |command| {
-        Ok::<_, Infallible>(admit::<A>(gate.as_ref(), log_id.index, command).map(|scope| {
-            assert!(scope.slots.is_none(), "{NEEDS_TABLES}");
-            execute(state, log_id, command)
-        }))
-    });
-    result
-}
-
-/// Calls `App::apply`.
-fn execute<A: App>(state: &mut A, log_id: LogIdOf<NodeTypes<A>>, command: &A::Command) -> A::Reply {
-    execute_with("App", log_id, command, |log_id, command| state.apply(log_id, command))
-}
-
-/// Calls `execute`, and adds context if it panics. `name` is the trait whose `apply` is running.
-pub(crate) fn execute_with<D: Debug, T>(
-    name: &str,
-    log_id: LogId<u64>,
-    command: &D,
-    execute: impl FnOnce(LogId<u64>, &D) -> T,
-) -> T {
-    let applied = catch_unwind(AssertUnwindSafe(|| execute(log_id, command)));
-    applied.unwrap_or_else(|panic| fail_apply(name, log_id, command, &*panic))
-}
-
-/// Resumes a panic from `apply`, with a message that names the entry and says what to do.
-fn fail_apply(name: &str, log_id: impl Display, command: &impl Debug, panic: &(dyn Any + Send)) -> ! {
-    let mut shown = format!("{command:?}");
-    if let Some((end, _)) = shown.char_indices().nth(MAX_COMMAND_CHARS) {
-        shown.truncate(end);
-        shown.push('…');
-    }
-    resume_unwind(Box::new(format!(
-        "{name}::apply panicked at entry {log_id}, on the command {shown}: {}. It will panic again at every \
-         start, on every node: deploy a build whose apply handles this command; the log is kept",
-        panic_text(panic)
-    )))
-}
-
-/// How many characters of the command this message shows.
-const MAX_COMMAND_CHARS: usize = 200;
 
 /// Reads the content of a snapshot that was written under `membership`.
 fn decode<A: App>(
@@ -315,6 +262,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         if let Some(snapshot) = self.snapshots.current() {
             self.adopt(read(&snapshot).await?, snapshot.meta.last_log_id).await;
             self.lineage = Lineage::of(&snapshot.meta);
+            self.cluster_version = snapshot.meta.membership.membership.version();
         } else if let Some((context, _)) = &self.of_node
             && (context.settings.attach.is_some() || context.settings.size.is_some())
         {
@@ -324,11 +272,42 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     }
 
     async fn apply(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Vec<A::Reply>, StorageError> {
-        let apply: Apply<A, _> = |_, state, entry| match &entry.payload {
-            EntryPayload::Normal(command) => Some(execute(state, entry.log_id, command)),
-            _ => None,
-        };
-        Ok(self.apply_by(entries, apply).await)
+        let results = self.apply_in_sessions(entries).await?;
+        Ok(results.into_iter().map(into_reply::<A>).collect())
+    }
+
+    fn take_failure(&mut self) -> Option<Fatal> {
+        self.guard.take_failure()
+    }
+
+    fn first_to_apply_alone(&self, entries: &EntryRange<NodeTypes<A>>) -> Option<u64> {
+        self.guard.first_special(entries.first_index()?..entries.end_index()?)
+    }
+
+    async fn apply_alone(
+        &mut self,
+        entry: EntryRange<NodeTypes<A>>,
+    ) -> Result<Option<Results<A>>, StorageError> {
+        let log_id = entry.last_log_id().expect("it is one entry");
+        while let Some(treatment) = self.guard.treatment_of(log_id) {
+            let is_trial = treatment.is_trial;
+            match self.try_to_apply(entry.clone(), treatment).await {
+                Ok(results) => return Ok(Some(results)),
+                Err(Interruption::Failed(failure)) if is_trial => {
+                    self.guard.agree(failure, self.cluster_version).await?;
+                }
+                Err(interruption) => return Err(self.guard.stop(interruption, self.cluster_version).await),
+            }
+        }
+        Ok(None)
+    }
+
+    fn expect_cut(&mut self, _: HistoryCut) {
+        self.guard.begin_recovery();
+    }
+
+    fn look_ahead(&mut self, entries: &EntryRange<NodeTypes<A>>) {
+        self.guard.look_ahead::<A>(entries);
     }
 
     fn known_app_version(&self) -> u16 {
@@ -360,6 +339,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         cut: HistoryCut,
         meta: &SnapshotMetaOf<NodeTypes<A>>,
     ) -> Result<(), StorageError> {
+        self.guard.end_recovery();
         let size = self.size();
         let notifying = self.state.change(move |state| {
             state.history_was_cut(cut);
@@ -383,7 +363,10 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         &mut self,
         entries: EntryRange<NodeTypes<A>>,
     ) -> Result<Vec<SessionResult<NodeTypes<A>>>, StorageError> {
-        Ok(self.apply_by(entries, apply_in_session::<A>).await)
+        match self.try_to_apply(entries, Treatment::default()).await {
+            Ok(results) => Ok(results),
+            Err(interruption) => Err(self.guard.stop(interruption, self.cluster_version).await),
+        }
     }
 
     async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
@@ -397,7 +380,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
 
     fn fence(&mut self, replica: Replica<u64>) -> Option<Arc<StateFence<u64>>> {
         let (context, group) = self.of_node.as_ref()?;
-        self.state.gauges().make_fence(&context.comparisons, *group, replica.store_id)
+        self.state.gauges().make_fence(&context.comparisons, &mut self.guard, *group, replica.store_id)
     }
 
     async fn snapshot_builder(
@@ -417,7 +400,8 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     }
 
     fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<NodeTypes<A>>>> {
-        Some(Arc::new(Access { snapshots: self.snapshots.clone(), of_node: self.of_node.clone() }))
+        let skipped = self.guard.replay_source();
+        Some(Arc::new(Access { snapshots: self.snapshots.clone(), of_node: self.of_node.clone(), skipped }))
     }
 
     async fn current_snapshot(&mut self) -> Result<Option<Snapshot<NodeTypes<A>>>, StorageError> {
@@ -446,6 +430,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         }
         self.snapshots.install(meta).await?;
         self.adopt(restored, meta.last_log_id).await;
+        self.cluster_version = meta.membership.membership.version();
         self.lineage = Lineage::of(meta);
         if let Some(fence) = fence {
             fence.lift();
@@ -474,6 +459,7 @@ fn content<A: App>(
 struct Access<A: App> {
     snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     of_node: OfNode<A>,
+    skipped: ReplaySource,
 }
 
 #[async_trait]
@@ -500,19 +486,22 @@ impl<A: App> SnapshotAccess<NodeTypes<A>> for Access<A> {
         attach(&self.of_node, &mut state);
         let mut lineage = Lineage::of(&meta);
         lineage.record_entries(entries.runs());
+        let treatment = self.skipped.treatment();
         let applying = APPLY.run(false, move || {
+            if let Err(interruption) = apply_all(&mut sessions, &mut state, &entries, &treatment) {
+                let action = format!("applying entries to snapshot {:?}", meta.name());
+                return Err(StorageError::message(action, interruption.describe("App")));
+            }
             for entry in entries.iter() {
-                apply_in_session(&mut sessions, &mut state, entry);
-                announce_version_of(entry, &mut state);
                 if let EntryPayload::Membership(membership) = &entry.payload {
                     meta.membership = StoredMembership::new(entry.log_id, (**membership).clone());
                 }
                 meta.last_log_id = Some(entry.log_id);
             }
             meta.snapshot_id = lineage.snapshot_id(meta.last_log_id);
-            (content(&meta, sessions, state), meta)
+            Ok((content(&meta, sessions, state), meta))
         });
-        let (write, meta) = applying.await;
+        let (write, meta) = applying.await?;
         snapshots::store(meta.name(), write, None, self.snapshots.sink(&meta)).await?;
         Ok(meta)
     }

@@ -154,17 +154,15 @@ async fn commands_see_version_0_until_the_cluster_version_is_raised() {
 /// The version that the commands of each group see, according to node 1.
 fn versions_of_groups(cluster: &TestCluster<Store<InTables>>, groups: u64) -> Vec<u16> {
     let version_of = |node: &Node<Store<InTables>>, group| {
-        let metrics = node.group(group).unwrap().raft().metrics().borrow().clone();
-        metrics.membership.membership.effective_app_version()
+        Some(node.group(group)?.raft().metrics().borrow().membership.membership.effective_app_version())
     };
-    cluster.look(1, |node| (1..=groups).map(|group| version_of(node, group)).collect()).unwrap()
+    cluster.look(1, |node| (1..=groups).filter_map(|group| version_of(node, group)).collect()).unwrap()
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_groups_follow_the_cluster() {
     let cluster = in_tables(|builder| builder.plan(GroupPlan::new(4, 3))).await;
-    settled(&cluster, |_| true).await;
-    assert_eq!(versions_of_groups(&cluster, 4), [0; 4]);
+    eventually(async || versions_of_groups(&cluster, 4), |versions| *versions == [0; 4]).await;
     raise(&cluster).await;
     eventually(async || versions_of_groups(&cluster, 4), |versions| *versions == [1; 4]).await;
 }

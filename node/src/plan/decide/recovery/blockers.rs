@@ -11,9 +11,11 @@ use super::facts::{GroupFacts, why_not_ready};
 use super::removed;
 use crate::base::sets::named;
 use crate::cluster::node_inventory::{Checked, HeldReplica, NodeInventory};
+use crate::cluster::skip::assessment::describe_stops;
 use crate::host::quarantine::Quarantine;
 use crate::host::role::ReplicaRole;
 use crate::plan::stored::rows::{GroupRow, RecoverySource, Seat};
+use crate::safeguards::failed_commands::StopKind;
 
 /// Why a recovery of the group must not start.
 pub(super) fn before_recovery(facts: &GroupFacts<'_>, row: &GroupRow) -> Option<String> {
@@ -21,6 +23,15 @@ pub(super) fn before_recovery(facts: &GroupFacts<'_>, row: &GroupRow) -> Option<
         .or_else(|| unaccounted_replica(facts, row))
         .or_else(|| running_removed_member(facts, row))
         .or_else(|| unlocated_removed_member(facts, row))
+}
+
+/// Why a recovery neither starts nor continues, if the application has failed on a command. It would only fail again.
+pub(super) fn failed_command(facts: &GroupFacts<'_>) -> Option<String> {
+    let mut stops: Vec<_> = facts.inventory.stops().collect();
+    // A replica that holds a command is running, and can take part in a recovery like any other.
+    stops.retain(|(_, stop)| stop.subject.group == facts.group && stop.kind != StopKind::Held);
+    let reason = describe_stops(stops.into_iter()).into_iter().next()?;
+    Some(format!("{reason}. A recovery never skips a command"))
 }
 
 /// Why a recovery must not give up its `source`, which no longer has a valid claim. It may be running the recreated group.

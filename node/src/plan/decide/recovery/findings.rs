@@ -102,7 +102,11 @@ fn assess(facts: &GroupFacts<'_>, row: &mut GroupRow) -> Assessment {
              the whole cluster",
         );
     }
+    let failed_command = blockers::failed_command(facts);
     if let Some(recovery) = row.recovery_in(facts.cluster) {
+        if let Some(reason) = failed_command {
+            return Assessment::refused(reason);
+        }
         return match progress::assess(facts, row, recovery) {
             Some(assessment) => assessment,
             None => survivors::assess(facts, row),
@@ -114,7 +118,7 @@ fn assess(facts: &GroupFacts<'_>, row: &mut GroupRow) -> Assessment {
     if facts.found_with_id(row.id()).is_some_and(|found| found.has_data() && found.has_majority(|_| true)) {
         return Assessment::new(LostState::HasMajority, "it has a majority");
     }
-    if let Some(reason) = blockers::before_recovery(facts, row) {
+    if let Some(reason) = failed_command.or_else(|| blockers::before_recovery(facts, row)) {
         return Assessment::refused(reason);
     }
     survivors::assess(facts, row)

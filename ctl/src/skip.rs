@@ -1,0 +1,175 @@
+//! `skip-command`: shows a command on which the application fails, and skips it.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use http::Method;
+use openraft_node::LogId;
+use openraft_node::recovery::{FailedCommand, SkipState, failed_command_in, skip_command_in};
+use tokio::time::{Instant, sleep};
+
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::http::Call;
+use crate::options::ClusterOptions;
+use crate::output::OutputOptions;
+use crate::spoken::fit_to_terminal;
+use crate::wire::GROUPS_PATH;
+
+/// The pause between two polls.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Show a command on which the application fails, and skip it.
+///
+/// Use this if a group has stopped because `apply` failed or panicked, and you cannot wait for a build that handles the
+/// command. Without --entry, this only shows the command.
+///
+/// Every voter tries the command once more. It is skipped only if it fails on all of them, and each saves it to a file
+/// first. All other writes are kept.
+#[derive(Args, Debug)]
+pub(crate) struct SkipOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    /// The group that has stopped.
+    #[arg(default_value_t = 0, conflicts_with = "dir")]
+    group: u64,
+    /// Skip the command in this entry, such as T2-N1-57.
+    #[arg(long, value_name = "LOG_ID")]
+    entry: Option<LogId<u64>>,
+    /// Work on the directory of a node that has stopped at a command of group 0. Start the node afterwards.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// How long to wait for the skip. It continues in the background afterwards.
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "entry", conflicts_with = "dir")]
+    wait: u32,
+}
+
+pub(crate) async fn skip(options: SkipOptions) -> Result<(), Failure> {
+    let SkipOptions { cluster, output, group, entry, dir, wait } = options;
+    if let Some(dir) = dir {
+        return in_directory(&dir, entry, output);
+    }
+    let client = cluster.client()?;
+    let Some(log_id) = entry else {
+        let Some(found) = ask(&client, Method::GET, group, None).await? else {
+            let stopped_nodes = if group == 0 { ". For a node that has stopped, pass --dir" } else { "" };
+            return Err(Failure::error(format!(
+                "no replica of group {group} that responds has stopped at a command{stopped_nodes}"
+            )));
+        };
+        return output.show(&found, preview(&found));
+    };
+
+    let deadline = Instant::now() + Duration::from_secs(wait.into());
+    let mut method = Method::POST;
+    loop {
+        let found = ask(&client, method, group, Some(log_id)).await?;
+        let found = found.ok_or_else(|| Failure::error("the node has not described the entry"))?;
+        match found.state {
+            SkipState::Skipped => return report_success(&client, &found, output).await,
+            _ if Instant::now() >= deadline => {
+                let message = format!("the skip continues in the background: {}", found.detail);
+                return Err(Failure::OutcomeUnknown(message));
+            }
+            SkipState::UnderWay => method = Method::GET,
+            // A replica lacks the request, or the group has refused it. Repeating the request settles which.
+            _ => method = Method::POST,
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// A client that has retried outside a session may have left the same command in the log again.
+async fn report_success(
+    client: &Client,
+    found: &FailedCommand,
+    output: OutputOptions,
+) -> Result<(), Failure> {
+    let FailedCommand { group, log_id, detail, .. } = found;
+    let mut text = format!("ok, group {group} has skipped entry {log_id}; {detail}\n");
+    sleep(PAUSE).await;
+    if let Ok(Some(next)) = ask(client, Method::GET, *group, None).await {
+        text += &format!(
+            "The group has now stopped at entry {}. Rerun this command without --entry.\n",
+            next.log_id
+        );
+    }
+    output.show(found, fit_to_terminal(text))
+}
+
+async fn ask(
+    client: &Client,
+    method: Method,
+    group: u64,
+    entry: Option<LogId<u64>>,
+) -> Result<Option<FailedCommand>, Failure> {
+    let query = entry.map(|log_id| format!("?entry={log_id}")).unwrap_or_default();
+    let answered = client.call_anyone(&Call::new(method, format!("{GROUPS_PATH}/{group}/skip{query}"))).await;
+    answered.map_err(|error| error.of_an_earlier_release("skip a command"))?.json("the node responded")
+}
+
+fn in_directory(dir: &Path, entry: Option<LogId<u64>>, output: OutputOptions) -> Result<(), Failure> {
+    let failed = |error| Failure::error(format!("{}: {error}", dir.display()));
+    if let Some(log_id) = entry {
+        let found = skip_command_in(dir, log_id).map_err(failed)?;
+        return output
+            .show(&found, fit_to_terminal(format!("ok, the skip is requested: {}\n", found.detail)));
+    }
+    match failed_command_in(dir).map_err(failed)? {
+        Some(found) => output.show(&found, preview(&found)),
+        None => Err(Failure::error(format!(
+            "{} has no record of a command that failed in group 0",
+            dir.display()
+        ))),
+    }
+}
+
+fn preview(found: &FailedCommand) -> String {
+    let FailedCommand { group, log_id, command, cause, state, detail, .. } = found;
+    let (label, next) = match state {
+        SkipState::Skippable => {
+            ("can be skipped", format!("Nothing was changed. To skip the command, add --entry {log_id}\n"))
+        }
+        SkipState::UnderWay => ("is being skipped", String::new()),
+        SkipState::Skipped => ("was skipped", String::new()),
+        _ => ("cannot be skipped", String::new()),
+    };
+    let verdict = fit_to_terminal(format!("It {label}: {detail}.\n{next}"));
+    format!(
+        "group    {group}\nentry    {log_id}\ncommand  {}\nerror    {}\n\n{verdict}",
+        without_controls(command),
+        without_controls(cause)
+    )
+}
+
+/// A command and its error may contain a client's text, which must not steer the operator's terminal.
+fn without_controls(text: &str) -> String {
+    let mut shown = String::new();
+    for character in text.chars() {
+        if character.is_control() {
+            shown.extend(character.escape_default());
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_preview_shows_control_characters_as_escapes_and_names_the_flag() {
+        let found = serde_json::json!({
+            "group": 2, "log_id": LogId::new(3, 1, 57_u64), "command": "Put(\u{1b}[2J)", "cause": "two\nlines",
+            "state": "skippable", "detail": "the application has failed on voter 1",
+        });
+        let text = preview(&serde_json::from_value(found).unwrap());
+        assert!(text.contains("command  Put(\\u{1b}[2J)\nerror    two\\nlines\n"), "{text}");
+        assert!(text.contains("--entry T3-N1-57"), "{text}");
+    }
+}

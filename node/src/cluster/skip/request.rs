@@ -1,0 +1,64 @@
+//! An operator's calls to see a failed command and to skip it. Any member of the cluster can take them.
+
+use openraft_client::WriteError;
+use openraft_engine::LogId;
+
+use super::assessment::{
+    FailedCommand, SkipState, assess, first_failed_entry, newest_members, recovery_source,
+};
+use super::report::{Members, Reports, gather};
+use crate::host::replica::Replica;
+
+/// See [`RaftNode::failed_command`](crate::RaftNode::failed_command). With `log_id`, this describes that entry, even if no
+/// replica has stopped at it.
+pub(crate) async fn failed_command(
+    node: &Replica,
+    group: u64,
+    log_id: Option<LogId<u64>>,
+) -> Option<FailedCommand> {
+    let reports = reports_of(node, group).await;
+    let log_id = log_id.or_else(|| first_failed_entry(&reports))?;
+    Some(assess(group, log_id, &reports))
+}
+
+/// See [`RaftNode::skip_command`](crate::RaftNode::skip_command).
+pub(crate) async fn skip_command(
+    node: &Replica,
+    group: u64,
+    log_id: LogId<u64>,
+) -> Result<FailedCommand, WriteError> {
+    let mut reports = reports_of(node, group).await;
+    let mut found = assess(group, log_id, &reports);
+    if matches!(found.state, SkipState::Skippable | SkipState::UnderWay) {
+        tracing::warn!(group, %log_id, "asking the replicas to skip a command");
+        let members = members_to_ask(node, log_id, &reports);
+        reports.extend(gather(node, group, &members, Some(log_id)).await);
+        found = assess(group, log_id, &reports);
+    }
+    if found.state == SkipState::Refused {
+        let reason = format!("cannot skip entry {log_id} of group {group}: {}", found.detail);
+        return Err(WriteError::Refused { reason });
+    }
+    Ok(found)
+}
+
+/// Asks all members of the cluster, and then any others that the group has.
+async fn reports_of(node: &Replica, group: u64) -> Reports {
+    let cluster = Members::of(&node.raft.metrics());
+    let mut reports = gather(node, group, &cluster, None).await;
+    let mut others = newest_members(&reports);
+    others.nodes.retain(|id, _| !cluster.nodes.contains_key(id));
+    reports.extend(gather(node, group, &others, None).await);
+    reports
+}
+
+fn members_to_ask(node: &Replica, log_id: LogId<u64>, reports: &Reports) -> Members {
+    let Some(source) = recovery_source(reports, log_id) else { return newest_members(reports) };
+    // A replica that has not started reports no membership.
+    let mut members = Members::of(&node.raft.metrics());
+    members.nodes.retain(|id, _| *id == source);
+    for (store_id, _) in members.nodes.values_mut() {
+        *store_id = reports[&source].store_id;
+    }
+    members
+}

@@ -1,0 +1,86 @@
+//! Shows the command that has stopped a node, and asks the node to skip it at its next start.
+//!
+//! This writes only a request, in a file of its own. The node decides together with the other voters, as for any other skip.
+
+use std::io;
+use std::path::Path;
+
+use openraft_engine::LogId;
+
+use crate::cluster::skip::assessment::{FailedCommand, MAY_BE_A_REPLAY, SkipState, version_refusal};
+use crate::safeguards::failed_commands::record::{Record, Stage, read_records, write_request};
+
+/// Returns the command of group 0 that has stopped the node in `dir`, if there is one. It changes nothing, and blocks.
+///
+/// A node stops together with group 0, so it cannot answer [`RaftNode::failed_command`](crate::RaftNode::failed_command).
+///
+/// # Errors
+/// Fails if the directory or the node's record of failed commands cannot be read.
+pub fn failed_command_in(dir: impl AsRef<Path>) -> io::Result<Option<FailedCommand>> {
+    Ok(last_failure(dir.as_ref())?.as_ref().and_then(describe))
+}
+
+/// Asks the stopped node in `dir` to skip the command at `log_id` in group 0. This call blocks.
+///
+/// At its next start, the node tries the command once more. If it fails, the node stays up, and skips it when every voter
+/// has agreed. See [`RaftNode::skip_command`](crate::RaftNode::skip_command).
+///
+/// # Errors
+/// Fails if the node has not stopped at that entry, if the command cannot be skipped, or if the request cannot be written.
+pub fn skip_command_in(dir: impl AsRef<Path>, log_id: LogId<u64>) -> io::Result<FailedCommand> {
+    let dir = dir.as_ref();
+    let record = last_failure(dir)?.filter(|record| record.subject.log_id == log_id);
+    let Some((record, found)) = record.as_ref().zip(record.as_ref().and_then(describe)) else {
+        return Err(io::Error::other(format!("the node has not stopped at entry {log_id}")));
+    };
+    if found.state == SkipState::Refused {
+        return Err(io::Error::other(format!("cannot skip entry {log_id}: {}", found.detail)));
+    }
+    write_request(dir, record.subject)?;
+    let requested = Record { stage: Stage::Requested, ..record.clone() };
+    Ok(describe(&requested).expect("it has a failure"))
+}
+
+/// The record that changed last is at the end. Those of earlier stores, and of commands that were skipped, come before it.
+fn last_failure(dir: &Path) -> io::Result<Option<Record>> {
+    // A mistyped path must not look like a node without a failure.
+    openraft_adapters::system::fs::list(dir)?;
+    let records = read_records(dir).map_err(io::Error::other)?;
+    Ok(records.into_iter().rfind(|record| record.subject.group == 0 && record.failure.is_some()))
+}
+
+fn describe(record: &Record) -> Option<FailedCommand> {
+    let failure = record.failure.as_ref()?;
+    let (state, detail) = match (&record.stage, version_refusal(0, failure.cluster_version, failure)) {
+        (_, Some(refusal)) => (SkipState::Refused, refusal),
+        (Stage::Failed, None) => (
+            SkipState::Skippable,
+            format!(
+                "it is skipped only if every voter fails on it. A voter that is lost or was removed may have applied \
+                 and acknowledged it. {MAY_BE_A_REPLAY}"
+            ),
+        ),
+        (Stage::Requested | Stage::Agreed(_), None) => (
+            SkipState::UnderWay,
+            "start the node. Do the same on every voter that has stopped, and follow the progress with \
+             `raftctl skip-command 0`"
+                .to_owned(),
+        ),
+        (Stage::Skipped(_) | Stage::Diverged(_), None) => {
+            (SkipState::Skipped, "the group has skipped this command: start the node".to_owned())
+        }
+        (Stage::MustRun, None) => (
+            SkipState::Refused,
+            "a voter has applied this entry, and may have acknowledged it. Run the build that it has"
+                .to_owned(),
+        ),
+    };
+    Some(FailedCommand {
+        group: 0,
+        log_id: record.subject.log_id,
+        command: failure.command.clone(),
+        cause: failure.cause.clone(),
+        state,
+        detail,
+    })
+}

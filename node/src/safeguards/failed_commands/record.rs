@@ -1,0 +1,145 @@
+//! `Record`: how far one replica has come with one failed command, and the files that keep it. All calls block.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use openraft_adapters::system::data_dir::{SET_ASIDE, inherit_owner};
+use openraft_adapters::system::fs::{self, File, Open};
+use openraft_engine::{ClusterVersion, LogId, StoreId};
+use serde::{Deserialize, Serialize};
+
+use super::decision::{Extent, Skip};
+use crate::directory::markers::{read_marker, remove_marker, write_marker};
+
+/// The node's records. Only the node writes this file.
+const RECORDS_FILE: &str = "failed-commands";
+/// The [`Subject`] that an operator wants skipped, written while the node is stopped. The next start reads it.
+const REQUEST_FILE: &str = "skip-request";
+
+/// One command on one replica. A later replica of the group has another store, so it inherits no records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Subject {
+    pub(crate) group: u64,
+    pub(crate) store_id: StoreId,
+    pub(crate) log_id: LogId<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Stage {
+    /// The replica has stopped at the command, and tries it again at its next start.
+    Failed,
+    /// An operator wants it skipped. The replica tries it once more, and agrees if it fails.
+    Requested,
+    /// The replica has failed on it, and holds it until the group decides. Not even another build runs it meanwhile.
+    Agreed(Extent),
+    /// The group has decided to skip it. The record is kept until the entry is purged.
+    Skipped(Extent),
+    /// The group has decided not to, because a voter has run it. Further requests are ignored.
+    MustRun,
+    /// The group has skipped it, but this replica ran it. Its state must be replaced before it serves again.
+    Diverged(Extent),
+}
+
+/// How the application failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Failure {
+    /// The beginning of the command's `Debug` output.
+    pub(crate) command: String,
+    /// The application's error, or the message of its panic.
+    pub(crate) cause: String,
+    /// The group's cluster version at that entry.
+    pub(crate) cluster_version: ClusterVersion,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) subject: Subject,
+    pub(crate) stage: Stage,
+    /// `None` unless this replica has failed on the command.
+    pub(crate) failure: Option<Failure>,
+}
+
+impl Record {
+    /// The skip that the group has decided, as far as this record knows.
+    pub(crate) fn skip(&self) -> Option<Skip> {
+        match &self.stage {
+            Stage::Skipped(extent) | Stage::Diverged(extent) => {
+                Some(Skip { log_id: self.subject.log_id, extent: extent.clone() })
+            }
+            Stage::Failed | Stage::Requested | Stage::Agreed(_) | Stage::MustRun => None,
+        }
+    }
+
+    /// Whether the replica is on its way to skipping the command.
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(self.stage, Stage::Requested | Stage::Agreed(_))
+    }
+}
+
+/// Reads the records in `dir`, and applies an operator's request to them. An error is a message for the operator.
+pub(crate) fn read_records(dir: &Path) -> Result<Vec<Record>, String> {
+    let mut records: Vec<Record> = read_marker(dir, RECORDS_FILE).map(Option::unwrap_or_default).map_err(|cause| {
+        format!(
+            "{} records the commands on which the application has failed, but cannot be read ({cause}): move \
+             that file aside. If you were skipping a command, run `raftctl skip-command` again",
+            dir.join(RECORDS_FILE).display()
+        )
+    })?;
+    let requested: Option<Subject> = read_marker(dir, REQUEST_FILE).map_err(|cause| {
+        format!(
+            "{} cannot be read ({cause}): delete it, and run `raftctl skip-command` again",
+            dir.join(REQUEST_FILE).display()
+        )
+    })?;
+    for record in &mut records {
+        if Some(record.subject) == requested && record.stage == Stage::Failed {
+            record.stage = Stage::Requested;
+        }
+    }
+    Ok(records)
+}
+
+/// Durably replaces the records in `dir`.
+pub(super) fn write_records(dir: &Path, records: &[Record]) -> io::Result<()> {
+    if records.is_empty() {
+        remove_marker(dir, RECORDS_FILE)?;
+        return remove_marker(dir, REQUEST_FILE);
+    }
+    write_marker(dir, RECORDS_FILE, &records)
+}
+
+/// Durably asks the stopped node in `dir` to skip `subject`. The request has no effect without a record of its failure.
+#[cfg(feature = "sled")]
+pub(crate) fn write_request(dir: &Path, subject: Subject) -> io::Result<()> {
+    write_marker(dir, REQUEST_FILE, &subject)
+}
+
+/// The content of the file in which a replica saves a command before it agrees to skip it. The node never reads it.
+#[derive(Serialize)]
+pub(crate) struct SavedCommand {
+    pub(crate) group: u64,
+    pub(crate) entry: String,
+    pub(crate) cause: String,
+    pub(crate) failing: Extent,
+    /// Its whole `Debug` output.
+    pub(crate) command: String,
+    /// Its encoding in the log, in hexadecimal.
+    pub(crate) postcard: String,
+}
+
+/// The name of that file.
+pub(crate) fn saved_command_name(group: u64, log_id: LogId<u64>) -> String {
+    format!("{SET_ASIDE}command-group-{group}-entry-{log_id}.json")
+}
+
+/// Durably writes `saved`, and returns its path.
+pub(super) fn save_command(dir: &Path, subject: Subject, saved: &SavedCommand) -> io::Result<PathBuf> {
+    let path = dir.join(saved_command_name(subject.group, subject.log_id));
+    let mut file = File::private(&path, Open::Emptied)?;
+    inherit_owner(&path);
+    file.write_all(&serde_json::to_vec_pretty(saved)?)?;
+    file.sync_all()?;
+    fs::sync_dir(dir)?;
+    Ok(path)
+}

@@ -1,0 +1,50 @@
+//! Lets `openraft-node` end a *hold*: its state machine waits at an entry, until a later entry says whether to skip it.
+//!
+//! That later entry cannot be applied yet, so it is proposed and read without the state machine.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft_adapters::{Entry, LogIdOf, PlanEdit, RaftLogReader, RaftTypeConfig};
+use openraft_engine::RaftEntry;
+use tokio::sync::oneshot;
+
+use super::Raft;
+use crate::WriteError;
+use crate::inbox::message::{Decision, Proposals};
+use crate::inbox::write_caller::WriteCaller;
+
+/// How many bytes of entries are read at once.
+const READ_BYTES: u64 = 1 << 20;
+
+#[doc(hidden)]
+impl<C: RaftTypeConfig> Raft<C> {
+    /// Like [`change_plan`](Self::change_plan), but only if this node still leads in `term`, and the entry `membership`
+    /// is still its latest membership. A backlog of unapplied entries does not prevent it.
+    ///
+    /// # Errors
+    /// Like [`change_plan`](Self::change_plan). [`WriteError::NotLeader`] if a condition does not hold.
+    pub async fn propose_decision(
+        &self,
+        term: u64,
+        membership: Option<LogIdOf<C>>,
+        edit: PlanEdit,
+        within: Duration,
+    ) -> Result<LogIdOf<C>, WriteError<C>> {
+        let change = PlanEdit::encode(&[edit]);
+        let weight = Entry::<C>::changing_plan(Default::default(), change.clone().into()).size();
+        let proposal = Proposals::Decision(Box::new(Decision { term, membership, change }));
+        let (tx, rx) = oneshot::channel();
+        self.propose(proposal, weight, within, WriteCaller::Opens(tx))?;
+        self.outcome(rx).await
+    }
+
+    /// Reads the first of the entries at `indexes`, which must be durable. Returns their changes of the plan in order, and
+    /// the index at which to continue. `None` if the log cannot be read.
+    pub async fn plan_changes(&self, indexes: Range<u64>) -> Option<(Vec<Bytes>, u64)> {
+        let entries = self.shared.log.upgrade()?.read(indexes, READ_BYTES).await.ok()?;
+        let changes = entries.iter().filter_map(|entry| entry.plan_change().cloned()).collect();
+        Some((changes, entries.end_index()?))
+    }
+}
