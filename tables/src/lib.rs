@@ -73,6 +73,7 @@ pub use rows::Rows;
 pub use span::{KeyRange, Prefix};
 pub use store::{Observer, Store};
 pub use table::{SlottedTable, Table};
+pub use typed::{AddedFields, FieldWriter, Versioned, VersionedTable};
 pub use typed::{AsKey, Deadlines, Feed, Slotted, TableKey, Tick, TypedRange, TypedTable};
 #[doc(hidden)]
 pub use typed::{Clock, FeedPage, Next, OverdueDetector, Ticker};

@@ -6,7 +6,7 @@
 //! `docs/tables.md`.
 //!
 //! On top of those, a [`TypedTable`] has typed keys and values, [`Deadlines`] let keys expire, and a [`Feed`]
-//! serves watches.
+//! serves watches. In a later release, a [`VersionedTable`] adds fields to rows.
 //!
 //! ```
 //! use openraft_node::tables::{Table, TableApp, View, Writer};
@@ -46,7 +46,8 @@ mod store;
 pub use app::TableApp;
 pub use migration::Migration;
 pub use openraft_tables::{
-    AsKey, Deadlines, Error as TableError, ErrorKind as TableErrorKind, Feed, KeyRange, Prefix, Rows, Sizes,
-    Slotted, SlottedTable, Table, TableKey, Tick, TypedRange, TypedTable, View, Writer,
+    AddedFields, AsKey, Deadlines, Error as TableError, ErrorKind as TableErrorKind, Feed, FieldWriter,
+    KeyRange, Prefix, Rows, Sizes, Slotted, SlottedTable, Table, TableKey, Tick, TypedRange, TypedTable,
+    Versioned, VersionedTable, View, Writer,
 };
 pub use store::Store;

@@ -1,6 +1,7 @@
 //! Typed layers over the byte tables. They use only reads and writes that are also available to applications.
 //!
 //! - `key`: the encoding of keys, and ranges of them. `table`: rows with a key type and a value type.
+//! - `versioned`: the encoding of values that gain fields. `versioned_table`: rows with such values.
 //! - `deadlines`: keys that expire. `ticker` is the leader's side of that, and `overdue` notices when it fails.
 //! - `feed`: the events that commands have emitted. `renumbering` moves the last ones after a recovery.
 
@@ -11,6 +12,8 @@ mod overdue;
 mod renumbering;
 mod table;
 mod ticker;
+mod versioned;
+mod versioned_table;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -22,10 +25,12 @@ pub use overdue::OverdueDetector;
 pub(crate) use renumbering::MarkedCommand;
 pub use table::TypedTable;
 pub use ticker::{Next, Ticker};
+pub use versioned::{AddedFields, FieldWriter, Versioned};
+pub use versioned_table::VersionedTable;
 
 use crate::table::checked;
 
-/// A [`TypedTable`], [`Feed`] or [`Deadlines`] that has separate rows for each routing key, like a
+/// A [`TypedTable`], [`VersionedTable`], [`Feed`] or [`Deadlines`] that has separate rows for each routing key, like a
 /// [`SlottedTable`](crate::SlottedTable). Those rows move to other groups with their key.
 ///
 /// ```
@@ -90,5 +95,6 @@ macro_rules! handle {
 
 handle!([T] Slotted<T>, |this| this.0);
 handle!([K, V] TypedTable<'_, K, V>, |this| this.table.name.1);
+handle!([K, V] VersionedTable<'_, K, V>, |this| this.table.name.1);
 handle!([E] Feed<'_, E>, |this| this.table.name.1);
 handle!([K] Deadlines<'_, K>, |this| this.table.name.1);

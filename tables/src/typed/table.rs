@@ -18,8 +18,9 @@ use crate::writer::Writer;
 /// A [`Table`] with [keys](TableKey) of type `K` in their natural order, and values of any serde type `V`.
 ///
 /// Values are encoded with postcard, which stores neither names nor types. So never change `V` once it has
-/// rows, except by adding variants at the end of an enum. Wrap a self-describing value, such as a
-/// `serde_json::Value`, in `Json`.
+/// rows, except by adding variants at the end of an enum. To add a field, turn the table into a
+/// [`VersionedTable`](super::VersionedTable). Wrap a self-describing value, such as a `serde_json::Value`, in
+/// `Json`.
 ///
 /// ```
 /// use openraft_tables::{Error, Pool, Prefix, Store, TypedTable};
@@ -137,7 +138,7 @@ impl<'a, K: TableKey, V: Serialize + DeserializeOwned> TypedTable<'a, K, V> {
     }
 }
 
-struct Ends((Vec<u8>, Option<Vec<u8>>));
+pub(super) struct Ends(pub(super) (Vec<u8>, Option<Vec<u8>>));
 
 impl KeyRange for Ends {
     fn ends(&self) -> (Vec<u8>, Option<Vec<u8>>) {
@@ -176,8 +177,16 @@ pub(super) fn decode<V: DeserializeOwned>(table: Table<'_>, bytes: &[u8]) -> Res
 }
 
 /// Like [`decode`], but the error also names the row.
-fn decode_row<V: DeserializeOwned>(table: Table<'_>, key: &[u8], value: &[u8]) -> Result<V, Error> {
-    decode(table, value).map_err(|error| Error::other(format_args!("{error}. {}", describe_row(table, key))))
+pub(super) fn decode_row<V: DeserializeOwned>(
+    table: Table<'_>,
+    key: &[u8],
+    value: &[u8],
+) -> Result<V, Error> {
+    decode(table, value).map_err(|error| naming_row(&error, table, key))
+}
+
+pub(super) fn naming_row(error: &Error, table: Table<'_>, key: &[u8]) -> Error {
+    Error::other(format_args!("{error}. {}", describe_row(table, key)))
 }
 
 /// A sentence that names a row by the stored bytes of its keys.
@@ -198,7 +207,7 @@ fn quoted(key: &[u8]) -> String {
     format!("\"{}\"… ({} bytes)", key[..MAX_SHOWN_BYTES].escape_ascii(), key.len())
 }
 
-fn unsuitable(table: Table<'_>, verb: &str, expected: &str, cause: &str) -> Error {
+pub(super) fn unsuitable(table: Table<'_>, verb: &str, expected: &str, cause: &str) -> Error {
     Error::other(format_args!(
         "a value in table {} cannot be {verb} as {expected} ({cause}): the type has changed, or does not work with postcard \
          ({NOT_SELF_DESCRIBING})",

@@ -3,6 +3,7 @@
 //! - `model`: random batches, for a store and for a `BTreeMap` beside it. `rig`: a store on a simulated machine.
 //! - `reading`: what views show. `crashes`, `damage`, `full_disk`: faults. `memory`: the budget. `room`: sizes.
 //! - `streams`: export and import. `loading`: the bulk loader. `typed`: typed tables, deadlines and feeds.
+//! - `versioned`: rows that gain fields.
 
 mod crashes;
 mod damage;
@@ -15,6 +16,7 @@ mod rig;
 mod room;
 mod streams;
 mod typed;
+mod versioned;
 
 use std::ops::Range;
 
