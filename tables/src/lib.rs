@@ -26,7 +26,7 @@
 //! - `layer`: the changes that are in memory. `budget` counts their bytes.
 //! - `view`, `rows`: reads, which merge two layers with the file. `writer`: one batch. `bundle`: commands that
 //!   consist of several writes.
-//! - `typed`: typed tables, deadlines and change feeds, on top of those.
+//! - `typed`: typed and versioned tables, backfills, deadlines and change feeds, on top of those.
 //! - `load`: the bulk loader, which appends sorted rows to a `run`.
 //! - `store`: the handle. `shared`: when a layer is frozen, and who waits for what.
 //! - `worker`: flushes and all other work on the file. `rewrite`: copies the rows into a smaller file
@@ -74,9 +74,10 @@ pub use span::{KeyRange, Prefix};
 pub use store::{Observer, Store};
 pub use table::{SlottedTable, Table};
 pub use typed::{AddedFields, FieldWriter, Versioned, VersionedTable};
+pub use typed::{AnyBackfill, Backfill, BackfillStep, SlottedBackfill};
 pub use typed::{AsKey, Deadlines, Feed, Slotted, TableKey, Tick, TypedRange, TypedTable};
 #[doc(hidden)]
-pub use typed::{Clock, FeedPage, Next, OverdueDetector, Ticker};
+pub use typed::{Clock, FeedPage, Next, OverdueDetector, PlannedStep, Survey, Ticker};
 pub use view::{Sizes, View};
 pub use writer::Writer;
 #[doc(hidden)]

@@ -13,6 +13,7 @@ use crate::moving::REMAINDER;
 use crate::span::{Direction, End, Span, after};
 use crate::stream::invalid;
 use crate::table::{Kind, Name, Table, split_key};
+use crate::typed::PLAIN_PROGRESS;
 use crate::view::View;
 
 /// The weight of a row in addition to its size, because many small rows are also slow to move.
@@ -87,7 +88,7 @@ impl View {
     /// If a read fails.
     pub fn plain_table(&self) -> Result<Option<String>, Error> {
         for name in self.0.names() {
-            if name.0 != Kind::Plain || [REMAINDER.name, JOURNAL.name].contains(&name) {
+            if name.0 != Kind::Plain || [REMAINDER.name, JOURNAL.name, PLAIN_PROGRESS.name].contains(&name) {
                 continue;
             }
             if self.has_row(name, Span::ALL)? {

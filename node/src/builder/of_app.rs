@@ -107,6 +107,25 @@ impl<A: TableApp> NodeBuilder<NodeTypes<tables::Store<A>>, OfApp<tables::Store<A
     pub fn expiry(self, command: fn(tables::Tick) -> A::Command) -> Self {
         self.while_leader(move |leader| crate::handle::expiry::run(leader, command))
     }
+
+    /// Has the leader of each group run a [`Backfill`](tables::Backfill) or [`SlottedBackfill`](tables::SlottedBackfill),
+    /// once the group has reached its [application version](Self::app_version). `command` wraps a step in a command, as in
+    /// `.backfill(INDEXING, Command::Backfill)`. Call this on all nodes, once for each backfill.
+    ///
+    /// The leader pauses after each step for as long as the step took. Steps are admitted like the writes of a client, so
+    /// if [`adds_data`](Self::adds_data) includes them, they wait while disks are nearly full. A step that fails or has no
+    /// effect is logged as a warning, and retried at growing intervals of up to a minute.
+    ///
+    /// A finished backfill writes nothing more, unless an unfinished slot arrives. Keep the call in later releases for as
+    /// long as you might restore a backup from before it finished.
+    pub fn backfill(
+        self,
+        backfill: impl Into<tables::AnyBackfill>,
+        command: fn(tables::BackfillStep) -> A::Command,
+    ) -> Self {
+        let backfill = backfill.into();
+        self.while_leader(move |leader| crate::handle::backfill::run(leader, backfill, command))
+    }
 }
 
 #[cfg(feature = "sled")]

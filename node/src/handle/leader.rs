@@ -18,10 +18,14 @@ use crate::base::types::NodeTypes;
 use crate::erased::raft::not_written;
 use crate::host::replica::Replica;
 use crate::plan::local::Planning;
+#[cfg(feature = "sled")]
+use crate::plan::local::guards::serving_replica;
 use crate::routing::Known;
 use crate::safeguards::app_version::AppVersion;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
+#[cfg(feature = "sled")]
+use crate::state::keyed::write_in;
 use crate::state::keyed::{read_by_key, write_once_by_key};
 
 const NEEDS_KEYS: &str =
@@ -219,6 +223,25 @@ impl<A: Protocol> Leader<A> {
         let node = started.wait_for(Option::is_some).await.map_err(|_| Fatal::Stopped)?;
         let node = node.as_ref().and_then(Weak::upgrade).ok_or(Fatal::Stopped)?;
         Ok(node.borrowed())
+    }
+}
+
+#[cfg(feature = "sled")]
+impl<A: Protocol> Leader<A> {
+    /// The application version that the group's next command will see.
+    pub(super) fn effective_app_version(&self) -> u16 {
+        self.raft.metrics().borrow().membership.membership.effective_app_version()
+    }
+
+    /// Writes a command in this group. Unlike with [`write`](Self::write), it is throttled or refused when space is short,
+    /// and may take effect in a later term.
+    pub(super) async fn write_like_a_client(&self, command: A::Command) -> Result<A::Reply, WriteError> {
+        let node = self.node().await.map_err(WriteError::Stopped)?;
+        let replica = match self.group {
+            0 => node,
+            group => serving_replica(&node.host, group).ok_or(WriteError::Stopped(Fatal::Stopped))?,
+        };
+        Ok(Box::pin(write_in::<A>(&replica, None, command)).await?.reply)
     }
 }
 

@@ -3,9 +3,11 @@
 //!
 //! `node`, `group`, `groups` and `leader` are the application's handles. `operating` and `resizing` add the
 //! methods for managing the cluster, `sessions` those for retry tokens, and `on_disk` and `backup` those for a
-//! state on disk. `feeds` and the job in `expiry` need tables. `raft_node` is the underlying handle, for any
-//! state machine.
+//! state on disk. `feeds` and the jobs in `expiry` and `backfill` need tables. `raft_node` is the underlying
+//! handle, for any state machine.
 
+#[cfg(feature = "sled")]
+pub(crate) mod backfill;
 #[cfg(feature = "sled")]
 mod backup;
 #[cfg(feature = "sled")]

@@ -6,7 +6,7 @@
 //! `docs/tables.md`.
 //!
 //! On top of those, a [`TypedTable`] has typed keys and values, [`Deadlines`] let keys expire, and a [`Feed`]
-//! serves watches. In a later release, a [`VersionedTable`] adds fields to rows.
+//! serves watches. In a later release, a [`VersionedTable`] adds fields to rows, and a [`Backfill`] builds a new index.
 //!
 //! ```
 //! use openraft_node::tables::{Table, TableApp, View, Writer};
@@ -46,8 +46,8 @@ mod store;
 pub use app::TableApp;
 pub use migration::Migration;
 pub use openraft_tables::{
-    AddedFields, AsKey, Deadlines, Error as TableError, ErrorKind as TableErrorKind, Feed, FieldWriter,
-    KeyRange, Prefix, Rows, Sizes, Slotted, SlottedTable, Table, TableKey, Tick, TypedRange, TypedTable,
-    Versioned, VersionedTable, View, Writer,
+    AddedFields, AnyBackfill, AsKey, Backfill, BackfillStep, Deadlines, Error as TableError,
+    ErrorKind as TableErrorKind, Feed, FieldWriter, KeyRange, Prefix, Rows, Sizes, Slotted, SlottedBackfill,
+    SlottedTable, Table, TableKey, Tick, TypedRange, TypedTable, Versioned, VersionedTable, View, Writer,
 };
 pub use store::Store;

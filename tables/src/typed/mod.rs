@@ -2,9 +2,12 @@
 //!
 //! - `key`: the encoding of keys, and ranges of them. `table`: rows with a key type and a value type.
 //! - `versioned`: the encoding of values that gain fields. `versioned_table`: rows with such values.
+//! - `backfill`: a resumable pass over the rows of a table. `backfill_steps` has its steps and its progress.
 //! - `deadlines`: keys that expire. `ticker` is the leader's side of that, and `overdue` notices when it fails.
 //! - `feed`: the events that commands have emitted. `renumbering` moves the last ones after a recovery.
 
+mod backfill;
+mod backfill_steps;
 mod deadlines;
 mod feed;
 mod key;
@@ -18,6 +21,9 @@ mod versioned_table;
 use std::fmt;
 use std::marker::PhantomData;
 
+pub use backfill::{Backfill, SlottedBackfill};
+pub(crate) use backfill_steps::PLAIN_PROGRESS;
+pub use backfill_steps::{AnyBackfill, BackfillStep, PlannedStep, Survey};
 pub use deadlines::{Clock, Deadlines, Tick};
 pub use feed::{Feed, FeedPage};
 pub use key::{AsKey, TableKey, TypedRange};
@@ -96,5 +102,7 @@ macro_rules! handle {
 handle!([T] Slotted<T>, |this| this.0);
 handle!([K, V] TypedTable<'_, K, V>, |this| this.table.name.1);
 handle!([K, V] VersionedTable<'_, K, V>, |this| this.table.name.1);
+handle!([K, V] Backfill<K, V>, |this| this.steps.name());
+handle!([K, V] SlottedBackfill<K, V>, |this| this.0.steps.name());
 handle!([E] Feed<'_, E>, |this| this.table.name.1);
 handle!([K] Deadlines<'_, K>, |this| this.table.name.1);

@@ -3,8 +3,9 @@
 //! - `model`: random batches, for a store and for a `BTreeMap` beside it. `rig`: a store on a simulated machine.
 //! - `reading`: what views show. `crashes`, `damage`, `full_disk`: faults. `memory`: the budget. `room`: sizes.
 //! - `streams`: export and import. `loading`: the bulk loader. `typed`: typed tables, deadlines and feeds.
-//! - `versioned`: rows that gain fields.
+//! - `versioned`: rows that gain fields. `backfill`: resumable passes over a table.
 
+mod backfill;
 mod crashes;
 mod damage;
 mod full_disk;
