@@ -8,12 +8,14 @@ mod handlers;
 mod imports;
 mod large;
 mod last_copies;
+mod releases;
 mod removed_replicas;
 mod returns;
 mod rollbacks;
 mod routing;
 pub(crate) mod saved_rows;
 mod second_faults;
+mod shelves;
 mod uncommitted_entries;
 mod unusable_states;
 
