@@ -1,5 +1,6 @@
 //! The leader job that writes the steps of one backfill.
 
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,12 +56,17 @@ pub(crate) async fn run<A: TableApp>(
     let env = leader.env.clone();
     let mut job = Job { leader, backfill, command, finished: SlotSet::default() };
     let mut retry_pause = MIN_RETRY_PAUSE;
+    let mut logged_stall = None;
     loop {
         let applied = job.leader.state.gauges().applied().unwrap_or(0);
         let started = env.now();
-        match job.advance().await {
+        let round = job.advance().await;
+        if round.is_ok() {
+            retry_pause = MIN_RETRY_PAUSE;
+            logged_stall = None;
+        }
+        match round {
             Ok(Round::Stepped) => {
-                retry_pause = MIN_RETRY_PAUSE;
                 env.sleep(env.now().since(started).clamp(MIN_STEP_PAUSE, MAX_STEP_PAUSE)).await;
             }
             Ok(Round::Idle) => {
@@ -70,7 +76,8 @@ pub(crate) async fn run<A: TableApp>(
             Err(reason) => {
                 env.sleep(retry_pause).await;
                 // If the term had ended, this job would have been dropped by now.
-                if retry_pause == MIN_RETRY_PAUSE {
+                if logged_stall != Some(discriminant(&reason)) {
+                    logged_stall = Some(discriminant(&reason));
                     let group = job.leader.group();
                     tracing::warn!(group, backfill = backfill.name(), %reason, "a backfill has stalled");
                 }
