@@ -29,7 +29,8 @@ pub const WALKED: [&str; 16] = [
 ];
 
 /// Pages with blocks that are not walked, and why not.
-pub const NOT_WALKED: [(&str, &str); 7] = [
+pub const NOT_WALKED: [(&str, &str); 8] = [
+    ("docs/changing-a-service.md", "its blocks are parts of examples/inventory, whose tests compare them"),
     ("docs/metadata-service.md", "its blocks are parts of examples/metastore, whose tests compare them"),
     ("docs/replacing-parts.md", "its block has signatures, which a test of the adapters compares"),
     ("docs/state-on-disk.md", "its blocks are parts of examples/lock-service, whose tests compare them"),
