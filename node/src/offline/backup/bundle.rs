@@ -240,7 +240,7 @@ mod tests {
         let table = [
             (b"something else".to_vec(), "it is not an openraft backup".to_owned()),
             (
-                b"openraft backup 4\n".to_vec(),
+                b"openraft backup 9\n".to_vec(),
                 "it was written by a newer release: restore it with that release".to_owned(),
             ),
             (
