@@ -1,5 +1,7 @@
 //! `backup` writes the whole state to one file, and `restore` creates a new cluster from it.
 
+mod partial;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use http::Method;
-use openraft_node::{Backup, GroupInfo, Restore, StateOpener};
+use openraft_node::{Backup, GroupInfo, MissingGroup, Restore, StateOpener};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
@@ -32,8 +34,7 @@ const REPORT_STORED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes a backup, and reads it back before it replaces an earlier file.
 pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
-    let path = if options.stale { wire::STALE_BACKUP_PATH } else { wire::BACKUP_PATH };
-    let call = Call::new(Method::GET, path);
+    let call = Call::new(Method::GET, backup_path(&options));
     let client = options.cluster.client()?;
     let written = download_checked(
         &client,
@@ -43,14 +44,27 @@ pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
         |client, serving| Box::pin(check_includes_groups(client, serving)),
         |new| Box::pin(async move { open(&new).await }),
     );
-    let Some(mut backup) = written.await? else { return Ok(()) };
+    let Some(mut backup) = written.await.map_err(partial::explain_unknown_option)? else {
+        partial::warn_about_stream(&options.leave_out);
+        return Ok(());
+    };
     backup.file = options.file;
     if !backup.is_stale
+        && backup.missing_groups.is_empty()
         && let Some(taken_at) = backup.taken_at
     {
         report_stored(&client, taken_at).await;
     }
     options.output.show(&BackupSummary::of(&backup), describe(&backup))
+}
+
+fn backup_path(options: &BackupOptions) -> String {
+    let path = if options.stale { wire::STALE_BACKUP_PATH } else { wire::BACKUP_PATH };
+    if options.leave_out.is_empty() {
+        return path.to_owned();
+    }
+    let separator = if options.stale { '&' } else { '?' };
+    format!("{path}{separator}leave_out={}", partial::list(&options.leave_out))
 }
 
 /// Reports the backup to one node, for its metrics. Failures are ignored: the backup is valid anyway, and
@@ -200,7 +214,12 @@ fn show_backup(options: &RestoreOptions, backup: &Backup, name: PathBuf) -> Resu
     shown.file = name;
     let mut text = describe(&shown);
     if options.data.is_none() {
-        text += "The backup is intact. To restore it, pass --data, --id and --address.\n";
+        text += if backup.missing_groups.is_empty() {
+            "The backup is intact. To restore it, pass --data, --id and --address.\n"
+        } else {
+            "The groups that it has are intact. To restore them, pass --data, --id, --address\n\
+             and --accept-missing-groups.\n"
+        };
     }
     options.output.show(&BackupSummary::of(&shown), text)
 }
@@ -224,9 +243,10 @@ fn show_node(
     });
     let restored = Restored { id, data, address, cluster };
     let text = format!(
-        "Node {id} is now the only member of a new cluster, in {}.\n{}{}",
+        "Node {id} is now the only member of a new cluster, in {}.\n{}{}{}",
         restored.data.display(),
         advice(&replaces),
+        partial::advice_after_restore(&backup.missing_groups),
         with_final_newline(start(&restored))
     );
     options.output.show(&summary, text)
@@ -287,10 +307,14 @@ struct BackupSummary<'a> {
     stale: bool,
     #[serde(skip_serializing_if = "<[u64]>::is_empty")]
     groups: &'a [u64],
+    #[serde(skip_serializing_if = "<[MissingGroup]>::is_empty")]
+    missing_groups: &'a [MissingGroup],
 }
 
 impl<'a> BackupSummary<'a> {
-    fn of(Backup { file, cluster, last_log_id, bytes, groups, taken_at, is_stale, .. }: &'a Backup) -> Self {
+    fn of(backup: &'a Backup) -> Self {
+        let Backup { file, cluster, last_log_id, bytes, groups, missing_groups, taken_at, is_stale, .. } =
+            backup;
         Self {
             file: file.display().to_string(),
             cluster,
@@ -299,6 +323,7 @@ impl<'a> BackupSummary<'a> {
             taken_at: taken_at.map(utc),
             stale: *is_stale,
             groups,
+            missing_groups,
         }
     }
 }
@@ -314,8 +339,9 @@ fn describe(backup: &Backup) -> String {
              backup is not a single point in time across groups.\n"
         ),
     };
+    let missing = partial::describe(&backup.missing_groups);
     format!(
-        "{}: cluster {cluster:?} up to log index {}, {bytes} bytes{time}\n{of_groups}",
+        "{}: cluster {cluster:?} up to log index {}, {bytes} bytes{time}\n{of_groups}{missing}",
         file.display(),
         last_log_id.index
     )

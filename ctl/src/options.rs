@@ -199,7 +199,8 @@ pub struct HealthOptions {
 /// started, as an application snapshot that other programs cannot read. It is checksummed, readable only by
 /// its owner, and replaces an existing file only once it is complete.
 ///
-/// Every group is included, each saved at a different moment. The backup fails if one is missing.
+/// Every group is included, each saved at a different moment. The backup fails if one is missing, unless
+/// you name it with --leave-out.
 #[derive(Args, Debug)]
 pub struct BackupOptions {
     #[command(flatten)]
@@ -210,6 +211,10 @@ pub struct BackupOptions {
     /// leader.
     #[arg(long)]
     pub(crate) stale: bool,
+    /// Take a partial backup without this group, for example because it has stopped. May be repeated, or be a
+    /// list such as 3,7.
+    #[arg(long, value_name = "GROUP", value_delimiter = ',')]
+    pub(crate) leave_out: Vec<u64>,
     /// The file to write, or - for standard output.
     pub(crate) file: PathBuf,
 }
@@ -242,6 +247,9 @@ pub struct RestoreOptions {
     /// file. `status --json` shows its id. May be repeated.
     #[arg(long, requires = "node", value_name = "CLUSTER_ID", value_parser = parse_cluster_id)]
     pub(crate) replaces: Vec<ClusterId>,
+    /// Restore a partial backup, which was taken with --leave-out. The new cluster lacks the data of those groups.
+    #[arg(long, requires = "node")]
+    pub(crate) accept_missing_groups: bool,
 }
 
 fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
@@ -266,6 +274,9 @@ impl RestoreOptions {
         let mut restore = openraft_node::Restore::new(self.data.as_ref()?, self.id?, self.address.as_ref()?);
         if let Some(name) = &self.name {
             restore = restore.name(name);
+        }
+        if self.accept_missing_groups {
+            restore = restore.accept_missing_groups();
         }
         Some(restore.replacing(&self.replaces))
     }

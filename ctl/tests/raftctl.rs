@@ -319,6 +319,54 @@ async fn no_backup_is_taken_from_a_node_of_the_release_before_that_has_groups() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partial_backup_says_what_it_lacks_and_is_restored_only_with_consent() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, endpoints) = cluster(dir.path()).await;
+    let file = dir.path().join("partial").display().to_string();
+    let data = dir.path().join("restored").display().to_string();
+    for group in [7, 8, 9] {
+        nodes[0].groups().lead(group).await.unwrap();
+    }
+
+    assert!(failed(&endpoints, &["backup", &file, "--leave-out", "0"]).await.contains("cannot be left out"));
+    let taken = done(&endpoints, &["backup", "--leave-out", "7,9", &file]).await;
+    assert!(taken.contains("partial backup") && taken.contains("  group 7\n  group 9\n"), "{taken}");
+    let streamed = raftctl(&endpoints, &["backup", "--stale", "--leave-out", "7", "-"]).await;
+    assert!(streamed.stdout.starts_with(b"openraft backup 4\n"));
+    assert!(text(&streamed.stderr).contains("partial backup"));
+
+    let verified = done(&endpoints, &["restore", &file, "--json"]).await;
+    assert!(verified.contains(r#""groups":[8],"missing_groups":[{"group":7},{"group":9}]"#), "{verified}");
+    let mut restore = vec!["restore", &file, "--data", &data, "--id", "4", "--address", "127.0.0.1:9"];
+    assert!(failed(&endpoints, &restore).await.contains("leaves out groups 7, 9"));
+    assert!(!Path::new(&data).exists());
+    restore.push("--accept-missing-groups");
+    let restored = done(&endpoints, &restore).await;
+    assert!(restored.contains("partial backup") && restored.contains("starts empty"), "{restored}");
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_endpoint_that_cannot_leave_out_groups_is_reported_as_too_old() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("partial").display().to_string();
+    // This is how release 0.5.0 responds.
+    let message = "invalid query `leave_out=7`; use ?stale=true";
+    let body = openraft_node::serde_json::json!({ "error": "bad_query", "message": message });
+    let refuse = async move || (openraft_node::axum::http::StatusCode::BAD_REQUEST, Json(body));
+    let routes = Router::new().route("/node/v1/backup", get(refuse));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let earlier = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move { openraft_node::axum::serve(listener, routes).await });
+
+    let refusal = failed(&earlier, &["backup", &file, "--leave-out", "7"]).await;
+    assert!(refusal.contains("needs release 0.6.0"), "{refusal}");
+    assert!(!Path::new(&file).exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_without_snapshots_is_recovered_whole_unless_the_program_has_none_of_its_own() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, _) = cluster(dir.path()).await;

@@ -18,6 +18,7 @@ pub use crate::cluster::removal::Removal;
 pub use crate::cluster::replacement::Replacement;
 #[cfg(feature = "sled")]
 pub use crate::offline::backup::Restore;
+pub use crate::offline::backup::missing::MissingGroup;
 #[cfg(feature = "sled")]
 pub use crate::offline::backup::origin::BackupOrigin;
 pub use crate::offline::backup::{Backup, BackupError};

@@ -15,6 +15,7 @@ use openraft_client::{Consistency, ReadError};
 use openraft_engine::ClusterId;
 use parking_lot::Mutex;
 
+use super::leaving_out;
 use super::take::backup_up_to;
 use crate::base::sets::{is_quorum, named};
 use crate::cluster::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory, duplicate_number};
@@ -22,6 +23,7 @@ use crate::host::counters::Counters;
 use crate::host::replica::Replica;
 use crate::offline::backup::BackupError;
 use crate::offline::backup::bundle::{self, EMPTY_LINE, Pieces};
+use crate::offline::backup::missing::MissingGroup;
 use crate::plan::driver::slots::hold::Hold;
 use crate::plan::local::guards::serving_replica;
 use crate::plan::local::own_groups::may_have_own_groups;
@@ -53,13 +55,15 @@ impl Inventory {
     }
 
     /// Returns the source of each group, or why a backup would be incomplete. If the cluster `has_own_groups`, an
-    /// unreachable node may have a group that no other node knows about.
+    /// unreachable node may have a group that no other node knows about. The groups in `left_out` need no source.
     pub(crate) fn sources(
         &self,
         consistency: Consistency,
         has_own_groups: bool,
+        left_out: &BTreeSet<u64>,
     ) -> Result<BTreeMap<u64, Source>, String> {
-        let groups = self.live_groups();
+        let mut groups = self.live_groups();
+        groups.retain(|group| !left_out.contains(&group.number));
         let is_stale = consistency == Consistency::Stale;
         if let Some(duplicate) = duplicate_number(&groups) {
             return Err(format!("two groups have the number {duplicate}: destroy one of them first"));
@@ -71,13 +75,15 @@ impl Inventory {
             }
         }
         let required = groups.iter().map(|group| group.number).chain(self.needed_groups());
-        let missing: BTreeSet<u64> = required.filter(|number| !sources.contains_key(number)).collect();
+        let missing: BTreeSet<u64> =
+            required.filter(|number| !sources.contains_key(number) && !left_out.contains(number)).collect();
         if !missing.is_empty() {
             let lacking = if is_stale { "a replica" } else { "a leader and a replica" };
             return Err(format!(
                 "the backup would be missing {}: every group needs {lacking} on a reachable node that runs \
-                 release 0.3.0 or later. Run `raftctl health --cluster` for details",
-                named("group", &missing)
+                 release 0.3.0 or later. Run `raftctl health --cluster` for details. {}",
+                named("group", &missing),
+                leaving_out::advice(missing.union(left_out))
             ));
         }
         let silent = self.unavailable();
@@ -128,13 +134,18 @@ pub(super) struct SourceSearch {
     needs_majority: bool,
     /// A group from an earlier inventory counts too, because its nodes may have become unreachable since.
     has_seen_own_groups: bool,
+    left_out: BTreeSet<u64>,
 }
 
 impl SourceSearch {
     /// `supports_groups` is false for a node that can have only group 0.
     pub(super) fn new(consistency: Consistency, supports_groups: bool) -> Self {
         let needs_majority = consistency != Consistency::Stale && supports_groups;
-        Self { consistency, needs_majority, has_seen_own_groups: false }
+        Self { consistency, needs_majority, has_seen_own_groups: false, left_out: BTreeSet::new() }
+    }
+
+    fn leaving_out(self, left_out: BTreeSet<u64>) -> Self {
+        Self { left_out, ..self }
     }
 
     /// Returns the source of each group, or why a backup cannot start now. `may_have_own_groups` says whether group 0
@@ -145,8 +156,9 @@ impl SourceSearch {
         may_have_own_groups: bool,
     ) -> Result<BTreeMap<u64, Source>, BackupError> {
         self.has_seen_own_groups |= inventory.has_own_groups();
+        leaving_out::check_groups_exist(&self.left_out, inventory)?;
         let sources = inventory
-            .sources(self.consistency, self.has_seen_own_groups || may_have_own_groups)
+            .sources(self.consistency, self.has_seen_own_groups || may_have_own_groups, &self.left_out)
             .map_err(|reason| BackupError::HasGroups { reason })?;
         if self.needs_majority {
             inventory.check_majority().map_err(|reason| ReadError::Unavailable { reason })?;
@@ -161,25 +173,29 @@ pub(crate) fn record_sent(counters: &Counters, env: &Env, taken_at: u64) {
     counters.history.record_event(env.now(), "this node sent a backup");
 }
 
-/// See [`RaftNode::backup`](crate::RaftNode::backup).
+/// See [`RaftNode::backup_leaving_out`](crate::RaftNode::backup_leaving_out).
 pub(crate) fn backup(
     replica: &Replica,
     consistency: Consistency,
+    left_out: BTreeSet<u64>,
 ) -> BoxFuture<'_, Result<Pieces, BackupError>> {
     Box::pin(async move {
+        leaving_out::check_keeps_group_0(&left_out)?;
         let taken_at = unix_seconds();
         // Confirm first, so that the inventory sees the current members and plan.
         let mut confirmed = replica.confirmed(consistency).await?;
-        let hold =
-            Hold::take(replica, consistency).await.map_err(|reason| BackupError::HasGroups { reason })?;
+        let hold = Hold::take(replica, consistency, &left_out)
+            .await
+            .map_err(|reason| BackupError::HasGroups { reason })?;
         if hold.is_some() {
             confirmed = replica.confirmed(consistency).await?;
         }
-        let sources = find_sources(replica, consistency).await?;
+        let sources = find_sources(replica, consistency, &left_out).await?;
+        let missing_groups = leaving_out::describe(replica, &left_out);
         let local = backup_up_to(replica, confirmed, taken_at).await?;
-        let counts_from = if confirmed.is_some() { Some(taken_at) } else { None };
+        let counts_from = if confirmed.is_some() && left_out.is_empty() { Some(taken_at) } else { None };
         if sources.is_empty() {
-            return Ok(record_on_completion(replica, local, counts_from));
+            return Ok(record_on_completion(replica, only_group_0(local, &missing_groups), counts_from));
         }
         let node = replica.borrowed();
         let parts = 1 + sources.len();
@@ -190,8 +206,14 @@ pub(crate) fn backup(
             })
             .chain(check_hold(replica.borrowed(), hold))
             .inspect_err(|error| tracing::warn!(%error, "a backup is incomplete"));
-        Ok(record_on_completion(replica, bundle::encoded(parts, local.chain(others).boxed()), counts_from))
+        let file = bundle::encoded(parts, &missing_groups, local.chain(others).boxed());
+        Ok(record_on_completion(replica, file, counts_from))
     })
+}
+
+/// The file for a backup without other groups. It needs a bundle only to list the missing ones.
+fn only_group_0(pieces: Pieces, missing_groups: &[MissingGroup]) -> Pieces {
+    if missing_groups.is_empty() { pieces } else { bundle::encoded(1, missing_groups, pieces) }
 }
 
 /// A stream that is empty, or yields an error if slots have moved despite the `hold`.
@@ -203,8 +225,8 @@ fn check_hold(node: Replica, hold: Option<Hold>) -> Pieces {
     stream::once(failure).filter_map(futures::future::ready).boxed()
 }
 
-/// Records `pieces` as this node's last backup once they have all been read without an error. A stale backup has
-/// no `taken_at`, and is not recorded.
+/// Records `pieces` as this node's last backup once they have all been read without an error. A stale or partial
+/// backup has no `taken_at`, and is not recorded.
 fn record_on_completion(node: &Replica, pieces: Pieces, taken_at: Option<u64>) -> Pieces {
     let Some(taken_at) = taken_at else { return pieces };
     let initial = (pieces, node.host.counters.clone(), node.host.env.clone());
@@ -222,8 +244,10 @@ fn record_on_completion(node: &Replica, pieces: Pieces, taken_at: Option<u64>) -
 async fn find_sources(
     node: &Replica,
     consistency: Consistency,
+    left_out: &BTreeSet<u64>,
 ) -> Result<BTreeMap<u64, Source>, BackupError> {
-    let mut search = SourceSearch::new(consistency, node.host.groups().is_some());
+    let mut search =
+        SourceSearch::new(consistency, node.host.groups().is_some()).leaving_out(left_out.clone());
     let end = node.host.env.now() + SOURCE_TIMEOUT;
     loop {
         let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
@@ -292,7 +316,7 @@ async fn open_anywhere(
             failed.lock().insert(id);
         }
         if env.now() >= *end.get_or_insert(env.now() + SOURCE_TIMEOUT) {
-            return Err(reason);
+            return Err(format!("{reason}. {}", leaving_out::advice([&group])));
         }
         env.sleep(RETRY_PAUSE).await;
         let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;

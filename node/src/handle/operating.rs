@@ -64,6 +64,18 @@ impl<A: Protocol> Node<A> {
         self.raft_node().backup(consistency).await
     }
 
+    /// Streams a partial backup, without `groups`. See [`RaftNode::backup_leaving_out`].
+    ///
+    /// # Errors
+    /// The same as for [`RaftNode::backup_leaving_out`].
+    pub async fn backup_leaving_out(
+        &self,
+        consistency: Consistency,
+        groups: impl IntoIterator<Item = u64>,
+    ) -> Result<BoxStream<'static, Result<Bytes, StorageError>>, BackupError> {
+        self.raft_node().backup_leaving_out(consistency, groups).await
+    }
+
     /// Changes the cluster's membership. See [`RaftNode::change_members`].
     ///
     /// # Errors

@@ -15,8 +15,9 @@ use crate::base::message::{Address, LeaderRequest, Outcome, removal};
 use crate::base::pipe::CHUNK_BYTES;
 #[cfg(feature = "routes")]
 use crate::http::admin::queries;
-use crate::offline::backup::bundle::{self, read};
+use crate::offline::backup::bundle::{self, Manifest, read};
 use crate::offline::backup::format::{Head, first_lines, framed, last_line};
+use crate::offline::backup::missing::{Completeness, MissingGroup};
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
@@ -43,10 +44,13 @@ const BACKUP: Decoder = Decoder {
 /// Decodes a whole backup, and encodes it again.
 fn backup(input: &[u8]) -> Result<Vec<u8>, String> {
     let mut contents = BTreeMap::<u64, Vec<u8>>::new();
-    let heads = read(input, &mut |head, piece| contents.entry(head.group).or_default().write_all(piece));
-    let heads = heads.map_err(|error| error.to_string())??;
-    Ok(if input.starts_with(b"openraft backup 3") {
-        bundle_of(&heads.iter().map(|head| file_of(head, content_of(&contents, head))).collect::<Vec<_>>())
+    let manifest = read(input, Completeness::Optional, &mut |head, piece| {
+        contents.entry(head.group).or_default().write_all(piece)
+    });
+    let Manifest { heads, missing } = manifest.map_err(|error| error.to_string())??;
+    Ok(if input.starts_with(b"openraft backup 3") || !missing.is_empty() {
+        let parts: Vec<_> = heads.iter().map(|head| file_of(head, content_of(&contents, head))).collect();
+        bundle_of(&parts, &missing)
     } else if input.starts_with(b"openraft backup 2") {
         in_pieces(heads[0].clone(), content_of(&contents, &heads[0]))
     } else {
@@ -58,8 +62,8 @@ fn content_of<'a>(contents: &'a BTreeMap<u64, Vec<u8>>, head: &Head) -> &'a [u8]
     contents.get(&head.group).map_or(&[], Vec::as_slice)
 }
 
-fn bundle_of(parts: &[Vec<u8>]) -> Vec<u8> {
-    let bytes = [bundle::first_lines(parts.len()).into_bytes(), parts.concat()].concat();
+fn bundle_of(parts: &[Vec<u8>], missing: &[MissingGroup]) -> Vec<u8> {
+    let bytes = [bundle::first_lines(parts.len(), missing).into_bytes(), parts.concat()].concat();
     [&bytes, last_line(Sha256::digest(&bytes).into()).as_bytes()].concat()
 }
 
@@ -83,9 +87,13 @@ fn sample(cluster: &str, content: &[u8]) -> Vec<u8> {
 /// Backups that this release writes.
 fn backup_seeds() -> Vec<Vec<u8>> {
     let whole = sample("shop", b"some state");
-    let head = read(&whole[..], &mut |_, _| Ok(())).expect("it is in memory").expect("it is whole").remove(0);
-    let groups = bundle_of(&[whole.clone(), file_of(&Head { group: 7, bytes: 5, ..head.clone() }, b"seven")]);
-    vec![whole, groups, sample("a\n\"b\"", b""), in_pieces(head, b"a state of unknown length")]
+    let manifest = read(&whole[..], Completeness::Required, &mut |_, _| Ok(())).expect("it is in memory");
+    let head = manifest.expect("it is whole").heads.remove(0);
+    let groups =
+        bundle_of(&[whole.clone(), file_of(&Head { group: 7, bytes: 5, ..head.clone() }, b"seven")], &[]);
+    let partial =
+        bundle_of(std::slice::from_ref(&whole), &[MissingGroup { group: 7, slots: Some((5..=9).into()) }]);
+    vec![whole, groups, partial, sample("a\n\"b\"", b""), in_pieces(head, b"a state of unknown length")]
 }
 
 fn in_pieces(head: Head, content: &[u8]) -> Vec<u8> {

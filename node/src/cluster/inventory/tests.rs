@@ -164,7 +164,9 @@ fn a_misfit_in_a_group_is_a_fault_although_the_group_has_a_leader() {
 #[test]
 fn a_backup_takes_every_group_that_has_not_ended_or_is_refused() {
     let groups = |inventory: &Inventory, consistency| {
-        inventory.sources(consistency, inventory.has_own_groups()).map(|all| Vec::from_iter(all.into_keys()))
+        inventory
+            .sources(consistency, inventory.has_own_groups(), &BTreeSet::new())
+            .map(|all| Vec::from_iter(all.into_keys()))
     };
     let refusal = |inventory: Inventory| groups(&inventory, Consistency::Linearizable).unwrap_err();
     let inventory = cluster(2, &[1, 2]).with(7, &[2]).with(8, &[1]);
@@ -193,8 +195,12 @@ fn a_backup_does_not_take_the_groups_of_silent_nodes_for_absent() {
     assert!(cluster(5, &[1, 2]).check_majority().unwrap_err().contains("from nodes 3, 4, 5"));
 
     assert!(!cluster(5, &[1, 2, 3]).has_own_groups());
-    assert_eq!(cluster(5, &[1, 2, 3]).sources(Consistency::Linearizable, false).map(drop), Ok(()));
-    let take = |inventory: Inventory| inventory.sources(Consistency::Linearizable, true).map(drop);
+    assert_eq!(
+        cluster(5, &[1, 2, 3]).sources(Consistency::Linearizable, false, &BTreeSet::new()).map(drop),
+        Ok(())
+    );
+    let take =
+        |inventory: Inventory| inventory.sources(Consistency::Linearizable, true, &BTreeSet::new()).map(drop);
     assert!(take(cluster(5, &[1, 2, 3, 4]).with(7, &[4, 5])).is_err());
     assert!(take(cluster(5, &[1, 2, 3])).unwrap_err().contains("only on nodes 4, 5"));
     let all = || cluster(5, &[1, 2, 3, 4, 5]);

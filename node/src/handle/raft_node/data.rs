@@ -123,6 +123,23 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         &self,
         consistency: Consistency,
     ) -> Result<BoxStream<'static, Result<Bytes, StorageError>>, BackupError> {
-        gather::backup(&self.replica, consistency).await
+        self.backup_leaving_out(consistency, []).await
+    }
+
+    /// Like [`backup`](Self::backup), but leaves out `groups`, so that a stopped group does not keep you from saving the
+    /// others. They are left out even if they are running.
+    ///
+    /// Unless `groups` is empty, the result is a partial backup. It [lists](crate::Backup::missing_groups) the missing
+    /// groups and their slots, is restored only with `Restore::accept_missing_groups`, and does not count as the last backup
+    /// in the metrics. Releases up to 0.5.0 refuse the file.
+    ///
+    /// # Errors
+    /// The same as for [`backup`](Self::backup). Also fails for group 0, and for a group that the cluster does not have.
+    pub async fn backup_leaving_out(
+        &self,
+        consistency: Consistency,
+        groups: impl IntoIterator<Item = u64>,
+    ) -> Result<BoxStream<'static, Result<Bytes, StorageError>>, BackupError> {
+        gather::backup(&self.replica, consistency, groups.into_iter().collect()).await
     }
 }

@@ -274,14 +274,17 @@ pub(super) async fn require_token(
     }
 }
 
-/// Streams a backup of the application's state in all groups.
+/// Streams a backup of the application's state in all groups, except those that the query leaves out.
 pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Response, AdminError> {
-    let BackupQuery { stale, group, group_id } = query(&uri, "?stale=true")?;
+    let BackupQuery { stale, leave_out, group, group_id } =
+        query(&uri, "?stale=true or ?leave_out=GROUP,GROUP")?;
     let node = weak.node()?;
     let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
     let taken = match (group, group_id.map(|id| u128::from_str_radix(&id, 16))) {
-        (None, None) => gather::backup(&node, consistency).await,
-        (Some(group), Some(Ok(id))) => backup_of_group(&node, group, ClusterId(id), consistency).await,
+        (None, None) => gather::backup(&node, consistency, leave_out).await,
+        (Some(group), Some(Ok(id))) if leave_out.is_empty() => {
+            backup_of_group(&node, group, ClusterId(id), consistency).await
+        }
         _ => {
             return Err(AdminError::new(
                 AdminErrorCode::BadQuery,

@@ -72,9 +72,17 @@ pub(super) struct ReplaceQuery {
 pub(super) struct BackupQuery {
     #[serde(default)]
     pub(super) stale: bool,
+    /// Every release refuses a parameter that it does not know, so none ignores this one.
+    #[serde(default, deserialize_with = "comma_separated")]
+    pub(super) leave_out: BTreeSet<u64>,
     /// Another member sets these two to request one group's part of a backup.
     pub(super) group: Option<u64>,
     pub(super) group_id: Option<String>,
+}
+
+fn comma_separated<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<u64>, D::Error> {
+    let list = String::deserialize(deserializer)?;
+    list.split(',').map(|number| number.parse().map_err(serde::de::Error::custom)).collect()
 }
 
 /// The query string of the report that a backup has been stored.

@@ -1,4 +1,4 @@
-//! Writes and reads format 3, which holds the backups of all of a cluster's groups in one file.
+//! Writes and reads formats 3 and 4, which hold the backups of a cluster's groups in one file.
 //!
 //! ```text
 //! openraft backup 3     the format
@@ -9,6 +9,10 @@
 //!
 //! Each part is one group's backup in format 1 or 2, with its own checksum. The parts are ordered by group, starting
 //! with group 0. Empty lines may precede a part: the node sends them as keep-alives while it prepares that part.
+//!
+//! Format 4 is for a partial backup. It differs only in the second line, which also lists the groups that were left out:
+//! `{"parts":2,"missing":[{"group":2,"slots":[[8192,16383]]}]}`. It has its own number because releases up to 0.5.0 would
+//! ignore that list.
 
 use std::io::{self, BufRead, Read};
 
@@ -19,9 +23,15 @@ use openraft_adapters::StorageError;
 use serde::{Deserialize, Serialize};
 
 use super::format::{self, DecodeError, GroupContent, Head, InvalidBackup};
+use super::missing::{Completeness, MissingGroup};
 use crate::base::checksum::Checksum;
 
 const FIRST_LINE: &str = "openraft backup 3\n";
+const FIRST_LINE_PARTIAL: &str = "openraft backup 4\n";
+/// The limit for the second line of format 4. It is enough for a plan with one group per slot.
+const PARTIAL_CONTENTS_BYTES_MAX: u64 = 4 << 20;
+/// The limit for the second line of format 3.
+const CONTENTS_BYTES_MAX: u64 = 16 << 10;
 /// The keep-alive that may precede a part.
 pub(crate) const EMPTY_LINE: Bytes = Bytes::from_static(b"\n");
 
@@ -32,18 +42,38 @@ pub(crate) type Pieces = BoxStream<'static, Result<Bytes, StorageError>>;
 #[derive(Serialize, Deserialize)]
 struct Contents {
     parts: usize,
+    /// Empty in format 3, and never in format 4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    missing: Vec<MissingGroup>,
+}
+
+/// What a verified backup file contains.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Manifest {
+    /// The heads of its groups in ascending order, starting with group 0.
+    pub(crate) heads: Vec<Head>,
+    pub(crate) missing: Vec<MissingGroup>,
+}
+
+impl Manifest {
+    /// The manifest of a backup that has only one group, and leaves out none.
+    pub(super) fn single(head: Head) -> Self {
+        Self { heads: vec![head], missing: Vec::new() }
+    }
 }
 
 /// The two lines before the first part.
-pub(crate) fn first_lines(parts: usize) -> String {
-    let json = serde_json::to_string(&Contents { parts }).expect("a number is JSON");
-    format!("{FIRST_LINE}{json}\n")
+pub(crate) fn first_lines(parts: usize, missing: &[MissingGroup]) -> String {
+    let first_line = if missing.is_empty() { FIRST_LINE } else { FIRST_LINE_PARTIAL };
+    let contents = Contents { parts, missing: missing.to_vec() };
+    let json = serde_json::to_string(&contents).expect("numbers are JSON");
+    format!("{first_line}{json}\n")
 }
 
 /// Streams a bundle. `pieces` are the bytes of all its parts, and `parts` is their number. The stream ends at the first
 /// error in `pieces`, without a checksum.
-pub(crate) fn encoded(parts: usize, pieces: Pieces) -> Pieces {
-    let header = stream::iter([Ok(Bytes::from(first_lines(parts)))]);
+pub(crate) fn encoded(parts: usize, missing: &[MissingGroup], pieces: Pieces) -> Pieces {
+    let header = stream::iter([Ok(Bytes::from(first_lines(parts, missing)))]);
     let encoder = Encoder { pieces: header.chain(pieces).boxed(), hasher: Checksum::default() };
     stream::try_unfold(Some(encoder), next_piece).boxed()
 }
@@ -65,49 +95,73 @@ async fn next_piece(encoder: Option<Encoder>) -> Result<Option<(Bytes, Option<En
     Ok(Some((piece, Some(Encoder { pieces, hasher }))))
 }
 
-/// Reads and verifies a backup file of any format. Returns the heads of its groups in ascending order, starting with
-/// group 0. `content` receives the snapshots before their checksums are verified.
+/// Reads and verifies a backup file of any format. `content` receives the snapshots before their checksums are verified.
 ///
 /// # Errors
 /// The outer error means that `input` or `content` has failed. The inner one says why the file is not a valid backup.
 pub(crate) fn read(
     mut input: impl BufRead,
+    completeness: Completeness,
     content: GroupContent<'_>,
-) -> io::Result<Result<Vec<Head>, String>> {
-    match read_file(&mut input, content) {
-        Ok(heads) => Ok(Ok(heads)),
+) -> io::Result<Result<Manifest, String>> {
+    match read_file(&mut input, completeness, content) {
+        Ok(manifest) => Ok(Ok(manifest)),
         Err(DecodeError::Invalid(reason)) => Ok(Err(reason.to_string())),
         Err(DecodeError::Io(error)) => Err(error),
     }
 }
 
-fn read_file(input: &mut dyn BufRead, content: GroupContent<'_>) -> Result<Vec<Head>, DecodeError> {
+fn read_file(
+    input: &mut dyn BufRead,
+    completeness: Completeness,
+    content: GroupContent<'_>,
+) -> Result<Manifest, DecodeError> {
     let first_line = format::read_first_line(input)?;
-    let heads = if first_line == FIRST_LINE.as_bytes() {
-        read_bundle(HashingReader { input: &mut *input, hasher: Checksum::of(&first_line) }, content)?
+    let is_partial = first_line == FIRST_LINE_PARTIAL.as_bytes();
+    let manifest = if is_partial || first_line == FIRST_LINE.as_bytes() {
+        let mut reader = HashingReader { input: &mut *input, hasher: Checksum::of(&first_line) };
+        let contents = read_contents(&mut reader, is_partial)?;
+        if is_partial && completeness == Completeness::Required {
+            let groups = contents.missing.iter().map(|missing| missing.group).collect();
+            return Err(InvalidBackup::Partial { groups }.into());
+        }
+        read_bundle(reader, contents, content)?
     } else {
-        vec![format::read(&first_line, input, content)?]
+        Manifest::single(format::read(&first_line, input, content)?)
     };
 
     // No checksum covers trailing bytes.
     if !input.fill_buf()?.is_empty() {
         return Err(InvalidBackup::ChecksumMismatch.into());
     }
-    let first_group = heads[0].group;
+    let first_group = manifest.heads[0].group;
     if first_group != 0 {
         return Err(InvalidBackup::GroupZeroMissing { first_group }.into());
     }
-    Ok(heads)
+    Ok(manifest)
 }
 
-/// Reads everything after the first line of a bundle. Returns at least one head.
-fn read_bundle(mut reader: HashingReader<'_>, content: GroupContent<'_>) -> Result<Vec<Head>, DecodeError> {
-    let second_line = format::read_second_line(&mut reader)?;
-    let parts = match serde_json::from_slice(&second_line) {
-        Ok(Contents { parts }) if parts > 0 => parts,
-        _ => return Err(InvalidBackup::CorruptPartCount.into()),
-    };
+/// Reads the second line of a bundle.
+fn read_contents(reader: &mut HashingReader<'_>, is_partial: bool) -> Result<Contents, DecodeError> {
+    let bytes_max = if is_partial { PARTIAL_CONTENTS_BYTES_MAX } else { CONTENTS_BYTES_MAX };
+    let mut second_line = Vec::new();
+    reader.take(bytes_max).read_until(b'\n', &mut second_line)?;
+    let contents: Contents =
+        serde_json::from_slice(&second_line).map_err(|_| InvalidBackup::CorruptPartCount)?;
+    let lists_missing_groups = !contents.missing.is_empty();
+    if contents.parts == 0 || lists_missing_groups != is_partial {
+        return Err(InvalidBackup::CorruptPartCount.into());
+    }
+    Ok(contents)
+}
 
+/// Reads everything after the second line of a bundle. Returns at least one head.
+fn read_bundle(
+    mut reader: HashingReader<'_>,
+    contents: Contents,
+    content: GroupContent<'_>,
+) -> Result<Manifest, DecodeError> {
+    let Contents { parts, missing } = contents;
     let mut heads: Vec<Head> = Vec::new();
     for part in 1..=parts {
         let head = read_part(&mut reader, part, parts, content)?;
@@ -118,7 +172,12 @@ fn read_bundle(mut reader: HashingReader<'_>, content: GroupContent<'_>) -> Resu
     }
     // The last line is not part of the hash, so it is read from the underlying input.
     format::check_last_line(reader.input, reader.hasher)?;
-    Ok(heads)
+    for &MissingGroup { group, .. } in &missing {
+        if heads.binary_search_by_key(&group, |head| head.group).is_ok() {
+            return Err(InvalidBackup::MissingGroupPresent { group }.into());
+        }
+    }
+    Ok(Manifest { heads, missing })
 }
 
 /// Reads the next part, and any keep-alives before it. `part` and `parts` are for the error message.
@@ -220,7 +279,43 @@ mod tests {
     }
 
     fn verify(file: &[u8]) -> Result<Vec<Head>, String> {
-        read(file, &mut |_, _| Ok(())).unwrap()
+        Ok(read(file, Completeness::Optional, &mut |_, _| Ok(())).unwrap()?.heads)
+    }
+
+    fn first_lines(parts: usize) -> String {
+        super::first_lines(parts, &[])
+    }
+
+    #[test]
+    fn only_a_partial_backup_has_format_4_and_it_is_read_only_with_consent() {
+        assert_eq!(first_lines(2), "openraft backup 3\n{\"parts\":2}\n");
+        let missing = vec![
+            MissingGroup { group: 2, slots: Some((5..=9).into()) },
+            MissingGroup { group: 7, slots: None },
+        ];
+        let header = super::first_lines(1, &missing);
+        let contents = r#"{"parts":1,"missing":[{"group":2,"slots":[[5,9]]},{"group":7}]}"#;
+        assert_eq!(header, format!("openraft backup 4\n{contents}\n"));
+
+        let file = with_checksum(&header, &part(&head(0)));
+        let accepted = read(&file[..], Completeness::Optional, &mut |_, _| Ok(())).unwrap();
+        assert_eq!(accepted, Ok(Manifest { heads: vec![head(0)], missing }));
+        let refused = read(&file[..], Completeness::Required, &mut |_, _| panic!("it was read")).unwrap();
+        assert!(refused.unwrap_err().contains("leaves out groups 2, 7"));
+    }
+
+    #[test]
+    fn a_list_of_missing_groups_must_match_the_format_and_the_parts() {
+        let parts = [part(&head(0)), part(&head(7))].concat();
+        let without = |group| super::first_lines(2, &[MissingGroup { group, slots: None }]);
+        let table = [
+            (without(8).replace("backup 4", "backup 3"), "its second line is corrupt"),
+            (first_lines(2).replace("backup 3", "backup 4"), "its second line is corrupt"),
+            (without(7), "it is corrupt: it contains group 7, but lists it as missing"),
+        ];
+        for (header, reason) in table {
+            assert_eq!(verify(&with_checksum(&header, &parts)), Err(reason.to_owned()), "{header}");
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@
 //! Format 2 is for a snapshot whose length is not known in advance, so its head states none. The content is a sequence
 //! of frames: a length in four bytes, little-endian, followed by that many bytes. An empty frame ends it.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read};
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::checksum::Checksum;
 use crate::base::pipe::CHUNK_BYTES;
+use crate::base::sets::named;
 
 /// The first line of format 1.
 const FIRST_LINE_SIZED: &str = "openraft backup 1\n";
@@ -70,7 +72,15 @@ pub(super) enum InvalidBackup {
     ChecksumMismatch,
     #[error("it is only part of a backup: it starts with group {first_group}")]
     GroupZeroMissing { first_group: u64 },
-    /// A bundle does not state a valid number of parts.
+    #[error(
+        "it is a partial backup, which leaves out {}. To restore the rest, pass --accept-missing-groups \
+         (`Restore::accept_missing_groups`)",
+        named("group", groups)
+    )]
+    Partial { groups: BTreeSet<u64> },
+    #[error("it is corrupt: it contains group {group}, but lists it as missing")]
+    MissingGroupPresent { group: u64 },
+    /// A bundle does not state a valid number of parts, or its list of missing groups contradicts its format.
     #[error("its second line is corrupt")]
     CorruptPartCount,
     #[error("it is corrupt: group {group} is out of order")]
@@ -214,7 +224,7 @@ pub(super) fn read_first_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
 }
 
 /// Reads the line of JSON, up to a limit.
-pub(super) fn read_second_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
+fn read_second_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
     let mut second_line = Vec::new();
     input.take(HEAD_BYTES_MAX).read_until(b'\n', &mut second_line)?;
     Ok(second_line)

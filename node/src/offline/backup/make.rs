@@ -9,6 +9,7 @@ use openraft_adapters::{ClientSessions, PlanEdit, PlanTable, UNKNOWN_LENGTH, cod
 use openraft_engine::ClusterVersion;
 
 use super::format::{Head, first_lines, framed, last_line};
+use super::missing::Completeness;
 use super::origin::BackupOrigin;
 use super::{Backup, bundle};
 use crate::base::any_types::AnyTypes;
@@ -66,9 +67,10 @@ impl Backup {
         out: &mut dyn Write,
         change: impl FnOnce(&mut dyn Read, &mut dyn Write) -> Result<(), StateError>,
     ) -> Result<(), StateError> {
-        let [head] = &self.heads[..] else {
+        if !self.groups.is_empty() || !self.missing_groups.is_empty() {
             return Err(StateError::new("cannot rewrite the state of a backup that has groups"));
-        };
+        }
+        let head = &self.heads[0];
         let version = ClusterVersion(head.cluster_version);
         let new_head = Head { bytes: UNKNOWN_LENGTH, ..head.clone() };
         write_backup(out, &new_head, |content| self.write_changed_content(version, content, change))
@@ -83,8 +85,11 @@ impl Backup {
     ) -> Result<(), StateError> {
         let (pipe_reader, mut pipe_writer) = io::pipe()?;
         std::thread::scope(|scope| {
-            let reading = scope
-                .spawn(move || Self::read(self.file.clone(), &mut |_, piece| pipe_writer.write_all(piece)));
+            let reading = scope.spawn(move || {
+                Self::read(self.file.clone(), Completeness::Required, &mut |_, piece| {
+                    pipe_writer.write_all(piece)
+                })
+            });
             // This closes the pipe even if it fails, so the scope never waits for a thread that is blocked on it.
             change_snapshot(version, BufReader::new(pipe_reader), content, change)?;
 
@@ -107,7 +112,7 @@ pub(crate) fn write_groups(
     mut write_state: impl FnMut(u64, &mut dyn Write) -> Result<(), StateError>,
 ) -> Result<(), StateError> {
     let mut bundle = HashingWriter { out, hasher: Checksum::default() };
-    bundle.write_all(bundle::first_lines(plan_edits.len()).as_bytes())?;
+    bundle.write_all(bundle::first_lines(plan_edits.len(), &[]).as_bytes())?;
     for (group, edits) in (0..).zip(plan_edits) {
         let head = Head { group, ..origin.0.clone() };
         let sessions = sessions_with_plan(edits, head.last_log_id.index)?;

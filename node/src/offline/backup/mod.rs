@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `format` | The bytes of one group's backup |
 //! | `bundle` | The backups of several groups in one file |
+//! | `missing` | The groups that a partial backup leaves out |
 //! | `restore` | The public API for restoring |
 //! | `building` | Writes the restored node's store |
 //! | `target` | Moves that store into the node's directory, safely across crashes |
@@ -18,6 +19,7 @@ pub(crate) mod bundle;
 pub(crate) mod format;
 #[cfg(feature = "sled")]
 pub(crate) mod make;
+pub(crate) mod missing;
 #[cfg(feature = "sled")]
 pub(crate) mod origin;
 #[cfg(feature = "sled")]
@@ -37,7 +39,9 @@ use openraft_engine::LogId;
 #[cfg(feature = "sled")]
 use openraft_storage_sled::OpenError;
 
+use self::bundle::Manifest;
 use self::format::{GroupContent, Head};
+use self::missing::{Completeness, MissingGroup};
 #[cfg(feature = "sled")]
 pub use self::restore::Restore;
 use crate::base::pipe::CHUNK_BYTES;
@@ -55,7 +59,8 @@ pub enum BackupError {
         /// The cause of the failure.
         reason: String,
     },
-    /// The cluster has groups, and the backup would or might miss one of them.
+    /// The cluster has groups, and the backup would or might miss one of them, or cannot leave out those that
+    /// were named.
     #[error("{reason}")]
     HasGroups {
         /// Which groups are affected, and which nodes hold them.
@@ -121,6 +126,9 @@ pub struct Backup {
     pub bytes: u64,
     /// The groups in the backup besides group 0, in ascending order. Each was captured at a different moment.
     pub groups: Vec<u64>,
+    /// The groups that were [left out](crate::RaftNode::backup_leaving_out), in ascending order. If there are any, this
+    /// is a partial backup, and restoring it needs `Restore::accept_missing_groups`.
+    pub missing_groups: Vec<MissingGroup>,
     /// Whether the cluster required a token. If so, the restored node needs a token to start, though it may
     /// be a new one.
     pub requires_token: bool,
@@ -157,7 +165,7 @@ impl Backup {
     ) -> Result<Self, BackupError> {
         let file = file.as_ref().to_owned();
         run_blocking(move || {
-            Self::read(file, &mut |_, piece| {
+            Self::read(file, Completeness::Optional, &mut |_, piece| {
                 progress(piece.len());
                 Ok(())
             })
@@ -166,18 +174,24 @@ impl Backup {
     }
 
     /// Like [`open`](Self::open), but also passes the snapshots to `content`, before they are verified. Blocks.
-    fn read(file: PathBuf, content: GroupContent<'_>) -> Result<Self, BackupError> {
-        let result = File::open_uncached(&file)
-            .and_then(|opened| bundle::read(BufReader::with_capacity(CHUNK_BYTES, opened), content));
+    fn read(
+        file: PathBuf,
+        completeness: Completeness,
+        content: GroupContent<'_>,
+    ) -> Result<Self, BackupError> {
+        let result = File::open_uncached(&file).and_then(|opened| {
+            bundle::read(BufReader::with_capacity(CHUNK_BYTES, opened), completeness, content)
+        });
         match result {
-            Ok(Ok(heads)) => Ok(Self::from_heads(file, heads)),
+            Ok(Ok(manifest)) => Ok(Self::from_manifest(file, manifest)),
             Ok(Err(reason)) => Err(BackupError::Damaged { file, reason }),
             Err(source) => Err(BackupError::Io { path: file, source }),
         }
     }
 
-    /// `heads` must not be empty. The first one describes the cluster.
-    fn from_heads(file: PathBuf, heads: Vec<Head>) -> Self {
+    /// The first head describes the cluster.
+    fn from_manifest(file: PathBuf, manifest: Manifest) -> Self {
+        let Manifest { heads, missing } = manifest;
         debug_assert!(
             heads.is_sorted_by(|left, right| left.group < right.group),
             "the groups are not in ascending order: {heads:?}"
@@ -189,6 +203,7 @@ impl Backup {
             last_log_id: first.last_log_id,
             bytes: heads.iter().map(|head| head.bytes).sum(),
             groups: heads[1..].iter().map(|head| head.group).collect(),
+            missing_groups: missing,
             requires_token: first.requires_token,
             app_version: first.app_version,
             taken_at: first.taken_at,

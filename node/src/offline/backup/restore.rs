@@ -13,7 +13,9 @@ use openraft_adapters::system::fs::{self, Entry};
 use openraft_engine::{ClusterId, ClusterVersion};
 
 use super::building::{self, Source};
+use super::bundle::Manifest;
 use super::format::{GroupContent, Head};
+use super::missing::Completeness;
 use super::origin::BackupOrigin;
 use super::target::Target;
 use super::{Backup, BackupError, run_blocking};
@@ -54,6 +56,7 @@ pub struct Restore {
     pub(super) name: Option<String>,
     /// The clusters to replace in addition to those that the backup lists.
     also_replaced: Vec<ClusterId>,
+    completeness: Completeness,
     pub(super) opener: Option<StateOpener>,
     pub(super) progress: Arc<dyn Fn(usize) + Send + Sync>,
 }
@@ -74,6 +77,7 @@ impl Restore {
             address: address.into(),
             name: None,
             also_replaced: Vec::new(),
+            completeness: Completeness::Required,
             opener: None,
             progress: Arc::new(|_| ()),
         }
@@ -92,6 +96,15 @@ impl Restore {
         Self { also_replaced: others.to_vec(), ..self }
     }
 
+    /// Accepts a backup that [leaves out groups](Backup::missing_groups). By default, such a file is refused.
+    ///
+    /// A missing group of the plan stays down, and its slots are refused, until
+    /// [`recover_groups`](crate::RaftNode::recover_groups) restarts it empty. A missing group outside the plan does not
+    /// exist in the new cluster, so [`Groups::lead`](crate::Groups::lead) creates an empty one.
+    pub fn accept_missing_groups(self) -> Self {
+        Self { completeness: Completeness::Optional, ..self }
+    }
+
     /// Loads the data straight into the on-disk states that `opener` creates, so the node starts at once. Otherwise the
     /// data is stored as snapshots, which the node loads at its first start; an on-disk state then needs twice the space.
     ///
@@ -108,11 +121,12 @@ impl Restore {
     /// Restores all groups in the backup `file`, which may be a pipe. Returns what the file contained.
     ///
     /// # Errors
-    /// Like [`Backup::open`]. Also fails if the directory is not empty or cannot be written, or if the application
-    /// rejects the data.
+    /// Like [`Backup::open`]. Also fails if the directory is not empty or cannot be written, if the application
+    /// rejects the data, or if the backup is partial and that was not [accepted](Self::accept_missing_groups).
     pub async fn read_backup(self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
         let file = file.as_ref().to_owned();
-        self.run(Box::new(move |content| Backup::read(file, content))).await
+        let completeness = self.completeness;
+        self.run(Box::new(move |content| Backup::read(file, completeness, content))).await
     }
 
     /// Restores a state that was saved at `origin` in a format of your own, or that comes from
@@ -183,7 +197,7 @@ fn stream_state(
     let mut out = BufWriter::with_capacity(CHUNK_BYTES, ContentWriter { head: &head, content, bytes: 0 });
     write_group(&mut out, &head, state).map_err(|error| BackupError::State { reason: error.to_string() })?;
     let head_with_length = Head { bytes: out.get_ref().bytes, ..head.clone() };
-    Ok(Backup::from_heads(PathBuf::new(), vec![head_with_length]))
+    Ok(Backup::from_manifest(PathBuf::new(), Manifest::single(head_with_length)))
 }
 
 fn write_group(
@@ -243,8 +257,9 @@ impl Backup {
     /// [`Restore`] explains the arguments, and is faster because it reads the file only once.
     ///
     /// # Errors
-    /// Fails if the directory is not empty or cannot be written, or if the file has changed since it was
-    /// opened. Anything that the call created is then removed.
+    /// Fails if the directory is not empty or cannot be written, if the file has changed since it was
+    /// opened, or if the backup is [partial](Restore::accept_missing_groups). Anything that the call created is then
+    /// removed.
     ///
     /// # Cancellation
     /// Cancelling has the same effect as a crash: no node will start on a half-restored directory. Repeat the
@@ -290,7 +305,7 @@ impl Backup {
 
     /// The [`Source`] of [`restore`](Self::restore). Fails if the file is no longer the backup that was opened. Blocks.
     fn read_again(&self, content: GroupContent<'_>) -> Result<Self, BackupError> {
-        let current = Self::read(self.file.clone(), content)?;
+        let current = Self::read(self.file.clone(), Completeness::Required, content)?;
         if current != *self {
             return Err(self.cannot_restore(
                 "the file was replaced by another backup after it was checked: run the restore again",

@@ -8,6 +8,7 @@ mod handlers;
 mod imports;
 mod large;
 mod last_copies;
+mod partial_backups;
 mod removed_replicas;
 mod returns;
 mod rollbacks;

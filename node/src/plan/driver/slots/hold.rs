@@ -6,6 +6,7 @@
 //! The hold only spares the backup a failure. Safety comes from [`Hold::check`], which verifies at the end that no slot has
 //! moved.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -100,8 +101,13 @@ struct ServingTarget {
 }
 
 impl Hold {
-    /// Holds the slots, and waits for the active move. Returns `None` if no slot can move in this cluster.
-    pub(crate) async fn take(node: &Replica, consistency: Consistency) -> Result<Option<Self>, String> {
+    /// Holds the slots, and waits for the active move. Returns `None` if no slot can move in this cluster. `left_out`
+    /// has the groups that the backup will not contain.
+    pub(crate) async fn take(
+        node: &Replica,
+        consistency: Consistency,
+        left_out: &BTreeSet<u64>,
+    ) -> Result<Option<Self>, String> {
         if node.group().is_some() || !routes_by_key(node) {
             return Ok(None);
         }
@@ -130,9 +136,13 @@ impl Hold {
             } else if is_stale {
                 // A stale backup is meant for a cluster that cannot finish the move. A restore gives the slots to one side.
                 break status;
+            } else if left_out.contains(&owner) || left_out.contains(&moving.to) {
+                // The move may be stuck on a stopped group. The backup lists its slots among those of that group.
+                break status;
             } else {
                 return Err(format!(
-                    "slots {} are still moving from group {} to group {}. `raftctl groups resize` shows why",
+                    "slots {} are still moving from group {} to group {}. `raftctl groups resize` shows why. \
+                     If one of these groups has stopped, name it with --leave-out to save the others",
                     moving.slots(),
                     moving.from,
                     moving.to
