@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod golden;
+mod simulated;
 
 #[allow(unreachable_pub, reason = "generated code")]
 mod proto {

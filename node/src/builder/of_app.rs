@@ -333,6 +333,13 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
+    /// Undoes [`fence_differing_states`](Self::fence_differing_states), so that a test can see a diverged state.
+    #[cfg(feature = "testing")]
+    pub(crate) fn without_fences(mut self) -> Self {
+        self.settings.fences = false;
+        self
+    }
+
     /// Admits a node only if `is_expected` returns `true` for its id. Use the same function on all nodes, and
     /// have it read the state with [`Consistency::Linearizable`](crate::Consistency::Linearizable).
     ///

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long it waits before it fails the test.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-type Builder<A> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
+pub(super) type Builder<A> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
 type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
 
 /// A test cluster for your [`App`] or [`DiskApp`], with real [`Node`]s and [`Client`]s on simulated machines.
@@ -58,6 +58,8 @@ type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
 /// # }
 /// ```
 ///
+/// To test faults and an upgrade with one call, use [`UpgradeTest`](crate::UpgradeTest).
+///
 /// The handle is cheap to clone. Using a new node id creates a new machine. The simulation has these limits:
 ///
 /// - Files, sockets, threads and `tokio::spawn` tasks in your own code are not simulated, and survive a
@@ -84,6 +86,16 @@ struct Machines<A: Protocol> {
     create: Arc<dyn Fn(u64) -> Builder<A> + Send + Sync>,
     build: Build<A>,
     nodes: Mutex<BTreeMap<u64, Place<A>>>,
+    clients: Machine,
+    /// False if the machines belong to another cluster, and so must keep running when this one is dropped.
+    owns_machines: bool,
+}
+
+/// The machines of a cluster, without the application's types.
+pub(super) struct Site {
+    pub(super) world: World,
+    /// By node id.
+    pub(super) machines: BTreeMap<u64, Machine>,
     clients: Machine,
 }
 
@@ -204,6 +216,30 @@ impl<A: Protocol> TestCluster<A> {
             create: Arc::new(create),
             build: Arc::new(build),
             nodes: Mutex::new(nodes),
+            owns_machines: true,
+        }))
+    }
+
+    /// Returns the machines of this cluster, so that another release of the application can run on them.
+    pub(super) fn site(&self) -> Site {
+        let machines = self.0.nodes.lock().iter().map(|(id, place)| (*id, place.machine.clone())).collect();
+        Site { world: self.0.world.clone(), machines, clients: self.0.clients.clone() }
+    }
+
+    /// A cluster on the machines of another one, all of which must be founders. Starting a node ends whatever its machine
+    /// was running.
+    pub(super) fn borrowing(site: Site, create: impl Fn(u64) -> Builder<A> + Send + Sync + 'static) -> Self {
+        let nodes: BTreeMap<_, _> =
+            site.machines.into_iter().map(|(id, machine)| (id, Place::on(machine, false))).collect();
+        let founders = nodes.iter().map(|(id, place)| (*id, place.address().to_string())).collect();
+        Self(Arc::new(Machines {
+            clients: site.clients,
+            world: site.world,
+            founders,
+            create: Arc::new(create),
+            build: Arc::new(|_, builder| builder),
+            nodes: Mutex::new(nodes),
+            owns_machines: false,
         }))
     }
 
@@ -424,7 +460,11 @@ impl<A: Protocol> TestCluster<A> {
 
 impl<A: Protocol> Place<A> {
     fn new(world: &World, joins: bool) -> Self {
-        Self { machine: world.machine(), joins, incarnation: Arc::new(Incarnation::new()), program: None }
+        Self::on(world.machine(), joins)
+    }
+
+    fn on(machine: Machine, joins: bool) -> Self {
+        Self { machine, joins, incarnation: Arc::new(Incarnation::new()), program: None }
     }
 
     fn address(&self) -> SocketAddr {
@@ -473,6 +513,9 @@ impl<A: Protocol> Incarnation<A> {
 
 impl<A: Protocol> Drop for Machines<A> {
     fn drop(&mut self) {
+        if !self.owns_machines {
+            return;
+        }
         self.clients.kill();
         self.nodes.lock().values().for_each(|place| place.machine.kill());
         let panics = self.world.take_panics();

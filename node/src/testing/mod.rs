@@ -9,3 +9,5 @@ pub mod fuzzing;
 mod golden;
 #[cfg(feature = "testing")]
 pub(crate) mod suite;
+#[cfg(feature = "testing")]
+pub(crate) mod upgrade;

@@ -24,6 +24,7 @@ mod rolled_back_volumes;
 mod services;
 mod slots;
 mod tools;
+mod upgrade_tests;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

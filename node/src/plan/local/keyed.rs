@@ -119,6 +119,12 @@ impl Planning {
         self.keyed.is_some() && self.has_plan()
     }
 
+    /// Whether the application has what a resize needs: a plan, keys and tables.
+    #[cfg(feature = "testing")]
+    pub(crate) fn can_move_slots(&self) -> bool {
+        self.has_plan() && self.keyed.as_ref().is_some_and(|keyed| keyed.has_tables(0))
+    }
+
     /// Whether a plan has started, or the application asks for one.
     pub(crate) fn has_plan(&self) -> bool {
         self.settings.configured_plan.is_some() || self.tables.table(0).get(LAYOUT).is_some()
