@@ -20,6 +20,7 @@ pub use crate::cluster::replacement::Replacement;
 pub use crate::cluster::skip::assessment::{FailedCommand, SkipState};
 #[cfg(feature = "sled")]
 pub use crate::offline::backup::Restore;
+pub use crate::offline::backup::missing::MissingGroup;
 #[cfg(feature = "sled")]
 pub use crate::offline::backup::origin::BackupOrigin;
 pub use crate::offline::backup::{Backup, BackupError};

@@ -25,6 +25,7 @@ mod services;
 mod skips;
 mod slots;
 mod tools;
+mod upgrade_tests;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

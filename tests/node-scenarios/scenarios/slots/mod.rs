@@ -10,6 +10,7 @@ mod imports;
 mod large;
 mod last_copies;
 mod releases;
+mod partial_backups;
 mod removed_replicas;
 mod returns;
 mod rollbacks;
