@@ -16,8 +16,8 @@ impl Writer {
     /// Call this before each write of a command that bundles the writes of several clients. If it returns `false`, an
     /// operator has skipped that write: leave it out, and report it as failed in your reply.
     ///
-    /// If such a command fails, the failure is blamed on the write that began last. `raftctl skip` then skips only the
-    /// failing writes. Without these calls, it skips the whole command.
+    /// If such a command fails, the failure is blamed on the write that began last. `raftctl skip-command` then skips only
+    /// the failing writes. Without these calls, it skips the whole command.
     #[must_use = "a skipped write must be left out"]
     pub fn begin_bundled_write(&mut self) -> bool {
         let number = self.bundle.next;
