@@ -112,7 +112,7 @@ pub(crate) enum Tree {
     },
     RecoverGroups(RecoverGroupsOptions),
     Discard(DiscardOptions),
-    SkipCommand(SkipOptions),
+    SkipCommand(Box<SkipOptions>),
     ResumeCluster(ResumeOptions),
     Drain(DrainOptions),
     RequireToken(RequireTokenOptions),
@@ -200,7 +200,7 @@ impl Tree {
             Self::Report(options) => report::report(program.name, options).await,
             Self::RecoverGroups(options) => recover_groups::recover_groups(options).await,
             Self::Discard(options) => discard::discard(options).await,
-            Self::SkipCommand(options) => skip::skip(options).await,
+            Self::SkipCommand(options) => skip::skip(*options).await,
         }
     }
 }

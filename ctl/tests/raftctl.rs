@@ -3,6 +3,7 @@
 // Real processes keep real time.
 
 mod recover_advice;
+mod skip_command;
 
 use std::path::Path;
 use std::process::Output;
@@ -603,6 +604,9 @@ async fn a_node_can_stop_only_while_the_others_are_a_majority() {
 
 const NAMES: SlottedTable = Table::slotted("names");
 
+/// `apply` stores this name, and then fails.
+const FAILING_NAME: &str = "unlucky";
+
 /// A set of names, each of which is its own key.
 struct Register;
 
@@ -620,6 +624,9 @@ impl Protocol for Register {
 impl TableApp for Register {
     fn apply(&self, tables: &mut Writer, _: LogId<u64>, name: &Self::Command) -> Result<(), StateError> {
         tables.put(NAMES.of(name), "known", "yes");
+        if name == FAILING_NAME {
+            return Err(StateError::new("the name is reserved"));
+        }
         Ok(())
     }
 

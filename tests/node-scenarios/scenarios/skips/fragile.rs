@@ -1,4 +1,4 @@
-//! Two applications that fail on certain names, unless their node runs the fixed build.
+//! Applications that fail on certain names, unless their node runs the fixed build.
 //!
 //! A command appends names to a list. It fails only after it has written, so a skip must undo that.
 
@@ -23,7 +23,7 @@ pub(super) enum Append {
 }
 
 impl Append {
-    fn names(&self) -> &[u64] {
+    pub(super) fn names(&self) -> &[u64] {
         match self {
             Self::One(name) => std::slice::from_ref(name),
             Self::Bundle(names) => names,
@@ -45,7 +45,7 @@ impl Builds {
         }
     }
 
-    fn is_fixed(&self, id: u64) -> bool {
+    pub(super) fn is_fixed(&self, id: u64) -> bool {
         self.0.lock().unwrap().contains(&id)
     }
 }

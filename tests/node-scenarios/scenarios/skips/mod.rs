@@ -1,5 +1,6 @@
 //! Commands on which the application fails, and how an operator gets a group past them.
 
+mod database;
 mod fragile;
 mod seeded;
 mod site;
@@ -12,6 +13,7 @@ use openraft_node::{
     Survivor, TestCluster,
 };
 
+use self::database::{APP_VERSION, InDatabase};
 use self::fragile::{Append, FAILS, Fragile, InMemory, InTables, PANICS};
 use self::site::{Site, eventually};
 use crate::SECOND;
@@ -94,6 +96,24 @@ async fn a_skip_keeps_all_other_writes_refuses_a_retry_and_outlasts_a_fixed_buil
     check_skip_in_a_planned_group::<InTables>(FAILS).await;
     check_skip_in_a_planned_group::<InTables>(PANICS).await;
     check_skip_in_a_planned_group::<InMemory>(PANICS).await;
+    check_skip_in_a_planned_group::<InDatabase>(FAILS).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_own_database_replays_each_command_at_its_version_around_a_skip() {
+    let site = Site::<InDatabase>::planned(1).await;
+    site.write(Append::One(APP_VERSION)).await.unwrap();
+    let raise = async |node: Node<InDatabase>| node.raise_app_version(None).await;
+    assert_eq!(site.cluster.on(1, raise).await.unwrap().unwrap(), 1);
+    sleep(5 * SECOND).await;
+    site.write(Append::One(APP_VERSION)).await.unwrap();
+
+    site.poison(Append::Bundle(vec![APP_VERSION, FAILS])).await;
+    site.skip(1, site.preview(1).await.log_id).await;
+    site.write(Append::One(APP_VERSION)).await.unwrap();
+    site.expect_on(1..=3, &[1, 0, 1, 1]).await;
+    site.deploy_fix(1..=3);
+    site.expect_on(1..=3, &[1, 0, 1, 1]).await;
 }
 
 #[tokio::test(start_paused = true)]
