@@ -355,7 +355,7 @@ async fn an_endpoint_that_cannot_leave_out_groups_is_reported_as_too_old() {
     let file = dir.path().join("partial").display().to_string();
     // This is how release 0.5.0 responds.
     let message = "invalid query `leave_out=7`; use ?stale=true";
-    let body = openraft_node::serde_json::json!({ "error": "bad_query", "message": message });
+    let body = openraft_node::serde_json::json!({ "code": "bad_query", "message": message });
     let refuse = async move || (openraft_node::axum::http::StatusCode::BAD_REQUEST, Json(body));
     let routes = Router::new().route("/node/v1/backup", get(refuse));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

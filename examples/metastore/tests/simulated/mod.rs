@@ -47,7 +47,7 @@ fn replicas_stay_identical_and_no_id_is_issued_twice_through_faults_and_restarts
         |id, dir| Node::builder_on_tables(id, dir, |_| Metadata).expiry(Command::Tick),
         move |node, turn| workload(node, turn, issued_in_workload.clone()),
     );
-    let outcome = UpgradeTest::new(release).run_then(1, async |cluster| {
+    let outcome = UpgradeTest::new(release).turns_per_step(4).run_then(1, async |cluster| {
         cluster.on(1, async |node| node.write_once(next_id()).await).await.unwrap().unwrap()
     });
     let next = outcome.unwrap();
