@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use http::Method;
 use openraft_node::LogId;
-use openraft_node::recovery::{FailedCommand, SkipState, failed_command_in, skip_command_in};
+use openraft_node::recovery::{FailedCommand, SkipRequest, SkipState, failed_command_in, skip_command_in};
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
@@ -39,6 +39,9 @@ pub(crate) struct SkipOptions {
     /// Skip the command in this entry, such as T2-N1-57.
     #[arg(long, value_name = "LOG_ID")]
     entry: Option<LogId<u64>>,
+    /// Skip it even if an earlier build may have applied and acknowledged it.
+    #[arg(long, requires = "entry")]
+    accept_loss: bool,
     /// Work on the directory of a node that has stopped at a command of group 0. Start the node afterwards.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -48,13 +51,13 @@ pub(crate) struct SkipOptions {
 }
 
 pub(crate) async fn skip(options: SkipOptions) -> Result<(), Failure> {
-    let SkipOptions { cluster, output, group, entry, dir, wait } = options;
+    let SkipOptions { cluster, output, group, entry, accept_loss, dir, wait } = options;
     if let Some(dir) = dir {
-        return in_directory(&dir, entry, output);
+        return in_directory(&dir, entry, accept_loss, output);
     }
     let client = cluster.client()?;
     let Some(log_id) = entry else {
-        let Some(found) = ask(&client, Method::GET, group, None).await? else {
+        let Some(found) = ask(&client, Method::GET, group, "").await? else {
             let stopped_nodes = if group == 0 { ". For a node that has stopped, pass --dir" } else { "" };
             return Err(Failure::error(format!(
                 "no replica of group {group} that responds has stopped at a command{stopped_nodes}"
@@ -63,10 +66,11 @@ pub(crate) async fn skip(options: SkipOptions) -> Result<(), Failure> {
         return output.show(&found, preview(&found));
     };
 
+    let query = format!("?entry={log_id}&accept_loss={accept_loss}");
     let deadline = Instant::now() + Duration::from_secs(wait.into());
     let mut method = Method::POST;
     loop {
-        let found = ask(&client, method, group, Some(log_id)).await?;
+        let found = ask(&client, method, group, &query).await?;
         let found = found.ok_or_else(|| Failure::error("the node has not described the entry"))?;
         match found.state {
             SkipState::Skipped => return report_success(&client, &found, output).await,
@@ -74,7 +78,7 @@ pub(crate) async fn skip(options: SkipOptions) -> Result<(), Failure> {
                 let message = format!("the skip continues in the background: {}", found.detail);
                 return Err(Failure::OutcomeUnknown(message));
             }
-            SkipState::UnderWay => method = Method::GET,
+            SkipState::UnderWay if !found.may_be_acknowledged => method = Method::GET,
             // A replica lacks the request, or the group has refused it. Repeating the request settles which.
             _ => method = Method::POST,
         }
@@ -91,7 +95,7 @@ async fn report_success(
     let FailedCommand { group, log_id, detail, .. } = found;
     let mut text = format!("ok, group {group} has skipped entry {log_id}; {detail}\n");
     sleep(PAUSE).await;
-    if let Ok(Some(next)) = ask(client, Method::GET, *group, None).await {
+    if let Ok(Some(next)) = ask(client, Method::GET, *group, "").await {
         text += &format!(
             "The group has now stopped at entry {}. Rerun this command without --entry.\n",
             next.log_id
@@ -104,17 +108,22 @@ async fn ask(
     client: &Client,
     method: Method,
     group: u64,
-    entry: Option<LogId<u64>>,
+    query: &str,
 ) -> Result<Option<FailedCommand>, Failure> {
-    let query = entry.map(|log_id| format!("?entry={log_id}")).unwrap_or_default();
     let answered = client.call_anyone(&Call::new(method, format!("{GROUPS_PATH}/{group}/skip{query}"))).await;
     answered.map_err(|error| error.of_an_earlier_release("skip a command"))?.json("the node responded")
 }
 
-fn in_directory(dir: &Path, entry: Option<LogId<u64>>, output: OutputOptions) -> Result<(), Failure> {
+fn in_directory(
+    dir: &Path,
+    entry: Option<LogId<u64>>,
+    accept_loss: bool,
+    output: OutputOptions,
+) -> Result<(), Failure> {
     let failed = |error| Failure::error(format!("{}: {error}", dir.display()));
     if let Some(log_id) = entry {
-        let found = skip_command_in(dir, log_id).map_err(failed)?;
+        let request = if accept_loss { SkipRequest::accepting_loss(log_id) } else { log_id.into() };
+        let found = skip_command_in(dir, request).map_err(failed)?;
         return output
             .show(&found, fit_to_terminal(format!("ok, the skip is requested: {}\n", found.detail)));
     }
@@ -166,7 +175,7 @@ mod tests {
     fn a_preview_shows_control_characters_as_escapes_and_names_the_flag() {
         let found = serde_json::json!({
             "group": 2, "log_id": LogId::new(3, 1, 57_u64), "command": "Put(\u{1b}[2J)", "cause": "two\nlines",
-            "state": "skippable", "detail": "the application has failed on voter 1",
+            "state": "skippable", "may_be_acknowledged": false, "detail": "the application has failed on voter 1",
         });
         let text = preview(&serde_json::from_value(found).unwrap());
         assert!(text.contains("command  Put(\\u{1b}[2J)\nerror    two\\nlines\n"), "{text}");

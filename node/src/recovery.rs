@@ -18,6 +18,7 @@ pub use crate::cluster::rejoin::ReplacedNode;
 pub use crate::cluster::removal::Removal;
 pub use crate::cluster::replacement::Replacement;
 pub use crate::cluster::skip::assessment::{FailedCommand, SkipState};
+pub use crate::cluster::skip::request::SkipRequest;
 #[cfg(feature = "sled")]
 pub use crate::offline::backup::Restore;
 pub use crate::offline::backup::missing::MissingGroup;

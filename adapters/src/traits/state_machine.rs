@@ -310,6 +310,12 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         None
     }
 
+    /// Tells the state machine where the log ended when the replica started. It may have applied any of that before.
+    #[doc(hidden)]
+    fn expect_replay(&mut self, last_log_id: Option<LogIdOf<C>>) {
+        let _ = last_log_id;
+    }
+
     /// The index of the first of `entries` that must go to [`apply_alone`](Self::apply_alone).
     #[doc(hidden)]
     fn first_to_apply_alone(&self, entries: &EntryRange<C>) -> Option<u64> {

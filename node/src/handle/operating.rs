@@ -14,7 +14,7 @@ use hyper::body::Body;
 use openraft_adapters::StorageError;
 use openraft_client::{Consistency, Protocol, ReadError, WriteError};
 use openraft_core::Config;
-use openraft_engine::{BasicNode, ClusterVersion, LogId, MembershipChange};
+use openraft_engine::{BasicNode, ClusterVersion, MembershipChange};
 #[cfg(feature = "sled")]
 use openraft_multi::GroupError;
 
@@ -29,6 +29,7 @@ use crate::cluster::inventory::health::GroupsHealth;
 use crate::cluster::removal::Removal;
 use crate::cluster::replacement::Replacement;
 use crate::cluster::skip::assessment::FailedCommand;
+use crate::cluster::skip::request::SkipRequest;
 use crate::offline::backup::BackupError;
 use crate::plan::admin::drain::Drain;
 use crate::plan::admin::recover::GroupRecovery;
@@ -187,12 +188,16 @@ impl<A: Protocol> Node<A> {
         self.raft_node().failed_command(group).await
     }
 
-    /// Asks the replicas of `group` to skip the command at `log_id`. See [`RaftNode::skip_command`].
+    /// Asks the replicas of `group` to skip a command. See [`RaftNode::skip_command`].
     ///
     /// # Errors
     /// The same as for [`RaftNode::skip_command`].
-    pub async fn skip_command(&self, group: u64, log_id: LogId<u64>) -> Result<FailedCommand, WriteError> {
-        self.raft_node().skip_command(group, log_id).await
+    pub async fn skip_command(
+        &self,
+        group: u64,
+        request: impl Into<SkipRequest>,
+    ) -> Result<FailedCommand, WriteError> {
+        self.raft_node().skip_command(group, request).await
     }
 
     /// Returns the status of this node and of every member. See [`RaftNode::cluster_status`].

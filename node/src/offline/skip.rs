@@ -5,10 +5,11 @@
 use std::io;
 use std::path::Path;
 
-use openraft_engine::LogId;
-
-use crate::cluster::skip::assessment::{FailedCommand, MAY_BE_A_REPLAY, SkipState, version_refusal};
-use crate::safeguards::failed_commands::record::{Record, Stage, read_records, write_request};
+use crate::cluster::skip::assessment::{FailedCommand, SkipState, replay_warning, version_refusal};
+use crate::cluster::skip::request::SkipRequest;
+use crate::safeguards::failed_commands::record::{
+    OfflineRequest, Record, Stage, read_records, write_request,
+};
 
 /// Returns the command of group 0 that has stopped the node in `dir`, if there is one. It changes nothing, and blocks.
 ///
@@ -20,24 +21,26 @@ pub fn failed_command_in(dir: impl AsRef<Path>) -> io::Result<Option<FailedComma
     Ok(last_failure(dir.as_ref())?.as_ref().and_then(describe))
 }
 
-/// Asks the stopped node in `dir` to skip the command at `log_id` in group 0. This call blocks.
+/// Asks the stopped node in `dir` to skip a command of group 0. This call blocks.
 ///
 /// At its next start, the node tries the command once more. If it fails, the node stays up, and skips it when every voter
 /// has agreed. See [`RaftNode::skip_command`](crate::RaftNode::skip_command).
 ///
 /// # Errors
 /// Fails if the node has not stopped at that entry, if the command cannot be skipped, or if the request cannot be written.
-pub fn skip_command_in(dir: impl AsRef<Path>, log_id: LogId<u64>) -> io::Result<FailedCommand> {
+pub fn skip_command_in(dir: impl AsRef<Path>, request: impl Into<SkipRequest>) -> io::Result<FailedCommand> {
+    let SkipRequest { log_id, accepts_loss } = request.into();
     let dir = dir.as_ref();
     let record = last_failure(dir)?.filter(|record| record.subject.log_id == log_id);
     let Some((record, found)) = record.as_ref().zip(record.as_ref().and_then(describe)) else {
         return Err(io::Error::other(format!("the node has not stopped at entry {log_id}")));
     };
-    if found.state == SkipState::Refused {
+    if found.state == SkipState::Refused || (found.may_be_acknowledged && !accepts_loss) {
         return Err(io::Error::other(format!("cannot skip entry {log_id}: {}", found.detail)));
     }
-    write_request(dir, record.subject)?;
-    let requested = Record { stage: Stage::Requested, ..record.clone() };
+    let mut requested = record.clone();
+    requested.request(accepts_loss);
+    write_request(dir, OfflineRequest { subject: record.subject, accepts_loss: requested.accepts_loss })?;
     Ok(describe(&requested).expect("it has a failure"))
 }
 
@@ -51,14 +54,13 @@ fn last_failure(dir: &Path) -> io::Result<Option<Record>> {
 
 fn describe(record: &Record) -> Option<FailedCommand> {
     let failure = record.failure.as_ref()?;
-    let (state, detail) = match (&record.stage, version_refusal(0, failure.cluster_version, failure)) {
+    let (state, mut detail) = match (&record.stage, version_refusal(0, failure.cluster_version, failure)) {
         (_, Some(refusal)) => (SkipState::Refused, refusal),
         (Stage::Failed, None) => (
             SkipState::Skippable,
-            format!(
-                "it is skipped only if every voter fails on it. A voter that is lost or was removed may have applied \
-                 and acknowledged it. {MAY_BE_A_REPLAY}"
-            ),
+            "it is skipped only if every voter fails on it. A voter that is lost or was removed may have applied and \
+             acknowledged it"
+                .to_owned(),
         ),
         (Stage::Requested | Stage::Agreed(_), None) => (
             SkipState::UnderWay,
@@ -75,12 +77,17 @@ fn describe(record: &Record) -> Option<FailedCommand> {
                 .to_owned(),
         ),
     };
+    let may_be_acknowledged = state == SkipState::Skippable && record.lacks_consent();
+    if may_be_acknowledged {
+        detail = format!("{detail}. {}", replay_warning("this node"));
+    }
     Some(FailedCommand {
         group: 0,
         log_id: record.subject.log_id,
         command: failure.command.clone(),
         cause: failure.cause.clone(),
         state,
+        may_be_acknowledged,
         detail,
     })
 }

@@ -15,7 +15,7 @@ use openraft_adapters::{
 };
 use openraft_client::Protocol;
 use openraft_core::Fatal;
-use openraft_engine::{ClusterVersion, LogId, StoreId};
+use openraft_engine::{ClusterVersion, LeaderId, LogId, StoreId};
 use serde::Serialize;
 
 use crate::base::types::NodeTypes;
@@ -27,6 +27,10 @@ use crate::safeguards::failed_commands::{FailedCommands, Stop, StopKind, skip_co
 const MESSAGE_COMMAND_CHARS: usize = 200;
 /// How many characters of a command, and of its error, an operator sees before skipping it.
 const RECORDED_CHARS: usize = 2_000;
+
+/// Comes after every entry, because all that a replica applies while it starts is a replay.
+const STARTING: Option<LogId<u64>> =
+    Some(LogId { leader_id: LeaderId { term: u64::MAX, node_id: u64::MAX }, index: u64::MAX });
 
 /// What a batch must do differently from usual.
 #[derive(Clone, Debug, Default)]
@@ -137,13 +141,23 @@ pub(crate) struct CommandGuard {
     /// Set during the first start after a recovery, when this replica is the only member. It has the decisions in the log
     /// that is about to be applied, by the index of their command.
     recovery: Option<BTreeMap<u64, Decision>>,
+    /// The last entry of the log with which the replica has started. [`STARTING`] until that is known.
+    replay_end: Option<LogId<u64>>,
     /// Why the replica stops.
     fatal: Option<Fatal>,
 }
 
 impl CommandGuard {
     pub(crate) fn new(commands: Arc<FailedCommands>, name: &'static str, group: u64) -> Self {
-        Self { commands, name, group, store_id: StoreId::default(), recovery: None, fatal: None }
+        Self {
+            commands,
+            name,
+            group,
+            store_id: StoreId::default(),
+            recovery: None,
+            replay_end: STARTING,
+            fatal: None,
+        }
     }
 
     /// Call this when the replica starts. If its state has run a skipped command, this raises `fence`, or returns a raised
@@ -166,6 +180,33 @@ impl CommandGuard {
         let fence = fence.unwrap_or_default();
         fence.raise(Fenced::new(StorageError::message("using the state", cause), Vec::new()));
         Some(fence)
+    }
+
+    pub(crate) fn expect_replay(&mut self, last_log_id: Option<LogId<u64>>) {
+        self.replay_end = last_log_id;
+    }
+
+    /// Whether this replica may have applied the entry `log_id` before it last started. An earlier failure settles that,
+    /// even one from before a recovery.
+    fn may_have_run(&self, log_id: LogId<u64>) -> bool {
+        if self.replay_end.is_none_or(|end| log_id > end || log_id.index > end.index) {
+            return false;
+        }
+        let has_never_run = self.commands.records().iter().any(|record| {
+            let is_same_entry = record.subject.group == self.group && record.subject.log_id == log_id;
+            is_same_entry && record.failure.as_ref().is_some_and(|failure| !failure.may_have_run)
+        });
+        !has_never_run
+    }
+
+    async fn record_failure(&self, failure: &CommandFailure, cluster_version: ClusterVersion) {
+        let summary = Failure {
+            command: shortened(&failure.command, RECORDED_CHARS),
+            cause: shortened(&failure.cause, RECORDED_CHARS),
+            cluster_version,
+            may_have_run: self.may_have_run(failure.log_id),
+        };
+        self.commands.record_failure(self.subject(failure.log_id), summary).await;
     }
 
     pub(crate) fn begin_recovery(&mut self) {
@@ -238,7 +279,8 @@ impl CommandGuard {
     /// ask.
     ///
     /// # Errors
-    /// If that cannot be recorded. The replica then stops, as if no skip had been requested.
+    /// If that cannot be recorded, or needs the operator to accept a loss. The replica then stops, as if no skip had been
+    /// requested.
     pub(crate) async fn agree(
         &mut self,
         failure: Box<CommandFailure>,
@@ -247,7 +289,10 @@ impl CommandGuard {
         let subject = self.subject(failure.log_id);
         let extent = failure.extent.clone();
         let stage = if self.recovery.is_some() { Stage::Skipped(extent) } else { Stage::Agreed(extent) };
-        self.commands.record_failure(subject, failure.summary(cluster_version)).await;
+        self.record_failure(&failure, cluster_version).await;
+        if self.commands.record_of(subject).is_some_and(|record| record.lacks_consent()) {
+            return Err(self.decline(failure, cluster_version).await);
+        }
         let agreeing = async {
             let path = self.commands.save_command(subject, failure.saved(self.group)).await?;
             self.commands.advance(subject, stage).await?;
@@ -263,10 +308,19 @@ impl CommandGuard {
             }
             Err(error) => {
                 tracing::error!(group = self.group, %error, "cannot agree to skip the command");
-                self.commands.force_stage(subject, Stage::Failed).await;
-                Err(self.stop(Interruption::Failed(failure), cluster_version).await)
+                Err(self.decline(failure, cluster_version).await)
             }
         }
+    }
+
+    /// Drops the request to skip a command, and stops at it.
+    async fn decline(
+        &mut self,
+        failure: Box<CommandFailure>,
+        cluster_version: ClusterVersion,
+    ) -> StorageError {
+        self.commands.force_stage(self.subject(failure.log_id), Stage::Failed).await;
+        self.stop(Interruption::Failed(failure), cluster_version).await
     }
 
     /// Records why the replica stops. Returns the error for the core, which then asks for the [failure](Self::take_failure).
@@ -291,7 +345,7 @@ impl CommandGuard {
         cluster_version: ClusterVersion,
     ) -> Fatal {
         let subject = self.subject(failure.log_id);
-        self.commands.record_failure(subject, failure.summary(cluster_version)).await;
+        self.record_failure(&failure, cluster_version).await;
         let kind = if self.recovery.is_some() { StopKind::FailedInRecovery } else { StopKind::Failed };
         self.commands.set_stop(Stop { subject, kind });
         let message = format!(
@@ -346,14 +400,6 @@ impl CommandFailure {
             extent: Extent::Command,
             command: format!("{command:?}"),
             encoded: codec::encode_value(command),
-        }
-    }
-
-    fn summary(&self, cluster_version: ClusterVersion) -> Failure {
-        Failure {
-            command: shortened(&self.command, RECORDED_CHARS),
-            cause: shortened(&self.cause, RECORDED_CHARS),
-            cluster_version,
         }
     }
 

@@ -194,6 +194,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             let inbox = inbox.clone();
             fence.on_raise(Box::new(move || inbox.notify(Notification::StateFault { stopped_at: None })));
         }
+        state_machine.expect_replay(engine.last_log_id());
         let keeps_sessions = state_machine.keeps_sessions();
         let keeps_plan = keeps_sessions && state_machine.keeps_plan();
         let state_machine = StateMachineLane::new(Applier {

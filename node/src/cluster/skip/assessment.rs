@@ -25,6 +25,9 @@ pub struct FailedCommand {
     pub cause: String,
     /// Whether it can be skipped.
     pub state: SkipState,
+    /// Whether a voter has failed on it only in a replay, so that an earlier build may have applied and acknowledged it. A
+    /// skip is then refused, unless it [accepts that loss](crate::recovery::SkipRequest::accepting_loss).
+    pub may_be_acknowledged: bool,
     /// The reason for that state, and what to do, as text for an operator.
     pub detail: String,
 }
@@ -44,9 +47,14 @@ pub enum SkipState {
     Refused,
 }
 
-/// What every preview must say, because the library cannot tell.
-pub(crate) const MAY_BE_A_REPLAY: &str = "If an earlier build has applied this command and the failure began with an \
-    upgrade, go back to that build instead: the command was acknowledged, and later ones may depend on it";
+/// Why a skip needs the operator's consent. `replicas` names those that have failed only in a replay.
+pub(crate) fn replay_warning(replicas: &str) -> String {
+    format!(
+        "On {replicas}, the command first failed after a restart, so an earlier build may have applied and acknowledged it, \
+         and later commands may depend on it. If the failure began with an upgrade, go back to that build. To skip it \
+         anyway, add --accept-loss"
+    )
+}
 
 /// The command that needs attention first. Voters come before learners, which may be stuck at one that was skipped long ago.
 pub(super) fn first_failed_entry(reports: &Reports) -> Option<LogId<u64>> {
@@ -77,13 +85,20 @@ pub(super) fn assess(group: u64, log_id: LogId<u64>, reports: &Reports) -> Faile
     let members = newest_members(reports);
     let positions = positions(&members, reports, log_id);
     let facts = Facts { group, log_id, reports, records, failure, members, positions };
-    let (state, detail) = facts.judge();
+    let (state, mut detail) = facts.judge();
+    let replaying = facts.awaiting_consent();
+    let may_be_acknowledged =
+        !replaying.is_empty() && matches!(state, SkipState::Skippable | SkipState::UnderWay);
+    if may_be_acknowledged {
+        detail = format!("{detail}. {}", replay_warning(&named("node", &replaying)));
+    }
     FailedCommand {
         group,
         log_id,
         command: failure.map(|failure| failure.command.clone()).unwrap_or_default(),
         cause: failure.map(|failure| failure.cause.clone()).unwrap_or_default(),
         state,
+        may_be_acknowledged,
         detail,
     }
 }
@@ -109,7 +124,7 @@ impl Facts<'_> {
         if let Some(source) = recovery_source(self.reports, self.log_id) {
             let detail = format!(
                 "a recovery has made node {source} the group's only member, and it has stopped at this command. \
-                 The voters that were lost may have applied and acknowledged it. {MAY_BE_A_REPLAY}"
+                 The voters that were lost may have applied and acknowledged it"
             );
             return (state, detail);
         }
@@ -120,7 +135,19 @@ impl Facts<'_> {
             let reason = format!("no voter that responds has stopped at this entry{}", self.absent_members());
             return (SkipState::Refused, reason);
         }
-        (state, self.before_decision(is_pending))
+        (state, self.before_decision())
+    }
+
+    /// The replicas that will not agree unless the operator accepts a loss.
+    fn awaiting_consent(&self) -> BTreeSet<u64> {
+        let mut awaiting = BTreeSet::new();
+        for (id, report) in self.reports {
+            let is_stopped = report.stop_at(self.log_id).is_some();
+            if is_stopped && report.record_at(self.log_id).is_some_and(Record::lacks_consent) {
+                awaiting.insert(*id);
+            }
+        }
+        awaiting
     }
 
     fn refusal(&self) -> Option<String> {
@@ -173,7 +200,7 @@ impl Facts<'_> {
         (SkipState::Skipped, format!("each voter has saved the command in its directory, as {file}"))
     }
 
-    fn before_decision(&self, is_pending: bool) -> String {
+    fn before_decision(&self) -> String {
         let stopped = self.voters_at(|position| matches!(position, Position::Failed | Position::Agreed(_)));
         let behind = self.voters_at(|position| *position == Position::Behind);
         let absent = self.voters_at(|position| *position == Position::Absent);
@@ -198,9 +225,6 @@ impl Facts<'_> {
                 "It has succeeded on {}, where reads may have shown its effects. That state will be replaced",
                 named("learner", &have_run)
             ));
-        }
-        if !is_pending {
-            sentences.push(MAY_BE_A_REPLAY.to_owned());
         }
         sentences.join(". ")
     }

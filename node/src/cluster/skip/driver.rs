@@ -10,6 +10,7 @@ use openraft_adapters::Elapsed;
 use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, Replica as Member};
 
 use super::report::{Members, Position, gather, positions};
+use super::request::SkipRequest;
 use crate::base::message::LeaderRequest;
 use crate::erased::groups::AnyGroupStatus;
 use crate::erased::metrics::Metrics;
@@ -79,7 +80,7 @@ impl Driver {
             Stage::Diverged(extent) => self.await_replacement(&replica, subject, extent).await,
             Stage::Skipped(_) if is_passed => self.purge(&replica, record).await,
             _ if is_passed => self.commands().forget(record).await,
-            Stage::Agreed(_) if stop.is_some() => self.seek_decision(&replica, subject).await,
+            Stage::Agreed(_) if stop.is_some() => self.seek_decision(&replica, record).await,
             Stage::Skipped(_) | Stage::MustRun if stop.is_some() => {
                 // An error means that the replica has stopped.
                 let _ = replica.raft.release_hold().await;
@@ -120,7 +121,8 @@ impl Driver {
     }
 
     /// Adopts the group's decision about the held command, or works towards one.
-    async fn seek_decision(&mut self, replica: &Replica, subject: Subject) -> std::io::Result<()> {
+    async fn seek_decision(&mut self, replica: &Replica, record: &Record) -> std::io::Result<()> {
+        let subject = record.subject;
         let metrics = replica.raft.metrics();
         let Subject { group, log_id, .. } = subject;
         let stage = match self.search_log(replica, &metrics, subject).await {
@@ -133,7 +135,7 @@ impl Driver {
                 Stage::MustRun
             }
             None => {
-                self.consult_members(replica, &metrics, subject).await;
+                self.consult_members(replica, &metrics, record).await;
                 return Ok(());
             }
         };
@@ -167,9 +169,11 @@ impl Driver {
 
     /// Passes the operator's request on to all members, and proposes a decision if their positions allow one. `metrics` must
     /// be from before this call, so that every answer is given during that leader's term.
-    async fn consult_members(&self, replica: &Replica, metrics: &Metrics, subject: Subject) {
+    async fn consult_members(&self, replica: &Replica, metrics: &Metrics, record: &Record) {
+        let subject = record.subject;
+        let request = SkipRequest { log_id: subject.log_id, accepts_loss: record.accepts_loss };
         let members = Members::of(metrics);
-        let reports = gather(&self.node, subject.group, &members, Some(subject.log_id)).await;
+        let reports = gather(&self.node, subject.group, &members, Some(request)).await;
         let mut positions = positions(&members, &reports, subject.log_id);
         positions.retain(|id, _| members.voters.contains(id));
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, StoreId};
 use serde::{Deserialize, Serialize};
 
+use super::request::SkipRequest;
 use crate::erased::groups::AnyGroupStatus;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
@@ -24,8 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Query {
     pub(super) group: u64,
-    /// An operator wants this entry skipped. Only the replica with this store takes note.
-    pub(super) request: Option<(StoreId, LogId<u64>)>,
+    /// Only the replica with this store takes note of the request.
+    pub(super) request: Option<(StoreId, SkipRequest)>,
 }
 
 /// The members of a group, as one replica knows them.
@@ -141,12 +142,13 @@ pub(super) fn positions(members: &Members, reports: &Reports, log_id: LogId<u64>
 pub(crate) async fn answer(node: &Replica, query: Query) -> Option<Report> {
     let Query { group, request } = query;
     let report = own_report(node, group)?;
-    let Some((store_id, log_id)) = request else { return Some(report) };
+    let Some((store_id, SkipRequest { log_id, accepts_loss })) = request else { return Some(report) };
     if store_id != report.store_id || !matches!(report.position(log_id), Position::Behind | Position::Failed)
     {
         return Some(report);
     }
-    let requested = FailedCommands::on(&node.host).request_skip(Subject { group, store_id, log_id }).await;
+    let requested =
+        FailedCommands::on(&node.host).request_skip(Subject { group, store_id, log_id }, accepts_loss).await;
     let refusal = requested.err().map(|error| error.to_string());
     Some(Report { refusal, ..own_report(node, group)? })
 }
@@ -193,18 +195,18 @@ pub(crate) fn own_stops(node: &Replica) -> Vec<Stop> {
     groups.into_iter().filter_map(|group| own_report(node, group)?.unresolved_stop()).collect()
 }
 
-/// Asks the nodes in `members`, including this one. With `request`, it also tells them to skip that entry.
+/// Asks the nodes in `members`, including this one. It also passes on `request`.
 pub(super) async fn gather(
     node: &Replica,
     group: u64,
     members: &Members,
-    request: Option<LogId<u64>>,
+    request: Option<SkipRequest>,
 ) -> Reports {
     let me = node.raft.replica().node_id;
     let addresses = members.nodes.iter().map(|(id, (_, address))| (*id, address.clone())).collect();
     let answers = ask_each(&node.host.env, addresses, Some(2 * TIMEOUT), |id, address| async move {
         let (store_id, _) = members.nodes[&id];
-        let query = Query { group, request: request.map(|log_id| (store_id, log_id)) };
+        let query = Query { group, request: request.map(|request| (store_id, request)) };
         if id == me {
             return answer(node, query).await;
         }

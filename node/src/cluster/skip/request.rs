@@ -2,12 +2,34 @@
 
 use openraft_client::WriteError;
 use openraft_engine::LogId;
+use serde::{Deserialize, Serialize};
 
 use super::assessment::{
     FailedCommand, SkipState, assess, first_failed_entry, newest_members, recovery_source,
 };
 use super::report::{Members, Reports, gather};
 use crate::host::replica::Replica;
+
+/// Which command to skip. A [`LogId`] converts into a request that accepts no loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SkipRequest {
+    pub(crate) log_id: LogId<u64>,
+    pub(crate) accepts_loss: bool,
+}
+
+impl SkipRequest {
+    /// Skips the command at `log_id` even if an earlier build may have applied and acknowledged it. Later commands may then
+    /// have other results than their clients were told. See [`FailedCommand::may_be_acknowledged`].
+    pub fn accepting_loss(log_id: LogId<u64>) -> Self {
+        Self { log_id, accepts_loss: true }
+    }
+}
+
+impl From<LogId<u64>> for SkipRequest {
+    fn from(log_id: LogId<u64>) -> Self {
+        Self { log_id, accepts_loss: false }
+    }
+}
 
 /// See [`RaftNode::failed_command`](crate::RaftNode::failed_command). With `log_id`, this describes that entry, even if no
 /// replica has stopped at it.
@@ -25,14 +47,18 @@ pub(crate) async fn failed_command(
 pub(crate) async fn skip_command(
     node: &Replica,
     group: u64,
-    log_id: LogId<u64>,
+    request: SkipRequest,
 ) -> Result<FailedCommand, WriteError> {
+    let log_id = request.log_id;
     let mut reports = reports_of(node, group).await;
     let mut found = assess(group, log_id, &reports);
+    if found.may_be_acknowledged && !request.accepts_loss {
+        found.state = SkipState::Refused;
+    }
     if matches!(found.state, SkipState::Skippable | SkipState::UnderWay) {
         tracing::warn!(group, %log_id, "asking the replicas to skip a command");
         let members = members_to_ask(node, log_id, &reports);
-        reports.extend(gather(node, group, &members, Some(log_id)).await);
+        reports.extend(gather(node, group, &members, Some(request)).await);
         found = assess(group, log_id, &reports);
     }
     if found.state == SkipState::Refused {

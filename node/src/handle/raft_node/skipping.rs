@@ -1,12 +1,11 @@
 //! The methods of `RaftNode` for a command on which the application has failed.
 
 use openraft_client::WriteError;
-use openraft_engine::LogId;
 
 use super::RaftNode;
 use crate::base::requirements::NodeTypeConfig;
 use crate::cluster::skip::assessment::FailedCommand;
-use crate::cluster::skip::request;
+use crate::cluster::skip::request::{self, SkipRequest};
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// Returns the command at which replicas of `group` have stopped because `apply` failed or panicked, and whether it can
@@ -17,7 +16,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         request::failed_command(&self.replica, group, None).await
     }
 
-    /// Asks the replicas of `group` to skip the command at `log_id`, and returns how far they have come. Call it again until
+    /// Asks the replicas of `group` to skip a command, and returns how far they have come. Call it again until
     /// that is [`Skipped`](crate::recovery::SkipState::Skipped).
     ///
     /// Each replica tries the command once more. It is skipped only if it fails on every voter, and each of them has saved it
@@ -28,11 +27,16 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// This needs cluster version 13, and nodes with a data directory and the built-in transport.
     ///
     /// # Errors
-    /// [`WriteError::Refused`] if no voter has stopped at that entry, or if one has applied it.
+    /// [`WriteError::Refused`] if no voter has stopped at that entry, or if one has applied it. Also if one
+    /// [may have](FailedCommand::may_be_acknowledged), unless `request` accepts that loss.
     ///
     /// # Cancellation
     /// Once one replica has the request, the skip continues in the background, also across restarts.
-    pub async fn skip_command(&self, group: u64, log_id: LogId<u64>) -> Result<FailedCommand, WriteError> {
-        request::skip_command(&self.replica, group, log_id).await
+    pub async fn skip_command(
+        &self,
+        group: u64,
+        request: impl Into<SkipRequest>,
+    ) -> Result<FailedCommand, WriteError> {
+        request::skip_command(&self.replica, group, request.into()).await
     }
 }

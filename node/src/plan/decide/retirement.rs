@@ -40,6 +40,11 @@ impl Retirement {
         Self { leaving, void, wanted: row.wanted.clone(), staying, replicas: view.layout.replicas.into() }
     }
 
+    /// Leaves in the group all voters that the plan merely wants elsewhere, or considers dead.
+    pub(crate) fn only_void(&self) -> Self {
+        Self { leaving: self.void.clone(), ..self.clone() }
+    }
+
     /// The voters that may be removed. `has_caught_up` is true for the members that have the test entry, and `is_silent` for
     /// those that did not receive it in time.
     ///

@@ -124,6 +124,8 @@ impl RunningReplica<'_> {
     /// A quiescent leader does not know which members are alive. So it writes a test entry, and checks who acknowledges it.
     async fn retire(&self, retirement: &Retirement) -> Result<(), StepError> {
         let is_held = FailedCommands::on(&self.node.host).held_entry(self.group).is_some();
+        // A silent voter may have acknowledged the held command, so a skip must wait until an operator gives that voter up.
+        let retirement = if is_held { &retirement.only_void() } else { retirement };
         let test_entry = match self.raft.metrics().last_log {
             // The write would not be applied, and the skip may be waiting for this very removal. Such a leader is awake.
             Some(last_entry) if is_held => last_entry,

@@ -134,18 +134,17 @@ impl FailedCommands {
     /// Records how the application has failed, so that an operator can see it even after the node has stopped.
     pub(crate) async fn record_failure(&self, subject: Subject, failure: Failure) {
         let recording = self.change_even_unsaved(subject, |old| {
-            let stage = old.map_or(Stage::Failed, |old| old.stage);
-            Some(Record { subject, stage, failure: Some(failure) })
+            Some(Record { failure: Some(failure), ..old.unwrap_or(Record::new(subject)) })
         });
         recording.await;
     }
 
-    /// Records that an operator wants `subject` skipped. It has no effect if the replica is further than that.
-    pub(crate) async fn request_skip(&self, subject: Subject) -> io::Result<()> {
-        let requesting = self.change(subject, |old| match old {
-            None => Some(Record { subject, stage: Stage::Requested, failure: None }),
-            Some(old) if old.stage == Stage::Failed => Some(Record { stage: Stage::Requested, ..old }),
-            further => further,
+    /// Records that an operator wants `subject` skipped.
+    pub(crate) async fn request_skip(&self, subject: Subject, accepts_loss: bool) -> io::Result<()> {
+        let requesting = self.change(subject, |old| {
+            let mut record = old.unwrap_or(Record::new(subject));
+            record.request(accepts_loss);
+            Some(record)
         });
         requesting.await
     }
@@ -158,7 +157,7 @@ impl FailedCommands {
     /// Sets the stage of `subject`, even if the disk is full. Only this process then knows it.
     pub(crate) async fn force_stage(&self, subject: Subject, stage: Stage) {
         let forcing = self.change_even_unsaved(subject, |old| {
-            Some(Record { subject, stage, failure: old.and_then(|old| old.failure) })
+            Some(Record { stage, ..old.unwrap_or(Record::new(subject)) })
         });
         forcing.await;
     }

@@ -13,7 +13,7 @@ use crate::directory::markers::{read_marker, remove_marker, write_marker};
 
 /// The node's records. Only the node writes this file.
 const RECORDS_FILE: &str = "failed-commands";
-/// The [`Subject`] that an operator wants skipped, written while the node is stopped. The next start reads it.
+/// An operator's request, written while the node is stopped. The next start reads it.
 const REQUEST_FILE: &str = "skip-request";
 
 /// One command on one replica. A later replica of the group has another store, so it inherits no records.
@@ -50,6 +50,8 @@ pub(crate) struct Failure {
     pub(crate) cause: String,
     /// The group's cluster version at that entry.
     pub(crate) cluster_version: ClusterVersion,
+    /// Whether the replica first failed on it in a replay. An earlier build may then have applied and acknowledged it.
+    pub(crate) may_have_run: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,9 +60,38 @@ pub(crate) struct Record {
     pub(crate) stage: Stage,
     /// `None` unless this replica has failed on the command.
     pub(crate) failure: Option<Failure>,
+    /// Whether the operator wants it skipped even if it was acknowledged.
+    pub(crate) accepts_loss: bool,
+}
+
+/// The content of [`REQUEST_FILE`].
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct OfflineRequest {
+    pub(crate) subject: Subject,
+    pub(crate) accepts_loss: bool,
 }
 
 impl Record {
+    pub(super) fn new(subject: Subject) -> Self {
+        Self { subject, stage: Stage::Failed, failure: None, accepts_loss: false }
+    }
+
+    /// Notes an operator's request. It has no effect on a replica that is further, or that needs a consent which is missing.
+    pub(crate) fn request(&mut self, accepts_loss: bool) {
+        if !matches!(self.stage, Stage::Failed | Stage::Requested) {
+            return;
+        }
+        self.accepts_loss |= accepts_loss;
+        if !self.lacks_consent() {
+            self.stage = Stage::Requested;
+        }
+    }
+
+    /// Whether the replica may have acknowledged the command, and no operator has accepted its loss.
+    pub(crate) fn lacks_consent(&self) -> bool {
+        !self.accepts_loss && self.failure.as_ref().is_some_and(|failure| failure.may_have_run)
+    }
+
     /// The skip that the group has decided, as far as this record knows.
     pub(crate) fn skip(&self) -> Option<Skip> {
         match &self.stage {
@@ -86,16 +117,16 @@ pub(crate) fn read_records(dir: &Path) -> Result<Vec<Record>, String> {
             dir.join(RECORDS_FILE).display()
         )
     })?;
-    let requested: Option<Subject> = read_marker(dir, REQUEST_FILE).map_err(|cause| {
+    let request: Option<OfflineRequest> = read_marker(dir, REQUEST_FILE).map_err(|cause| {
         format!(
             "{} cannot be read ({cause}): delete it, and run `raftctl skip-command` again",
             dir.join(REQUEST_FILE).display()
         )
     })?;
-    for record in &mut records {
-        if Some(record.subject) == requested && record.stage == Stage::Failed {
-            record.stage = Stage::Requested;
-        }
+    if let Some(request) = request
+        && let Some(record) = records.iter_mut().find(|record| record.subject == request.subject)
+    {
+        record.request(request.accepts_loss);
     }
     Ok(records)
 }
@@ -109,10 +140,10 @@ pub(super) fn write_records(dir: &Path, records: &[Record]) -> io::Result<()> {
     write_marker(dir, RECORDS_FILE, &records)
 }
 
-/// Durably asks the stopped node in `dir` to skip `subject`. The request has no effect without a record of its failure.
+/// Durably asks the stopped node in `dir` to skip a command. The request has no effect without a record of its failure.
 #[cfg(feature = "sled")]
-pub(crate) fn write_request(dir: &Path, subject: Subject) -> io::Result<()> {
-    write_marker(dir, REQUEST_FILE, &subject)
+pub(crate) fn write_request(dir: &Path, request: OfflineRequest) -> io::Result<()> {
+    write_marker(dir, REQUEST_FILE, &request)
 }
 
 /// The content of the file in which a replica saves a command before it agrees to skip it. The node never reads it.

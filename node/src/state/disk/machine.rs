@@ -246,6 +246,10 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         self.guard.begin_recovery();
     }
 
+    fn expect_replay(&mut self, last_log_id: Option<LogId<u64>>) {
+        self.guard.expect_replay(last_log_id);
+    }
+
     fn look_ahead(&mut self, entries: &EntryRange<NodeTypes<A>>) {
         self.guard.look_ahead::<A>(entries);
     }

@@ -1,5 +1,6 @@
 //! Commands on which the application fails, and how an operator gets a group past them.
 
+mod acknowledged;
 mod database;
 mod fragile;
 mod seeded;

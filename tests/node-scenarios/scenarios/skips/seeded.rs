@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::fragile::{Append, FAILS, Fragile, InMemory, InTables};
-use super::site::{Site, eventually};
+use super::site::{Site, eventually, request_for};
 use crate::SECOND;
 
 const STEPS: u64 = 40;
@@ -54,10 +54,10 @@ async fn act_as_operator<A: Fragile>(site: &Site<A>, id: u64) -> bool {
     }
     let group = site.group;
     let skip = async move |node: Node<A>| {
-        let log_id = node.failed_command(group).await?.log_id;
-        node.skip_command(group, log_id).await.ok()?;
+        let request = request_for(&node.failed_command(group).await?);
+        node.skip_command(group, request).await.ok()?;
         sleep(SECOND).await;
-        node.skip_command(group, log_id).await.ok()
+        node.skip_command(group, request).await.ok()
     };
     matches!(site.cluster.on(id, skip).await, Ok(Some(found)) if found.state == SkipState::Skipped)
 }

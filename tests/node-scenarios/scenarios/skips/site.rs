@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use openraft_adapters::simulation::{Conditions, World, sleep};
-use openraft_node::recovery::{FailedCommand, SkipState, failed_command_in, skip_command_in};
+use openraft_node::recovery::{FailedCommand, SkipRequest, SkipState, failed_command_in, skip_command_in};
 use openraft_node::{Consistency, GroupPlan, LogId, Node, ReadError, TestCluster, WriteError};
 
 use super::fragile::{Append, Builder, Builds, Fragile};
@@ -26,6 +26,15 @@ pub(super) async fn eventually<T, E: Debug>(look: impl AsyncFn() -> Result<T, E>
         seen = look().await;
     }
     seen.expect("it does not get there")
+}
+
+/// The request of an operator who accepts a loss only if the preview asks for that.
+pub(super) fn request_for(preview: &FailedCommand) -> SkipRequest {
+    if preview.may_be_acknowledged {
+        SkipRequest::accepting_loss(preview.log_id)
+    } else {
+        preview.log_id.into()
+    }
 }
 
 impl<A: Fragile> Site<A> {
@@ -124,13 +133,19 @@ impl<A: Fragile> Site<A> {
         eventually(async || self.cluster.on(id, look).await.unwrap().ok_or("no replica has stopped")).await
     }
 
-    pub(super) async fn request(&self, id: u64, log_id: LogId<u64>) -> Result<FailedCommand, WriteError> {
+    pub(super) async fn request(
+        &self,
+        id: u64,
+        request: impl Into<SkipRequest>,
+    ) -> Result<FailedCommand, WriteError> {
         let group = self.group;
-        self.cluster.on(id, async move |node| node.skip_command(group, log_id).await).await.unwrap()
+        let request = request.into();
+        self.cluster.on(id, async move |node| node.skip_command(group, request).await).await.unwrap()
     }
 
-    pub(super) async fn skip(&self, id: u64, log_id: LogId<u64>) -> FailedCommand {
-        eventually(async || match self.request(id, log_id).await.unwrap() {
+    pub(super) async fn skip(&self, id: u64, request: impl Into<SkipRequest>) -> FailedCommand {
+        let request = request.into();
+        eventually(async || match self.request(id, request).await.unwrap() {
             found if found.state == SkipState::Skipped => Ok(found),
             found => Err(found),
         })
@@ -146,14 +161,14 @@ impl<A: Fragile> Site<A> {
         let dir = TestCluster::<A>::DIRECTORY;
         let tool = self.cluster.machine(id).start();
         let found = tool.call(|| failed_command_in(dir)).unwrap();
-        let log_id = found.filter(|found| found.state == SkipState::Skippable).map(|found| found.log_id);
-        if let Some(log_id) = log_id {
-            assert_eq!(tool.call(|| skip_command_in(dir, log_id)).unwrap().state, SkipState::UnderWay);
-            self.cluster.launch(id);
-        } else {
+        let Some(found) = found.filter(|found| found.state == SkipState::Skippable) else {
             tool.kill();
-        }
-        log_id
+            return None;
+        };
+        let requested = tool.call(|| skip_command_in(dir, request_for(&found))).unwrap();
+        assert_eq!(requested.state, SkipState::UnderWay);
+        self.cluster.launch(id);
+        Some(found.log_id)
     }
 
     /// Skips the command that has stopped group 0, on those of `ids` that stop at it.
@@ -185,6 +200,15 @@ impl<A: Fragile> Site<A> {
             .map(|(path, _)| path)
             .filter(|path| path.to_string_lossy().starts_with(&start))
             .collect()
+    }
+
+    pub(super) async fn lead_at(&self, id: u64) {
+        let group = self.group;
+        let transfer = async move |node: Node<A>| {
+            let group = node.group(group).ok_or("no replica")?;
+            group.transfer_leader(Some(id)).await.map_err(|error| error.to_string())
+        };
+        eventually(async || self.cluster.on(id, transfer).await.map_err(|down| down.to_string())?).await;
     }
 
     pub(super) async fn leader(&self) -> u64 {

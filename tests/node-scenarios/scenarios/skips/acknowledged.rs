@@ -1,0 +1,103 @@
+//! A command that a voter has acknowledged is skipped only if an operator gives it up.
+
+use openraft_adapters::simulation::sleep;
+use openraft_node::recovery::{SkipRequest, SkipState, failed_command_in, skip_command_in};
+use openraft_node::{Consistency, GroupPlan, Node, TestCluster};
+
+use super::fragile::{Append, FAILS, Fragile, InMemory, InTables};
+use super::site::{Site, eventually};
+use crate::SECOND;
+use crate::plans::refusal;
+
+/// Lets only the voter `id` apply a failing command of group 1. It acknowledges that, and then loses power.
+async fn acknowledge_on<A: Fragile>(site: &Site<A>, id: u64) {
+    site.deploy_fix([id]);
+    site.expect_on([id], &[1]).await;
+    site.lead_at(id).await;
+    let write = async |node: Node<A>| node.group(1).unwrap().write(Append::One(FAILS)).await;
+    site.cluster.on(id, write).await.unwrap().unwrap();
+    sleep(SECOND).await;
+    site.cluster.crash(id);
+}
+
+/// All voters acknowledge a command, and then get a build that fails on it.
+async fn fail_in_replay(site: &Site<InMemory>) {
+    site.deploy_fix(1..=3);
+    site.expect_on(1..=3, &[1]).await;
+    site.write(Append::One(FAILS)).await.unwrap();
+    site.write(Append::One(2)).await.unwrap();
+    site.expect_on(1..=3, &[1, FAILS, 2]).await;
+    for id in 1..=3 {
+        site.cluster.crash(id);
+        site.builds.set_fixed(id, false);
+        site.cluster.launch(id);
+    }
+    sleep(10 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_plan_does_not_replace_a_silent_voter_that_a_skip_is_waiting_for() {
+    let site = Site::<InTables>::start_plan_on_five(GroupPlan::new(1, 3).repair_after(30 * SECOND)).await;
+    let voters = site.voters().await;
+    acknowledge_on(&site, voters[0]).await;
+    let log_id = site.preview(voters[1]).await.log_id;
+    site.request(voters[1], log_id).await.unwrap();
+
+    sleep(120 * SECOND).await;
+    assert_eq!(site.request(voters[1], log_id).await.unwrap().state, SkipState::UnderWay);
+
+    site.cluster.launch(voters[0]);
+    sleep(10 * SECOND).await;
+    site.deploy_fix(1..=5);
+    let read = async || site.cluster.client().group(1).read((), Consistency::Linearizable).await;
+    assert_eq!(eventually(read).await, [1, FAILS]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_fails_only_in_a_replay_is_skipped_only_if_the_loss_is_accepted() {
+    let site = Site::<InMemory>::planned(1).await;
+    fail_in_replay(&site).await;
+
+    let found = site.preview(1).await;
+    assert!(found.may_be_acknowledged, "{found:?}");
+    assert!(refusal(site.request(1, found.log_id).await).contains("--accept-loss"));
+
+    site.skip(1, SkipRequest::accepting_loss(found.log_id)).await;
+    site.expect_on(1..=3, &[1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_refuses_a_replayed_command_too() {
+    let site = Site::<InMemory>::unsharded(1).await;
+    fail_in_replay(&site).await;
+
+    let dir = TestCluster::<InMemory>::DIRECTORY;
+    let stopped = (1..=3).find(|id| site.cluster.machine(*id).program().is_none()).unwrap();
+    let tool = site.cluster.machine(stopped).start();
+    let found = tool.call(|| failed_command_in(dir)).unwrap().unwrap();
+    let error = tool.call(|| skip_command_in(dir, found.log_id)).unwrap_err();
+    assert!(error.to_string().contains("--accept-loss"), "{error}");
+    tool.kill();
+
+    site.skip_in_directories(&[1, 2, 3]).await;
+    site.expect_on(1..=3, &[1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_returns_with_a_failing_build_does_not_agree_to_lose_what_it_acknowledged() {
+    let site = Site::<InMemory>::planned(1).await;
+    acknowledge_on(&site, 3).await;
+    let found = site.preview(1).await;
+    assert!(!found.may_be_acknowledged, "{found:?}");
+    site.request(1, found.log_id).await.unwrap();
+
+    site.builds.set_fixed(3, false);
+    site.cluster.launch(3);
+    sleep(30 * SECOND).await;
+    assert!(
+        refusal(site.request(1, found.log_id).await).contains("On node 3, the command first failed after")
+    );
+
+    site.deploy_fix(1..=3);
+    site.expect_on(1..=3, &[1, FAILS]).await;
+}
