@@ -37,7 +37,7 @@ pub enum Fatal {
     #[error("the node stopped because its storage failed: {0}")]
     Storage(#[from] StorageError),
     /// A bug: an invariant was broken, or the state machine panicked.
-    #[error("the node stopped because of a panic: {0}")]
+    #[error("the replica stopped because of a panic: {0}")]
     Panicked(String),
     /// It was shut down, or its last handle was dropped.
     #[error("the node was shut down")]

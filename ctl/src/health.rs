@@ -296,6 +296,9 @@ fn check_groups(
         _ if scope == Scope::StrictCluster && health.awaits_plan => {
             Err("the group plan has not started yet: see the leader's status for the reason".to_owned())
         }
+        _ if scope == Scope::StrictCluster && !health.overdue.is_empty() => {
+            Err("some deadlines are overdue".to_owned())
+        }
         _ if scope == Scope::StrictCluster && !is_fully_healthy(health) => {
             Err("a member is unreachable or catching up, a group is not fully healthy, or replicas are still moving"
                 .to_owned())

@@ -71,6 +71,9 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     if lost.is_empty() {
         return say_unless_json(output, "No group needs recovery. Nothing was changed.");
     }
+    if !accept_loss && lost == numbers(&found, |state| state == LostState::Refused) {
+        return say_unless_json(output, "Nothing was changed.");
+    }
     if !accept_loss {
         let is_empty = found.iter().any(|group| group.state == LostState::NothingLeft);
         let empty = if is_empty {
@@ -272,9 +275,11 @@ fn numbers(groups: &[LostGroup], is_wanted: impl Fn(LostState) -> bool) -> Vec<u
 }
 
 fn describe(LostGroup { group, state, detail, slots, .. }: &LostGroup) -> String {
-    let refused = if *state == LostState::Refused { " is refused" } else { "" };
+    if *state == LostState::Refused {
+        return format!("group {group} is refused: {detail}\n");
+    }
     let at_risk = if slots.is_empty() { String::new() } else { format!("; slots {slots} may lose writes") };
-    format!("group {group}{refused}: {detail}{at_risk}\n")
+    format!("group {group}: {detail}{at_risk}\n")
 }
 
 #[cfg(test)]

@@ -64,8 +64,8 @@ fn describe(record: &Record) -> Option<FailedCommand> {
         ),
         (Stage::Requested | Stage::Agreed(_), None) => (
             SkipState::UnderWay,
-            "start the node. Do the same on every voter that has stopped, and follow the progress with \
-             `raftctl skip-command 0`"
+            "start the node, and do the same on every voter that has stopped. If `raftctl health` then does not pass, \
+             `raftctl skip-command 0` shows what they are waiting for"
                 .to_owned(),
         ),
         (Stage::Skipped(_) | Stage::Diverged(_), None) => {

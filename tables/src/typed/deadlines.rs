@@ -25,7 +25,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::key::{self, AsKey, TableKey};
-use super::table::{decode, decode_key};
+use super::table::{decode, decode_key, quoted};
 use super::{Slotted, TypedTable};
 use crate::error::Error;
 use crate::span::{Direction, Prefix, Span};
@@ -198,7 +198,13 @@ fn apply<K: TableKey, E: From<Error>>(
             }
             match tables.isolated(|tables| expired(tables, &routing_key, typed_key)) {
                 Some(result) => result?,
-                None => queue.postpone(tables, (&routing_key, &key), now_us)?,
+                None => {
+                    tracing::warn!(
+                        table = queue.name, routing_key = %quoted(&routing_key), key = %quoted(&key),
+                        "an expiry used a slot that its group does not serve; it was rolled back, and will be retried"
+                    );
+                    queue.postpone(tables, (&routing_key, &key), now_us)?;
+                }
             }
         }
         queue.settle(tables, step)?;

@@ -199,7 +199,7 @@ fn describe_row(table: Table<'_>, key: &[u8]) -> String {
     }
 }
 
-fn quoted(key: &[u8]) -> String {
+pub(super) fn quoted(key: &[u8]) -> String {
     const MAX_SHOWN_BYTES: usize = 100;
     if key.len() <= MAX_SHOWN_BYTES {
         return format!("\"{}\"", key.escape_ascii());

@@ -116,7 +116,7 @@ struct Facts<'a> {
 
 impl Facts<'_> {
     fn judge(&self) -> (SkipState, String) {
-        if let Some(reason) = self.refusal() {
+        if let Some(reason) = self.mistaken_entry().or_else(|| self.refusal()) {
             return (SkipState::Refused, reason);
         }
         let is_pending = self.records.iter().any(|record| record.is_pending());
@@ -148,6 +148,16 @@ impl Facts<'_> {
             }
         }
         awaiting
+    }
+
+    /// Says where the group has stopped, if no replica knows of a failure or a skip at this entry.
+    fn mistaken_entry(&self) -> Option<String> {
+        let is_skipped = self.positions.values().any(|position| *position == Position::Skipped);
+        if !self.records.is_empty() || is_skipped {
+            return None;
+        }
+        let failed_entry = first_failed_entry(self.reports).filter(|entry| *entry != self.log_id)?;
+        Some(format!("no replica has stopped there. The command that has failed is at entry {failed_entry}"))
     }
 
     fn refusal(&self) -> Option<String> {

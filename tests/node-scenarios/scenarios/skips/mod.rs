@@ -69,7 +69,7 @@ async fn check_skip_in_a_planned_group<A: Fragile>(name: u64) {
 
     let log_id = site.preview(1).await.log_id;
     let other_entry = LogId { index: log_id.index - 1, ..log_id };
-    refusal(site.request(1, other_entry).await);
+    assert!(refusal(site.request(1, other_entry).await).ends_with(&format!("is at entry {log_id}")));
     let done = site.skip(1, log_id).await;
     site.expect_on(1..=3, &[1, 2, 3]).await;
     assert!(refusal(site.cluster.on(2, retry).await.unwrap()).contains("an operator has skipped it"));
