@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+/// The id of an argument that names a directory to work on, instead of endpoints.
+pub(crate) const STOPPED_NODE: &str = "stopped_node";
+
 /// This is not a field of [`Program`], because applications construct that with a struct literal.
 static JOIN_ADVICE: OnceLock<&str> = OnceLock::new();
 
@@ -71,12 +74,18 @@ impl Program {
     /// Adds this program's default endpoints and environment variables to every command that contacts nodes.
     #[must_use]
     pub fn prepare(&self, command: clap::Command) -> clap::Command {
-        let asks_nodes = command.get_arguments().any(|argument| argument.get_id() == "endpoints");
+        let has_argument = |id| command.get_arguments().any(|argument| argument.get_id() == id);
+        let asks_nodes = has_argument("endpoints");
+        let may_work_offline = has_argument(STOPPED_NODE);
         let command = command.mut_subcommands(|command| self.prepare(command));
-        if asks_nodes { command.mut_args(|argument| self.prepare_argument(argument)) } else { command }
+        if asks_nodes {
+            command.mut_args(|argument| self.prepare_argument(argument, may_work_offline))
+        } else {
+            command
+        }
     }
 
-    fn prepare_argument(&self, argument: clap::Arg) -> clap::Arg {
+    fn prepare_argument(&self, argument: clap::Arg, may_work_offline: bool) -> clap::Arg {
         let Environment { endpoints, tls_cert, tls_key, tls_ca, token_file } = self.environment;
         let variable = match argument.get_id().as_str() {
             "endpoints" => endpoints,
@@ -89,6 +98,7 @@ impl Program {
         let argument = argument.env(variable).hide_env_values(true);
         match (variable == endpoints, self.endpoints) {
             (true, Some(default)) => argument.default_value(default),
+            (true, None) if may_work_offline => argument.required_unless_present(STOPPED_NODE),
             (true, None) => argument.required(true),
             _ => argument,
         }

@@ -14,6 +14,7 @@ use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
+use crate::program::STOPPED_NODE;
 use crate::spoken::fit_to_terminal;
 use crate::wire::GROUPS_PATH;
 
@@ -34,7 +35,7 @@ pub(crate) struct SkipOptions {
     #[command(flatten)]
     output: OutputOptions,
     /// The group that has stopped.
-    #[arg(default_value_t = 0, conflicts_with = "dir")]
+    #[arg(default_value_t = 0, conflicts_with = STOPPED_NODE)]
     group: u64,
     /// Skip the command in this entry, such as T2-N1-57.
     #[arg(long, value_name = "LOG_ID")]
@@ -43,10 +44,10 @@ pub(crate) struct SkipOptions {
     #[arg(long, requires = "entry")]
     accept_loss: bool,
     /// Work on the directory of a node that has stopped at a command of group 0. Start the node afterwards.
-    #[arg(long, value_name = "DIR")]
+    #[arg(id = STOPPED_NODE, long = "dir", value_name = "DIR")]
     dir: Option<PathBuf>,
     /// How long to wait for the skip. It continues in the background afterwards.
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "entry", conflicts_with = "dir")]
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "entry", conflicts_with = STOPPED_NODE)]
     wait: u32,
 }
 

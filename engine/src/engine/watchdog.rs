@@ -138,14 +138,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Reports whether the state machine is waiting for a decision that the group has yet to commit. Meanwhile, this node
     /// may campaign and lead although it applies nothing.
-    #[doc(hidden)]
     pub fn handle_apply_held(&mut self, is_held: bool) {
         self.enter("handle_apply_held");
         self.timing.is_apply_held = is_held;
     }
 
     /// See [`handle_apply_held`](Self::handle_apply_held).
-    #[doc(hidden)]
     pub fn is_apply_held(&self) -> bool {
         self.timing.is_apply_held
     }
