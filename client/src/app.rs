@@ -65,8 +65,8 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// consult. The version is 0 until the first call. The default does nothing.
     ///
     /// This is called at the log entry that raises the version, so every replica switches at the same point. It is also
-    /// called for a state that was [restored](App::restore), so a `#[serde(skip)]` field can hold the version. A call that
-    /// repeats the current version must change nothing. See `docs/changing-a-service.md`.
+    /// called for a state that was [restored](App::restore), so a `#[serde(skip)]` field can hold the version. Only store
+    /// the number: any other change would be repeated on the replicas that restore a snapshot, and they would diverge. See `docs/changing-a-service.md`.
     fn set_app_version(&mut self, version: u16) {
         let _ = version;
     }

@@ -59,7 +59,11 @@ pub(crate) async fn skip(options: SkipOptions) -> Result<(), Failure> {
     let client = cluster.client()?;
     let Some(log_id) = entry else {
         let Some(found) = ask(&client, Method::GET, group, "").await? else {
-            let stopped_nodes = if group == 0 { ". For a node that has stopped, pass --dir" } else { "" };
+            let stopped_nodes = if group == 0 {
+                ". Name another group, as `health --cluster` shows it, or pass --dir for a node that has stopped"
+            } else {
+                ""
+            };
             return Err(Failure::error(format!(
                 "no replica of group {group} that responds has stopped at a command{stopped_nodes}"
             )));

@@ -70,7 +70,8 @@ groups:
           summary: "{{ $value }} groups of {{ $labels.job }} have too few replicas"
 
       # A replica on this node failed to start or has stopped, so its group is one copy short. `raftctl groups` shows
-      # the cause. Fix it and restart the node, or discard the replica (docs/recovery.md).
+      # the cause. If a command failed in `apply`, see docs/failed-commands.md. Otherwise fix the cause and restart the
+      # node, or discard the replica (docs/recovery.md).
       - alert: RaftGroupFailed
         expr: raft_groups_failed > 0
         for: 2m

@@ -21,7 +21,7 @@ use openraft_engine::{
 
 use super::error::{CallError, ChangeError, TooManyReads};
 use super::metrics::{Metrics, MetricsReader};
-use crate::base::message::{LeaderRequest, Outcome, Proposal, VoterCheck};
+use crate::base::message::{LeaderRequest, Outcome, Proposal, STOPPED_BY_APPLICATION, VoterCheck};
 use crate::base::requirements::NodeTypeConfig;
 
 /// Receives the leader and its term, or `None` if no leader is known.
@@ -391,6 +391,7 @@ pub(crate) fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
         WriteError::OutcomeUnknown { reason } => Outcome::Unknown(reason.to_owned()),
         WriteError::Session(error) => Outcome::NotInSession(error),
         WriteError::NoSessions { .. } => Outcome::NoSessions(error.to_string()),
+        WriteError::Fatal(Fatal::Application(_)) => Outcome::Unknown(STOPPED_BY_APPLICATION.to_owned()),
         // The node has failed, or the error is of a newer kind. The request may still take effect.
         _ => Outcome::Unknown(error.to_string()),
     }

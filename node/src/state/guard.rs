@@ -298,7 +298,9 @@ impl CommandGuard {
             self.commands.advance(subject, stage).await?;
             Ok::<_, std::io::Error>(path)
         };
-        match agreeing.await {
+        let agreed = agreeing.await;
+        self.commands.note_agreement(self.group, agreed.as_ref().err());
+        match agreed {
             Ok(path) => {
                 tracing::warn!(
                     group = self.group, log_id = %subject.log_id, saved_in = %path.display(),

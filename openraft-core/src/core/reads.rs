@@ -5,8 +5,10 @@ use openraft_adapters::{NetworkError, RaftTypeConfig};
 use openraft_engine::{ReadIndexReply, ReadIndexRequest, ReadRefused, Timestamp};
 
 use super::RaftCore;
+use super::respond::Responder;
+use super::wake::Timer;
 use crate::Fatal;
-use crate::inbox::message::{RaftMsg, ReadFailure};
+use crate::inbox::message::{PeerCall, RaftMsg, ReadFailure};
 
 /// Reads on a follower (thesis 6.4). The follower requests a read index from the leader, with one request in
 /// flight at a time. The reply serves all reads that arrived before the request was sent. Later reads wait
@@ -65,6 +67,28 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.read_index(now, tokens);
         }
         self.execute(None)
+    }
+
+    /// Handles another member's request for the read index.
+    ///
+    /// A learner gets its answer only once this node has applied that entry. Until some voter has, an operator may still
+    /// skip the command, so a learner that has run it must not show its effects.
+    pub(super) fn handle_read_index(
+        &mut self,
+        now: Timestamp,
+        request: ReadIndexRequest<C::NodeId>,
+        call: PeerCall<ReadIndexReply<C::NodeId>>,
+    ) {
+        if self.engine.membership().membership.is_voter(&request.from.node_id) {
+            let token = self.token(Responder::ReadIndex(call));
+            self.engine.handle_read_index(now, token, request);
+        } else {
+            let deadline = now + self.config.election_timeout_max();
+            let token = self.token(Responder::LearnerRead(call, deadline));
+            self.awake.timers.set_if_earlier(Timer::Calls, deadline);
+            self.engine.read_index(now, vec![token]);
+        }
+        self.awake.notices.follower_reads(now);
     }
 
     /// A read that any node may serve.

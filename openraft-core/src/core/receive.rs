@@ -162,11 +162,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 let token = self.token(Responder::Transfer(tx));
                 self.transfer_leader(now, token, to);
             }
-            RaftMsg::ReadIndex { request, tx } => {
-                let token = self.token(Responder::ReadIndex(tx));
-                self.engine.handle_read_index(now, token, request);
-                self.awake.notices.follower_reads(now);
-            }
+            RaftMsg::ReadIndex { request, tx } => self.handle_read_index(now, request, tx),
             RaftMsg::ReadIndexAnswered { number, answer } => self.handle_read_index_answer(number, answer),
             RaftMsg::LogRead { number, answer } => self.handle_log_read(number, answer),
             RaftMsg::SnapshotFetched { meta } => self.handle_snapshot_fetched(now, meta),

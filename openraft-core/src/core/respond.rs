@@ -2,8 +2,8 @@
 
 use openraft_adapters::{LogIdOf, RaftTypeConfig, SnapshotReplyOf};
 use openraft_engine::{
-    AppendReply, ChangeRefused, HeartbeatReply, InitializeError, LogIdOptionExt, ReadIndexReply, Reply,
-    TimeoutNowReply, Timestamp, TransferRefused, VoteReply,
+    AppendReply, ChangeRefused, HeartbeatReply, InitializeError, LogIdOptionExt, ReadIndexReply, ReadRefused,
+    Reply, TimeoutNowReply, Timestamp, TransferRefused, VoteReply,
 };
 use tokio::sync::oneshot;
 
@@ -20,10 +20,22 @@ pub(super) enum Responder<C: RaftTypeConfig> {
     Membership(oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<C::NodeId>>>),
     Transfer(oneshot::Sender<Result<(), TransferRefused<C::NodeId>>>),
     ReadIndex(PeerCall<ReadIndexReply<C::NodeId>>),
+    /// A learner's request for the read index, which is served like a read on this node.
+    LearnerRead(PeerCall<ReadIndexReply<C::NodeId>>, Timestamp),
     Vote(PeerCall<VoteReply<C::NodeId>>),
     Snapshot(PeerCall<SnapshotReplyOf<C>>),
     Initialize(oneshot::Sender<Result<(), InitializeError<C::NodeId>>>),
     Read(oneshot::Sender<ReadResult<C>>, Timestamp),
+}
+
+impl<C: RaftTypeConfig> Responder<C> {
+    /// When to stop waiting, if this is a read.
+    fn read_deadline(&self) -> Option<Timestamp> {
+        match self {
+            Self::Read(_, deadline) | Self::LearnerRead(_, deadline) => Some(*deadline),
+            _ => None,
+        }
+    }
 }
 
 /// Why the outcome is unknown for a write that was proposed, but not committed, before leadership was lost.
@@ -51,6 +63,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             (Responder::Membership(tx), Reply::Membership(result)) => answer(tx, result),
             (Responder::Transfer(tx), Reply::Transfer(result)) => answer(tx, result),
             (Responder::ReadIndex(call), Reply::ReadIndex(reply)) => call.answer(reply),
+            (Responder::LearnerRead(call, _), Reply::Read(result)) => {
+                call.answer(ReadIndexReply { from: self.me, result });
+            }
             (Responder::Vote(call), Reply::Vote(reply)) => call.answer(reply),
             (Responder::Snapshot(call), Reply::Snapshot(reply)) => call.answer(reply),
             (Responder::Initialize(tx), Reply::Initialize(result)) => answer(tx, result),
@@ -75,8 +90,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Answers a read with an error, unless it was already answered.
     pub(super) fn fail_read(&mut self, token: u64, failure: ReadFailure<C::NodeId>) {
-        if let Some(Responder::Read(tx, _)) = self.awake.responders.take(token) {
-            answer(tx, Err(failure));
+        match self.awake.responders.take(token) {
+            Some(Responder::Read(tx, _)) => answer(tx, Err(failure)),
+            Some(Responder::LearnerRead(call, _)) => {
+                call.answer(ReadIndexReply { from: self.me, result: Err(ReadRefused::Overloaded) });
+            }
+            _ => {}
         }
     }
 
@@ -126,17 +145,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             .awake
             .responders
             .iter()
-            .filter(|(_, responder)| matches!(responder, Responder::Read(_, deadline) if *deadline <= now))
+            .filter(|(_, responder)| responder.read_deadline().is_some_and(|deadline| deadline <= now))
             .map(|(token, _)| token)
             .collect();
         for token in late {
             self.fail_read(token, ReadFailure::TimedOut);
         }
-        let deadlines = self.awake.responders.iter().filter_map(|(_, responder)| match responder {
-            Responder::Read(_, deadline) => Some(*deadline),
-            _ => None,
-        });
-        deadlines.min()
+        self.awake.responders.iter().filter_map(|(_, responder)| responder.read_deadline()).min()
     }
 
     /// Publishes why the core has ended, and answers the writes that still wait.

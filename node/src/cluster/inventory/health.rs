@@ -224,14 +224,16 @@ impl GroupsHealth {
             || !self.behind.is_empty()
     }
 
-    /// Sets the health status and the summary.
-    fn with_status(self, has_group_0_leader: bool) -> Self {
+    /// Sets the health status and the summary. The leaders of the groups in `held` are waiting to skip a command.
+    fn with_status(self, has_group_0_leader: bool, held: &[u64]) -> Self {
         let mut leaderless = self.leaderless.clone();
         if !has_group_0_leader {
             leaderless.insert(0, GROUP);
         }
         let (verdict, mut summary) = if !leaderless.is_empty() {
             (Verdict::Down, format!("no leader in {}", groups(&leaderless)))
+        } else if !held.is_empty() {
+            (Verdict::Down, format!("a skip is waiting for the voters of {}", groups(held)))
         } else if !self.awaiting_slots.is_empty() {
             (Verdict::Down, self.describe_awaited_slots())
         } else if self.is_degraded() {
@@ -338,7 +340,7 @@ impl Inventory {
             failed_commands: describe_stops(self.stops()),
             ..GroupsHealth::default()
         };
-        health.with_status(has_group_0_leader)
+        health.with_status(has_group_0_leader, &self.held_groups())
     }
 
     /// The number of groups other than 0, not counting spare ones.

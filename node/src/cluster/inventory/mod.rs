@@ -23,7 +23,7 @@ use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
 use crate::host::role::ReplicaRole;
 use crate::peers::members::ask_each;
-use crate::safeguards::failed_commands::Stop;
+use crate::safeguards::failed_commands::{Stop, StopKind};
 
 /// How long a member may take to respond, unless the caller has less time.
 pub(crate) const INVENTORY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -325,6 +325,21 @@ impl Inventory {
     /// The commands at which replicas have stopped, each with the id of the replica's node.
     pub(crate) fn stops(&self) -> impl Iterator<Item = (u64, &Stop)> {
         self.answers.iter().flat_map(|(id, answer)| answer.stops.iter().map(|stop| (*id, stop)))
+    }
+
+    /// The groups that serve nothing because their leader holds a command.
+    fn held_groups(&self) -> Vec<u64> {
+        let mut held = BTreeSet::new();
+        for (id, stop) in self.stops() {
+            let group = stop.subject.group;
+            let replica = self.answers[&id].groups.iter().find(|replica| replica.info.group == group);
+            if stop.kind == StopKind::Held
+                && replica.is_some_and(|replica| replica.role() == ReplicaRole::Leader)
+            {
+                held.insert(group);
+            }
+        }
+        held.into_iter().collect()
     }
 
     /// The members that do not respond.

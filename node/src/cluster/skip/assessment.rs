@@ -79,6 +79,12 @@ pub(super) fn recovery_source(reports: &Reports, log_id: LogId<u64>) -> Option<u
     sources.next().map(|(id, _)| *id)
 }
 
+/// Why some replica cannot take its next step.
+pub(super) fn first_obstacle(reports: &Reports) -> Option<String> {
+    let (id, obstacle) = reports.iter().find_map(|(id, report)| Some((id, report.obstacle.as_ref()?)))?;
+    Some(format!("node {id} cannot record the skip ({obstacle})"))
+}
+
 pub(super) fn assess(group: u64, log_id: LogId<u64>, reports: &Reports) -> FailedCommand {
     let records: Vec<&Record> = reports.values().filter_map(|report| report.record_at(log_id)).collect();
     let failure = records.iter().find_map(|record| record.failure.as_ref());
@@ -121,6 +127,10 @@ impl Facts<'_> {
         }
         let is_pending = self.records.iter().any(|record| record.is_pending());
         let state = if is_pending { SkipState::UnderWay } else { SkipState::Skippable };
+        // Once one replica has the request, it passes that on until the skip is done.
+        if is_pending && let Some(obstacle) = first_obstacle(self.reports) {
+            return (state, format!("{obstacle}. The skip continues once it can"));
+        }
         if let Some(source) = recovery_source(self.reports, self.log_id) {
             let detail = format!(
                 "a recovery has made node {source} the group's only member, and it has stopped at this command. \
@@ -162,9 +172,6 @@ impl Facts<'_> {
 
     fn refusal(&self) -> Option<String> {
         for (id, report) in self.reports {
-            if let Some(refusal) = &report.refusal {
-                return Some(format!("node {id} cannot record the request ({refusal})"));
-            }
             let has_failed =
                 matches!(report.stop_at(self.log_id), Some(StopKind::Failed | StopKind::FailedInRecovery));
             if has_failed && report.record_at(self.log_id).is_some_and(|record| record.skip().is_some()) {
@@ -232,7 +239,7 @@ impl Facts<'_> {
         }
         if !have_run.is_empty() {
             sentences.push(format!(
-                "It has succeeded on {}, where reads may have shown its effects. That state will be replaced",
+                "It has succeeded on {}, where stale reads may have shown its effects. That state will be replaced",
                 named("learner", &have_run)
             ));
         }

@@ -22,6 +22,8 @@ use crate::safeguards::failed_commands::{FailedCommands, Stop, StopKind};
 
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(250);
+/// The pause before another attempt of a replica that could not record its agreement.
+const OBSTACLE_PAUSE: Duration = Duration::from_secs(5);
 /// How long a decision may wait to be appended. Its outcome is read from the log, because a held leader cannot reply.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -57,6 +59,9 @@ impl Driver {
         let subject = record.subject;
         let stop = self.commands().stop_of(subject.group).filter(|stop| stop.subject == subject);
         if needs_restart(record, stop) {
+            if self.commands().obstacle_of(subject.group).is_some() {
+                self.node.host.env.sleep(OBSTACLE_PAUSE).await;
+            }
             self.restart(subject.group).await;
             return Ok(());
         }

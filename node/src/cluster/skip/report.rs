@@ -61,8 +61,8 @@ pub(crate) struct Report {
     pub(super) skipped: BTreeSet<u64>,
     /// That of its node's group 0.
     pub(super) cluster_version: ClusterVersion,
-    /// Why it could not record the request in the query.
-    pub(super) refusal: Option<String>,
+    /// Why it could not record the request in the query, or its agreement.
+    pub(super) obstacle: Option<String>,
 }
 
 /// Where one member stands in relation to one command.
@@ -149,8 +149,11 @@ pub(crate) async fn answer(node: &Replica, query: Query) -> Option<Report> {
     }
     let requested =
         FailedCommands::on(&node.host).request_skip(Subject { group, store_id, log_id }, accepts_loss).await;
-    let refusal = requested.err().map(|error| error.to_string());
-    Some(Report { refusal, ..own_report(node, group)? })
+    let mut report = own_report(node, group)?;
+    if let Err(error) = requested {
+        report.obstacle = Some(error.to_string());
+    }
+    Some(report)
 }
 
 fn own_report(node: &Replica, group: u64) -> Option<Report> {
@@ -172,6 +175,9 @@ fn own_report(node: &Replica, group: u64) -> Option<Report> {
     }
     report.stop = commands.stop_of(group).filter(|stop| stop.subject.store_id == report.store_id);
     report.records = commands.records_of(group, report.store_id);
+    if report.records.iter().any(|record| matches!(record.stage, Stage::Failed | Stage::Requested)) {
+        report.obstacle = commands.obstacle_of(group);
+    }
     // The table is read after the metrics, so it has the evidence of every skip that they count as applied.
     report.skipped = skipped_indexes(&commands.table(group));
     Some(report)

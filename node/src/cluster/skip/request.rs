@@ -5,7 +5,7 @@ use openraft_engine::LogId;
 use serde::{Deserialize, Serialize};
 
 use super::assessment::{
-    FailedCommand, SkipState, assess, first_failed_entry, newest_members, recovery_source,
+    FailedCommand, SkipState, assess, first_failed_entry, first_obstacle, newest_members, recovery_source,
 };
 use super::report::{Members, Reports, gather};
 use crate::host::replica::Replica;
@@ -60,6 +60,12 @@ pub(crate) async fn skip_command(
         let members = members_to_ask(node, log_id, &reports);
         reports.extend(gather(node, group, &members, Some(request)).await);
         found = assess(group, log_id, &reports);
+        if found.state == SkipState::Skippable
+            && let Some(obstacle) = first_obstacle(&reports)
+        {
+            found.state = SkipState::Refused;
+            found.detail = obstacle;
+        }
     }
     if found.state == SkipState::Refused {
         let reason = format!("cannot skip entry {log_id} of group {group}: {}", found.detail);

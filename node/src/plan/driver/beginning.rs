@@ -60,7 +60,7 @@ enum StartError {
     #[error("there are two groups with the number {group}: discard one of them first")]
     DuplicateGroup { group: u64 },
     #[error(
-        "the replica of group {group} on node {node} has failed: restart the node, or discard the replica"
+        "the replica of group {group} on node {node} has failed: `raftctl groups` shows why, and what to do"
     )]
     FailedReplica { group: u64, node: u64 },
     #[error("group {group} has not been created yet")]

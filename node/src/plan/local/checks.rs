@@ -19,6 +19,7 @@ use crate::cluster::node_inventory::{
 };
 use crate::host::Phase;
 use crate::host::replica::Replica;
+use crate::host::role::ReplicaRole;
 use crate::peers::whois::Found;
 
 /// How long a member waits for its reads before it responds, and how often it checks on them meanwhile.
@@ -48,11 +49,13 @@ enum Check {
     },
 }
 
-/// A replica's store and last entry when a read began. If either changes, the replica is read again.
+/// What a replica looked like when a read began. If that changes, the replica is read again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct ReplicaVersion {
     store_id: Option<StoreId>,
     last_log: Option<LogId<u64>>,
+    /// A skip restarts a failed replica.
+    has_failed: bool,
 }
 
 impl Checks {
@@ -66,7 +69,11 @@ impl Checks {
         let mut groups_to_read = Vec::new();
         for replica in replicas {
             let group = replica.info.group;
-            let current = ReplicaVersion { store_id: replica.store_id, last_log: replica.last_log };
+            let current = ReplicaVersion {
+                store_id: replica.store_id,
+                last_log: replica.last_log,
+                has_failed: replica.role() == ReplicaRole::Failed,
+            };
             let needs_read = match self.0.get(&group) {
                 None => true,
                 Some(Check::Reading(_)) => false,

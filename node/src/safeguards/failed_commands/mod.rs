@@ -59,6 +59,8 @@ pub(crate) struct FailedCommands {
     /// Held from reading the records until their change is durable and visible.
     changing: tokio::sync::Mutex<()>,
     stops: Mutex<BTreeMap<u64, Stop>>,
+    /// For each group, why its replica could not record its agreement to a skip.
+    obstacles: Mutex<BTreeMap<u64, String>>,
     recorded: Notify,
 }
 
@@ -120,6 +122,19 @@ impl FailedCommands {
 
     pub(crate) fn clear_stop(&self, group: u64) {
         self.stops.lock().remove(&group);
+    }
+
+    pub(crate) fn obstacle_of(&self, group: u64) -> Option<String> {
+        self.obstacles.lock().get(&group).cloned()
+    }
+
+    /// Notes whether the replica of `group` could record its agreement.
+    pub(crate) fn note_agreement(&self, group: u64, error: Option<&io::Error>) {
+        let mut obstacles = self.obstacles.lock();
+        match error {
+            Some(error) => obstacles.insert(group, error.to_string()),
+            None => obstacles.remove(&group),
+        };
     }
 
     /// The entry that this node's replica of `group` holds, if any.

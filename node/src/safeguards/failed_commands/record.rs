@@ -133,9 +133,14 @@ pub(crate) fn read_records(dir: &Path) -> Result<Vec<Record>, String> {
 
 /// Durably replaces the records in `dir`.
 pub(super) fn write_records(dir: &Path, records: &[Record]) -> io::Result<()> {
+    // A request must not outlive its record, or it would apply to a later failure of the same entry.
+    if let Ok(Some(request)) = read_marker::<OfflineRequest>(dir, REQUEST_FILE)
+        && records.iter().all(|record| record.subject != request.subject)
+    {
+        remove_marker(dir, REQUEST_FILE)?;
+    }
     if records.is_empty() {
-        remove_marker(dir, RECORDS_FILE)?;
-        return remove_marker(dir, REQUEST_FILE);
+        return remove_marker(dir, RECORDS_FILE);
     }
     write_marker(dir, RECORDS_FILE, &records)
 }

@@ -184,13 +184,14 @@ impl<A: App> AppMachine<A> {
         let mut sessions = std::mem::take(&mut self.sessions);
         let size = self.size();
         let batch = entries.clone();
+        let shared = self.state.clone();
         let applying = self.state.change(move |state| {
             let before = if treatment.is_trial { Some(state.clone()) } else { None };
             let applied = apply_all(&mut sessions, state, &batch, &treatment);
-            if applied.is_err()
-                && let Some(before) = before
-            {
-                *state = before;
+            match before {
+                _ if applied.is_ok() => {}
+                Some(before) => *state = before,
+                None => shared.mark_torn(),
             }
             (applied.map(|results| (results, size.map(|size| size(state)))), sessions)
         });

@@ -5,6 +5,7 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ struct LockedState<A> {
     turns: Arc<tokio::sync::RwLock<()>>,
     /// The runtime that applies commands.
     runtime: OnceLock<Handle>,
+    /// Set while the state is still locked, if a failed command has left it half changed.
+    is_torn: AtomicBool,
     lane: Lane,
     gauges: Gauges,
 }
@@ -54,7 +57,10 @@ impl<A: App> AnyState<A> for LockedState<A> {
         self.gauges.check_fence()?;
         self.gauges.admit::<A>(&query)?;
         self.gauges.traffic.record_query();
-        Ok(SharedApp(self).read_with(A::QUERY_IS_QUICK, |state| state.query(query)).await)
+        let shared = SharedApp(self);
+        let answer = shared.read_with(A::QUERY_IS_QUICK, |state| state.query(query)).await;
+        shared.check_intact()?;
+        Ok(answer)
     }
 }
 
@@ -72,6 +78,7 @@ impl<A: App> SharedApp<A> {
         Self(Arc::new(LockedState {
             state: RwLock::default(),
             turns,
+            is_torn: AtomicBool::new(false),
             lane: Lane::new(),
             runtime: OnceLock::new(),
             gauges: Gauges::default(),
@@ -90,10 +97,25 @@ impl<A: App> SharedApp<A> {
         &self.0.gauges
     }
 
+    /// Call this inside [`change`](Self::change). The replica must stop.
+    pub(crate) fn mark_torn(&self) {
+        self.0.is_torn.store(true, Ordering::SeqCst);
+    }
+
+    /// Call this after a read, because the state may be torn by the time a reader gets its turn.
+    fn check_intact(&self) -> Result<(), ReadError> {
+        if self.0.is_torn.load(Ordering::SeqCst) {
+            let reason =
+                "the replica has stopped, because its application has failed on a command".to_owned();
+            return Err(ReadError::Unavailable { reason });
+        }
+        Ok(())
+    }
+
     /// Locks the state for reading, and blocks this thread while commands are applied.
     ///
     /// It does so even if `apply` has panicked and left the state half changed. Such a panic stops the
-    /// replica, and a stopped replica serves no linearizable reads.
+    /// replica, which then answers no queries.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, A> {
         self.0.state.read()
     }

@@ -3,6 +3,7 @@
 mod acknowledged;
 mod database;
 mod fragile;
+mod meanwhile;
 mod seeded;
 mod site;
 
