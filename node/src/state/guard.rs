@@ -143,6 +143,8 @@ pub(crate) struct CommandGuard {
     recovery: Option<BTreeMap<u64, Decision>>,
     /// The last entry of the log with which the replica has started. [`STARTING`] until that is known.
     replay_end: Option<LogId<u64>>,
+    /// The index of a command that the replica had never got past when it started.
+    never_passed: Option<u64>,
     /// Why the replica stops.
     fatal: Option<Fatal>,
 }
@@ -156,6 +158,7 @@ impl CommandGuard {
             store_id: StoreId::default(),
             recovery: None,
             replay_end: STARTING,
+            never_passed: None,
             fatal: None,
         }
     }
@@ -170,6 +173,8 @@ impl CommandGuard {
         self.store_id = store_id;
         self.commands.clear_stop(self.group);
         let records = self.commands.records_of(self.group, store_id);
+        let blocking = records.iter().filter(|record| record.has_never_run() && record.skip().is_none());
+        self.never_passed = blocking.map(|record| record.subject.log_id.index).max();
         let Some(diverged) = records.iter().find(|record| matches!(record.stage, Stage::Diverged(_))) else {
             return fence;
         };
@@ -192,9 +197,12 @@ impl CommandGuard {
         if self.replay_end.is_none_or(|end| log_id > end || log_id.index > end.index) {
             return false;
         }
+        if self.never_passed.is_some_and(|index| log_id.index >= index) {
+            return false;
+        }
         let has_never_run = self.commands.records().iter().any(|record| {
             let is_same_entry = record.subject.group == self.group && record.subject.log_id == log_id;
-            is_same_entry && record.failure.as_ref().is_some_and(|failure| !failure.may_have_run)
+            is_same_entry && record.has_never_run()
         });
         !has_never_run
     }
@@ -299,7 +307,7 @@ impl CommandGuard {
             Ok::<_, std::io::Error>(path)
         };
         let agreed = agreeing.await;
-        self.commands.note_agreement(self.group, agreed.as_ref().err());
+        self.commands.note_agreement(subject, agreed.as_ref().err());
         match agreed {
             Ok(path) => {
                 tracing::warn!(

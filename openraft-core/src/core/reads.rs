@@ -82,6 +82,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.engine.membership().membership.is_voter(&request.from.node_id) {
             let token = self.token(Responder::ReadIndex(call));
             self.engine.handle_read_index(now, token, request);
+        } else if self.engine.is_apply_held() {
+            call.answer(ReadIndexReply { from: self.me, result: Err(ReadRefused::Overloaded) });
         } else {
             let deadline = now + self.config.election_timeout_max();
             let token = self.token(Responder::LearnerRead(call, deadline));
@@ -89,6 +91,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.read_index(now, vec![token]);
         }
         self.awake.notices.follower_reads(now);
+    }
+
+    /// Call this when a hold begins. These reads would be answered after the skip, with an index from before it.
+    pub(super) fn refuse_learner_reads(&mut self) {
+        let mut tokens = Vec::new();
+        for (token, responder) in self.awake.responders.iter() {
+            if matches!(responder, Responder::LearnerRead(..)) {
+                tokens.push(token);
+            }
+        }
+        for token in tokens {
+            self.fail_read(token, ReadFailure::TimedOut);
+        }
     }
 
     /// A read that any node may serve.

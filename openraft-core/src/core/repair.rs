@@ -175,6 +175,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn handle_apply_held(&mut self, next: u64) {
         self.handle_apply_stopped(next);
         self.engine.handle_apply_held(true);
+        self.refuse_learner_reads();
         self.tail.settle(self.engine.flushed().next_index());
     }
 

@@ -239,7 +239,7 @@ impl Facts<'_> {
         }
         if !have_run.is_empty() {
             sentences.push(format!(
-                "It has succeeded on {}, where stale reads may have shown its effects. That state will be replaced",
+                "It has succeeded on {}, where reads may have shown its effects. That state will be replaced",
                 named("learner", &have_run)
             ));
         }

@@ -59,7 +59,7 @@ impl Driver {
         let subject = record.subject;
         let stop = self.commands().stop_of(subject.group).filter(|stop| stop.subject == subject);
         if needs_restart(record, stop) {
-            if self.commands().obstacle_of(subject.group).is_some() {
+            if self.commands().obstacle_of(subject).is_some() {
                 self.node.host.env.sleep(OBSTACLE_PAUSE).await;
             }
             self.restart(subject.group).await;

@@ -175,9 +175,7 @@ fn own_report(node: &Replica, group: u64) -> Option<Report> {
     }
     report.stop = commands.stop_of(group).filter(|stop| stop.subject.store_id == report.store_id);
     report.records = commands.records_of(group, report.store_id);
-    if report.records.iter().any(|record| matches!(record.stage, Stage::Failed | Stage::Requested)) {
-        report.obstacle = commands.obstacle_of(group);
-    }
+    report.obstacle = report.records.iter().find_map(|record| commands.obstacle_of(record.subject));
     // The table is read after the metrics, so it has the evidence of every skip that they count as applied.
     report.skipped = skipped_indexes(&commands.table(group));
     Some(report)

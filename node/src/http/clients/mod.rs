@@ -217,7 +217,7 @@ fn refused(reason: String) -> AdminError {
 }
 
 fn no_replica(group: u64) -> AdminError {
-    AdminError::new(AdminErrorCode::NotReady, format!("this node has no running replica of group {group}"))
+    AdminError::new(AdminErrorCode::NotReady, format!("this node has no replica of group {group}"))
 }
 
 /// Decodes the query string. `usage` describes its parameters, apart from those that select the group.

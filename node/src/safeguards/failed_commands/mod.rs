@@ -60,7 +60,7 @@ pub(crate) struct FailedCommands {
     changing: tokio::sync::Mutex<()>,
     stops: Mutex<BTreeMap<u64, Stop>>,
     /// For each group, why its replica could not record its agreement to a skip.
-    obstacles: Mutex<BTreeMap<u64, String>>,
+    obstacles: Mutex<BTreeMap<u64, (Subject, String)>>,
     recorded: Notify,
 }
 
@@ -124,16 +124,17 @@ impl FailedCommands {
         self.stops.lock().remove(&group);
     }
 
-    pub(crate) fn obstacle_of(&self, group: u64) -> Option<String> {
-        self.obstacles.lock().get(&group).cloned()
+    pub(crate) fn obstacle_of(&self, subject: Subject) -> Option<String> {
+        let (obstructed, obstacle) = self.obstacles.lock().get(&subject.group).cloned()?;
+        if obstructed == subject { Some(obstacle) } else { None }
     }
 
-    /// Notes whether the replica of `group` could record its agreement.
-    pub(crate) fn note_agreement(&self, group: u64, error: Option<&io::Error>) {
+    /// Notes whether the replica could record its agreement to skip `subject`.
+    pub(crate) fn note_agreement(&self, subject: Subject, error: Option<&io::Error>) {
         let mut obstacles = self.obstacles.lock();
         match error {
-            Some(error) => obstacles.insert(group, error.to_string()),
-            None => obstacles.remove(&group),
+            Some(error) => obstacles.insert(subject.group, (subject, error.to_string())),
+            None => obstacles.remove(&subject.group),
         };
     }
 

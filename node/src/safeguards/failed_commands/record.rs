@@ -87,6 +87,11 @@ impl Record {
         }
     }
 
+    /// Whether the replica has failed on the command from its first attempt on.
+    pub(crate) fn has_never_run(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| !failure.may_have_run)
+    }
+
     /// Whether the replica may have acknowledged the command, and no operator has accepted its loss.
     pub(crate) fn lacks_consent(&self) -> bool {
         !self.accepts_loss && self.failure.as_ref().is_some_and(|failure| failure.may_have_run)

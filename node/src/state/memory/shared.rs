@@ -58,9 +58,12 @@ impl<A: App> AnyState<A> for LockedState<A> {
         self.gauges.admit::<A>(&query)?;
         self.gauges.traffic.record_query();
         let shared = SharedApp(self);
-        let answer = shared.read_with(A::QUERY_IS_QUICK, |state| state.query(query)).await;
-        shared.check_intact()?;
-        Ok(answer)
+        let checker = shared.clone();
+        let answer = move |state: &A| {
+            checker.check_intact()?;
+            Ok(state.query(query))
+        };
+        shared.read_with(A::QUERY_IS_QUICK, answer).await
     }
 }
 
@@ -102,7 +105,7 @@ impl<A: App> SharedApp<A> {
         self.0.is_torn.store(true, Ordering::SeqCst);
     }
 
-    /// Call this after a read, because the state may be torn by the time a reader gets its turn.
+    /// Call this while the state is locked, because the state may be torn by the time a reader gets its turn.
     fn check_intact(&self) -> Result<(), ReadError> {
         if self.0.is_torn.load(Ordering::SeqCst) {
             let reason =
