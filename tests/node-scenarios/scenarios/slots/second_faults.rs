@@ -165,6 +165,12 @@ async fn with_a_part_of_a_move(plan: GroupPlan) -> Cluster {
     for (one, other) in [(1, 2), (1, 3), (2, 3)] {
         lines.slow_down(cluster.address(one).ip(), cluster.address(other).ip(), SECOND / 100);
     }
+    // Slow reads from the source leave time for a piece to be applied before the next one arrives.
+    for reader in 1..=4 {
+        for source in 5..=7 {
+            lines.slow_down(cluster.address(reader).ip(), cluster.address(source).ip(), 3 * SECOND / 100);
+        }
+    }
     let second = position(&cluster, 3).0.map(|before| before + 2);
     order(&cluster, 2).await.unwrap();
     until(SECOND / 1_000, || position(&cluster, 3) == (second, second)).await;
