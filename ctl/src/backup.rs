@@ -34,6 +34,9 @@ const REPORT_STORED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes a backup, and reads it back before it replaces an earlier file.
 pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
+    if !options.leave_out.is_empty() {
+        partial::check_is_new(&options.file)?;
+    }
     let call = Call::new(Method::GET, backup_path(&options));
     let client = options.cluster.client()?;
     let written = download_checked(

@@ -332,6 +332,7 @@ async fn a_partial_backup_says_what_it_lacks_and_is_restored_only_with_consent()
     assert!(failed(&endpoints, &["backup", &file, "--leave-out", "0"]).await.contains("cannot be left out"));
     let taken = done(&endpoints, &["backup", "--leave-out", "7,9", &file]).await;
     assert!(taken.contains("partial backup") && taken.contains("  group 7\n  group 9\n"), "{taken}");
+    assert!(failed(&endpoints, &["backup", "--leave-out", "7", &file]).await.contains("to a new file"));
     let streamed = raftctl(&endpoints, &["backup", "--stale", "--leave-out", "7", "-"]).await;
     assert!(streamed.stdout.starts_with(b"openraft backup 4\n"));
     assert!(text(&streamed.stderr).contains("partial backup"));

@@ -1,6 +1,7 @@
 //! What `backup` and `restore` say about a backup that leaves out groups.
 
 use std::io::Write;
+use std::path::Path;
 
 use openraft_node::MissingGroup;
 
@@ -10,6 +11,19 @@ use crate::exit::Failure;
 pub(super) fn list(groups: &[u64]) -> String {
     let numbers: Vec<String> = groups.iter().map(u64::to_string).collect();
     numbers.join(",")
+}
+
+/// Refuses to replace an earlier backup, which may have the only copy of the groups that are left out.
+pub(super) fn check_is_new(file: &Path) -> Result<(), Failure> {
+    // A shell creates an empty file for a redirection to `/dev/stdout`.
+    let has_content = std::fs::metadata(file).is_ok_and(|found| found.is_file() && found.len() > 0);
+    if has_content && file != Path::new("-") {
+        return Err(Failure::error(format!(
+            "{} exists, and may have the groups that you leave out: write a partial backup to a new file",
+            file.display()
+        )));
+    }
+    Ok(())
 }
 
 /// Lists the missing groups. Empty for a complete backup.
@@ -39,8 +53,9 @@ pub(super) fn advice_after_restore(missing_groups: &[MissingGroup]) -> String {
     let mut text = String::new();
     if !planned.is_empty() {
         text += &format!(
-            "Requests for the slots of a missing group fail until you restart it empty. Make\n\
-             sure that the old nodes are off, start this one, and run\n  \
+            "Requests for the slots of a missing group fail until you restart it empty, unless\n\
+             another group has an earlier copy of them from a move. Make sure that the old\n\
+             nodes are off, start this one, and run\n  \
              recover-groups {} --accept-loss --empty --lost-nodes-are-off\n",
             planned.join(" ")
         );

@@ -118,8 +118,9 @@ impl<A: TableApp> Job<A> {
     /// Updates the finished slots, and returns the next step.
     async fn plan(&mut self) -> Result<Option<PlannedStep>, ReadError> {
         let backfill = self.backfill;
-        // Every group has its own plain tables, even if it owns no slots.
-        let owned = if backfill.is_slotted() { self.leader.slots() } else { SlotSet::all() };
+        // Every group has its own plain tables, even if it owns no slots. Without keys, it may have rows in any slot.
+        let owned =
+            if backfill.is_slotted() && A::keys().is_some() { self.leader.slots() } else { SlotSet::all() };
         self.finished = &self.finished & &owned;
         let left = &owned - &self.finished;
         if left.is_empty() {
