@@ -263,7 +263,7 @@ impl CommandGuard {
     pub(crate) fn first_special(&self, indexes: std::ops::Range<u64>) -> Option<u64> {
         let mut special = BTreeSet::new();
         for record in self.commands.records_of(self.group, self.store_id) {
-            if record.is_pending() || record.skip().is_some() {
+            if record.is_pending() || record.skip().is_some() || record.has_never_run() {
                 special.insert(record.subject.log_id.index);
             }
         }
@@ -281,6 +281,22 @@ impl CommandGuard {
         }
         self.commands.clear_stop(self.group);
         Some(Treatment { is_trial: stage == Some(Stage::Requested), ..self.replay() })
+    }
+
+    /// Call this once the entry `log_id` is applied, and before anything is acknowledged. If the replica had failed on it
+    /// before, its record must no longer vouch that it has never run the command.
+    ///
+    /// # Errors
+    /// If the record cannot be deleted.
+    pub(crate) async fn note_applied(&mut self, log_id: LogId<u64>) -> Result<(), StorageError> {
+        let subject = self.subject(log_id);
+        let Some(record) = self.commands.record_of(subject) else { return Ok(()) };
+        // Without a directory, nothing can be skipped.
+        if record.skip().is_some() || self.commands.dir().is_none() {
+            return Ok(());
+        }
+        let deleted = self.commands.delete(subject).await;
+        deleted.map_err(|error| StorageError::new("deleting the record of a failed command", &error))
     }
 
     /// Saves a command that has failed its trial, and durably agrees to skip it. After a recovery, there is no one else to

@@ -183,6 +183,11 @@ impl FailedCommands {
         self.change(record.subject, |current| current.filter(|current| current != record)).await
     }
 
+    /// Durably deletes the record of `subject`, whatever its stage.
+    pub(crate) async fn delete(&self, subject: Subject) -> io::Result<()> {
+        self.change(subject, |_| None).await
+    }
+
     /// Durably saves a command for the operator, and returns the path of its file.
     pub(crate) async fn save_command(&self, subject: Subject, saved: SavedCommand) -> io::Result<PathBuf> {
         let dir = self.dir().ok_or_else(no_directory)?.to_owned();

@@ -74,7 +74,10 @@ impl<A: DiskApp> DiskMachine<A> {
         let log_id = entry.last_log_id().expect("it is one entry");
         while let Some(treatment) = self.guard.treatment_of(log_id) {
             match self.apply_as(&entry, &treatment).await {
-                Ok(results) => return Ok(Some(results)),
+                Ok(results) => {
+                    self.guard.note_applied(log_id).await?;
+                    return Ok(Some(results));
+                }
                 Err(ApplyError::Interrupted(Interruption::Failed(failure), version))
                     if treatment.is_trial =>
                 {

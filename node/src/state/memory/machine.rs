@@ -293,7 +293,10 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         while let Some(treatment) = self.guard.treatment_of(log_id) {
             let is_trial = treatment.is_trial;
             match self.try_to_apply(entry.clone(), treatment).await {
-                Ok(results) => return Ok(Some(results)),
+                Ok(results) => {
+                    self.guard.note_applied(log_id).await?;
+                    return Ok(Some(results));
+                }
                 Err(Interruption::Failed(failure)) if is_trial => {
                     self.guard.agree(failure, self.cluster_version).await?;
                 }

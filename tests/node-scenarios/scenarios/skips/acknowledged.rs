@@ -2,12 +2,12 @@
 
 use openraft_adapters::simulation::sleep;
 use openraft_node::recovery::{SkipRequest, SkipState, failed_command_in, skip_command_in};
-use openraft_node::{Consistency, GroupPlan, Node, TestCluster};
+use openraft_node::{App, Consistency, GroupPlan, Node, TestCluster};
 
 use super::fragile::{Append, FAILS, Fragile, InMemory, InTables};
 use super::site::{Site, eventually};
 use crate::SECOND;
-use crate::plans::refusal;
+use crate::plans::{refusal, until};
 
 /// Lets only the voter `id` apply a failing command of group 1. It acknowledges that, and then loses power.
 async fn acknowledge_on<A: Fragile>(site: &Site<A>, id: u64) {
@@ -27,6 +27,11 @@ async fn fail_in_replay(site: &Site<InMemory>) {
     site.write(Append::One(FAILS)).await.unwrap();
     site.write(Append::One(2)).await.unwrap();
     site.expect_on(1..=3, &[1, FAILS, 2]).await;
+    roll_back(site).await;
+}
+
+/// Cuts the power of all nodes, and starts them with the build that fails.
+async fn roll_back(site: &Site<InMemory>) {
     for id in 1..=3 {
         site.cluster.crash(id);
         site.builds.set_fixed(id, false);
@@ -100,4 +105,26 @@ async fn a_voter_that_returns_with_a_failing_build_does_not_agree_to_lose_what_i
 
     site.deploy_fix(1..=3);
     site.expect_on(1..=3, &[1, FAILS]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_from_before_a_brief_fix_does_not_vouch_for_the_command() {
+    let site = Site::<InMemory>::planned(1).await;
+    site.poison(Append::One(FAILS)).await;
+    assert!(!site.preview(1).await.may_be_acknowledged);
+    sleep(5 * SECOND).await;
+
+    site.deploy_fix(1..=3);
+    let has_applied = |node: &Node<InMemory>| {
+        let Some(group) = node.group(1) else { return false };
+        let metrics = group.raft().metrics().borrow().clone();
+        metrics.applied == metrics.last_log && group.peek(|state| state.query(())) == [1, FAILS]
+    };
+    let first = || (1..=3).find(|id| site.cluster.look(*id, has_applied).unwrap_or(false));
+    until(SECOND / 1_000, || first().is_some()).await;
+    let id = first().unwrap();
+    roll_back(&site).await;
+
+    let found = site.preview(id).await;
+    assert!(found.may_be_acknowledged, "{found:?}");
 }
