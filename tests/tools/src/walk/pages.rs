@@ -41,9 +41,10 @@ pub const NOT_WALKED: [(&str, &str); 8] = [
 ];
 
 /// Pages for contributors, each with the reason why its commands are not run here.
-pub const FOR_CONTRIBUTORS: [(&str, &str); 5] = [
+pub const FOR_CONTRIBUTORS: [(&str, &str); 6] = [
     ("docs/internals/testing.md", "its commands need root, cargo-fuzz or cargo-mutants, and run for hours"),
     ("docs/upgrading.md", "its commands need a cluster of an earlier release; .ci/run upgrades one"),
+    ("docs/failed-commands.md", "its commands need an application that fails; the tests of raftctl run them"),
     ("docs/performance.md", "its commands measure, for minutes, on a machine that does nothing else"),
     ("docs/internals/log-store.md", "its command fills 10 GiB of a disk"),
     ("benches/peers/README.md", "its command measures, and builds a workspace of its own"),
