@@ -17,10 +17,6 @@ pub(crate) const REQUEST_PATH: &str = "/node/v1/order";
 /// it, and refuses the request because the group's id differs from its cluster id.
 pub(crate) const GROUP_QUERY: &str = "group=";
 
-/// What a client is told instead of `Fatal::Application`, whose message quotes a command that may be another client's.
-pub(crate) const STOPPED_BY_APPLICATION: &str =
-    "the replica has stopped because its application failed on a command: see `raftctl health --cluster`";
-
 /// The largest encoded size of an [`Address`], in bytes.
 pub(crate) const MAX_ADDRESS_BYTES: usize = 64;
 

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use openraft_adapters::{ClientSession, PlanEdit, Snapshot, SnapshotSource, StateFence, StorageError};
 use openraft_client::shared::values;
 use openraft_core::{
-    Fatal, LeadershipChange, Raft, ReadPolicy, Reservation, SnapshotBuilds, SnapshotFailure, WriteError,
-    WriteTimes,
+    Fatal, LeadershipChange, PlanChanges, Raft, ReadPolicy, Reservation, SnapshotBuilds, SnapshotFailure,
+    WriteError, WriteTimes,
 };
 use openraft_engine::{
     BasicNode, ChangePrecondition, ClusterVersion, LogId, MembershipChange, Replica, SnapshotMeta, StateHash,
@@ -21,7 +20,8 @@ use openraft_engine::{
 
 use super::error::{CallError, ChangeError, TooManyReads};
 use super::metrics::{Metrics, MetricsReader};
-use crate::base::message::{LeaderRequest, Outcome, Proposal, STOPPED_BY_APPLICATION, VoterCheck};
+use crate::base::error::for_client;
+use crate::base::message::{LeaderRequest, Outcome, Proposal, VoterCheck};
 use crate::base::requirements::NodeTypeConfig;
 
 /// Receives the leader and its term, or `None` if no leader is known.
@@ -121,7 +121,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
         edit: PlanEdit,
         within: Duration,
     ) -> Result<LogId<u64>, Outcome>;
-    async fn plan_changes(&self, indexes: Range<u64>) -> Option<(Vec<Bytes>, u64)>;
+    async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges>;
     async fn release_hold(&self) -> Result<bool, Fatal>;
 
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal>;
@@ -321,7 +321,7 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         Raft::propose_decision(self, term, membership, edit, within).await.map_err(not_written)
     }
 
-    async fn plan_changes(&self, indexes: Range<u64>) -> Option<(Vec<Bytes>, u64)> {
+    async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges> {
         Raft::plan_changes(self, indexes).await
     }
 
@@ -391,8 +391,8 @@ pub(crate) fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
         WriteError::OutcomeUnknown { reason } => Outcome::Unknown(reason.to_owned()),
         WriteError::Session(error) => Outcome::NotInSession(error),
         WriteError::NoSessions { .. } => Outcome::NoSessions(error.to_string()),
-        WriteError::Fatal(Fatal::Application(_)) => Outcome::Unknown(STOPPED_BY_APPLICATION.to_owned()),
-        // The node has failed, or the error is of a newer kind. The request may still take effect.
+        WriteError::Fatal(fatal) => Outcome::Unknown(for_client(fatal).to_string()),
+        // The error is of a newer kind. The request may still take effect.
         _ => Outcome::Unknown(error.to_string()),
     }
 }

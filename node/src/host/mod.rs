@@ -33,6 +33,7 @@ use tokio::sync::{oneshot, watch};
 use self::counters::Counters;
 use self::features::Features;
 use crate::base::bodies::memory::BodyMemory;
+use crate::base::error::for_client;
 use crate::bootstrap::rejoining::Rejoining;
 use crate::bootstrap::versions::Versions;
 use crate::budget::Budget;
@@ -196,6 +197,11 @@ impl Host {
     /// Why the node has stopped, given that a core reports `fatal`. The node's own reason takes precedence.
     pub(crate) fn why_stopped(&self, fatal: Fatal) -> Fatal {
         self.self_stop_cause().unwrap_or(fatal)
+    }
+
+    /// Like [`why_stopped`](Self::why_stopped), as the answer to a read or a write.
+    pub(crate) fn why_stopped_for_client(&self, fatal: Fatal) -> Fatal {
+        for_client(self.why_stopped(fatal))
     }
 
     /// Why the node has stopped itself, if it has.

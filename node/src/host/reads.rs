@@ -25,7 +25,7 @@ impl Replica {
     /// `None` for a stale read.
     pub(crate) async fn confirmed(&self, consistency: Consistency) -> Result<Option<LogId<u64>>, ReadError> {
         if let Some(cause) = self.host.wrong_cluster.get() {
-            return Err(ReadError::Stopped(self.host.why_stopped(cause.clone())));
+            return Err(ReadError::Stopped(self.host.why_stopped_for_client(cause.clone())));
         }
         if let Some(reason) =
             self.host.rejoining.first_start_guard.why_not_serving(self.raft.replica().node_id)
@@ -87,7 +87,7 @@ impl Replica {
                 let reason = match confirmed {
                     Ok(Ok(log_id)) => return Ok(log_id),
                     Ok(Err(CallError::Fatal(fatal))) => {
-                        return Err(ReadError::Stopped(self.host.why_stopped(fatal)));
+                        return Err(ReadError::Stopped(self.host.why_stopped_for_client(fatal)));
                     }
                     Ok(Err(CallError::NotLeader { knows_leader: false, .. })) => self.why_no_leader(),
                     Ok(Err(error)) => self.with_unreachable_members(error.to_string()),

@@ -85,7 +85,15 @@ impl Replica {
         let quorum = quorum_sentence(&metrics);
         let unreachable = self.unreachable(&metrics);
         if unreachable.is_empty() {
-            return quorum;
+            return match self.group() {
+                None => quorum,
+                // Its replicas can fail while their nodes keep running.
+                Some(group) => {
+                    format!(
+                        "{quorum}; `raftctl health --cluster` shows whether replicas of group {group} have failed"
+                    )
+                }
+            };
         }
         format!(
             "{quorum}; {}. Start those nodes, or fix the network. If too many are permanently lost, \

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use openraft_adapters::{ClientSession, Env};
-use openraft_core::{Fatal, ReadPolicy};
+use openraft_core::ReadPolicy;
 use openraft_engine::ClusterId;
 use openraft_engine::{
     BasicNode, ChangePrecondition, ChangeRefused, HumanTime, InvalidChange, LogId, MembershipChange, Replica,
@@ -18,7 +18,8 @@ use openraft_engine::{
 use super::reachability::can_reach;
 use super::{keys, require_token};
 use crate::base::deadline::{self, before};
-use crate::base::message::{Changed, LeaderRequest, Outcome, Proposal, STOPPED_BY_APPLICATION, VoterCheck};
+use crate::base::error::for_client;
+use crate::base::message::{Changed, LeaderRequest, Outcome, Proposal, VoterCheck};
 use crate::base::sets::named;
 use crate::erased::changed::changed;
 use crate::erased::error::CallError;
@@ -81,10 +82,7 @@ pub(crate) async fn execute(
     let Host { env, versions, .. } = host;
     if let Some(fatal) = host.wrong_cluster.get().cloned().or_else(|| raft.end_cause()) {
         // The core has not seen the request, so it is certainly not proposed.
-        return Outcome::NotTaken(match fatal {
-            Fatal::Application(_) => STOPPED_BY_APPLICATION.to_owned(),
-            _ => fatal.to_string(),
-        });
+        return Outcome::NotTaken(for_client(fatal).to_string());
     }
     if leader_request.must_start_before_deadline() {
         within = deadline::cap_timeout(within);

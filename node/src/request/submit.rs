@@ -114,7 +114,7 @@ async fn try_request(
 ) -> Result<Outcome, WriteError> {
     let metrics = node.raft.metrics();
     if let Some(fatal) = node.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
-        return Err(WriteError::Stopped(node.host.why_stopped(fatal.clone())));
+        return Err(WriteError::Stopped(node.host.why_stopped_for_client(fatal.clone())));
     }
     if let Some(reason) = node.why_no_member_given(&metrics) {
         return Err(WriteError::NoMember { reason });

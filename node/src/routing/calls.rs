@@ -81,7 +81,7 @@ pub(crate) fn to_slot<'a>(
 pub(crate) fn check_may_serve(node: &Replica) -> Result<(), WriteError> {
     let metrics = node.raft.metrics();
     if let Some(fatal) = node.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
-        return Err(WriteError::Stopped(node.host.why_stopped(fatal.clone())));
+        return Err(WriteError::Stopped(node.host.why_stopped_for_client(fatal.clone())));
     }
     node.why_no_member_given(&metrics).map_or(Ok(()), |reason| Err(WriteError::NoMember { reason }))
 }

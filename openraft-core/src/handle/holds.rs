@@ -18,6 +18,16 @@ use crate::inbox::write_caller::WriteCaller;
 /// How many bytes of entries are read at once.
 const READ_BYTES: u64 = 1 << 20;
 
+/// The changes of the plan in some consecutive entries.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct PlanChanges {
+    /// In the order of the log.
+    pub changes: Vec<Bytes>,
+    /// The index after the last entry that was read.
+    pub next_index: u64,
+}
+
 #[doc(hidden)]
 impl<C: RaftTypeConfig> Raft<C> {
     /// Like [`change_plan`](Self::change_plan), but only if this node still leads in `term`, and the entry `membership`
@@ -40,11 +50,10 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.outcome(rx).await
     }
 
-    /// Reads the first of the entries at `indexes`, which must be durable. Returns their changes of the plan in order, and
-    /// the index at which to continue. `None` if the log cannot be read.
-    pub async fn plan_changes(&self, indexes: Range<u64>) -> Option<(Vec<Bytes>, u64)> {
+    /// Reads the first of the entries at `indexes`, which must be durable. `None` if the log cannot be read.
+    pub async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges> {
         let entries = self.shared.log.upgrade()?.read(indexes, READ_BYTES).await.ok()?;
         let changes = entries.iter().filter_map(|entry| entry.plan_change().cloned()).collect();
-        Some((changes, entries.end_index()?))
+        Some(PlanChanges { changes, next_index: entries.end_index()? })
     }
 }

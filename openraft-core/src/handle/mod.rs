@@ -4,7 +4,7 @@
 //! request, and `server` takes the calls of peers. For the layer above, `screen` refuses proposals, and `holds`
 //! helps it to skip a command.
 
-mod holds;
+pub(crate) mod holds;
 mod membership;
 pub(crate) mod screen;
 mod server;

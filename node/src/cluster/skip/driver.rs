@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openraft_adapters::Elapsed;
-use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, Replica as Member};
+use openraft_core::PlanChanges;
+use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, Replica as Member, Timestamp};
 
-use super::report::{Members, Position, gather, positions};
+use super::report::{Members, Position, departed_proposer, gather, positions};
 use super::request::SkipRequest;
 use crate::base::message::LeaderRequest;
 use crate::erased::groups::AnyGroupStatus;
@@ -28,13 +29,16 @@ const OBSTACLE_PAUSE: Duration = Duration::from_secs(5);
 const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(crate) fn start_skipping(node: &Replica) {
-    node.run_until_closing("skipping", |node| Driver { node, searched: BTreeMap::new() }.run());
+    node.run_until_closing("skipping", |node| {
+        Driver { node, searched: BTreeMap::new(), restarted_at: BTreeMap::new() }.run()
+    });
 }
 
 struct Driver {
     node: Replica,
     /// For each held group: its command, and the index before which its log has no decision about it.
     searched: BTreeMap<u64, (Subject, u64)>,
+    restarted_at: BTreeMap<u64, Timestamp>,
 }
 
 impl Driver {
@@ -59,10 +63,9 @@ impl Driver {
         let subject = record.subject;
         let stop = self.commands().stop_of(subject.group).filter(|stop| stop.subject == subject);
         if needs_restart(record, stop) {
-            if self.commands().obstacle_of(subject).is_some() {
-                self.node.host.env.sleep(OBSTACLE_PAUSE).await;
+            if self.is_restart_due(subject) {
+                self.restart(subject.group).await;
             }
-            self.restart(subject.group).await;
             return Ok(());
         }
         let Some(replica) = self.replica_of(subject.group) else {
@@ -95,6 +98,18 @@ impl Driver {
                 Ok(())
             }
         }
+    }
+
+    /// A replica that could not record its agreement waits between its attempts.
+    fn is_restart_due(&mut self, subject: Subject) -> bool {
+        let now = self.node.host.env.now();
+        let is_recent =
+            self.restarted_at.get(&subject.group).is_some_and(|last| now.since(*last) < OBSTACLE_PAUSE);
+        if is_recent && self.commands().obstacle_of(subject).is_some() {
+            return false;
+        }
+        self.restarted_at.insert(subject.group, now);
+        true
     }
 
     /// The replica of `group`, if it was started.
@@ -161,12 +176,12 @@ impl Driver {
         };
         let end = metrics.committed.next_index().min(metrics.flushed.next_index());
         while next < end {
-            let (changes, read_end) = replica.raft.plan_changes(next..end).await?;
+            let PlanChanges { changes, next_index } = replica.raft.plan_changes(next..end).await?;
             let mut decisions = changes.iter().filter_map(|change| Decision::in_change(change));
             if let Some(decision) = decisions.find(|decision| decision.log_id() == subject.log_id) {
                 return Some(decision);
             }
-            next = read_end;
+            next = next_index;
             self.searched.insert(subject.group, (subject, next));
         }
         None
@@ -187,8 +202,9 @@ impl Driver {
         if !is_settled || metrics.membership.membership.version() < ClusterVersion::VERSIONED_APPLY {
             return;
         }
+        let lacks_consent = departed_proposer(&members, &reports, subject.log_id).is_some();
         match decide(subject.log_id, positions.into_values()) {
-            Some(skip @ Decision::Skip(_)) if metrics.leads() => {
+            Some(skip @ Decision::Skip(_)) if metrics.leads() && !lacks_consent => {
                 let term = metrics.vote.term;
                 let proposing =
                     replica.raft.propose_decision(term, members.log_id, skip.edit(), PROPOSAL_TIMEOUT);

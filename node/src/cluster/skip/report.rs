@@ -138,13 +138,31 @@ pub(super) fn positions(members: &Members, reports: &Reports, log_id: LogId<u64>
     positions
 }
 
+/// The leader that proposed the command, if it is no longer a voter and may have acknowledged it. `None` once an operator
+/// has accepted that loss.
+///
+/// A leader keeps serving until its own removal is committed, so the remaining voters may never have waited for it.
+pub(super) fn departed_proposer(members: &Members, reports: &Reports, log_id: LogId<u64>) -> Option<u64> {
+    let proposer = log_id.leader_id.node_id;
+    let proposers_record = reports.get(&proposer).and_then(|report| report.record_at(log_id));
+    let mut records = reports.values().filter_map(|report| report.record_at(log_id));
+    if members.voters.contains(&proposer)
+        || proposers_record.is_some_and(Record::has_never_run)
+        || records.any(|record| record.accepts_loss)
+    {
+        return None;
+    }
+    Some(proposer)
+}
+
 /// Answers `query` on this node. `None` if it has no replica that matters for a skip.
 pub(crate) async fn answer(node: &Replica, query: Query) -> Option<Report> {
     let Query { group, request } = query;
     let report = own_report(node, group)?;
     let Some((store_id, SkipRequest { log_id, accepts_loss })) = request else { return Some(report) };
-    if store_id != report.store_id || !matches!(report.position(log_id), Position::Behind | Position::Failed)
-    {
+    let is_undecided =
+        matches!(report.position(log_id), Position::Behind | Position::Failed | Position::Agreed(_));
+    if store_id != report.store_id || !is_undecided {
         return Some(report);
     }
     let requested =

@@ -54,6 +54,30 @@ async fn a_failing_command_is_blamed_on_the_application_and_nothing_advises_disc
     assert!(site.names_on(1, Consistency::Linearizable).await.is_err(), "nothing skips unasked");
 }
 
+#[tokio::test(start_paused = true)]
+async fn no_client_is_shown_the_command_that_has_stopped_a_replica() {
+    for name in [FAILS, PANICS] {
+        let site = Site::<InTables>::planned(1).await;
+        let leader = site.leader().await;
+        let write_two = async move |node: Node<InTables>| {
+            let group = node.group(1).unwrap();
+            futures::join!(group.write(Append::One(name)), group.write(Append::One(2))).1
+        };
+        let mut errors = vec![site.cluster.on(leader, write_two).await.unwrap().unwrap_err().to_string()];
+        errors.push(site.write(Append::One(3)).await.unwrap_err().to_string());
+        errors.push(
+            site.cluster.client().group(1).read((), Consistency::Linearizable).await.unwrap_err().to_string(),
+        );
+        for id in 1..=3 {
+            errors.push(site.names_on(id, Consistency::Linearizable).await.unwrap_err());
+        }
+        for error in &errors {
+            assert!(!["One(", "the name is"].iter().any(|secret| error.contains(secret)), "{error}");
+        }
+        assert!(errors[0].contains("`raftctl health --cluster`"), "{}", errors[0]);
+    }
+}
+
 async fn check_skip_in_a_planned_group<A: Fragile>(name: u64) {
     let site = Site::<A>::planned(1).await;
     let leader = site.leader().await;
