@@ -1,10 +1,12 @@
 //! `skip-command`: shows a command on which the application fails, and skips it.
 
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use http::Method;
+use openraft_logs::printable;
 use openraft_node::LogId;
 use openraft_node::recovery::{FailedCommand, SkipRequest, SkipState, failed_command_in, skip_command_in};
 use tokio::time::{Instant, sleep};
@@ -40,7 +42,7 @@ pub(crate) struct SkipOptions {
     /// Skip the command in this entry, such as T2-N1-57.
     #[arg(long, value_name = "LOG_ID")]
     entry: Option<LogId<u64>>,
-    /// Skip it even if an earlier build may have applied and acknowledged it.
+    /// Skip it even if another build may have applied and acknowledged it.
     #[arg(long, requires = "entry")]
     accept_loss: bool,
     /// Work on the directory of a node that has stopped at a command of group 0. Start the node afterwards.
@@ -84,7 +86,7 @@ pub(crate) async fn skip(options: SkipOptions) -> Result<(), Failure> {
                 return Err(Failure::OutcomeUnknown(message));
             }
             SkipState::UnderWay if !found.may_be_acknowledged => method = Method::GET,
-            // A replica lacks the request, or the group has refused it. Repeating the request settles which.
+            // A replica lacks the request, or the group has refused it. Retrying the request settles which.
             _ => method = Method::POST,
         }
         sleep(PAUSE).await;
@@ -125,14 +127,14 @@ fn in_directory(
     accept_loss: bool,
     output: OutputOptions,
 ) -> Result<(), Failure> {
-    let failed = |error| Failure::error(format!("{}: {error}", dir.display()));
+    let failed = |error: &dyn Error| Failure::error(format!("{}: {error}", dir.display()));
     if let Some(log_id) = entry {
         let request = if accept_loss { SkipRequest::accepting_loss(log_id) } else { log_id.into() };
-        let found = skip_command_in(dir, request).map_err(failed)?;
+        let found = skip_command_in(dir, request).map_err(|error| failed(&error))?;
         return output
             .show(&found, fit_to_terminal(format!("ok, the skip is requested: {}\n", found.detail)));
     }
-    match failed_command_in(dir).map_err(failed)? {
+    match failed_command_in(dir).map_err(|error| failed(&error))? {
         Some(found) => output.show(&found, preview(&found)),
         None => Err(Failure::error(format!(
             "{} has no record of a command that failed in group 0",
@@ -151,25 +153,13 @@ fn preview(found: &FailedCommand) -> String {
         SkipState::Skipped => ("was skipped", String::new()),
         _ => ("cannot be skipped", String::new()),
     };
-    let verdict = fit_to_terminal(format!("It {label}: {detail}.\n{next}"));
+    let outlook = fit_to_terminal(format!("It {label}: {detail}.\n{next}"));
+    // A command and its error may contain a client's text, which must not steer the operator's terminal.
     format!(
-        "group    {group}\nentry    {log_id}\ncommand  {}\nerror    {}\n\n{verdict}",
-        without_controls(command),
-        without_controls(cause)
+        "group    {group}\nentry    {log_id}\ncommand  {}\nerror    {}\n\n{outlook}",
+        printable(command),
+        printable(cause)
     )
-}
-
-/// A command and its error may contain a client's text, which must not steer the operator's terminal.
-fn without_controls(text: &str) -> String {
-    let mut shown = String::new();
-    for character in text.chars() {
-        if character.is_control() {
-            shown.extend(character.escape_default());
-        } else {
-            shown.push(character);
-        }
-    }
-    shown
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub use crate::offline::recovery::comparison::{Choice, Comparison, GroupComparis
 #[cfg(feature = "sled")]
 pub use crate::offline::recovery::{Recovery, RecoveryError, Survivor};
 #[cfg(feature = "sled")]
-pub use crate::offline::skip::{failed_command_in, skip_command_in};
+pub use crate::offline::skip::{SkipError, failed_command_in, skip_command_in};
 pub use crate::plan::admin::recover::GroupRecovery;
 pub use crate::plan::decide::recovery::lost::{LostGroup, LostState};
 pub use crate::safeguards::succession::resume_old_cluster;

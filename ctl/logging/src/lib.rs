@@ -17,7 +17,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
-pub use self::names::Names;
+pub use self::names::{Names, printable};
 
 const VARIABLE: &str = "RUST_LOG";
 

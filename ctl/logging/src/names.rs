@@ -96,7 +96,9 @@ fn is_in_a_word(letter: char) -> bool {
     letter.is_alphanumeric() || letter == '_'
 }
 
-fn printable(name: &str) -> String {
+/// Escapes the characters that could steer a terminal, or forge a line of a log.
+#[doc(hidden)]
+pub fn printable(name: &str) -> String {
     let mut shown = String::new();
     for letter in name.chars() {
         // Also escape the Unicode line separators and the characters that change the text direction.

@@ -5,11 +5,44 @@
 use std::io;
 use std::path::Path;
 
+use openraft_engine::LogId;
+
 use crate::cluster::skip::assessment::{FailedCommand, SkipState, replay_warning, version_refusal};
 use crate::cluster::skip::request::SkipRequest;
 use crate::safeguards::failed_commands::record::{
     OfflineRequest, Record, Stage, read_records, write_request,
 };
+
+/// Why [`skip_command_in`] has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SkipError {
+    /// The directory has no record of a failure at this entry of group 0.
+    #[error("the node has not stopped at entry {log_id}")]
+    NotStopped {
+        /// The entry that the request has named.
+        log_id: LogId<u64>,
+    },
+    /// The command cannot be skipped.
+    #[error("cannot skip entry {log_id}: {reason}")]
+    Refused {
+        /// The command's entry.
+        log_id: LogId<u64>,
+        /// Why not, and what to do.
+        reason: String,
+    },
+    /// The command can be skipped only by a request that [accepts a loss](SkipRequest::accepting_loss).
+    #[error("cannot skip entry {log_id}: {reason}")]
+    MayBeAcknowledged {
+        /// The command's entry.
+        log_id: LogId<u64>,
+        /// What may be lost, and what to do.
+        reason: String,
+    },
+    /// The directory cannot be read or written.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
 
 /// Returns the command of group 0 that has stopped the node in `dir`, if there is one. It changes nothing, and blocks.
 ///
@@ -27,21 +60,25 @@ pub fn failed_command_in(dir: impl AsRef<Path>) -> io::Result<Option<FailedComma
 /// has agreed. See [`RaftNode::skip_command`](crate::RaftNode::skip_command).
 ///
 /// # Errors
-/// Fails if the node has not stopped at that entry, if the command cannot be skipped, or if the request cannot be written.
-pub fn skip_command_in(dir: impl AsRef<Path>, request: impl Into<SkipRequest>) -> io::Result<FailedCommand> {
+/// See [`SkipError`]. Nothing was requested.
+pub fn skip_command_in(
+    dir: impl AsRef<Path>,
+    request: impl Into<SkipRequest>,
+) -> Result<FailedCommand, SkipError> {
     let SkipRequest { log_id, accepts_loss } = request.into();
     let dir = dir.as_ref();
     let record = last_failure(dir)?.filter(|record| record.subject.log_id == log_id);
-    let Some((record, found)) = record.as_ref().zip(record.as_ref().and_then(describe)) else {
-        return Err(io::Error::other(format!("the node has not stopped at entry {log_id}")));
-    };
-    if found.state == SkipState::Refused || (found.may_be_acknowledged && !accepts_loss) {
-        return Err(io::Error::other(format!("cannot skip entry {log_id}: {}", found.detail)));
+    let mut record = record.ok_or(SkipError::NotStopped { log_id })?;
+    let found = describe(&record).expect("it has a failure");
+    if found.state == SkipState::Refused {
+        return Err(SkipError::Refused { log_id, reason: found.detail });
     }
-    let mut requested = record.clone();
-    requested.request(accepts_loss);
-    write_request(dir, OfflineRequest { subject: record.subject, accepts_loss: requested.accepts_loss })?;
-    Ok(describe(&requested).expect("it has a failure"))
+    if found.may_be_acknowledged && !accepts_loss {
+        return Err(SkipError::MayBeAcknowledged { log_id, reason: found.detail });
+    }
+    record.request(accepts_loss);
+    write_request(dir, OfflineRequest { subject: record.subject, accepts_loss: record.accepts_loss })?;
+    Ok(describe(&record).expect("it has a failure"))
 }
 
 /// The record that changed last is at the end. Those of earlier stores, and of commands that were skipped, come before it.

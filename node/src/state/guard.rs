@@ -143,7 +143,8 @@ pub(crate) struct CommandGuard {
     recovery: Option<BTreeMap<u64, Decision>>,
     /// The last entry of the log with which the replica has started. [`STARTING`] until that is known.
     replay_end: Option<LogId<u64>>,
-    /// The index of a command that the replica had never got past when it started.
+    /// The index of a command that the replica had never got past when it started. A record alone does not show that,
+    /// because a snapshot may have overtaken it. So this is set only when the replica reaches that command again.
     never_passed: Option<u64>,
     /// Why the replica stops.
     fatal: Option<Fatal>,
@@ -173,8 +174,6 @@ impl CommandGuard {
         self.store_id = store_id;
         self.commands.clear_stop(self.group);
         let records = self.commands.records_of(self.group, store_id);
-        let blocking = records.iter().filter(|record| record.has_never_run() && record.skip().is_none());
-        self.never_passed = blocking.map(|record| record.subject.log_id.index).max();
         let Some(diverged) = records.iter().find(|record| matches!(record.stage, Stage::Diverged(_))) else {
             return fence;
         };
@@ -272,9 +271,13 @@ impl CommandGuard {
     }
 
     /// How to apply the entry `log_id`, which is the next one. `None` if it must be held.
-    pub(crate) fn treatment_of(&self, log_id: LogId<u64>) -> Option<Treatment> {
+    pub(crate) fn treatment_of(&mut self, log_id: LogId<u64>) -> Option<Treatment> {
         let subject = self.subject(log_id);
-        let stage = self.commands.record_of(subject).map(|record| record.stage);
+        let record = self.commands.record_of(subject);
+        if record.as_ref().is_some_and(|record| record.has_never_run() && record.skip().is_none()) {
+            self.never_passed.get_or_insert(log_id.index);
+        }
+        let stage = record.map(|record| record.stage);
         if let Some(Stage::Agreed(_)) = stage {
             self.commands.set_stop(Stop { subject, kind: StopKind::Held });
             return None;
@@ -442,5 +445,29 @@ impl CommandFailure {
             command: self.command.clone(),
             postcard,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_earlier_failure_vouches_for_later_entries_only_if_the_replica_has_not_got_past_it() {
+        let failed = LogId::new(1, 1, 5);
+        let later = LogId::new(1, 1, 9);
+        let commands = Arc::new(FailedCommands::default());
+        let mut first_run = CommandGuard::new(commands.clone(), "App", 1);
+        first_run.expect_replay(None);
+        first_run
+            .record_failure(&CommandFailure::new(failed, &(), String::new()), ClusterVersion::NEWEST)
+            .await;
+
+        let mut second_run = CommandGuard::new(commands, "App", 1);
+        second_run.start(StoreId::default(), None);
+        second_run.expect_replay(Some(later));
+        assert!(second_run.may_have_run(later), "it may have started from a snapshot beyond the failure");
+        second_run.treatment_of(failed);
+        assert!(!second_run.may_have_run(later));
     }
 }

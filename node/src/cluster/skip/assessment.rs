@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft_engine::{ClusterVersion, LogId};
 use serde::{Deserialize, Serialize};
 
-use super::report::{Members, Position, Reports, positions};
+use super::report::{Members, Position, Reports, departed_proposer, positions};
 use crate::base::sets::named;
 use crate::safeguards::failed_commands::record::{Failure, Record, Stage, saved_command_name};
 use crate::safeguards::failed_commands::{Stop, StopKind, skip_command_line};
@@ -25,8 +25,8 @@ pub struct FailedCommand {
     pub cause: String,
     /// Whether it can be skipped.
     pub state: SkipState,
-    /// Whether a voter has failed on it only in a replay, so that an earlier build may have applied and acknowledged it. A
-    /// skip is then refused, unless it [accepts that loss](crate::recovery::SkipRequest::accepting_loss).
+    /// Whether it may have been applied and acknowledged, because a voter has failed on it only in a replay, or because the
+    /// leader that proposed it is no longer a voter. A skip is then refused, unless it [accepts that loss](crate::recovery::SkipRequest::accepting_loss).
     pub may_be_acknowledged: bool,
     /// The reason for that state, and what to do, as text for an operator.
     pub detail: String,
@@ -92,11 +92,12 @@ pub(super) fn assess(group: u64, log_id: LogId<u64>, reports: &Reports) -> Faile
     let positions = positions(&members, reports, log_id);
     let facts = Facts { group, log_id, reports, records, failure, members, positions };
     let (state, mut detail) = facts.judge();
-    let replaying = facts.awaiting_consent();
-    let may_be_acknowledged =
-        !replaying.is_empty() && matches!(state, SkipState::Skippable | SkipState::UnderWay);
-    if may_be_acknowledged {
-        detail = format!("{detail}. {}", replay_warning(&named("node", &replaying)));
+    let warning = match state {
+        SkipState::Skippable | SkipState::UnderWay => facts.loss_warning(),
+        SkipState::Skipped | SkipState::Refused => None,
+    };
+    if let Some(warning) = &warning {
+        detail = format!("{detail}. {warning}");
     }
     FailedCommand {
         group,
@@ -104,7 +105,7 @@ pub(super) fn assess(group: u64, log_id: LogId<u64>, reports: &Reports) -> Faile
         command: failure.map(|failure| failure.command.clone()).unwrap_or_default(),
         cause: failure.map(|failure| failure.cause.clone()).unwrap_or_default(),
         state,
-        may_be_acknowledged,
+        may_be_acknowledged: warning.is_some(),
         detail,
     }
 }
@@ -146,6 +147,24 @@ impl Facts<'_> {
             return (SkipState::Refused, reason);
         }
         (state, self.before_decision())
+    }
+
+    /// Why the skip needs the operator to accept a loss, if it does.
+    fn loss_warning(&self) -> Option<String> {
+        let replaying = self.awaiting_consent();
+        if !replaying.is_empty() {
+            return Some(replay_warning(&named("node", &replaying)));
+        }
+        // The operator has already accepted the losses of a recovery.
+        let is_recovery = recovery_source(self.reports, self.log_id).is_some();
+        if is_recovery || self.positions.values().any(|position| *position == Position::Skipped) {
+            return None;
+        }
+        let proposer = departed_proposer(&self.members, self.reports, self.log_id)?;
+        Some(format!(
+            "Node {proposer} proposed the command and is no longer a voter, so it may have applied and acknowledged it. If \
+             it ran another build, deploy that one. To skip the command anyway, add --accept-loss"
+        ))
     }
 
     /// The replicas that will not agree unless the operator accepts a loss.

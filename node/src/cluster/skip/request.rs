@@ -18,7 +18,7 @@ pub struct SkipRequest {
 }
 
 impl SkipRequest {
-    /// Skips the command at `log_id` even if an earlier build may have applied and acknowledged it. Later commands may then
+    /// Skips the command at `log_id` even if another build may have applied and acknowledged it. Later commands may then
     /// have other results than their clients were told. See [`FailedCommand::may_be_acknowledged`].
     pub fn accepting_loss(log_id: LogId<u64>) -> Self {
         Self { log_id, accepts_loss: true }

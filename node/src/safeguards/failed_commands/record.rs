@@ -76,13 +76,10 @@ impl Record {
         Self { subject, stage: Stage::Failed, failure: None, accepts_loss: false }
     }
 
-    /// Notes an operator's request. It has no effect on a replica that is further, or that needs a consent which is missing.
+    /// Notes an operator's request. The stage stays if the replica is further, or needs a consent which is missing.
     pub(crate) fn request(&mut self, accepts_loss: bool) {
-        if !matches!(self.stage, Stage::Failed | Stage::Requested) {
-            return;
-        }
         self.accepts_loss |= accepts_loss;
-        if !self.lacks_consent() {
+        if self.stage == Stage::Failed && !self.lacks_consent() {
             self.stage = Stage::Requested;
         }
     }

@@ -1,12 +1,13 @@
 //! A command that a voter has acknowledged is skipped only if an operator gives it up.
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::recovery::{SkipRequest, SkipState, failed_command_in, skip_command_in};
+use openraft_node::recovery::{SkipError, SkipRequest, SkipState, failed_command_in, skip_command_in};
 use openraft_node::{App, Consistency, GroupPlan, Node, TestCluster};
 
 use super::fragile::{Append, FAILS, Fragile, InMemory, InTables};
 use super::site::{Site, eventually};
 use crate::SECOND;
+use crate::lost_groups::remove;
 use crate::plans::{refusal, until};
 
 /// Lets only the voter `id` apply a failing command of group 1. It acknowledges that, and then loses power.
@@ -81,6 +82,7 @@ async fn a_directory_refuses_a_replayed_command_too() {
     let tool = site.cluster.machine(stopped).start();
     let found = tool.call(|| failed_command_in(dir)).unwrap().unwrap();
     let error = tool.call(|| skip_command_in(dir, found.log_id)).unwrap_err();
+    assert!(matches!(error, SkipError::MayBeAcknowledged { .. }), "{error}");
     assert!(error.to_string().contains("--accept-loss"), "{error}");
     tool.kill();
 
@@ -127,4 +129,20 @@ async fn a_failure_from_before_a_brief_fix_does_not_vouch_for_the_command() {
 
     let found = site.preview(id).await;
     assert!(found.may_be_acknowledged, "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_a_removed_leader_has_acknowledged_is_skipped_only_if_the_loss_is_accepted() {
+    let site = Site::<InTables>::planned(1).await;
+    acknowledge_on(&site, 3).await;
+    let log_id = site.preview(1).await.log_id;
+    site.request(1, log_id).await.unwrap();
+    sleep(5 * SECOND).await;
+    remove(&site.cluster, 1, 3, false).await;
+
+    sleep(60 * SECOND).await;
+    assert!(site.names_on(1, Consistency::Linearizable).await.is_err(), "it was skipped");
+    assert!(refusal(site.request(1, log_id).await).contains("Node 3 proposed the command"));
+    site.skip(1, SkipRequest::accepting_loss(log_id)).await;
+    site.expect_on(1..=2, &[1]).await;
 }
