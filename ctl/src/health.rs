@@ -135,6 +135,7 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
                     options.output.show(&health, fit_to_terminal(summary_line(&health, &names)))?;
                     warn(&health.uncompared, &names);
                     warn(&health.overdue, &names);
+                    warn(&health.unraised, &names);
                     check_groups(&health, still_leaderless, scope, &names)
                 }
                 Err(reason) => Err(reason),
@@ -209,6 +210,7 @@ pub(crate) fn warn_about_groups(health: &GroupsHealth, names: &Names) {
     warn(&health.faults(), names);
     warn(&health.uncompared, names);
     warn(&health.overdue, names);
+    warn(&health.unraised, names);
 }
 
 fn warn(messages: &[String], names: &Names) {

@@ -34,6 +34,7 @@ pub struct Writer {
     has_changes: bool,
     version: u64,
     rules: Rules,
+    has_import_version: bool,
     pub(crate) bundle: Bundle,
     pub(crate) marked_command: Option<MarkedCommand>,
 }
@@ -148,10 +149,40 @@ impl Writer {
     /// The application version of this group at the command that is being applied. Use it to change what a command
     /// writes: it rises at one log entry, so every replica switches at the same point, in every replay.
     ///
-    /// It is 0 until an operator raises it, in a cluster below version 13, and during an import or a restore. It never
-    /// falls for a key, even if the key's slot moves. See `docs/changing-a-service.md`.
+    /// It is 0 until an operator raises it, and in a cluster below version 13. It never falls for a key, even if the key's
+    /// slot moves. An import [chooses it](Self::set_import_version). See `docs/changing-a-service.md`.
     pub fn app_version(&self) -> u16 {
         self.rules.app_version
+    }
+
+    /// Sets the [application version](Self::app_version) of an import. The rows are written in its form, and the cluster
+    /// that is restored from the import starts at it. Call this before you write to a
+    /// [`VersionedTable`](crate::VersionedTable).
+    ///
+    /// # Panics
+    /// Inside `apply`, or if the import already has another version.
+    pub fn set_import_version(&mut self, app_version: u16) {
+        assert!(!matches!(self.mode, Mode::Batch), "only an import can choose its application version");
+        let current = self.rules.app_version;
+        assert!(
+            !self.has_import_version || current == app_version,
+            "the import already has application version {current}"
+        );
+        self.rules.app_version = app_version;
+        self.has_import_version = true;
+    }
+
+    /// The version whose form a versioned row must have. `None` in a load that has not chosen one.
+    pub(crate) fn version_of_rows(&self) -> Option<u16> {
+        if matches!(self.mode, Mode::Load) && !self.has_import_version {
+            return None;
+        }
+        Some(self.rules.app_version)
+    }
+
+    /// Whether to check that a value decodes again. Imported data has passed no other check.
+    pub(crate) fn verifies_encodings(&self) -> bool {
+        cfg!(debug_assertions) || self.version == 0
     }
 
     /// Sets the rules for the following commands.
@@ -343,6 +374,7 @@ impl Writer {
             has_changes: false,
             version: 0,
             rules: Rules::default(),
+            has_import_version: false,
             bundle: Bundle::default(),
             marked_command: None,
         })

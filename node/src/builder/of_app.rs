@@ -116,6 +116,8 @@ impl<A: TableApp> NodeBuilder<NodeTypes<tables::Store<A>>, OfApp<tables::Store<A
     /// if [`adds_data`](Self::adds_data) includes them, they wait while disks are nearly full. A step that fails or has no
     /// effect is logged as a warning, and retried at growing intervals of up to a minute.
     ///
+    /// With a custom [snapshot format](TableApp::snapshot), it only logs a warning.
+    ///
     /// A finished backfill writes nothing more, unless an unfinished slot arrives. Keep the call in later releases for as
     /// long as you might restore a backup from before it finished.
     pub fn backfill(

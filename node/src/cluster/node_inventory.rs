@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_client::SlotSet;
 use openraft_client::api::GROUPS_PATH;
-use openraft_engine::{ClusterId, LogId, ServerState, StoreId};
+use openraft_engine::{ClusterId, ClusterVersion, LogId, ServerState, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::placement;
@@ -85,6 +85,9 @@ pub(crate) struct HeldReplica {
     /// The log id of its membership entry. Release 0.3.0 does not report it.
     #[serde(default)]
     pub(crate) membership: Option<LogId<u64>>,
+    /// The cluster version in that membership. Release 0.5.0 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_version: Option<ClusterVersion>,
     /// The store of each member.
     pub(crate) stores: BTreeMap<u64, StoreId>,
     /// The address of each member, if that differs from the member's address in the cluster.
@@ -174,6 +177,7 @@ impl HeldReplica {
             held.group_id = replica.group_id;
             held.store_id = Some(replica.raft.replica().store_id);
             held.membership = metrics.membership.log_id;
+            held.cluster_version = Some(membership.version());
             held.elsewhere =
                 membership.nodes().iter().map(|(id, member)| (*id, member.node.addr.clone())).collect();
             held.stores = membership.nodes().iter().map(|(id, member)| (*id, member.store_id)).collect();

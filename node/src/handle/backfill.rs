@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_client::{ReadError, SlotSet, WriteError};
+use openraft_engine::Backoff;
 use openraft_tables::{AnyBackfill, BackfillStep, PlannedStep, Survey, View};
 
 use super::leader::Leader;
 use crate::state::disk::reader::DiskReader;
+use crate::state::disk::rehash::has_default_format;
 use crate::state::downcast;
 use crate::tables::{Store, TableApp};
 
@@ -17,18 +19,17 @@ const MIN_STEP_PAUSE: Duration = Duration::from_millis(10);
 const MAX_STEP_PAUSE: Duration = Duration::from_secs(5);
 /// How often a busy group is checked for a new version or new slots.
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
-/// The pause after a failure doubles between these bounds, so that steps without effect do not fill the log.
-const MIN_RETRY_PAUSE: Duration = Duration::from_secs(1);
-const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// Keeps steps without effect from filling the log.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 #[derive(Debug, thiserror::Error)]
 enum Stall {
     #[error("its progress cannot be read: {0}")]
     Unreadable(#[from] ReadError),
-    #[error("its step was not written: {0}")]
-    NotWritten(WriteError),
-    #[error("its step was rolled back, probably because it uses rows of another routing key")]
-    RolledBack,
+    #[error("its step has failed: {0}")]
+    Failed(#[from] WriteError),
+    #[error("`TableApp::snapshot` has a custom format, which would lose the backfill's progress")]
+    CustomFormat,
     #[error("`apply` does not pass steps to its `run`")]
     Ignored,
 }
@@ -55,14 +56,14 @@ pub(crate) async fn run<A: TableApp>(
 ) {
     let env = leader.env.clone();
     let mut job = Job { leader, backfill, command, finished: SlotSet::default() };
-    let mut retry_pause = MIN_RETRY_PAUSE;
+    let mut backoff = RETRY_BACKOFF;
     let mut logged_stall = None;
     loop {
         let applied = job.leader.state.gauges().applied().unwrap_or(0);
         let started = env.now();
         let round = job.advance().await;
         if round.is_ok() {
-            retry_pause = MIN_RETRY_PAUSE;
+            backoff.reset();
             logged_stall = None;
         }
         match round {
@@ -74,14 +75,13 @@ pub(crate) async fn run<A: TableApp>(
                 job.leader.applied_beyond(applied).await;
             }
             Err(reason) => {
-                env.sleep(retry_pause).await;
+                env.sleep(backoff.next_pause()).await;
                 // If the term had ended, this job would have been dropped by now.
                 if logged_stall != Some(discriminant(&reason)) {
                     logged_stall = Some(discriminant(&reason));
                     let group = job.leader.group();
                     tracing::warn!(group, backfill = backfill.name(), %reason, "a backfill has stalled");
                 }
-                retry_pause = MAX_RETRY_PAUSE.min(2 * retry_pause);
             }
         }
     }
@@ -94,14 +94,14 @@ impl<A: TableApp> Job<A> {
             return Ok(Round::Idle);
         }
         let Some(planned) = self.plan().await? else { return Ok(Round::Idle) };
+        let is_default = |tables: &View| Ok(has_default_format(tables, A::snapshot));
+        if !self.reader().read_with(is_default).await? {
+            return Err(Stall::CustomFormat);
+        }
         let command = (self.command)(planned.step.clone());
-        let stall_if_unchanged = match self.leader.write_like_a_client(command).await {
-            Ok(_) => Stall::Ignored,
-            Err(WriteError::Moved { .. }) => Stall::RolledBack,
-            Err(error) => return Err(Stall::NotWritten(error)),
-        };
+        self.leader.write_like_a_client(command).await?;
         match self.plan().await? {
-            Some(next) if next == planned => return Err(stall_if_unchanged),
+            Some(next) if next == planned => return Err(Stall::Ignored),
             Some(_) => {}
             None => {
                 let group = self.leader.group();
@@ -126,10 +126,13 @@ impl<A: TableApp> Job<A> {
         if left.is_empty() {
             return Ok(None);
         }
-        let reader: Arc<DiskReader<Store<A>>> = downcast(self.leader.state.clone());
         let Survey { finished, next } =
-            reader.read_with(move |tables: &View| Ok(backfill.survey(tables, &left)?)).await?;
+            self.reader().read_with(move |tables: &View| Ok(backfill.survey(tables, &left)?)).await?;
         self.finished = &self.finished | &finished;
         Ok(next)
+    }
+
+    fn reader(&self) -> Arc<DiskReader<Store<A>>> {
+        downcast(self.leader.state.clone())
     }
 }

@@ -64,7 +64,7 @@ pub trait TableApp: Protocol + Sized {
     /// Writes the state for a peer or a backup. See [`DiskApp::snapshot`](crate::DiskApp::snapshot).
     ///
     /// Override this only to keep an existing format, and then override [`restore`](Self::restore) and
-    /// [`hash`](Self::hash) too.
+    /// [`hash`](Self::hash) too. Backfills and versioned tables need the default format.
     ///
     /// # Errors
     /// Fails if a read fails or `out` returns an error.

@@ -46,6 +46,8 @@ impl Backup {
     /// # }
     /// ```
     ///
+    /// The cluster starts at application version 0, unless `fill` calls [`Writer::set_import_version`].
+    ///
     /// If `A` has [keys](crate::Protocol::keys), the cluster gets a plan of one group with three replicas,
     /// even if its nodes ask for another plan or for none. You can [resize](crate::Node::resize) it later, but **the
     /// number of replicas is permanent**. To choose both numbers, call [`import_sharded`](Self::import_sharded).
@@ -62,9 +64,9 @@ impl Backup {
         }
         let scratch = Scratch::beside(file.as_ref())?;
         let tables = scratch.create_tables(ALL_ROWS)?;
-        tables.load(fill)?;
+        let origin = load(&tables, cluster, fill)?;
         scratch.write_backup(|out| {
-            Self::write_state(out, cluster, 0, |state| A::snapshot(&tables.view(), state))
+            Self::write_state_from(&origin, out, |state| A::snapshot(&tables.view(), state))
         })
     }
 
@@ -91,7 +93,7 @@ impl Backup {
         let layout = imported_layout(plan)?;
         let scratch = Scratch::beside(file.as_ref())?;
         let tables = scratch.create_tables(ALL_ROWS)?;
-        tables.load(fill)?;
+        let origin = load(&tables, cluster, fill)?;
         let all_rows = tables.view();
         if let Some(table) = all_rows.plain_table()? {
             return Err(StateError::new(format!(
@@ -99,7 +101,6 @@ impl Backup {
             )));
         }
 
-        let origin = BackupOrigin::elsewhere(cluster, 0, 0);
         let owners = layout.slots.owners();
         scratch.write_backup(|out| {
             make::write_groups(out, &origin, &plan_edits(&layout), |group, state| {
@@ -109,6 +110,18 @@ impl Backup {
             })
         })
     }
+}
+
+/// Runs `fill`, and returns the origin of a backup at the application version that it has chosen.
+fn load(
+    tables: &Store,
+    cluster: &str,
+    fill: impl FnOnce(&mut Writer) -> Result<(), StateError>,
+) -> Result<BackupOrigin, StateError> {
+    tables.load(|writer| {
+        fill(writer)?;
+        Ok(BackupOrigin::elsewhere(cluster, 0, writer.app_version()))
+    })
 }
 
 /// The layout is that of a plan whose group rows were lost in a recovery. The restored cluster therefore adopts the

@@ -157,8 +157,7 @@ pub(super) fn decode_key<K: TableKey>(table: Table<'_>, bytes: &[u8]) -> Result<
     })
 }
 
-/// Also checks that the value decodes again, in debug builds and outside commands. Imported data has passed no
-/// other check.
+/// Also checks that the value decodes again, in debug builds and outside commands.
 pub(super) fn encode<V: Serialize + DeserializeOwned>(
     tables: &Writer,
     table: Table<'_>,
@@ -166,7 +165,7 @@ pub(super) fn encode<V: Serialize + DeserializeOwned>(
 ) -> Result<Vec<u8>, Error> {
     let bytes = postcard::to_stdvec(value)
         .map_err(|cause| unsuitable(table, "encoded", type_name::<V>(), &cause.to_string()))?;
-    if cfg!(debug_assertions) || tables.version() == 0 {
+    if tables.verifies_encodings() {
         decode::<V>(table, &bytes)?;
     }
     Ok(bytes)

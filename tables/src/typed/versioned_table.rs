@@ -81,27 +81,12 @@ impl<'a, K: TableKey, V: Versioned> VersionedTable<'a, K, V> {
     /// stored**, so a command that must not lose one should check that version first.
     ///
     /// # Errors
-    /// Fails if the value cannot be encoded, and in debug builds, if it cannot be decoded again.
+    /// Fails if the value cannot be encoded, and in debug builds, if it cannot be decoded again. Also fails in an import
+    /// without a [version](Writer::set_import_version), and in a custom `restore`, which cannot know its group's.
     pub fn put(self, tables: &mut Writer, key: impl AsKey<K>, value: &V) -> Result<(), Error> {
-        let app_version = tables.app_version();
-        self.put_in_version(tables, key, value, app_version)
-    }
-
-    /// Like [`put`](Self::put), but writes the form of `app_version`. Use it in an import or a custom `restore`, where
-    /// the writer's version is 0. In `apply`, it would make replicas diverge during an upgrade.
-    ///
-    /// # Errors
-    /// Like [`put`](Self::put).
-    pub fn put_in_version(
-        self,
-        tables: &mut Writer,
-        key: impl AsKey<K>,
-        value: &V,
-        app_version: u16,
-    ) -> Result<(), Error> {
+        let app_version = tables.version_of_rows().ok_or_else(|| version_unknown(self.table))?;
         let bytes = encode(self.table, value, app_version)?;
-        // Imported data has passed no other check.
-        if cfg!(debug_assertions) || tables.version() == 0 {
+        if tables.verifies_encodings() {
             decode::<V>(self.table, &bytes)?;
         }
         tables.put(self.table, key::encode(&key), bytes);
@@ -122,4 +107,11 @@ impl<'a, K: TableKey, V: Versioned> VersionedTable<'a, K, V> {
 /// Decodes a value. The error names the row.
 pub(super) fn decode_row<V: Versioned>(table: Table<'_>, key: &[u8], value: &[u8]) -> Result<V, Error> {
     decode(table, value).map_err(|error| naming_row(&error, table, key))
+}
+
+fn version_unknown(table: Table<'_>) -> Error {
+    Error::other(format_args!(
+        "table {} is versioned: in an import, call `Writer::set_import_version` first. Its snapshots need the default format",
+        table.name.1
+    ))
 }

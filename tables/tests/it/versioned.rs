@@ -241,8 +241,15 @@ fn a_field_without_a_version_of_its_own_is_refused_before_the_raise() {
 }
 
 #[test]
-fn an_import_can_store_added_fields() {
+fn an_import_must_choose_its_version_and_then_stores_added_fields() {
+    let error = Replica::new().store.load(|tables| THIRD_ROWS.put(tables, "key", &full_row())).unwrap_err();
+    assert!(error.to_string().contains("set_import_version"), "{error}");
+
     let replica = Replica::new();
-    replica.store.load(|tables| THIRD_ROWS.put_in_version(tables, "key", &full_row(), THIRD)).unwrap();
+    let importing = replica.store.load(|tables| {
+        tables.set_import_version(THIRD);
+        THIRD_ROWS.put(tables, "key", &full_row())
+    });
+    importing.unwrap();
     assert_eq!(THIRD_ROWS.get(&replica.store.view(), "key").unwrap(), Some(full_row()));
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use openraft_engine::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use super::forks::{self, Fork};
@@ -72,6 +73,10 @@ pub struct GroupsHealth {
     /// Messages about commands on which the application has failed, with advice on what to do. Includes group 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_commands: Vec<String>,
+    /// A message about groups whose commands cannot see the cluster's application version yet, with advice on what to do. It
+    /// does not affect the verdict, and is not a [fault](Self::faults).
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unraised: Vec<String>,
     /// Whether the reporting node was configured with a group plan that has not started yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_plan: bool,
@@ -338,9 +343,31 @@ impl Inventory {
             refusing,
             overdue: overdue::describe(self.answers.values().map(|answer| &answer.overdue)),
             failed_commands: describe_stops(self.stops()),
+            unraised: self.describe_unraised(&led),
             ..GroupsHealth::default()
         };
         health.with_status(has_group_0_leader, &self.held_groups())
+    }
+
+    /// A group reaches a new cluster version only while all its members respond.
+    fn describe_unraised(&self, led: &[&FoundGroup<'_>]) -> Vec<String> {
+        let needed = ClusterVersion::VERSIONED_APPLY;
+        let mut unraised = Vec::new();
+        for group in led {
+            let mut versions = group.replicas.values().filter_map(|held| held.cluster_version);
+            if self.app_version > 0 && versions.all(|version| version < needed) {
+                unraised.push(group.number);
+            }
+        }
+        if unraised.is_empty() {
+            return Vec::new();
+        }
+        vec![format!(
+            "the commands of {} still see application version 0 instead of {}, because a group reaches cluster \
+             version {needed} only while all its members respond: start or remove the missing ones",
+            groups(&unraised),
+            self.app_version
+        )]
     }
 
     /// The number of groups other than 0, not counting spare ones.

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openraft_engine::{ClusterId, LogId, StoreId};
+use openraft_engine::{ClusterId, ClusterVersion, LogId, StoreId};
 
 use self::lag::Lag;
 use super::node_inventory::{self, HeldReplica, NodeInventory};
@@ -36,6 +36,8 @@ pub(crate) struct Inventory {
     /// The store and the address of each member.
     pub(crate) members: BTreeMap<u64, (StoreId, String)>,
     pub(crate) voter_sets: Vec<BTreeSet<u64>>,
+    /// The application version that the commands of group 0 see.
+    pub(crate) app_version: u16,
     /// Whether this node knows a leader of group 0. A quarantined node follows none, and relies on the answers.
     pub(crate) has_leader: bool,
     /// The groups of the plan. They exist even if none of their nodes responds.
@@ -322,6 +324,12 @@ impl Inventory {
         working
     }
 
+    /// The highest cluster version that a replica of `group` reports.
+    pub(crate) fn cluster_version_of(&self, group: u64) -> Option<ClusterVersion> {
+        let replicas = self.answers.values().flat_map(|answer| &answer.groups);
+        replicas.filter(|held| held.info.group == group).filter_map(|held| held.cluster_version).max()
+    }
+
     /// The commands at which replicas have stopped, each with the id of the replica's node.
     pub(crate) fn stops(&self) -> impl Iterator<Item = (u64, &Stop)> {
         self.answers.iter().flat_map(|(id, answer)| answer.stops.iter().map(|stop| (*id, stop)))
@@ -410,6 +418,7 @@ fn members_now(node: &Replica) -> Inventory {
         membership: metrics.membership.log_id,
         members: members.collect(),
         voter_sets: membership.voters().to_vec(),
+        app_version: membership.effective_app_version(),
         has_leader: metrics.current_leader.is_some(),
         planned: placement::on(&node.host).map(|plan| plan.planned_groups(node)).unwrap_or_default(),
         ..Inventory::default()

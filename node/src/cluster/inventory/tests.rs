@@ -18,6 +18,7 @@ pub(crate) fn cluster(count: u64, answering: &[u64]) -> Inventory {
         membership: None,
         members: (1..=count).map(|id| (id, (store(id), format!("host:{id}")))).collect(),
         voter_sets: vec![(1..=count).collect()],
+        app_version: 0,
         has_leader: true,
         planned: BTreeMap::new(),
         answers: answering.iter().map(answer).collect(),
@@ -360,4 +361,17 @@ fn a_replica_of_a_merged_group_is_needed_while_its_slots_may_be_in_a_lost_group(
         .planned
         .insert(7, Planned { is_spare: true, obsolete: vec![ClusterId(3)], ..Planned::default() });
     assert_eq!(inventory.needs(3), [7]);
+}
+
+#[test]
+fn health_names_the_groups_whose_commands_cannot_see_the_application_version() {
+    let mut inventory = cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]).with(8, &[1, 2, 3]);
+    for answer in inventory.answers.values_mut() {
+        answer.groups[0].cluster_version = Some(ClusterVersion::VERSIONED_APPLY);
+        answer.groups[1].cluster_version = Some(ClusterVersion::LARGE_SLOTS);
+    }
+    assert!(inventory.health().unraised.is_empty(), "group 0 sees version 0 too");
+    inventory.app_version = 2;
+    let unraised = inventory.health().unraised.concat();
+    assert!(unraised.starts_with("the commands of group 8 still see application version 0"), "{unraised}");
 }

@@ -45,18 +45,25 @@ pub(crate) fn would_help(tables: &View, hash: HashFn, snapshot: SnapshotFn) -> b
     if tables.hash_of_writes().is_some() || !matches!(hash(tables), Ok(None)) {
         return false;
     }
-    // An application that always starts from an import may panic on empty tables.
-    catch_unwind(AssertUnwindSafe(|| uses_defaults(tables, hash, snapshot))).unwrap_or(false)
+    holds_for_empty_tables(tables, |probe| matches!(hash(probe), Ok(Some(PROBE_HASH))))
+        && has_default_format(tables, snapshot)
 }
 
-fn uses_defaults(tables: &View, hash: HashFn, snapshot: SnapshotFn) -> bool {
+/// Whether `snapshot` writes the default format, which has all rows byte for byte, including the library's own.
+pub(crate) fn has_default_format(tables: &View, snapshot: SnapshotFn) -> bool {
+    holds_for_empty_tables(tables, |probe| {
+        let mut app_snapshot = Vec::<u8>::new();
+        let mut default_snapshot = Vec::<u8>::new();
+        snapshot(probe, &mut app_snapshot).is_ok()
+            && probe.export(&mut default_snapshot).is_ok()
+            && app_snapshot == default_snapshot
+    })
+}
+
+fn holds_for_empty_tables(tables: &View, condition: impl FnOnce(&View) -> bool) -> bool {
     let probe = tables.empty_with_hash(PROBE_HASH);
-    let mut app_snapshot = Vec::<u8>::new();
-    let mut default_snapshot = Vec::<u8>::new();
-    matches!(hash(&probe), Ok(Some(PROBE_HASH)))
-        && snapshot(&probe, &mut app_snapshot).is_ok()
-        && probe.export(&mut default_snapshot).is_ok()
-        && app_snapshot == default_snapshot
+    // An application that always starts from an import may panic on empty tables.
+    catch_unwind(AssertUnwindSafe(|| condition(&probe))).unwrap_or(false)
 }
 
 fn is_enabled(position: &Position) -> bool {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use openraft_node::tables::{Slotted, TableApp, TypedTable, View, Writer};
-use openraft_node::{NodeBuilder, NodeTypes, OfApp, Opening, StateError};
+use openraft_node::{Backup, NodeBuilder, NodeTypes, OfApp, Opening, StateError};
 
+use super::imports::{FILE, run_import};
 use super::*;
 
 /// For each key, the version that each of its commands saw.
@@ -202,4 +203,52 @@ async fn the_version_of_a_key_does_not_fall_when_it_moves_to_a_group_that_is_beh
         let in_target = cluster.client().group(2).read(key, Consistency::Linearizable).await;
         assert_eq!(in_target, Ok(vec![0, 1, 1]));
     }
+}
+
+/// The backup is one that was taken while the cluster went from version 10 to the newest.
+#[tokio::test(start_paused = true)]
+async fn a_key_waits_for_a_target_that_cannot_reach_its_version_yet() {
+    let cluster =
+        in_tables(|builder| builder.plan(GroupPlan::new(1, 3)).first_version(ClusterVersion::SLOTS)).await;
+    let key = moving_key();
+    assert_eq!(write(&cluster, &key).await, 0);
+    sleep(5 * SECOND).await;
+    for id in 1..=3 {
+        // This succeeds only on the leader.
+        let raise = async |node: Node<_>| {
+            let group = node.group(1)?;
+            group.raft().raise_version(None).await.ok()?;
+            group.raft().raise_app_version(1, Vec::new()).await.ok()
+        };
+        cluster.on(id, raise).await.unwrap();
+    }
+    assert_eq!(write(&cluster, &key).await, 1);
+    restore(&cluster, &backup(&cluster, 1, Consistency::Linearizable).await.unwrap()).await.unwrap();
+    for id in [2, 3] {
+        cluster.join(id).await.unwrap();
+    }
+
+    eventually(async || order(&cluster, 2).await, Result::is_ok).await.unwrap();
+    let stalled = progress(&cluster, |progress| {
+        progress.obstacle.as_ref().is_some_and(|text| text.contains("application version 1"))
+            || progress.goal.is_none()
+    });
+    assert!(stalled.await.goal.is_some(), "the key has moved");
+    cluster.on(1, async |node| node.raise_version(None).await).await.unwrap().unwrap();
+    progress(&cluster, |progress| progress.goal.is_none() && progress.moving.is_none()).await;
+    assert_eq!(write(&cluster, &key).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_starts_at_the_version_of_its_import() {
+    let cluster = in_tables(|builder| builder).await;
+    let fill = |tables: &mut Writer| {
+        tables.set_import_version(1);
+        Ok(SEEN.of("a").put(tables, (), &vec![tables.app_version()])?)
+    };
+    let bytes =
+        run_import(&cluster, move || Backup::import::<InTables>(FILE, "openraft", fill)).await.unwrap();
+    assert_eq!(restore(&cluster, &bytes).await.unwrap().app_version, 1);
+    assert_eq!(write(&cluster, "a").await, 1);
+    assert_eq!(seen_on(&cluster, 1, "a").await, [1, 1]);
 }

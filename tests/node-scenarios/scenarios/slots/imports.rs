@@ -9,7 +9,7 @@ use openraft_node::{Backup, Json, Listing, StateError};
 use super::files::*;
 use super::*;
 
-const FILE: &str = "/imported";
+pub(super) const FILE: &str = "/imported";
 
 fn attributes_of(dir: &str) -> Json<Attributes> {
     // Together, the rows of a group exceed one page of the import's copy.
@@ -26,8 +26,8 @@ fn fill_directories(tables: &mut Writer) -> Result<(), StateError> {
 }
 
 /// Runs `import` on a simulated machine, and returns the file that it has written.
-async fn run_import(
-    cluster: &FilesCluster,
+pub(super) async fn run_import<A: Protocol>(
+    cluster: &TestCluster<A>,
     import: impl FnOnce() -> Result<(), StateError> + Send + 'static,
 ) -> Result<Vec<u8>, String> {
     let importing = move || {

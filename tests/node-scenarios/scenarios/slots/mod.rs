@@ -1,6 +1,7 @@
 //! Applications with keys, and slots that move between groups.
 
 mod app_versions;
+mod backfills;
 mod budget;
 mod bulk;
 mod feeds;

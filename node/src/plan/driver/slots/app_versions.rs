@@ -8,6 +8,7 @@ use openraft_engine::ClusterVersion;
 
 use super::error::{StepError, Wait};
 use super::requests;
+use crate::cluster::inventory::{self, INVENTORY_TIMEOUT};
 use crate::host::replica::Replica;
 use crate::plan::local::Planning;
 use crate::plan::stored::moves::SlotMove;
@@ -27,10 +28,25 @@ pub(super) async fn raise_target(
     }
     let needed = requests::app_version(node, view, moving.from, 0).await?;
     if needed == 0 {
-        return Ok(());
+        return check_knows_postponed_deadlines(node, view, moving).await;
     }
     if requests::app_version(node, view, moving.to, needed).await? < needed {
         return Err(Wait::AppVersion { group: moving.to, needed }.into());
+    }
+    Ok(())
+}
+
+/// The same cluster version adds postponed deadlines, whose rows release 0.5.0 would ignore in the target.
+async fn check_knows_postponed_deadlines(
+    node: &Replica,
+    view: &PlanView,
+    moving: SlotMove,
+) -> Result<(), StepError> {
+    let version = ClusterVersion::VERSIONED_APPLY;
+    if !requests::has_version(node, view, moving.to, version).await?
+        && requests::has_version(node, view, moving.from, version).await?
+    {
+        return Err(Wait::GroupVersion { group: moving.to, version }.into());
     }
     Ok(())
 }
@@ -42,14 +58,19 @@ async fn may_have_app_version(
     group: u64,
     cluster_version: ClusterVersion,
 ) -> Result<bool, StepError> {
-    if cluster_version >= ClusterVersion::VERSIONED_APPLY {
+    let version = ClusterVersion::VERSIONED_APPLY;
+    if cluster_version >= version {
         return Ok(true);
     }
     // Groups follow group 0, unless a restore or a recovery has taken it from an earlier moment than them.
     let may_be_ahead = Planning::on(&node.host).is_some_and(|planning| !planning.tables.cuts(0).is_empty());
-    let can_answer = cluster_version >= ClusterVersion::SAFE_RECOVERY;
-    if !may_be_ahead || !can_answer {
+    if !may_be_ahead {
         return Ok(false);
     }
-    requests::has_version(node, view, group, ClusterVersion::VERSIONED_APPLY).await
+    if cluster_version >= ClusterVersion::SAFE_RECOVERY {
+        return requests::has_version(node, view, group, version).await;
+    }
+    // Release 0.4.0 cannot answer that request.
+    let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
+    Ok(inventory.cluster_version_of(group) >= Some(version))
 }
