@@ -72,6 +72,10 @@ pub const WITHIN_HEADER: &str = "openraft-within-ms";
 pub const AT_OTHER_ADDRESS: &str = "at_other_address";
 /// A status field that is `true` while the node requires the token from other nodes, and absent otherwise.
 pub const REQUIRES_TOKEN: &str = "requires_token";
+/// A status field with the cluster's application version. It is absent if the application declares no versions.
+pub const APP_VERSION: &str = "app_version";
+/// A status field with the newest application version that the node supports. It is absent like [`APP_VERSION`].
+pub const KNOWN_APP_VERSION: &str = "known_app_version";
 /// A status field that maps decimal member ids to names. It is absent if the members have no names.
 pub const MEMBER_NAMES: &str = "names";
 /// The value of `WWW-Authenticate` in the response to a request that lacks the token.

@@ -8,6 +8,7 @@ use crate::names::{self, names_in, names_of, statuses};
 use crate::no_status::NoStatus;
 use crate::spoken::COLUMNS;
 use openraft_node::NodeStatus;
+use openraft_node::api::{APP_VERSION, KNOWN_APP_VERSION, REQUIRES_TOKEN};
 
 /// The order must stay the same, because scripts select columns by their number.
 const HEADINGS: [&str; 10] =
@@ -161,9 +162,25 @@ pub fn version(program: &str, nodes: &[Found]) -> String {
     let raise = common.map_or_else(String::new, |common| {
         format!("; all nodes support version {common}: run `{program} raise-version` to finish the upgrade")
     });
-    let requires_token = status.details.contains_key(openraft_node::api::REQUIRES_TOKEN);
+    let requires_token = status.details.contains_key(REQUIRES_TOKEN);
     let token = if requires_token { "the nodes require the token from each other\n" } else { "" };
-    format!("the cluster version is {version}{raise}\n{token}")
+    format!("the cluster version is {version}{raise}\n{}{token}", app_version(program, nodes))
+}
+
+/// Says what the application version is, if the application declares one, and whether `program` can raise it.
+fn app_version(program: &str, nodes: &[Found]) -> String {
+    let field = |status: &NodeStatus, name: &str| status.details.get(name)?.as_u64();
+    let Some(version) = statuses(nodes).filter_map(|status| field(status, APP_VERSION)).max() else {
+        return String::new();
+    };
+    let newest = statuses(nodes).filter_map(|status| field(status, KNOWN_APP_VERSION)).max();
+    match newest {
+        Some(newest) if newest > version => format!(
+            "the application version is {version}; once all nodes support version {newest}, run \
+             `{program} raise-version --app`\n"
+        ),
+        _ => format!("the application version is {version}\n"),
+    }
 }
 
 #[cfg(test)]
@@ -196,6 +213,25 @@ mod tests {
             "",
             "a node of release 0.1.0 says nothing"
         );
+    }
+
+    #[test]
+    fn the_application_version_is_shown_with_the_command_that_raises_it() {
+        let node = |versions: Option<(u16, u16)>| {
+            let mut status = NodeStatus::default();
+            if let Some((version, known)) = versions {
+                status.details.insert(APP_VERSION.to_owned(), version.into());
+                status.details.insert(KNOWN_APP_VERSION.to_owned(), known.into());
+            }
+            ("a:1".into(), Ok(status))
+        };
+        assert_eq!(app_version("shop", &[node(None)]), "");
+        assert_eq!(
+            app_version("shop", &[node(None), node(Some((0, 2)))]),
+            "the application version is 0; once all nodes support version 2, run `shop raise-version --app`\n"
+        );
+        let raised = [node(Some((0, 2))), node(Some((2, 2)))];
+        assert_eq!(app_version("shop", &raised), "the application version is 2\n");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::{Env, JoinReply, JoinRequest, JoinServer};
-use openraft_client::api::STATUS_PATH;
+use openraft_client::api::{APP_VERSION, KNOWN_APP_VERSION, STATUS_PATH};
 use openraft_core::Fatal;
 use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused};
 use serde_json::{Map, Value};
@@ -34,11 +34,6 @@ use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
 use crate::peers::whois::{self, Found};
-
-/// The status field with the cluster's version.
-const CLUSTER_VERSION_FIELD: &str = "app_version";
-/// The status field with the newest version that the node knows. A node that knows only version 0 sends neither field.
-const KNOWN_VERSION_FIELD: &str = "known_app_version";
 
 /// How long a node waits for the version that a command needs, in case it was raised a moment ago.
 const VERSION_WAIT: Duration = Duration::from_millis(300);
@@ -226,8 +221,8 @@ impl AppVersion {
 
     pub(crate) fn add_to_status(&self, details: &mut Map<String, Value>) {
         if self.known > 0 {
-            details.insert(CLUSTER_VERSION_FIELD.to_owned(), self.read_latest().into());
-            details.insert(KNOWN_VERSION_FIELD.to_owned(), self.known.into());
+            details.insert(APP_VERSION.to_owned(), self.read_latest().into());
+            details.insert(KNOWN_APP_VERSION.to_owned(), self.known.into());
         }
     }
 }
@@ -304,7 +299,7 @@ struct NotResponding {
 fn version_known_by(id: u64, node: &BasicNode, answer: Found) -> Result<u16, NotResponding> {
     match answer {
         Found::Node(status) if status.id == id => {
-            let known = status.details.get(KNOWN_VERSION_FIELD).and_then(Value::as_u64).unwrap_or(0);
+            let known = status.details.get(KNOWN_APP_VERSION).and_then(Value::as_u64).unwrap_or(0);
             Ok(u16::try_from(known).unwrap_or(u16::MAX))
         }
         _ => Err(NotResponding { id, address: node.addr.clone() }),
