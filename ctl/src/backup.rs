@@ -24,7 +24,7 @@ use crate::options::{BackupOptions, RestoreOptions};
 pub use crate::program::Restored;
 use crate::program::with_final_newline;
 use crate::progress::Progress;
-use crate::spoken::utc;
+use crate::spoken::{comma_separated, utc};
 use crate::wire;
 
 /// How long an endpoint may take to list its groups.
@@ -67,7 +67,7 @@ fn backup_path(options: &BackupOptions) -> String {
         return path.to_owned();
     }
     let separator = if options.stale { '&' } else { '?' };
-    format!("{path}{separator}leave_out={}", partial::list(&options.leave_out))
+    format!("{path}{separator}leave_out={}", comma_separated(&options.leave_out))
 }
 
 /// Reports the backup to one node, for its metrics. Failures are ignored: the backup is valid anyway, and

@@ -18,6 +18,7 @@ use crate::http::Call;
 use crate::names::{names_of, statuses};
 use crate::options::GroupsOptions;
 use crate::output::say;
+use crate::spoken::comma_separated;
 use crate::table::number_cell;
 use crate::wire::{ErrorBody, GROUPS_PATH, MAP_PATH};
 
@@ -229,7 +230,7 @@ fn size(bytes: u64) -> String {
 fn id_list(ids: &[u64]) -> String {
     match ids {
         [] => "-".to_owned(),
-        ids => ids.iter().map(u64::to_string).collect::<Vec<_>>().join(","),
+        ids => comma_separated(ids),
     }
 }
 

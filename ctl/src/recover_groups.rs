@@ -13,7 +13,7 @@ use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::{OutputOptions, say};
-use crate::spoken::fit_to_terminal;
+use crate::spoken::{comma_separated, fit_to_terminal};
 use crate::wire::{ErrorBody, ErrorCode};
 
 /// How many groups one request names.
@@ -222,7 +222,7 @@ async fn query_groups(cluster: &RecoveryClient, groups: &[u64]) -> Result<Vec<Lo
     }
     let mut found = Vec::new();
     for chunk in groups.chunks(MAX_GROUPS_PER_REQUEST) {
-        let query = format!("?groups={}", list(chunk));
+        let query = format!("?groups={}", comma_separated(chunk));
         found.extend(parse_groups(ask(cluster, Method::GET, &query).await)?);
     }
     Ok(found)
@@ -231,7 +231,7 @@ async fn query_groups(cluster: &RecoveryClient, groups: &[u64]) -> Result<Vec<Lo
 /// Encodes a group and its best survivor's log id as a URL-escaped JSON array. `None` if it has no survivor.
 fn best_survivor(lost: &LostGroup) -> Option<String> {
     let LogId { leader_id, index } = lost.survivors.values().max()?;
-    Some(format!("%5B{}%5D", list(&[lost.group, leader_id.term, leader_id.node_id, *index])))
+    Some(format!("%5B{}%5D", comma_separated(&[lost.group, leader_id.term, leader_id.node_id, *index])))
 }
 
 /// Requests the recovery of the `shown` groups, on condition that at least as much survives as was shown.
@@ -240,7 +240,8 @@ async fn request_recovery(
     shown: &[LostGroup],
     empty: bool,
 ) -> Result<Vec<LostGroup>, Failure> {
-    let query = format!("?groups={}&accept_loss=true&empty={empty}", list(&numbers(shown, |_| true)));
+    let query =
+        format!("?groups={}&accept_loss=true&empty={empty}", comma_separated(&numbers(shown, |_| true)));
     let at_least: Vec<String> = shown.iter().filter_map(best_survivor).collect();
     let conditional = format!("{query}&at_least=%5B{}%5D", at_least.join(","));
     let answered = match ask(cluster, Method::POST, &conditional).await {
@@ -264,10 +265,6 @@ async fn ask(cluster: &RecoveryClient, method: Method, query: &str) -> Result<An
 fn parse_groups(answered: Result<Answered, CallError>) -> Result<Vec<LostGroup>, Failure> {
     let answered = answered.map_err(|error| error.of_an_earlier_release("recover groups"))?;
     answered.json("the node responded")
-}
-
-fn list(numbers: &[u64]) -> String {
-    numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
 
 fn numbers(groups: &[LostGroup], is_wanted: impl Fn(LostState) -> bool) -> Vec<u64> {

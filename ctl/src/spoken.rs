@@ -13,6 +13,12 @@ pub(crate) fn fit_to_terminal(text: String) -> String {
     if std::io::stdout().is_terminal() { wrapped(&text) } else { text }
 }
 
+/// Returns "7,8,9", as a query string or an option takes it.
+pub(crate) fn comma_separated(numbers: &[u64]) -> String {
+    let numbers: Vec<String> = numbers.iter().map(u64::to_string).collect();
+    numbers.join(",")
+}
+
 /// Wraps long lines at spaces, and indents the continuation lines.
 pub fn wrapped(text: &str) -> String {
     let mut out = String::new();

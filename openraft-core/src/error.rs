@@ -117,10 +117,11 @@ impl std::fmt::Display for WriteLimit {
 impl<C: RaftTypeConfig> WriteError<C> {
     /// Whether the write may still take effect, or may already have done so.
     pub fn is_outcome_unknown(&self) -> bool {
-        !matches!(
-            self,
-            WriteError::Session(SessionError::Moved | SessionError::OtherSlot | SessionError::Skipped)
-        ) && matches!(self, WriteError::OutcomeUnknown { .. } | WriteError::Session(_) | WriteError::Fatal(_))
+        match self {
+            Self::Session(SessionError::Moved | SessionError::OtherSlot | SessionError::Skipped) => false,
+            Self::OutcomeUnknown { .. } | Self::Session(_) | Self::Fatal(_) => true,
+            _ => false,
+        }
     }
 }
 

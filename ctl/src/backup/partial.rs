@@ -6,12 +6,7 @@ use std::path::Path;
 use openraft_node::MissingGroup;
 
 use crate::exit::Failure;
-
-/// The groups as `--leave-out` and the route take them.
-pub(super) fn list(groups: &[u64]) -> String {
-    let numbers: Vec<String> = groups.iter().map(u64::to_string).collect();
-    numbers.join(",")
-}
+use crate::spoken::comma_separated;
 
 /// Refuses to replace an earlier backup, which may have the only copy of the groups that are left out.
 pub(super) fn check_is_new(file: &Path) -> Result<(), Failure> {
@@ -71,7 +66,11 @@ pub(super) fn advice_after_restore(missing_groups: &[MissingGroup]) -> String {
 pub(super) fn warn_about_stream(left_out: &[u64]) {
     if !left_out.is_empty() {
         // The backup is valid even if the terminal is gone.
-        let _ = writeln!(std::io::stderr(), "This is a partial backup. Groups left out: {}", list(left_out));
+        let _ = writeln!(
+            std::io::stderr(),
+            "This is a partial backup. Groups left out: {}",
+            comma_separated(left_out)
+        );
     }
 }
 

@@ -136,14 +136,20 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Reports whether the state machine is waiting for a decision that the group has yet to commit. Meanwhile, this node
+    /// Reports that the state machine is waiting for a decision that the group has yet to commit. Meanwhile, this node
     /// may campaign and lead although it applies nothing.
-    pub fn handle_apply_held(&mut self, is_held: bool) {
-        self.enter("handle_apply_held");
-        self.timing.is_apply_held = is_held;
+    pub fn begin_hold(&mut self) {
+        self.enter("begin_hold");
+        self.timing.is_apply_held = true;
     }
 
-    /// See [`handle_apply_held`](Self::handle_apply_held).
+    /// Reports that the state machine is no longer waiting for a decision.
+    pub fn end_hold(&mut self) {
+        self.enter("end_hold");
+        self.timing.is_apply_held = false;
+    }
+
+    /// See [`begin_hold`](Self::begin_hold).
     pub fn is_apply_held(&self) -> bool {
         self.timing.is_apply_held
     }

@@ -316,7 +316,9 @@ async fn open_anywhere(
             failed.lock().insert(id);
         }
         if env.now() >= *end.get_or_insert(env.now() + SOURCE_TIMEOUT) {
-            return Err(format!("{reason}. {}", leaving_out::advice([&group])));
+            return Err(format!(
+                "{reason}. To save the other groups, add {group} to --leave-out (?leave_out=)"
+            ));
         }
         env.sleep(RETRY_PAUSE).await;
         let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::sets::named;
+use crate::base::sets::{comma_separated, named};
 use crate::cluster::inventory::Inventory;
 use crate::host::replica::Replica;
 use crate::offline::backup::BackupError;
@@ -52,7 +52,6 @@ pub(super) fn describe(node: &Replica, left_out: &BTreeSet<u64>) -> Vec<MissingG
 
 /// The sentence that tells an operator how to take a backup without `groups`.
 pub(super) fn advice<'a>(groups: impl IntoIterator<Item = &'a u64>) -> String {
-    let numbers: Vec<String> = groups.into_iter().map(u64::to_string).collect();
-    let list = numbers.join(",");
+    let list = comma_separated(groups);
     format!("To save the other groups, pass --leave-out {list} (?leave_out={list})")
 }

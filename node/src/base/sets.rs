@@ -19,3 +19,9 @@ pub(crate) fn named(what: &str, numbers: &BTreeSet<u64>) -> String {
         all => format!("{what}s {} and {} more", first.join(", "), all - MAX_NAMED),
     }
 }
+
+/// Returns "7,8,9", as a query string or an option takes it.
+pub(crate) fn comma_separated<'a>(numbers: impl IntoIterator<Item = &'a u64>) -> String {
+    let numbers: Vec<String> = numbers.into_iter().map(u64::to_string).collect();
+    numbers.join(",")
+}

@@ -47,7 +47,8 @@ fn backup(input: &[u8]) -> Result<Vec<u8>, String> {
     let manifest = read(input, Completeness::Optional, &mut |head, piece| {
         contents.entry(head.group).or_default().write_all(piece)
     });
-    let Manifest { heads, missing } = manifest.map_err(|error| error.to_string())??;
+    let Manifest { heads, missing } =
+        manifest.map_err(|error| error.to_string())?.map_err(|reason| reason.to_string())?;
     Ok(if input.starts_with(b"openraft backup 3") || !missing.is_empty() {
         let parts: Vec<_> = heads.iter().map(|head| file_of(head, content_of(&contents, head))).collect();
         bundle_of(&parts, &missing)

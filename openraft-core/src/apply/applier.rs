@@ -15,6 +15,7 @@ use openraft_adapters::{
 use openraft_engine::{LogIdOptionExt, RaftEntry as _, StateHash, StoredMembership};
 use tokio::sync::oneshot;
 
+use super::batch_end;
 use super::chunks::Chunks;
 use super::hashes::{Hashes, Hashing};
 use super::pending_writes::PendingWrites;
@@ -305,8 +306,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         Ok(())
     }
 
-    /// Applies entries in batches. The first one must have the index `next`. Returns the index after the last
-    /// one that was applied, which is the last of all unless the state machine holds one.
+    /// Applies entries in batches. The first one must have the index `next`. Returns the next index to apply.
     async fn apply_entries(&mut self, entries: EntryRange<C>, next: u64) -> Result<u64, StorageError> {
         let last = match entries.last_log_id() {
             Some(last) if entries.first_index() == Some(next) => last,
@@ -319,14 +319,13 @@ impl<C: RaftTypeConfig> Applier<C> {
             while let Some(first) = batch.first_index()
                 && let Some(end) = batch.end_index()
             {
-                let cut = self.hashed_within(&batch).map_or(end, |index| index + 1);
+                let hashed_end = self.hashed_within(&batch).map_or(end, |index| index + 1);
                 let fitting = self.machine.entries_with_room(&batch);
                 if fitting == 0 {
                     self.wait_for_space(&batch.slice(first..first + 1)).boxed().await?;
                 }
-                let cut = cut.min(first + fitting.max(1) as u64);
                 let alone = self.machine.first_to_apply_alone(&batch);
-                let cut = alone.map_or(cut, |index| cut.min(index.max(first + 1)));
+                let cut = hashed_end.min(batch_end(first, fitting, alone));
                 let rest = if cut < end { batch.slice(cut..end) } else { EntryRange::empty() };
                 let part = if cut < end { batch.slice(first..cut) } else { batch };
                 if alone == Some(first) {

@@ -393,3 +393,13 @@ impl<C: RaftTypeConfig> SnapshotSource for WatchedSource<C> {
         read
     }
 }
+
+/// The index after a batch that begins at `first`. It has at least one entry, and at most the `fitting` ones. The entry
+/// `alone` shares a batch with no other.
+pub(crate) fn batch_end(first: u64, fitting: usize, alone: Option<u64>) -> u64 {
+    let mut end = first + fitting as u64;
+    if let Some(alone) = alone {
+        end = end.min(alone);
+    }
+    end.max(first + 1)
+}

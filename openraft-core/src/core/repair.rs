@@ -174,7 +174,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// counting against the memory budget, which must have space for that decision.
     pub(super) fn handle_apply_held(&mut self, next: u64) {
         self.handle_apply_stopped(next);
-        self.engine.handle_apply_held(true);
+        self.engine.begin_hold();
         self.refuse_learner_reads();
         self.tail.settle(self.engine.flushed().next_index());
     }
@@ -182,7 +182,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Offers a held entry to the state machine again. Returns whether one was held.
     pub(super) fn release_hold(&mut self) -> bool {
         let was_held = self.engine.is_apply_held();
-        self.engine.handle_apply_held(false);
+        self.engine.end_hold();
         // A repair resumes at the end of the turn. While a snapshot is being installed, this is called again afterwards.
         if self.awake.repair.cause.is_none() {
             self.resume_applying();

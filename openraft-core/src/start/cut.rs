@@ -21,6 +21,7 @@ use openraft_adapters::{
 use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, LogIds, RestartState, SavedVote, Vote};
 
 use crate::StartError;
+use crate::apply::batch_end;
 
 /// The action named in the error. An operator must not mistake the failure for corruption: this replica may
 /// be the only copy.
@@ -152,8 +153,7 @@ async fn apply<C: RaftTypeConfig>(
         let first = indexes.start;
         let entries = read(&*reader, indexes.clone(), max_bytes).await?;
         let alone = machine.first_to_apply_alone(&entries);
-        let fitting_end = first + machine.entries_with_room(&entries) as u64;
-        let end = alone.map_or(fitting_end, |index| index.min(fitting_end)).max(first + 1);
+        let end = batch_end(first, machine.entries_with_room(&entries), alone);
         let entries = entries.slice(first..end);
         indexes.start = end;
         if alone == Some(first) {

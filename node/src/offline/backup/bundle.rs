@@ -30,8 +30,6 @@ const FIRST_LINE: &str = "openraft backup 3\n";
 const FIRST_LINE_PARTIAL: &str = "openraft backup 4\n";
 /// The limit for the second line of format 4. It is enough for a plan with one group per slot.
 const PARTIAL_CONTENTS_BYTES_MAX: u64 = 4 << 20;
-/// The limit for the second line of format 3.
-const CONTENTS_BYTES_MAX: u64 = 16 << 10;
 /// The keep-alive that may precede a part.
 pub(crate) const EMPTY_LINE: Bytes = Bytes::from_static(b"\n");
 
@@ -103,10 +101,10 @@ pub(crate) fn read(
     mut input: impl BufRead,
     completeness: Completeness,
     content: GroupContent<'_>,
-) -> io::Result<Result<Manifest, String>> {
+) -> io::Result<Result<Manifest, InvalidBackup>> {
     match read_file(&mut input, completeness, content) {
         Ok(manifest) => Ok(Ok(manifest)),
-        Err(DecodeError::Invalid(reason)) => Ok(Err(reason.to_string())),
+        Err(DecodeError::Invalid(reason)) => Ok(Err(reason)),
         Err(DecodeError::Io(error)) => Err(error),
     }
 }
@@ -143,9 +141,8 @@ fn read_file(
 
 /// Reads the second line of a bundle.
 fn read_contents(reader: &mut HashingReader<'_>, is_partial: bool) -> Result<Contents, DecodeError> {
-    let bytes_max = if is_partial { PARTIAL_CONTENTS_BYTES_MAX } else { CONTENTS_BYTES_MAX };
-    let mut second_line = Vec::new();
-    reader.take(bytes_max).read_until(b'\n', &mut second_line)?;
+    let bytes_max = if is_partial { PARTIAL_CONTENTS_BYTES_MAX } else { format::HEAD_BYTES_MAX };
+    let second_line = format::read_second_line(reader, bytes_max)?;
     let contents: Contents =
         serde_json::from_slice(&second_line).map_err(|_| InvalidBackup::CorruptPartCount)?;
     let lists_missing_groups = !contents.missing.is_empty();
@@ -279,7 +276,10 @@ mod tests {
     }
 
     fn verify(file: &[u8]) -> Result<Vec<Head>, String> {
-        Ok(read(file, Completeness::Optional, &mut |_, _| Ok(())).unwrap()?.heads)
+        Ok(read(file, Completeness::Optional, &mut |_, _| Ok(()))
+            .unwrap()
+            .map_err(|reason| reason.to_string())?
+            .heads)
     }
 
     fn first_lines(parts: usize) -> String {
@@ -299,9 +299,9 @@ mod tests {
 
         let file = with_checksum(&header, &part(&head(0)));
         let accepted = read(&file[..], Completeness::Optional, &mut |_, _| Ok(())).unwrap();
-        assert_eq!(accepted, Ok(Manifest { heads: vec![head(0)], missing }));
+        assert_eq!(accepted.unwrap(), Manifest { heads: vec![head(0)], missing });
         let refused = read(&file[..], Completeness::Required, &mut |_, _| panic!("it was read")).unwrap();
-        assert!(refused.unwrap_err().contains("leaves out groups 2, 7"));
+        assert!(refused.unwrap_err().to_string().contains("leaves out groups 2, 7"));
     }
 
     #[test]

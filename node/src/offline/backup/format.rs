@@ -41,11 +41,11 @@ const CHECKSUM_PREFIX: &str = "\nsha256 ";
 const LAST_LINE_BYTES: usize = CHECKSUM_PREFIX.len() + 64 + 1;
 /// A head is normally a few hundred bytes. The cluster name is at most 1 KiB, which JSON escapes can make six times
 /// as long.
-const HEAD_BYTES_MAX: u64 = 16 << 10;
+pub(super) const HEAD_BYTES_MAX: u64 = 16 << 10;
 
 /// Why a file cannot be restored. The text follows "FILE cannot be restored: ".
 #[derive(Debug, thiserror::Error)]
-pub(super) enum InvalidBackup {
+pub(crate) enum InvalidBackup {
     #[error("it is not an openraft backup")]
     NotABackup,
     #[error("it was written by a newer release: restore it with that release")]
@@ -224,9 +224,9 @@ pub(super) fn read_first_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
 }
 
 /// Reads the line of JSON, up to a limit.
-fn read_second_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
+pub(super) fn read_second_line(input: &mut dyn BufRead, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut second_line = Vec::new();
-    input.take(HEAD_BYTES_MAX).read_until(b'\n', &mut second_line)?;
+    input.take(bytes_max).read_until(b'\n', &mut second_line)?;
     Ok(second_line)
 }
 
@@ -263,7 +263,7 @@ pub(super) fn read(
     content: GroupContent<'_>,
 ) -> Result<Head, DecodeError> {
     let format = Format::parse(first_line)?;
-    let second_line = read_second_line(input)?;
+    let second_line = read_second_line(input, HEAD_BYTES_MAX)?;
     let head = parse_head(&second_line, format)?;
     let mut hasher = Checksum::of(&[first_line, &second_line].concat());
 

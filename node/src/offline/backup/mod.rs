@@ -40,7 +40,7 @@ use openraft_engine::LogId;
 use openraft_storage_sled::OpenError;
 
 use self::bundle::Manifest;
-use self::format::{GroupContent, Head};
+use self::format::{GroupContent, Head, InvalidBackup};
 use self::missing::{Completeness, MissingGroup};
 #[cfg(feature = "sled")]
 pub use self::restore::Restore;
@@ -80,6 +80,14 @@ pub enum BackupError {
         /// The path of the file.
         file: PathBuf,
         /// What is wrong with the file, and what to do about it.
+        reason: String,
+    },
+    /// The file is a partial backup, and the caller has not accepted that. Nothing was restored.
+    #[error("{} cannot be restored: {reason}", file.display())]
+    Partial {
+        /// The path of the file.
+        file: PathBuf,
+        /// Which groups it leaves out, and how to accept that.
         reason: String,
     },
     /// The application could not produce the state to restore. Nothing was restored.
@@ -184,7 +192,10 @@ impl Backup {
         });
         match result {
             Ok(Ok(manifest)) => Ok(Self::from_manifest(file, manifest)),
-            Ok(Err(reason)) => Err(BackupError::Damaged { file, reason }),
+            Ok(Err(reason @ InvalidBackup::Partial { .. })) => {
+                Err(BackupError::Partial { file, reason: reason.to_string() })
+            }
+            Ok(Err(reason)) => Err(BackupError::Damaged { file, reason: reason.to_string() }),
             Err(source) => Err(BackupError::Io { path: file, source }),
         }
     }

@@ -13,6 +13,7 @@ use openraft_engine::{LogId, StoreId, Timestamp};
 use openraft_multi::{GroupError, ReplicaCheck};
 
 use super::Planning;
+use crate::base::sets::comma_separated;
 use crate::cluster::inventory::Inventory;
 use crate::cluster::node_inventory::{
     self, Checked, HeldReplica, NODE_INVENTORY_PATH, NodeInventory, Readable,
@@ -123,8 +124,7 @@ pub(crate) fn groups_to_check(query: Option<&str>) -> Option<BTreeSet<u64>> {
 }
 
 fn check_query(groups: &BTreeSet<u64>) -> String {
-    let numbers: Vec<String> = groups.iter().map(u64::to_string).collect();
-    format!("check={}", numbers.join(","))
+    format!("check={}", comma_separated(groups))
 }
 
 /// Reports how much of this node's replicas of `groups` is readable. Groups without a local replica are left out.

@@ -161,6 +161,7 @@ impl Run {
         match step {
             Step::Work => Ok(()),
             Step::Install { node, release, handover } => self.install(node, release, handover).await,
+            Step::Restart { node, handover } => self.install(node, Release::Latest, handover).await,
             Step::Raise => self.raise().await,
             Step::Crash { node } => self.crash(node).await,
             Step::Partition { node } => self.partition(node).await,

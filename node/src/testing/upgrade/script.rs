@@ -30,6 +30,11 @@ pub(super) enum Step {
         release: Release,
         handover: Handover,
     },
+    /// Shuts the node down, and starts it on the same release.
+    Restart {
+        node: u64,
+        handover: Handover,
+    },
     /// Raises the application version to the one that the nodes support.
     Raise,
     Crash {
@@ -53,6 +58,7 @@ impl fmt::Display for Step {
             Self::Work => write!(f, "running the workload without faults"),
             Self::Install { node, release: Release::Latest, .. } => write!(f, "upgrading node {node}"),
             Self::Install { node, release: Release::Previous, .. } => write!(f, "rolling back node {node}"),
+            Self::Restart { node, .. } => write!(f, "restarting node {node}"),
             Self::Raise => write!(f, "raising the application version"),
             Self::Crash { node } => write!(f, "cutting the power of node {node}"),
             Self::Partition { node } => write!(f, "partitioning node {node}"),
@@ -84,10 +90,7 @@ pub(super) fn write(setting: &Setting, chance: &Chance) -> Vec<Step> {
     }
     // The restart makes a node replay the entry that raises the version.
     let node = 1 + random_below(chance, setting.nodes);
-    phases.push(vec![
-        Step::Raise,
-        Step::Install { node, release: Release::Latest, handover: Handover::Replay },
-    ]);
+    phases.push(vec![Step::Raise, Step::Restart { node, handover: Handover::Replay }]);
 
     let mut steps = Vec::new();
     for (number, mut phase) in phases.into_iter().enumerate() {
@@ -119,7 +122,12 @@ fn rolling_install(
     for node in 1..=setting.nodes {
         let random_handover = if chance.one_in(2) { Handover::Snapshot } else { Handover::Replay };
         let handover = handover.unwrap_or(random_handover);
-        insert_anywhere(&mut steps, Step::Install { node, release, handover }, chance);
+        let step = if setting.has_previous_release {
+            Step::Install { node, release, handover }
+        } else {
+            Step::Restart { node, handover }
+        };
+        insert_anywhere(&mut steps, step, chance);
     }
     steps
 }
