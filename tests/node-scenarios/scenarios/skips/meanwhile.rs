@@ -32,17 +32,6 @@ async fn no_read_sees_half_of_a_command() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_is_not_shown_the_failing_command_of_another() {
-    let site = Site::<InTables>::planned(1).await;
-    let write_both = async |node: Node<InTables>| {
-        let group = node.group(1).unwrap();
-        futures::join!(group.write(Append::One(FAILS)), group.write(Append::One(2))).1
-    };
-    let error = site.cluster.on(site.leader().await, write_both).await.unwrap().unwrap_err().to_string();
-    assert!(error.contains("its application failed") && !error.contains("One(13)"), "{error}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_learner_that_has_run_the_command_serves_no_linearizable_read_or_backup() {
     let site = with_a_learner_that_has_run_the_command::<InMemory>().await;
     site.names_on(4, Consistency::Linearizable).await.unwrap_err();

@@ -74,7 +74,12 @@ async fn no_client_is_shown_the_command_that_has_stopped_a_replica() {
         for error in &errors {
             assert!(!["One(", "the name is"].iter().any(|secret| error.contains(secret)), "{error}");
         }
-        assert!(errors[0].contains("`raftctl health --cluster`"), "{}", errors[0]);
+        let cause = if name == FAILS { "its application" } else { "a panic" };
+        assert!(
+            errors[0].contains(cause) && errors[0].contains("`raftctl health --cluster`"),
+            "{}",
+            errors[0]
+        );
     }
 }
 
