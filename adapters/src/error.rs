@@ -91,6 +91,21 @@ pub enum Fatal {
     Application(String),
 }
 
+impl Fatal {
+    /// This error as clients and peers may see it. The message of a panic or of a failed command is only for operators,
+    /// because it may quote another client's data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn redacted(self) -> Self {
+        const SEE_HEALTH: &str = "see the node's log, or run `raftctl health --cluster`";
+        match self {
+            Self::Application(_) => Self::Application(SEE_HEALTH.to_owned()),
+            Self::Panicked(_) => Self::Panicked(SEE_HEALTH.to_owned()),
+            other => other,
+        }
+    }
+}
+
 /// Converts `error` without the name of its Rust type, which means nothing to an operator.
 fn cause<E: std::error::Error + 'static>(error: &E) -> AnyError {
     AnyError::from_dyn(error, None)

@@ -97,8 +97,8 @@ pub use error::{
     TransferError, WriteError, WriteLimit,
 };
 #[doc(hidden)]
-#[doc(hidden)]
 pub use handle::holds::PlanChanges;
+#[doc(hidden)]
 pub use handle::screen::Objection;
 pub use handle::trigger::Trigger;
 pub use handle::{Raft, RaftParts};

@@ -1,4 +1,4 @@
-//! The errors of starting a node, of waiting until it is ready, and of calling one that has stopped.
+//! The errors of starting a node, and of waiting until it is ready.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -91,17 +91,6 @@ pub enum ReadyError {
     /// The node has stopped.
     #[error(transparent)]
     Stopped(#[from] Fatal),
-}
-
-/// `fatal` as the answer to a read or a write. The message of a panic or of a failed command is only for operators,
-/// because it may quote another client's data.
-pub(crate) fn for_client(fatal: Fatal) -> Fatal {
-    const SEE_HEALTH: &str = "see the node's log, or run `raftctl health --cluster`";
-    match fatal {
-        Fatal::Application(_) => Fatal::Application(SEE_HEALTH.to_owned()),
-        Fatal::Panicked(_) => Fatal::Panicked(SEE_HEALTH.to_owned()),
-        other => other,
-    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,6 @@ use openraft_engine::{
 
 use super::error::{CallError, ChangeError, TooManyReads};
 use super::metrics::{Metrics, MetricsReader};
-use crate::base::error::for_client;
 use crate::base::message::{LeaderRequest, Outcome, Proposal, VoterCheck};
 use crate::base::requirements::NodeTypeConfig;
 
@@ -391,7 +390,7 @@ pub(crate) fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
         WriteError::OutcomeUnknown { reason } => Outcome::Unknown(reason.to_owned()),
         WriteError::Session(error) => Outcome::NotInSession(error),
         WriteError::NoSessions { .. } => Outcome::NoSessions(error.to_string()),
-        WriteError::Fatal(fatal) => Outcome::Unknown(for_client(fatal).to_string()),
+        WriteError::Fatal(fatal) => Outcome::Unknown(fatal.redacted().to_string()),
         // The error is of a newer kind. The request may still take effect.
         _ => Outcome::Unknown(error.to_string()),
     }

@@ -13,7 +13,6 @@ use openraft_core::{Fatal, LeadershipChange, Raft, ReadIndexError, ReadPolicy};
 use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
-use crate::base::error::for_client;
 use crate::base::message::Outcome;
 use crate::base::types::NodeTypes;
 use crate::erased::raft::not_written;
@@ -134,7 +133,7 @@ impl<A: Protocol> Leader<A> {
         match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(applied) if applied.leader_id.term == self.term => self.state.clone().query(query).await,
             Ok(_) => Err(ReadError::Unavailable { reason: format!("term {} has ended", self.term) }),
-            Err(ReadIndexError::Fatal(fatal)) => Err(for_client(fatal).into()),
+            Err(ReadIndexError::Fatal(fatal)) => Err(fatal.redacted().into()),
             Err(error) => Err(ReadError::Unavailable { reason: error.to_string() }),
         }
     }

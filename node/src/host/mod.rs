@@ -33,7 +33,6 @@ use tokio::sync::{oneshot, watch};
 use self::counters::Counters;
 use self::features::Features;
 use crate::base::bodies::memory::BodyMemory;
-use crate::base::error::for_client;
 use crate::bootstrap::rejoining::Rejoining;
 use crate::bootstrap::versions::Versions;
 use crate::budget::Budget;
@@ -201,7 +200,7 @@ impl Host {
 
     /// Like [`why_stopped`](Self::why_stopped), as the answer to a read or a write.
     pub(crate) fn why_stopped_for_client(&self, fatal: Fatal) -> Fatal {
-        for_client(self.why_stopped(fatal))
+        self.why_stopped(fatal).redacted()
     }
 
     /// Why the node has stopped itself, if it has.

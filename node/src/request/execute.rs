@@ -18,7 +18,6 @@ use openraft_engine::{
 use super::reachability::can_reach;
 use super::{keys, require_token};
 use crate::base::deadline::{self, before};
-use crate::base::error::for_client;
 use crate::base::message::{Changed, LeaderRequest, Outcome, Proposal, VoterCheck};
 use crate::base::sets::named;
 use crate::erased::changed::changed;
@@ -82,7 +81,7 @@ pub(crate) async fn execute(
     let Host { env, versions, .. } = host;
     if let Some(fatal) = host.wrong_cluster.get().cloned().or_else(|| raft.end_cause()) {
         // The core has not seen the request, so it is certainly not proposed.
-        return Outcome::NotTaken(for_client(fatal).to_string());
+        return Outcome::NotTaken(fatal.redacted().to_string());
     }
     if leader_request.must_start_before_deadline() {
         within = deadline::cap_timeout(within);

@@ -46,7 +46,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let (tx, rx) = oneshot::channel();
         if let Err(fatal) = self.send(message(PeerCall::new(tx, permit))) {
             self.shared.budget.release(reserved);
-            return ready(Err(ServerError::Stopped(fatal.to_string()))).boxed();
+            return ready(Err(ServerError::Stopped(fatal.redacted().to_string()))).boxed();
         }
         // The future has only a weak reference, so that a waiting peer does not keep the node running.
         let shared = Arc::downgrade(&self.shared);
@@ -56,7 +56,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 
 fn stopped<C: RaftTypeConfig>(shared: Option<Arc<HandleState<C>>>) -> ServerError {
     let cause = shared.map(|shared| Raft::of(shared).fatal()).unwrap_or(crate::Fatal::Stopped);
-    ServerError::Stopped(cause.to_string())
+    ServerError::Stopped(cause.redacted().to_string())
 }
 
 impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
