@@ -34,7 +34,7 @@ pub struct Writer {
     has_changes: bool,
     version: u64,
     rules: Rules,
-    has_import_version: bool,
+    import: Import,
     pub(crate) bundle: Bundle,
     pub(crate) marked_command: Option<MarkedCommand>,
 }
@@ -62,6 +62,14 @@ impl fmt::Debug for Savepoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Savepoint")
     }
+}
+
+/// Whether the writer builds the first state of a new cluster, and so may choose its application version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Import {
+    None,
+    WithoutVersion,
+    WithVersion,
 }
 
 enum Mode {
@@ -160,21 +168,28 @@ impl Writer {
     /// [`VersionedTable`](crate::VersionedTable).
     ///
     /// # Panics
-    /// Inside `apply`, or if the import already has another version.
+    /// Outside `Backup::import` and `Backup::import_sharded`, or if the import already has another version.
     pub fn set_import_version(&mut self, app_version: u16) {
-        assert!(!matches!(self.mode, Mode::Batch), "only an import can choose its application version");
+        assert!(self.import != Import::None, "only an import can choose its application version");
         let current = self.rules.app_version;
         assert!(
-            !self.has_import_version || current == app_version,
+            self.import == Import::WithoutVersion || current == app_version,
             "the import already has application version {current}"
         );
         self.rules.app_version = app_version;
-        self.has_import_version = true;
+        self.import = Import::WithVersion;
+    }
+
+    /// Allows [`set_import_version`](Self::set_import_version).
+    #[doc(hidden)]
+    pub fn begin_import(&mut self) {
+        debug_assert!(matches!(self.mode, Mode::Load), "an import is a load");
+        self.import = Import::WithoutVersion;
     }
 
     /// The version whose form a versioned row must have. `None` in a load that has not chosen one.
     pub(crate) fn version_of_rows(&self) -> Option<u16> {
-        if matches!(self.mode, Mode::Load) && !self.has_import_version {
+        if matches!(self.mode, Mode::Load) && self.import != Import::WithVersion {
             return None;
         }
         Some(self.rules.app_version)
@@ -374,7 +389,7 @@ impl Writer {
             has_changes: false,
             version: 0,
             rules: Rules::default(),
-            has_import_version: false,
+            import: Import::None,
             bundle: Bundle::default(),
             marked_command: None,
         })

@@ -119,6 +119,7 @@ fn load(
     fill: impl FnOnce(&mut Writer) -> Result<(), StateError>,
 ) -> Result<BackupOrigin, StateError> {
     tables.load(|writer| {
+        writer.begin_import();
         fill(writer)?;
         Ok(BackupOrigin::elsewhere(cluster, 0, writer.app_version()))
     })

@@ -247,9 +247,20 @@ fn an_import_must_choose_its_version_and_then_stores_added_fields() {
 
     let replica = Replica::new();
     let importing = replica.store.load(|tables| {
+        tables.begin_import();
         tables.set_import_version(THIRD);
         THIRD_ROWS.put(tables, "key", &full_row())
     });
     importing.unwrap();
     assert_eq!(THIRD_ROWS.get(&replica.store.view(), "key").unwrap(), Some(full_row()));
+}
+
+#[test]
+#[should_panic(expected = "only an import can choose its application version")]
+fn a_custom_restore_cannot_choose_a_version() {
+    let restoring = Replica::new().store.load(|tables| {
+        tables.set_import_version(THIRD);
+        THIRD_ROWS.put(tables, "key", &full_row())
+    });
+    restoring.unwrap();
 }

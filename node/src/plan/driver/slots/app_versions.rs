@@ -4,15 +4,21 @@
 //! enough to read the source's version after the freeze, and to raise the target before it gets the last chunk. Both
 //! requests name the target's id, so the raise precedes that chunk in the same log.
 
+use std::time::Duration;
+
 use openraft_engine::ClusterVersion;
 
 use super::error::{StepError, Wait};
 use super::requests;
-use crate::cluster::inventory::{self, INVENTORY_TIMEOUT};
+use crate::cluster::inventory;
 use crate::host::replica::Replica;
 use crate::plan::local::Planning;
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::view::PlanView;
+use crate::safeguards::app_version::AppVersion;
+
+/// This is short, because clients may be waiting for frozen slots.
+const INVENTORY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Raises the target of `moving` to the source's application version.
 ///
@@ -70,7 +76,14 @@ async fn may_have_app_version(
     if cluster_version >= ClusterVersion::SAFE_RECOVERY {
         return requests::has_version(node, view, group, version).await;
     }
+    if AppVersion::on(&node.host).known() == 0 {
+        return Ok(false);
+    }
     // Release 0.4.0 cannot answer that request.
     let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
+    let has_leader = inventory.groups().iter().any(|found| found.number == group && found.leader().is_some());
+    if !has_leader {
+        return Err(Wait::SilentGroups { groups: [group].into() }.into());
+    }
     Ok(inventory.cluster_version_of(group) >= Some(version))
 }
