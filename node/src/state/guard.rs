@@ -15,7 +15,7 @@ use openraft_adapters::{
 };
 use openraft_client::Protocol;
 use openraft_core::Fatal;
-use openraft_engine::{ClusterVersion, LeaderId, LogId, StoreId};
+use openraft_engine::{BasicNode, LeaderId, LogId, Membership, StoreId};
 use serde::Serialize;
 
 use crate::base::types::NodeTypes;
@@ -108,6 +108,14 @@ pub(crate) fn apply_entry<A: Protocol, E: From<Interruption>>(
 }
 
 impl Interruption {
+    /// The entry of the command that has failed, if one has.
+    pub(crate) fn failed_entry(&self) -> Option<LogId<u64>> {
+        match self {
+            Self::Failed(failure) => Some(failure.log_id),
+            Self::Diverged(_) => None,
+        }
+    }
+
     /// What has happened, without advice. `name` is the trait whose `apply` was running.
     pub(crate) fn describe(&self, name: &str) -> String {
         match self {
@@ -206,11 +214,18 @@ impl CommandGuard {
         !has_never_run
     }
 
-    async fn record_failure(&self, failure: &CommandFailure, cluster_version: ClusterVersion) {
+    async fn record_failure(&self, failure: &CommandFailure, membership: &Membership<u64, BasicNode>) {
+        let mut voters = BTreeMap::new();
+        for (id, member) in membership.nodes() {
+            if membership.is_voter(id) {
+                voters.insert(*id, member.store_id);
+            }
+        }
         let summary = Failure {
             command: shortened(&failure.command, RECORDED_CHARS),
             cause: shortened(&failure.cause, RECORDED_CHARS),
-            cluster_version,
+            cluster_version: membership.version(),
+            voters,
             may_have_run: self.may_have_run(failure.log_id),
         };
         self.commands.record_failure(self.subject(failure.log_id), summary).await;
@@ -311,14 +326,14 @@ impl CommandGuard {
     pub(crate) async fn agree(
         &mut self,
         failure: Box<CommandFailure>,
-        cluster_version: ClusterVersion,
+        membership: &Membership<u64, BasicNode>,
     ) -> Result<(), StorageError> {
         let subject = self.subject(failure.log_id);
         let extent = failure.extent.clone();
         let stage = if self.recovery.is_some() { Stage::Skipped(extent) } else { Stage::Agreed(extent) };
-        self.record_failure(&failure, cluster_version).await;
+        self.record_failure(&failure, membership).await;
         if self.commands.record_of(subject).is_some_and(|record| record.lacks_consent()) {
-            return Err(self.decline(failure, cluster_version).await);
+            return Err(self.decline(failure, membership).await);
         }
         let agreeing = async {
             let path = self.commands.save_command(subject, failure.saved(self.group)).await?;
@@ -337,7 +352,7 @@ impl CommandGuard {
             }
             Err(error) => {
                 tracing::error!(group = self.group, %error, "cannot agree to skip the command");
-                Err(self.decline(failure, cluster_version).await)
+                Err(self.decline(failure, membership).await)
             }
         }
     }
@@ -346,21 +361,21 @@ impl CommandGuard {
     async fn decline(
         &mut self,
         failure: Box<CommandFailure>,
-        cluster_version: ClusterVersion,
+        membership: &Membership<u64, BasicNode>,
     ) -> StorageError {
         self.commands.force_stage(self.subject(failure.log_id), Stage::Failed).await;
-        self.stop(Interruption::Failed(failure), cluster_version).await
+        self.stop(Interruption::Failed(failure), membership).await
     }
 
     /// Records why the replica stops. Returns the error for the core, which then asks for the [failure](Self::take_failure).
     pub(crate) async fn stop(
         &mut self,
         interruption: Interruption,
-        cluster_version: ClusterVersion,
+        membership: &Membership<u64, BasicNode>,
     ) -> StorageError {
         let what = interruption.describe(self.name);
         let fatal = match interruption {
-            Interruption::Failed(failure) => self.stop_at_failure(&what, failure, cluster_version).await,
+            Interruption::Failed(failure) => self.stop_at_failure(&what, failure, membership).await,
             Interruption::Diverged(skip) => self.stop_diverged(&what, skip).await,
         };
         self.fatal = Some(fatal);
@@ -371,10 +386,10 @@ impl CommandGuard {
         &self,
         what: &str,
         failure: Box<CommandFailure>,
-        cluster_version: ClusterVersion,
+        membership: &Membership<u64, BasicNode>,
     ) -> Fatal {
         let subject = self.subject(failure.log_id);
-        self.record_failure(&failure, cluster_version).await;
+        self.record_failure(&failure, membership).await;
         let kind = if self.recovery.is_some() { StopKind::FailedInRecovery } else { StopKind::Failed };
         self.commands.set_stop(Stop { subject, kind });
         let message = format!(
@@ -460,7 +475,7 @@ mod tests {
         let mut first_run = CommandGuard::new(commands.clone(), "App", 1);
         first_run.expect_replay(None);
         first_run
-            .record_failure(&CommandFailure::new(failed, &(), String::new()), ClusterVersion::NEWEST)
+            .record_failure(&CommandFailure::new(failed, &(), String::new()), &Membership::default())
             .await;
 
         let mut second_run = CommandGuard::new(commands, "App", 1);

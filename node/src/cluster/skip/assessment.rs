@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft_engine::{ClusterVersion, LogId};
 use serde::{Deserialize, Serialize};
 
-use super::report::{Members, Position, Reports, departed_proposer, positions};
+use super::report::{Members, Position, Reports, departed_voters, positions};
 use crate::base::sets::named;
 use crate::safeguards::failed_commands::record::{Failure, Record, Stage, saved_command_name};
 use crate::safeguards::failed_commands::{Stop, StopKind, skip_command_line};
@@ -25,8 +25,8 @@ pub struct FailedCommand {
     pub cause: String,
     /// Whether it can be skipped.
     pub state: SkipState,
-    /// Whether it may have been applied and acknowledged, because a voter has failed on it only in a replay, or because the
-    /// leader that proposed it is no longer a voter. A skip is then refused, unless it [accepts that loss](crate::recovery::SkipRequest::accepting_loss).
+    /// Whether it may have been applied and acknowledged, because a voter has failed on it only in a replay, or because a
+    /// voter has been removed since. A skip is then refused, unless it [accepts that loss](crate::recovery::SkipRequest::accepting_loss).
     pub may_be_acknowledged: bool,
     /// The reason for that state, and what to do, as text for an operator.
     pub detail: String,
@@ -160,10 +160,14 @@ impl Facts<'_> {
         if is_recovery || self.positions.values().any(|position| *position == Position::Skipped) {
             return None;
         }
-        let proposer = departed_proposer(&self.members, self.reports, self.log_id)?;
+        let departed = departed_voters(&self.members, self.reports, self.log_id);
+        if departed.is_empty() {
+            return None;
+        }
         Some(format!(
-            "Node {proposer} proposed the command and is no longer a voter, so it may have applied and acknowledged it. If \
-             it ran another build, deploy that one. To skip the command anyway, add --accept-loss"
+            "The voters no longer include {}, which may have applied and acknowledged the command. If another build ran \
+             there, deploy that one. To skip the command anyway, add --accept-loss",
+            named("node", &departed)
         ))
     }
 
@@ -273,8 +277,8 @@ impl Facts<'_> {
         let recover = if self.group == 0 { "`raftctl recover`" } else { "`raftctl recover-groups`" };
         format!(
             "There is no usable answer from {}, which may have applied and acknowledged the command. Nothing is \
-             skipped until every voter has agreed or is removed. {start}. If it is lost, request the skip, and then \
-             remove it with `raftctl member remove`. If that leaves no majority, use {recover}, and skip the command \
+             skipped until every voter has agreed or is removed. {start}. If it is lost, request the skip with \
+             --accept-loss, and then remove it with `raftctl member remove`. If that leaves no majority, use {recover}, and skip the command \
              afterwards",
             named("voter", absent)
         )

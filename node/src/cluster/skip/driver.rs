@@ -10,7 +10,7 @@ use openraft_adapters::Elapsed;
 use openraft_core::PlanChanges;
 use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, Replica as Member, Timestamp};
 
-use super::report::{Members, Position, departed_proposer, gather, positions};
+use super::report::{Members, Position, departed_voters, gather, positions};
 use super::request::SkipRequest;
 use crate::base::message::LeaderRequest;
 use crate::erased::groups::AnyGroupStatus;
@@ -202,7 +202,7 @@ impl Driver {
         if !is_settled || metrics.membership.membership.version() < ClusterVersion::VERSIONED_APPLY {
             return;
         }
-        let lacks_consent = departed_proposer(&members, &reports, subject.log_id).is_some();
+        let lacks_consent = !departed_voters(&members, &reports, subject.log_id).is_empty();
         match decide(subject.log_id, positions.into_values()) {
             Some(skip @ Decision::Skip(_)) if metrics.leads() && !lacks_consent => {
                 let term = metrics.vote.term;

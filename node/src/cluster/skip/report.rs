@@ -138,21 +138,30 @@ pub(super) fn positions(members: &Members, reports: &Reports, log_id: LogId<u64>
     positions
 }
 
-/// The leader that proposed the command, if it is no longer a voter and may have acknowledged it. `None` once an operator
-/// has accepted that loss.
+/// The nodes that may have acknowledged the command, but that a skip no longer asks. Empty once an operator has accepted that
+/// loss.
 ///
-/// A leader keeps serving until its own removal is committed, so the remaining voters may never have waited for it.
-pub(super) fn departed_proposer(members: &Members, reports: &Reports, log_id: LogId<u64>) -> Option<u64> {
-    let proposer = log_id.leader_id.node_id;
-    let proposers_record = reports.get(&proposer).and_then(|report| report.record_at(log_id));
-    let mut records = reports.values().filter_map(|report| report.record_at(log_id));
-    if members.voters.contains(&proposer)
-        || proposers_record.is_some_and(Record::has_never_run)
-        || records.any(|record| record.accepts_loss)
-    {
-        return None;
+/// Any voter at that entry may have led the group. So may its proposer, which serves until its own removal is committed.
+pub(super) fn departed_voters(members: &Members, reports: &Reports, log_id: LogId<u64>) -> BTreeSet<u64> {
+    let records: Vec<&Record> = reports.values().filter_map(|report| report.record_at(log_id)).collect();
+    let mut departed = BTreeSet::new();
+    let Some(failure) = records.iter().find_map(|record| record.failure.as_ref()) else { return departed };
+    if records.iter().any(|record| record.accepts_loss) {
+        return departed;
     }
-    Some(proposer)
+    for (id, store_id) in &failure.voters {
+        let still_votes = members.voters.contains(id) && members.nodes[id].0 == *store_id;
+        let has_never_run =
+            records.iter().any(|record| record.subject.store_id == *store_id && record.has_never_run());
+        if !still_votes && !has_never_run {
+            departed.insert(*id);
+        }
+    }
+    let proposer = log_id.leader_id.node_id;
+    if !failure.voters.contains_key(&proposer) {
+        departed.insert(proposer);
+    }
+    departed
 }
 
 /// Answers `query` on this node. `None` if it has no replica that matters for a skip.
@@ -238,4 +247,46 @@ pub(super) async fn gather(
         }
     });
     answers.await.into_iter().filter_map(|(id, report)| Some((id, report.flatten()?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::safeguards::failed_commands::record::Failure;
+
+    /// The departed voters of a command that `proposer` gave to voters 1 to 3, whose stores had their ids as numbers. The
+    /// replicas in `failed` have never run it, and the group now has the `voters`. Both are node ids with their stores.
+    fn departed(proposer: u64, failed: &[(u64, u128)], voters: &[(u64, u128)]) -> Vec<u64> {
+        let log_id = LogId::new(1, proposer, 5);
+        let failure = Failure {
+            command: String::new(),
+            cause: String::new(),
+            cluster_version: ClusterVersion::NEWEST,
+            voters: (1..=3).map(|id| (id, StoreId(id.into()))).collect(),
+            may_have_run: false,
+        };
+        let mut reports = Reports::new();
+        for &(id, store) in failed {
+            let subject = Subject { group: 1, store_id: StoreId(store), log_id };
+            let record =
+                Record { subject, stage: Stage::Failed, failure: Some(failure.clone()), accepts_loss: false };
+            reports.insert(id, Report { records: vec![record], ..Report::default() });
+        }
+        let nodes: BTreeMap<_, _> =
+            voters.iter().map(|&(id, store)| (id, (StoreId(store), String::new()))).collect();
+        let members = Members { log_id: None, voters: nodes.keys().copied().collect(), nodes };
+        departed_voters(&members, &reports, log_id).into_iter().collect()
+    }
+
+    #[test]
+    fn a_replica_that_has_left_needs_consent_unless_it_has_never_run_the_command() {
+        let all = [(1, 1), (2, 2), (3, 3)];
+        let two = [(1, 1), (2, 2)];
+        let replaced = [(1, 1), (2, 2), (3, 33)];
+        assert!(departed(1, &two, &all).is_empty());
+        assert_eq!(departed(1, &two, &two), [3]);
+        assert!(departed(1, &all, &two).is_empty(), "it has failed too");
+        assert_eq!(departed(3, &replaced, &replaced), [3], "its new store says nothing about the old one");
+        assert_eq!(departed(4, &all, &all), [4], "the leader had removed itself before the command");
+    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use openraft_adapters::system::timed;
 use openraft_adapters::{EntryRange, StorageError};
-use openraft_engine::{ClusterVersion, LogIdOptionExt};
+use openraft_engine::{BasicNode, LogIdOptionExt, Membership};
 use parking_lot::Mutex;
 
 use super::app::DiskApp;
@@ -29,14 +29,14 @@ pub(super) const APPLYING: &str = "applying entries to";
 /// How an attempt has ended, unless the storage has failed.
 enum Attempt {
     Committed,
-    /// Nothing was committed, and the ledger is gone. This has the cluster version at the entry that was reached.
-    Interrupted(Interruption, ClusterVersion),
+    /// Nothing was committed, and the ledger is gone. This has the membership at the entry that was reached.
+    Interrupted(Interruption, Membership<u64, BasicNode>),
 }
 
 enum ApplyError {
     Storage(StorageError),
     /// See [`Attempt::Interrupted`].
-    Interrupted(Interruption, ClusterVersion),
+    Interrupted(Interruption, Membership<u64, BasicNode>),
 }
 
 impl From<StorageError> for ApplyError {
@@ -78,11 +78,11 @@ impl<A: DiskApp> DiskMachine<A> {
                     self.guard.note_applied(log_id).await?;
                     return Ok(Some(results));
                 }
-                Err(ApplyError::Interrupted(Interruption::Failed(failure), version))
+                Err(ApplyError::Interrupted(Interruption::Failed(failure), membership))
                     if treatment.is_trial =>
                 {
                     self.reopen_after_trial().await?;
-                    self.guard.agree(failure, version).await?;
+                    self.guard.agree(failure, &membership).await?;
                 }
                 Err(error) => return Err(self.stop_for(error).await),
             }
@@ -93,7 +93,9 @@ impl<A: DiskApp> DiskMachine<A> {
     async fn stop_for(&mut self, error: ApplyError) -> StorageError {
         match error {
             ApplyError::Storage(cause) => cause,
-            ApplyError::Interrupted(interruption, version) => self.guard.stop(interruption, version).await,
+            ApplyError::Interrupted(interruption, membership) => {
+                self.guard.stop(interruption, &membership).await
+            }
         }
     }
 
@@ -146,8 +148,8 @@ impl<A: DiskApp> DiskMachine<A> {
             let results = std::mem::take(&mut *results_out.lock());
             let cause = match attempt {
                 Ok(Attempt::Committed) => return Ok(results),
-                Ok(Attempt::Interrupted(interruption, version)) => {
-                    return Err(ApplyError::Interrupted(interruption, version));
+                Ok(Attempt::Interrupted(interruption, membership)) => {
+                    return Err(ApplyError::Interrupted(interruption, membership));
                 }
                 Err(ChangeError::Fault(cause)) => return Err(cause.into()),
                 Err(ChangeError::NoSpace(cause)) => cause,
@@ -195,8 +197,8 @@ impl<A: DiskApp> DiskMachine<A> {
             if let Err(error) = applied {
                 let interruption =
                     ledger.interruption.take().filter(|found| is_to_blame::<A>(found, opened, &error));
-                let version = ledger.position.membership.membership.version();
-                return Ok(Err(Attempt::Interrupted(interruption.ok_or(error)?, version)));
+                let membership = ledger.position.membership.membership.clone();
+                return Ok(Err(Attempt::Interrupted(interruption.ok_or(error)?, membership)));
             }
             Ok(Ok((ledger, measure(opened, duration, size_limit)?)))
         });

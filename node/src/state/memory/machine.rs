@@ -78,8 +78,8 @@ struct AppMachine<A: App> {
     /// Whether the current state is fenced, and a copy of it has been saved.
     is_set_aside: bool,
     guard: CommandGuard,
-    /// That of the last membership that was applied, or was in an interrupted batch.
-    cluster_version: ClusterVersion,
+    /// The membership at the last entry that was applied, or has failed.
+    membership: Membership<u64, BasicNode>,
 }
 
 type OfNode<A> = Option<(Arc<Context<A>>, u64)>;
@@ -106,7 +106,7 @@ impl<A: App> AppMachine<A> {
             of_node: None,
             is_set_aside: false,
             guard: CommandGuard::new(Arc::default(), "App", 0),
-            cluster_version: ClusterVersion::FIRST,
+            membership: Membership::default(),
         }
     }
 
@@ -198,8 +198,10 @@ impl<A: App> AppMachine<A> {
         let (applied, sessions) = applying.await;
         // A command that fails leaves the sessions unchanged.
         self.sessions = sessions;
-        if let Some(version) = entries.runs().filter_map(|run| Some(run.membership()?.version())).last() {
-            self.cluster_version = version;
+        let failed_entry = applied.as_ref().err().and_then(Interruption::failed_entry);
+        match entries.first_index().zip(failed_entry) {
+            Some((first, failed)) => self.follow_memberships(&entries.slice(first..failed.index + 1)),
+            None => self.follow_memberships(&entries),
         }
         let (results, size) = applied?;
 
@@ -209,6 +211,14 @@ impl<A: App> AppMachine<A> {
         self.state.gauges().record_applied(self.last_applied.next_index(), size);
         self.state.gauges().traffic.record_commands(results.len());
         Ok(results)
+    }
+
+    fn follow_memberships(&mut self, entries: &EntryRange<NodeTypes<A>>) {
+        for run in entries.runs() {
+            if let Some(membership) = run.membership() {
+                self.membership = membership.clone();
+            }
+        }
     }
 }
 
@@ -263,7 +273,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         if let Some(snapshot) = self.snapshots.current() {
             self.adopt(read(&snapshot).await?, snapshot.meta.last_log_id).await;
             self.lineage = Lineage::of(&snapshot.meta);
-            self.cluster_version = snapshot.meta.membership.membership.version();
+            self.membership = snapshot.meta.membership.membership.clone();
         } else if let Some((context, _)) = &self.of_node
             && (context.settings.attach.is_some() || context.settings.size.is_some())
         {
@@ -298,9 +308,9 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
                     return Ok(Some(results));
                 }
                 Err(Interruption::Failed(failure)) if is_trial => {
-                    self.guard.agree(failure, self.cluster_version).await?;
+                    self.guard.agree(failure, &self.membership).await?;
                 }
-                Err(interruption) => return Err(self.guard.stop(interruption, self.cluster_version).await),
+                Err(interruption) => return Err(self.guard.stop(interruption, &self.membership).await),
             }
         }
         Ok(None)
@@ -373,7 +383,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     ) -> Result<Vec<SessionResult<NodeTypes<A>>>, StorageError> {
         match self.try_to_apply(entries, Treatment::default()).await {
             Ok(results) => Ok(results),
-            Err(interruption) => Err(self.guard.stop(interruption, self.cluster_version).await),
+            Err(interruption) => Err(self.guard.stop(interruption, &self.membership).await),
         }
     }
 
@@ -438,7 +448,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         }
         self.snapshots.install(meta).await?;
         self.adopt(restored, meta.last_log_id).await;
-        self.cluster_version = meta.membership.membership.version();
+        self.membership = meta.membership.membership.clone();
         self.lineage = Lineage::of(meta);
         if let Some(fence) = fence {
             fence.lift();

@@ -142,7 +142,7 @@ async fn a_command_that_a_removed_leader_has_acknowledged_is_skipped_only_if_the
 
     sleep(60 * SECOND).await;
     assert!(site.names_on(1, Consistency::Linearizable).await.is_err(), "it was skipped");
-    assert!(refusal(site.request(1, log_id).await).contains("Node 3 proposed the command"));
+    assert!(refusal(site.request(1, log_id).await).contains("no longer include node 3"));
     site.skip(1, SkipRequest::accepting_loss(log_id)).await;
     site.expect_on(1..=2, &[1]).await;
 }

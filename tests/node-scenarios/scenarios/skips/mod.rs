@@ -9,7 +9,7 @@ mod site;
 
 use openraft_adapters::simulation::sleep;
 use openraft_adapters::system::fs;
-use openraft_node::recovery::SkipState;
+use openraft_node::recovery::{SkipRequest, SkipState};
 use openraft_node::{
     ClientSession, ClusterVersion, Consistency, GroupPlan, GroupRecovery, LogId, LostGroup, LostState, Node,
     Survivor, TestCluster,
@@ -221,7 +221,7 @@ async fn an_absent_voter_holds_the_skip_up_until_it_is_removed() {
     assert!(site.names_on(1, Consistency::Linearizable).await.is_err());
 
     remove(&site.cluster, 1, 3, false).await;
-    site.skip(1, found.log_id).await;
+    site.skip(1, SkipRequest::accepting_loss(found.log_id)).await;
     site.expect_on(1..=2, &[1]).await;
 }
 
