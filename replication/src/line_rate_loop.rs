@@ -122,6 +122,8 @@ pub(crate) struct LineRate<C: RaftTypeConfig> {
     pub(crate) fetch: Option<BoxFuture<'static, Result<Fetched<C>, FetchError>>>,
     /// The snapshot transfer under way.
     pub(crate) snapshot: Option<BoxFuture<'static, SnapshotStep<C>>>,
+    /// How long the next snapshot waits, because the follower has refused the last one.
+    pub(crate) snapshot_pause: Duration,
     /// Whether the last read of the log store failed.
     pub(crate) read_failed: bool,
     /// Whether the next report must say that the log store has failed again. Cleared once it is reported.
@@ -182,6 +184,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
             heartbeats: VecDeque::new(),
             fetch: None,
             snapshot: None,
+            snapshot_pause: Duration::ZERO,
             read_failed: false,
             unreadable: false,
             reported: ReplicationUpdate::new(ctx.session, ctx.target),

@@ -1,11 +1,16 @@
 //! Passes answers, failures and finished log reads to the sender, and logs what an operator should know.
 
+use std::time::Duration;
+
 use openraft_adapters::engine::{AppendReply, Disbelieved, HeartbeatReply, Timestamp};
 use openraft_adapters::{NetworkError, RaftTypeConfig};
 
 use crate::fetch::{FetchError, Fetched};
 use crate::line_rate_loop::{LineRate, SnapshotStep};
 use crate::outage::Traffic;
+
+/// The longest pause before a snapshot is offered again to a follower that refuses it, for example for lack of space.
+const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 impl<C: RaftTypeConfig> LineRate<C> {
     pub(crate) fn on_heartbeat_reply(
@@ -94,6 +99,14 @@ impl<C: RaftTypeConfig> LineRate<C> {
     }
 
     pub(crate) fn on_snapshot_step(&mut self, step: SnapshotStep<C>, now: Timestamp) {
+        if let SnapshotStep::Answered(answer) = &step {
+            self.snapshot_pause = match answer {
+                // The follower still answers heartbeats, which resets the sender's own backoff.
+                Err(NetworkError::Refused { .. }) => (2 * self.snapshot_pause)
+                    .clamp(self.ctx.config.backoff_min.min(REFUSED_PAUSE_MAX), REFUSED_PAUSE_MAX),
+                _ => Duration::ZERO,
+            };
+        }
         let result = match step {
             SnapshotStep::Chosen(Ok(Some(snapshot)), send) => self.send_snapshot(snapshot, send, now),
             SnapshotStep::Chosen(chosen, _) => {

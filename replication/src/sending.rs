@@ -64,7 +64,12 @@ impl<C: RaftTypeConfig> LineRate<C> {
         let network = self.ctx.network.clone();
         let timeout = self.ctx.config.snapshot_timeout;
         let snapshots = self.ctx.snapshots.clone();
+        let env = self.ctx.env.clone();
+        let pause = self.snapshot_pause;
         self.snapshot = Some(Box::pin(async move {
+            if !pause.is_zero() {
+                env.sleep(pause).await;
+            }
             match network.offer_snapshot(timeout).await {
                 Ok(send) => SnapshotStep::Chosen(snapshots.current().await, send),
                 Err(error) => SnapshotStep::Answered(Err(error)),

@@ -63,6 +63,15 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         }))
     }
 
+    /// Refuses snapshots that cannot fit, before they are sent. `free_space` returns how many bytes one may take, or
+    /// `None` if that is not known. Only the first call has an effect.
+    ///
+    /// Even without it, a transfer that could not be stored delays the next one. With it, that delay ends when space is
+    /// freed.
+    pub fn measure_space_with(&self, free_space: impl Fn() -> Option<u64> + Send + Sync + 'static) {
+        self.0.snapshots.free_space.get_or_init(|| Box::new(free_space));
+    }
+
     /// Makes `traffic` also report the bytes that peers send to these cores.
     pub fn with_received(&self, mut traffic: crate::Traffic<C::NodeId>) -> crate::Traffic<C::NodeId> {
         traffic.1 = self.0.received.clone();

@@ -5,7 +5,7 @@
 //! It does not survive a restart: a store deletes partial snapshots when it is opened.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use litemap::{Entry, LiteMap};
@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::snapshot_offer::{Header, SnapshotOffer};
+use super::space::{FailedTransfer, FailedTransfers};
 use crate::task;
 use crate::transfers::{Direction, KeptBytes, Progress, SnapshotTransfers};
 use crate::wire::INSTALLING;
@@ -27,7 +28,12 @@ const END_WITHIN: Duration = Duration::from_secs(5);
 pub(super) struct Intake {
     transfers: SnapshotTransfers,
     state: Arc<Mutex<IntakeState>>,
+    pub(super) free_space: OnceLock<FreeSpace>,
+    failed: Mutex<FailedTransfers>,
 }
+
+/// Measures how many bytes a snapshot may take, if that is known.
+pub(super) type FreeSpace = Box<dyn Fn() -> Option<u64> + Send + Sync>;
 
 struct IntakeState {
     /// How many transfers have begun.
@@ -64,6 +70,8 @@ pub(super) struct ReceivedPart {
     pub(super) content: SnapshotContent,
     pub(super) progress: Progress,
     pub(super) sink: Box<dyn SnapshotSink>,
+    /// The free space before the first byte was written.
+    pub(super) free_before: Option<u64>,
 }
 
 impl ReceivedPart {
@@ -102,7 +110,12 @@ impl Drop for Transfer {
 impl Intake {
     pub(super) fn new(transfers: SnapshotTransfers) -> Self {
         let state = IntakeState { begun: 0, current: LiteMap::new(), kept: LiteMap::new() };
-        Self { transfers, state: Arc::new(Mutex::new(state)) }
+        Self {
+            transfers,
+            state: Arc::new(Mutex::new(state)),
+            free_space: OnceLock::new(),
+            failed: Mutex::default(),
+        }
     }
 
     /// Returns a permit for one more transfer, or `None` if this node is at its limit.
@@ -154,7 +167,7 @@ impl Intake {
     /// sink.
     ///
     /// # Errors
-    /// If the core cannot open a sink.
+    /// If the snapshot is unlikely to fit, or the core cannot open a sink.
     pub(super) async fn received(
         &self,
         transfer: &Transfer,
@@ -169,12 +182,25 @@ impl Intake {
             }
             received.delete(&"a different snapshot is being received").await;
         }
+        let free_before = self.free_space.get().and_then(|measure| measure());
+        let fits = self.failed.lock().check(Instant::now(), transfer.group, length, free_before);
+        fits.map_err(|no_space| ServerError::Refused(no_space.to_string()))?;
+
         let sink = offer.core.begin().await?;
         let id = header.snapshot_id();
         let progress =
             self.transfers.begin(header.sender(), transfer.group, Direction::Receiving, id, length);
         let content = SnapshotContent::new(length);
-        Ok(ReceivedPart { header: header.clone(), content, progress, sink })
+        Ok(ReceivedPart { header: header.clone(), content, progress, sink, free_before })
+    }
+
+    /// Records that a transfer to `group` could not be stored, which delays the next one.
+    pub(super) fn record_failure(&self, group: u64, transfer: FailedTransfer) {
+        self.failed.lock().record(Instant::now(), group, transfer);
+    }
+
+    pub(super) fn forget_failures(&self, group: u64) {
+        self.failed.lock().forget(group);
     }
 
     /// Keeps the received part for as long as the limits allow, so that the transfer can resume. Deletes it if
@@ -199,6 +225,7 @@ impl Intake {
 
     /// Ends the transfer to `group`, which this node no longer has, and deletes what was kept for it.
     pub(super) fn remove(&self, group: u64) {
+        self.forget_failures(group);
         let kept = {
             let mut state = self.state.lock();
             if let Some(current) = state.current.get_mut(&group) {

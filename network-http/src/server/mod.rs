@@ -35,6 +35,7 @@ mod routing;
 mod service;
 mod shared;
 mod snapshot_offer;
+mod space;
 mod stream;
 mod typed;
 mod visitor;

@@ -89,6 +89,16 @@ async fn a_full_disk_at_the_receiver_ends_the_transfer_with_its_reason() {
 }
 
 #[tokio::test]
+async fn a_snapshot_that_cannot_fit_is_refused_before_it_is_sent() {
+    let node = fake::node(2).await;
+    node.cores.measure_space_with(|| Some(3 << 20));
+    let error = soon(node.network().snapshot(header(), Box::new(source(4 * MIB)), LONG)).await.unwrap_err();
+    assert!(error.to_string().contains("has 4 MiB, but the disk has space for only 3 MiB"), "{error}");
+    assert_eq!(node.raft.sinks.load(Ordering::SeqCst), 0);
+    soon(node.network().snapshot(header(), Box::new(source(3 * MIB)), LONG)).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_source_that_fails_half_way_ends_the_transfer() {
     let node = fake::node(2).await;
     let network = node.network();

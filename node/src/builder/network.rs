@@ -12,6 +12,8 @@ use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, To
 use super::settings::Settings;
 use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
 use crate::bootstrap::alone::Call;
+use crate::budget::Budget;
+use crate::budget::disk::Purpose;
 use crate::erased::bootstrap::TokenNetwork;
 
 pub(super) struct Network<C: NodeTypeConfig> {
@@ -65,6 +67,12 @@ impl<C: NodeTypeConfig> Network<C> {
         http.look_also_at(list);
         let strict = Arc::new(over_http(settings, identity).with_dialer(dialer.clone()));
         Self { peers: Arc::new(http.clone()), http: Some(http), strict, dialer, transfers, slot }
+    }
+
+    pub(super) fn refuse_snapshots_beyond(&self, budget: &Arc<Budget>) {
+        // The budget keeps the store open.
+        let budget = Arc::downgrade(budget);
+        self.slot.measure_space_with(move || budget.upgrade()?.allowance(Purpose::Apply));
     }
 
     pub(super) fn erased(&self, settings: &Settings) -> AnyNetwork {

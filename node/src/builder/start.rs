@@ -49,6 +49,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
     let mut starting = Starting::new(id, settings, addresses, identity.identity().cluster_name, dir)?;
     starting.check_store(&identity.identity())?;
     let network = Network::new(&starting.settings, network, &identity, &starting.addresses.list);
+    network.refuse_snapshots_beyond(&budget);
     let has_groups = groups.is_some() && network.http.is_some();
     let parts = RaftParts {
         config: starting.settings.config.clone(),

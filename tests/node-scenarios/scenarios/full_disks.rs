@@ -409,3 +409,29 @@ async fn after_a_call_without_room_the_state_is_opened_again_and_executes_each_c
         "no checkpoint follows a failed sync"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_state_that_does_not_fit_is_rarely_sent_again_and_arrives_once_there_is_space() {
+    let cluster = filled(3, telling).await;
+    let leader = cluster.leader().await;
+    let short = follower(&cluster).await;
+    let disk = cluster.look(short, |node| node.status().disk).unwrap().unwrap();
+    cluster.crash(short);
+    fill(&cluster, 51..=200).await;
+    cluster.machine(short).disk().set_capacity(Some(1 << 30));
+    cluster.partition(&[short]);
+    cluster.restart(short).await.unwrap();
+    let free_bytes = cluster.look(short, |node| node.status().disk).unwrap().unwrap().free_bytes;
+    // About half of the state of 10 MB fits.
+    cluster.machine(short).disk().set_capacity(Some((1 << 30) - free_bytes + disk.needed_bytes + 5_000_000));
+    cluster.heal();
+
+    sleep(60 * SECOND).await;
+    let sent = cluster.look(leader, |node| node.raft_node().snapshot_transfers().totals().bytes_sent).unwrap();
+    assert!((5_000_000..60_000_000).contains(&sent), "{sent} bytes were sent");
+    assert_eq!(stale_key_on(&cluster, short, 200).await, None);
+
+    cluster.machine(short).disk().set_capacity(None);
+    sleep(5 * SECOND).await;
+    assert_eq!(stale_key_on(&cluster, short, 200).await, Some(200));
+}

@@ -16,6 +16,7 @@ use super::PeerStream;
 use crate::body::Piece;
 use crate::server::intake::{Intake, ReceivedPart, Transfer};
 use crate::server::service::StreamEnd;
+use crate::server::space::FailedTransfer;
 use crate::wire::frame::{self, Frame, Kind};
 use crate::wire::snapshot_content::Part;
 use crate::wire::{self, FIRST_GROUP, SnapshotReady};
@@ -95,7 +96,10 @@ async fn receive(
             .during(receive_content(stream, &mut transfer, &mut received, &activity, outvoted, within))
             .await
     };
-    match content.await {
+    let outcome = content.await;
+    let written = received.content.written();
+    let free_before = received.free_before;
+    match outcome {
         Ok(()) => {}
         Err(ContentError::Broken(end)) => {
             intake.keep(&transfer, received, resumes).await;
@@ -112,15 +116,22 @@ async fn receive(
         }
         Err(ContentError::Sink(error)) => {
             tracing::warn!(peer = %stream.service.peer(), %error, group, "cannot store a snapshot");
+            intake.record_failure(group, FailedTransfer { written, free_before, cause: error.to_string() });
             received.delete(&error).await;
             return stream.answer_error(group, 0, ServerError::Stopped(error.to_string())).await;
         }
     }
     received.progress.done();
     transfer.installs();
-    let length = received.content.written();
     let installed = reporter.during(offer.core.finish(received.sink)).await;
-    stream.answer(group, length, installed).await
+    match &installed {
+        Ok(_) => intake.forget_failures(group),
+        Err(ServerError::Refused(cause)) => {
+            intake.record_failure(group, FailedTransfer { written, free_before, cause: cause.clone() });
+        }
+        Err(_) => {}
+    }
+    stream.answer(group, written, installed).await
 }
 
 /// Reports to the sender that the snapshot is still being stored. Otherwise it could not see the progress
