@@ -29,6 +29,8 @@ pub const MEMBERS_PATH: &str = "/node/v1/members/";
 pub const TRANSFER_PATH: &str = "/node/v1/transfer-leader";
 /// Raises the cluster version.
 pub const RAISE_VERSION_PATH: &str = "/node/v1/raise-version";
+/// Lets deletions through on full disks, for `?seconds=SECONDS`.
+pub const ALLOW_DELETIONS_PATH: &str = "/node/v1/allow-deletions";
 /// Raises the application version.
 pub const RAISE_APP_VERSION_PATH: &str = "/node/v1/raise-app-version";
 /// `POST` makes the nodes require the token from each other, and `DELETE` lifts the requirement.

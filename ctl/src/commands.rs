@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 use openraft_node::StateOpener;
 
+use crate::allow_deletions::{AllowDeletionsOptions, allow_deletions};
 use crate::discard::{self, DiscardOptions};
 use crate::doctor::entries;
 use crate::drain::{self, DrainOptions};
@@ -28,7 +29,7 @@ use crate::resume::{self, ResumeOptions};
 use crate::skip::{self, SkipOptions};
 use crate::{backup, can_stop, doctor, go_back, groups, orders, recover, resources, status};
 
-/// The admin commands. Besides those of [`Command`](crate::Command), it has `discard`, `drain`,
+/// The admin commands. Besides those of [`Command`](crate::Command), it has `allow-deletions`, `discard`, `drain`,
 /// `recover-groups`, `report`, `require-token`, `resume-cluster`, `skip-command`, `groups resize`, `groups move`,
 /// `member replace`, `status --resources`, `recover --combine`, `member remove --despite-groups`,
 /// `raise-version --app`, `doctor --entries`, `health --cluster`, `health --can-stop` and `health --wait`.
@@ -115,6 +116,7 @@ pub(crate) enum Tree {
     SkipCommand(Box<SkipOptions>),
     ResumeCluster(ResumeOptions),
     Drain(DrainOptions),
+    AllowDeletions(AllowDeletionsOptions),
     RequireToken(RequireTokenOptions),
     Report(ReportOptions),
 }
@@ -200,6 +202,7 @@ impl Tree {
             Self::Report(options) => report::report(program.name, options).await,
             Self::RecoverGroups(options) => recover_groups::recover_groups(options).await,
             Self::Discard(options) => discard::discard(options).await,
+            Self::AllowDeletions(options) => allow_deletions(options).await,
             Self::SkipCommand(options) => skip::skip(*options).await,
         }
     }

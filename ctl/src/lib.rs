@@ -71,6 +71,7 @@
 
 pub mod access;
 pub mod address;
+mod allow_deletions;
 #[doc(hidden)]
 pub mod backup;
 mod call_error;

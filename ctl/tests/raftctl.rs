@@ -118,6 +118,9 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     let said = done(&endpoints, &["transfer-leader"]).await;
     assert!(said.contains("is no longer the leader"), "{said}");
     assert_eq!(done(&endpoints, &["snapshot"]).await.lines().count(), 3);
+    let allowed = raftctl(&endpoints, &["allow-deletions", "--seconds", "5"]).await;
+    assert_eq!(text(&allowed.stdout), "ok, deletions are allowed for 5 seconds\n");
+    assert_eq!(text(&allowed.stderr), "", "all members were reached");
 
     let leader = nodes[0].raft().wait(Some(LONG)).leader().await.unwrap().current_leader.unwrap();
     let other = if leader == 3 { "2" } else { "3" };

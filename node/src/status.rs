@@ -16,3 +16,4 @@ pub use crate::http::admin::answers::{
 pub use crate::http::admin::error::{AdminError, AdminErrorCode};
 pub use crate::observe::metrics::PROMETHEUS;
 pub use crate::observe::resources::{DiskResources, FileResources, MemoryResources, Resources};
+pub use crate::safeguards::space::permit::DeletionsAnswer;

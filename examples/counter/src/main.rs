@@ -34,7 +34,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut nodes = Vec::new();
     for id in ids {
         let data = std::env::temp_dir().join(format!("counter-{id}"));
-        nodes.push(Node::<Counter>::builder(id, data).cluster(cluster).start().await?);
+        nodes.push(Node::<Counter>::builder(id, data).adds_data(|_| false).cluster(cluster).start().await?);
     }
     if let [node] = &nodes[..] {
         for line in std::io::stdin().lines() {

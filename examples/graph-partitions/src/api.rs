@@ -21,7 +21,7 @@ use crate::database::{self, Database, REQUEST_TIMEOUT};
 use crate::edges;
 use crate::graph::{Change, DegreeCounts, Direction, Link};
 use crate::http::{Client, Failed};
-use crate::state::{Answer, Request, State};
+use crate::state::{Answer, Command, Request, State};
 
 /// The largest edge list in one request.
 pub(crate) const MAX_LOAD_BYTES: usize = 16 << 20;
@@ -256,6 +256,7 @@ pub(crate) fn builder(
     listen: Option<String>,
 ) -> Builder {
     let node = Node::<State>::builder(id, dir).name("graph").plan(GroupPlan::deferred()).serve_clients();
+    let node = node.adds_data(|command| matches!(command, Command::Graph(_)));
     let node = node.state_hash(openraft_node::hash_of).fence_differing_states();
     let node = if cluster.is_empty() { node.join(members) } else { node.cluster(cluster) };
     match listen {

@@ -100,8 +100,9 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                     Node::builder_on_disk(id, &data, open).serve_clients().while_leader(end_expired_locks);
                 let builder =
                     access.guard(limits.apply(builder)).app_version(Command::VERSION, Command::version);
-                let builder =
-                    builder.adds_data(|command| matches!(command, Command::Set { value: Some(_), .. }));
+                let builder = builder.adds_data(|command| {
+                    matches!(command, Command::Set { value: Some(_), .. } | Command::Acquire { .. })
+                });
                 let builder = match (&join, cluster.address(id)) {
                     (Some(member), Some(address)) => builder.listen(address).join([member]),
                     _ => builder.cluster(cluster.iter()),

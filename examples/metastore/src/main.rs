@@ -78,6 +78,7 @@ async fn serve(
     let start = async || {
         let builder = Node::builder_on_tables(id, &data, |_| Metadata)
             .fence_differing_states()
+            .adds_data(|command| matches!(command, Command::Put { .. } | Command::NextId { .. }))
             .expiry(Command::Tick)
             .max_streams(10_000)
             .routes(|node| openraft_grpc::router(MetaServer::new(grpc::Service(node))));

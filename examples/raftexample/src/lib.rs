@@ -31,7 +31,7 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use flags::Flags;
-use store::Store;
+use store::{Command, Store};
 
 /// How long shutdown waits for requests in flight. This exceeds the write timeout.
 const GRACE: Duration = Duration::from_secs(10);
@@ -90,6 +90,7 @@ async fn start_node(flags: &Flags, peer_address: String) -> Result<Node<Store>, 
         .name("raftexample")
         .listen(peer_address)
         .admit_if(Store::admits)
+        .adds_data(|command| matches!(command, Command::Put { .. }))
         .state_hash(openraft_node::hash_of)
         .fence_differing_states()
         .config(|config| {

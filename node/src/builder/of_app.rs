@@ -328,8 +328,11 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     ///
     /// The leader refuses these commands with [`WriteError::Refused`](crate::WriteError::Refused) unless a
     /// quorum of reachable voters has enough free space. This keeps the remaining space for commands that
-    /// delete data. By default nothing is refused, and all commands wait once the disks are full. Writes made
-    /// directly through [`Node::raft`](crate::Node::raft) are never refused for lack of space.
+    /// delete data. Writes by [leader jobs](Self::while_leader), including ticks, and writes made directly through
+    /// [`Node::raft`](crate::Node::raft) are never refused for lack of space.
+    ///
+    /// Without this setting, the node warns at startup, and treats every command as adding data. Full disks then refuse
+    /// deletions too, until an operator [allows them](crate::RaftNode::allow_deletions).
     ///
     /// A retried write in a session still gets the reply of its first attempt while new writes are being
     /// refused.
@@ -488,6 +491,12 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     pub async fn start(mut self) -> Result<Node<A>, StartError> {
         self.check_state_settings()?;
         let OfApp { kind, states, settings, .. } = &self.machine;
+        if settings.adds_data.is_none() {
+            tracing::warn!(
+                "the application has not said which commands add data (`NodeBuilder::adds_data`), so nearly full disks \
+                 will refuse deletions too"
+            );
+        }
         self.settings.resources.is_on_disk = kind.measures_itself();
         let sizes = Sizes::of(states.clone(), settings);
         self.settings.states = Some(sizes.clone());

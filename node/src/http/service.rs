@@ -33,6 +33,7 @@ use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::{Comparisons, HASHES_PATH};
 use crate::safeguards::dials::report::dial_report;
 use crate::safeguards::duplicates::{CLAIM_PATH, handle_claim};
+use crate::safeguards::space::permit::{self, PERMIT_PATH};
 
 /// The paths that only other nodes use. They need the node role.
 const FOR_NODES: &[&str] = &[
@@ -44,6 +45,7 @@ const FOR_NODES: &[&str] = &[
     REPLACED_PATH,
     HASHES_PATH,
     SKIP_PATH,
+    PERMIT_PATH,
 ];
 
 /// Checks the credentials of each request. Handles requests from other nodes, and passes all others to
@@ -163,21 +165,19 @@ async fn answer_probe(node: Weak<Replica>, probe: Probe) -> Response<Full<Bytes>
 }
 
 /// Handles a request from another member. A `GET` asks for this node's inventory, dial report or replaced ids. A
-/// `POST` carries a rejoin request, a leader claim, or a query for state hashes or failed commands.
+/// `POST` carries a rejoin request, a leader claim, a permit for deletions, or a query for state hashes or failed commands.
 async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Response<Full<Bytes>> {
-    let is_claim = request.uri().path() == CLAIM_PATH;
-    let is_for_hashes = request.uri().path() == HASHES_PATH;
-    let is_for_skip = request.uri().path() == SKIP_PATH;
-    let has_body = is_claim || is_for_hashes || is_for_skip || request.uri().path() == REJOIN_PATH;
+    let path = request.uri().path().to_owned();
+    let has_body = [REJOIN_PATH, CLAIM_PATH, PERMIT_PATH, HASHES_PATH, SKIP_PATH].contains(&&*path);
     let method = if has_body { "POST" } else { "GET" };
     if request.method() != method {
         return only_for_nodes(method);
     }
     let Some(node) = node.upgrade() else { return refusal(Code::Stopped, "the node has stopped") };
-    if request.uri().path() == DIALS_PATH {
+    if path == DIALS_PATH {
         return json(&dial_report(&node));
     }
-    if request.uri().path() == REPLACED_PATH {
+    if path == REPLACED_PATH {
         return json(&*replaced_ids(&node));
     }
     if !has_body {
@@ -187,17 +187,21 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
         };
     }
     match node.read_body(request.into_body(), MAX_CHANGE_BYTES as u64).await {
-        Ok(body) if is_for_hashes => match serde_json::from_slice::<Vec<u64>>(&body) {
+        Ok(body) if path == HASHES_PATH => match serde_json::from_slice::<Vec<u64>>(&body) {
             Ok(groups) => {
                 json(&Comparisons::on(&node.host).report(&groups, AppVersion::on(&node.host).known()))
             }
             Err(_) => refusal(Code::BadQuery, "the body is not a valid list of groups"),
         },
-        Ok(body) if is_for_skip => match serde_json::from_slice(&body) {
+        Ok(body) if path == SKIP_PATH => match serde_json::from_slice(&body) {
             Ok(query) => json(&report::answer(&node, query).await),
             Err(_) => refusal(Code::BadQuery, "the body is not a valid query for failed commands"),
         },
-        Ok(body) if is_claim => match serde_json::from_slice(&body) {
+        Ok(body) if path == PERMIT_PATH => match serde_json::from_slice(&body) {
+            Ok(seconds) => json(&permit::grant_here(&node, seconds)),
+            Err(_) => refusal(Code::BadQuery, "the body is not a number of seconds"),
+        },
+        Ok(body) if path == CLAIM_PATH => match serde_json::from_slice(&body) {
             Ok(claim) => json(&handle_claim(&node, claim).await),
             Err(_) => refusal(Code::BadQuery, "the body is not a valid leader claim"),
         },

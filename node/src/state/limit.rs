@@ -14,7 +14,7 @@ use openraft_engine::Timestamp;
 use super::groups::GroupStates;
 use super::{SharedState, StateSettings};
 use crate::host::group_info::GroupLoad;
-use crate::safeguards::space::{Estimate, StateSizes};
+use crate::safeguards::space::{Estimate, Growth, StateSizes};
 
 /// Counts the disk space that one command needs in a state. `None` if the state cannot be read.
 type Count<A> = Box<dyn FnOnce(SharedState<A>) -> BoxFuture<'static, Option<u64>> + Send>;
@@ -66,9 +66,10 @@ impl<A: Protocol> StateSizes for Sizes<A> {
         self.limit
     }
 
-    fn adds_data(&self, command: &dyn Any) -> bool {
-        let Some(adds_data) = self.adds_data else { return false };
-        adds_data(command.downcast_ref().expect("a node has one type of commands"))
+    fn growth_of(&self, command: &dyn Any) -> Growth {
+        let Some(adds_data) = self.adds_data else { return Growth::Unclassified };
+        let command = command.downcast_ref().expect("a node has one type of commands");
+        if adds_data(command) { Growth::AddsData } else { Growth::AddsNothing }
     }
 
     fn estimate(&self, group: u64, command: &dyn Any) -> Option<Estimate> {

@@ -8,7 +8,7 @@ use openraft_core::{Objection, Raft};
 use crate::base::types::NodeTypes;
 use crate::plan::local::Planning;
 use crate::safeguards::app_version::AppVersion;
-use crate::safeguards::space::StateSizes;
+use crate::safeguards::space::{Growth, StateSizes};
 
 /// Makes `raft` refuse a command that needs a later application version, belongs to another group, or adds data
 /// to a state that has reached its limit.
@@ -32,7 +32,7 @@ pub(crate) fn screen_writes<A: Protocol>(
         {
             planning.check_key(group, key).map_err(Objection::ToExecuting)?;
         }
-        if sizes.adds_data(command) {
+        if sizes.growth_of(command) == Growth::AddsData {
             sizes.check_limit(group).map_err(Objection::ToExecuting)?;
         }
         Ok(())

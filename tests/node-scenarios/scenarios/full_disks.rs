@@ -6,7 +6,7 @@ use std::sync::Arc;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{
     Batch, Consistency, DiskApp, GroupPlan, GroupsHealth, Node, NodeBuilder, NodeTypes, OfApp, Opening,
-    Protocol, StateError, StateReporter, TestCluster, Verdict, WriteError,
+    Protocol, StateError, StateReporter, TestCluster, Verdict, WriteError, WriteErrorKind,
 };
 use openraft_node_simulation::{Ledger, Write, open_journal};
 use parking_lot::Mutex;
@@ -62,11 +62,27 @@ async fn new_data_is_refused_unless_a_quorum_of_the_voters_that_answer_has_room(
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_application_that_does_not_say_what_adds_data_gets_no_refusal() {
-    let cluster = filled(1, |builder| builder).await;
-    use_up_spare_room(&cluster, 1);
-    sleep(5 * SECOND).await;
-    cluster.client().write(Write::filling(51, 1, 10)).await.unwrap();
+async fn an_application_that_does_not_say_what_adds_data_is_refused_until_an_operator_allows_deletions() {
+    let cluster = filled(3, |builder| builder).await;
+    (1..=3).for_each(|id| use_up_spare_room(&cluster, id));
+    sleep(10 * SECOND).await;
+    let client = cluster.client();
+    let refused = client.write(Write::filling(51, 1, 0)).await.unwrap_err();
+    assert_eq!(refused.kind(), WriteErrorKind::DiskFull);
+    for advice in ["`NodeBuilder::adds_data`", "`raftctl allow-deletions`"] {
+        assert!(refused.to_string().contains(advice), "{refused}");
+    }
+    assert_eq!(key_on(&cluster, 2, 1).await, Ok(Some(1)));
+
+    let allow = async |node: Node<Ledger>| node.raft_node().allow_deletions(60 * SECOND).await;
+    assert!(cluster.on(follower(&cluster).await, allow).await.unwrap().unreached.is_empty());
+    client.write(Write::filling(52, 1, 0)).await.unwrap();
+    let refused = client.write(Write::filling(53, 1, 50_000)).await.unwrap_err();
+    assert!(refused.to_string().contains("commands of at most 16 KiB"), "{refused}");
+
+    sleep(60 * SECOND).await;
+    assert_eq!(client.write(Write::filling(54, 1, 0)).await.unwrap_err().kind(), WriteErrorKind::DiskFull);
+    assert_eq!(key_on(&cluster, 2, 1).await, Ok(Some(52)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,6 +13,7 @@ use crate::host::group_info::GroupInfo;
 use crate::observe::resources::{Resources, resources};
 use crate::observe::{metrics, readiness, status};
 use crate::safeguards::dials::report;
+use crate::safeguards::space::permit::{self, DeletionsAnswer};
 use crate::safeguards::space::shortages;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
@@ -91,6 +92,15 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// node, only if such a command can need more.
     pub fn reserve_disk(&self, bytes: u64) {
         self.replica.host.budget.reserve_for_application(bytes);
+    }
+
+    /// Lets commands of up to 16 KiB use the disk space that is reserved for deletions, on all members, for `duration` or at
+    /// most a day. Each call replaces the previous one, and a node that restarts forgets it.
+    ///
+    /// This only affects an application that has not called [`adds_data`](crate::NodeBuilder::adds_data), for which full
+    /// disks refuse every command. Small writes pass too, so stop the clients that add data first.
+    pub async fn allow_deletions(&self, duration: Duration) -> DeletionsAnswer {
+        permit::grant(&self.replica, duration).await
     }
 
     /// Returns the durations of this node's log syncs, or `None` if the store does not report them.

@@ -53,6 +53,7 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/raise-version", post(operator::raise_version))
         .route("/raise-app-version", post(operator::raise_app_version))
         .route("/require-token", post(operator::require_token).delete(operator::require_token))
+        .route("/allow-deletions", post(operator::allow_deletions))
         .route("/snapshot", post(operator::snapshot))
         .route("/backup", get(operator::backup).post(operator::backup_stored));
     let monitor_routes = guarded(node, Role::Monitor, monitor_routes);

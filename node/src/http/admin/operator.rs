@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
@@ -17,8 +18,8 @@ use openraft_engine::{BasicNode, ClusterId, ClusterVersion, MembershipChange};
 use super::answers::{MembersAnswer, SnapshotAnswer, TokenAnswer, TransferAnswer, VersionAnswer};
 use super::error::{AdminError, AdminErrorCode};
 use super::queries::{
-    BackupQuery, ForceQuery, Id, RemoveQuery, ReplaceQuery, ResizeQuery, StoredQuery, group_move,
-    group_recovery, id_of, new_node, query, to, transfer_target,
+    BackupQuery, DeletionsQuery, ForceQuery, Id, RemoveQuery, ReplaceQuery, ResizeQuery, StoredQuery,
+    group_move, group_recovery, id_of, new_node, query, to, transfer_target,
 };
 use super::weak_node::WeakNode;
 use crate::backup::gather::{self, backup_of_group};
@@ -37,6 +38,7 @@ use crate::plan::admin::resize::{self, Resize, ResizeRequest};
 use crate::plan::admin::status::{PlannedGroup, plan_status};
 use crate::plan::decide::recovery::lost::LostGroup;
 use crate::request::submit;
+use crate::safeguards::space::permit::{self, DeletionsAnswer};
 
 /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
 fn admin_error(node: &Replica, error: WriteError, refused: AdminErrorCode) -> AdminError {
@@ -332,6 +334,14 @@ pub(super) async fn backup_stored(
     let stored = stored.min(unix_seconds());
     weak.node()?.host.counters.last_stored_backup_s.fetch_max(stored, Ordering::Relaxed);
     Ok(Json(serde_json::json!({ "stored": stored })))
+}
+
+pub(super) async fn allow_deletions(
+    State(weak): State<WeakNode>,
+    uri: Uri,
+) -> Result<Json<DeletionsAnswer>, AdminError> {
+    let DeletionsQuery { seconds } = query(&uri, "?seconds=600")?;
+    Ok(Json(permit::grant(&*weak.node()?, Duration::from_secs(seconds)).await))
 }
 
 /// Starts a snapshot on this node only. Responds immediately; the status shows when the snapshot is done.

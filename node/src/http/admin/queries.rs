@@ -23,6 +23,12 @@ pub(super) fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<T, Ad
     })
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DeletionsQuery {
+    pub(super) seconds: u64,
+}
+
 /// The node in the path.
 pub(super) type Id = Result<Path<u64>, PathRejection>;
 

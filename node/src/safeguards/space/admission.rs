@@ -4,6 +4,7 @@
 //! | the leader refuses | if |
 //! |---|---|
 //! | a command that adds data | its state has reached the size limit, or too few voters have disk space |
+//! | any command, if the application has not classified them | too few voters have disk space. A `permit` makes more available |
 //! | a command that states a large cost | too few voters have disk space, or the cost exceeds the leader's memory limit |
 //!
 //! A refusal tells the client that nothing was written. So a write in a session is refused only once the leader knows that
@@ -22,9 +23,10 @@ use openraft_engine::Timestamp;
 use parking_lot::MutexGuard;
 
 use super::known::{Headroom, Need, SpaceLedger};
+use super::permit::PERMITTED_COMMAND_BYTES;
 use super::quorum::QuorumCheck;
 use super::shortages::{report_of, space_on_disk};
-use super::{Capacity, Estimate};
+use super::{Capacity, Estimate, Growth};
 use crate::base::message::Outcome;
 use crate::base::sets::named;
 use crate::budget::disk::{Purpose, Space, small_cost};
@@ -87,6 +89,7 @@ pub(crate) struct Request<'a> {
     raft: &'a dyn AnyRaft,
     host: &'a Host,
     session: Option<ClientSession>,
+    growth: Growth,
     need: Need,
     /// The part of the need that the application has stated. Zero until it is measured.
     stated_bytes: u64,
@@ -102,14 +105,20 @@ impl<'a> Request<'a> {
         encoded_bytes: usize,
     ) -> Option<(Self, Option<Estimate>)> {
         let states = Capacity::on(host).states.as_ref()?;
-        let adds_data = states.adds_data(command);
+        let growth = states.growth_of(command);
         let estimate = states.estimate(group, command);
-        let purpose = if adds_data { Purpose::NewData } else { Purpose::Deletion };
+        let purpose = match growth {
+            Growth::AddsNothing => Purpose::Deletion,
+            Growth::Unclassified if encoded_bytes <= PERMITTED_COMMAND_BYTES && has_permit(host) => {
+                Purpose::Deletion
+            }
+            Growth::AddsData | Growth::Unclassified => Purpose::NewData,
+        };
         let need = Need { purpose, group, bytes: COST_FACTOR * encoded_bytes as u64 + BASE_COST_BYTES };
-        let request = Self { raft, host, session, need, stated_bytes: 0 };
+        let request = Self { raft, host, session, growth, need, stated_bytes: 0 };
 
         let estimate = estimate.filter(|estimate| request.must_measure(estimate));
-        if !adds_data && estimate.is_none() {
+        if growth == Growth::AddsNothing && estimate.is_none() {
             return None;
         }
         Some((request, estimate))
@@ -228,7 +237,7 @@ impl<'a> Request<'a> {
     }
 
     fn is_small_deletion(&self) -> bool {
-        self.need.purpose == Purpose::Deletion && !self.is_wide()
+        self.growth == Growth::AddsNothing && !self.is_wide()
     }
 
     /// Whether the command is wide: its stated cost is so large that it could fill a disk on its own, and it can be split.
@@ -303,8 +312,9 @@ impl<'a> Request<'a> {
         let full_voters = check.full_voters();
         if !self.is_wide() {
             return format!(
-                "too few voters have space for more data: free some disk space on {}, or delete data",
-                named("node", &full_voters)
+                "too few voters have space for more data: free some disk space on {}{}",
+                named("node", &full_voters),
+                self.deletion_advice()
             );
         }
         let available_bytes =
@@ -319,6 +329,21 @@ impl<'a> Request<'a> {
             available_bytes >> 20,
             named("node", &full_voters)
         )
+    }
+
+    /// The other remedy for a refusal, if there is one.
+    fn deletion_advice(&self) -> String {
+        match self.growth {
+            Growth::AddsData | Growth::AddsNothing => ", or delete data".to_owned(),
+            // The reserve for deletions is used up too.
+            Growth::Unclassified if self.need.purpose == Purpose::Deletion => String::new(),
+            Growth::Unclassified if has_permit(self.host) => {
+                format!(", or delete data with commands of at most {} KiB", PERMITTED_COMMAND_BYTES >> 10)
+            }
+            Growth::Unclassified => ", or delete data. The application has not said which commands add data \
+                 (`NodeBuilder::adds_data`), so deletions are refused too until you run `raftctl allow-deletions`"
+                .to_owned(),
+        }
     }
 
     /// Asks the reachable voters that may have too little space how much they have now.
@@ -368,6 +393,10 @@ impl<'a> Request<'a> {
         let attempts = lock_ledger(self.host).attempts(session);
         if attempts == 1 { Ok(()) } else { Err(retry_undecided()) }
     }
+}
+
+fn has_permit(host: &Host) -> bool {
+    Capacity::on(host).permit.is_valid(host.env.now())
 }
 
 fn lock_ledger(host: &Host) -> MutexGuard<'_, SpaceLedger> {

@@ -3,12 +3,14 @@
 //! - `known`: the free space that each node has reported, and how much of it this node has promised to writes since.
 //! - `quorum`: the pure rule for whether enough voters have space for a command.
 //! - `admission`: the leader refuses a command that needs more space than the voters have.
+//! - `permit`: lets deletions through for a while, if the application has not classified its commands.
 //! - `log_bound`: purges the oldest entries when the logs of all groups together exceed their share of the disk.
 //! - `shortages`: what keeps a node from accepting writes, for the status and the health report.
 
 pub(crate) mod admission;
 pub(crate) mod known;
 pub(crate) mod log_bound;
+pub(crate) mod permit;
 mod quorum;
 pub(crate) mod shortages;
 
@@ -21,6 +23,7 @@ use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
 use self::known::SpaceLedger;
+use self::permit::DeletionPermit;
 use crate::host::Host;
 use crate::host::group_info::GroupLoad;
 
@@ -41,8 +44,7 @@ pub(crate) trait StateSizes: Send + Sync {
     /// The limit on the size of one state in bytes, if there is one.
     fn limit(&self) -> Option<u64>;
 
-    /// Whether the application says that `command` adds data.
-    fn adds_data(&self, command: &dyn Any) -> bool;
+    fn growth_of(&self, command: &dyn Any) -> Growth;
 
     /// Returns `None` unless the application states the cost of `command`.
     fn estimate(&self, group: u64, command: &dyn Any) -> Option<Estimate>;
@@ -55,6 +57,15 @@ pub(crate) trait StateSizes: Send + Sync {
 
     /// How many bytes of new data each state can take without growing its file, by group.
     fn reusable_bytes(&self) -> BTreeMap<u64, u64>;
+}
+
+/// What the application says about the effect of a command on the size of its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Growth {
+    AddsData,
+    AddsNothing,
+    /// The application has not called `NodeBuilder::adds_data`, so any command may add data.
+    Unclassified,
 }
 
 /// The application's estimate of the disk space that a command needs.
@@ -70,13 +81,19 @@ pub(crate) struct Capacity {
     /// `None` with a custom state machine.
     pub(crate) states: Option<Arc<dyn StateSizes>>,
     pub(crate) ledger: Mutex<SpaceLedger>,
+    pub(crate) permit: DeletionPermit,
     /// Held while a write asks the voters for their free space, so that concurrent writes share the answers.
     refresh_lock: tokio::sync::Mutex<()>,
 }
 
 impl Capacity {
     pub(crate) fn new(states: Option<Arc<dyn StateSizes>>) -> Self {
-        Self { states, ledger: Mutex::default(), refresh_lock: tokio::sync::Mutex::new(()) }
+        Self {
+            states,
+            ledger: Mutex::default(),
+            permit: DeletionPermit::default(),
+            refresh_lock: tokio::sync::Mutex::new(()),
+        }
     }
 
     pub(crate) fn on(host: &Host) -> &Self {
