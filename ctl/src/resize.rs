@@ -141,7 +141,7 @@ fn describe(state: &Resize) -> String {
         text += &format!("groups without slots: {empty_groups:?}\n");
     }
     if !too_large.is_empty() {
-        text += &format!("slots {too_large} were too large to move\n");
+        text += &format!("slots {too_large} were too large to move, or too busy\n");
     }
     if !emptied.is_empty() {
         text += &format!("the last restore or recovery found no rows for slots {emptied}\n");

@@ -60,6 +60,7 @@ use crate::safeguards::comparison::round::start_comparing;
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::round::start_dialling;
 use crate::safeguards::overdue::OverdueDeadlines;
+use crate::safeguards::pacing::Pacing;
 use crate::safeguards::space::Capacity;
 use crate::safeguards::space::log_bound::start_bounding_log;
 use crate::safeguards::token::enforcement::{self, DemandToken};
@@ -285,6 +286,7 @@ impl Starting {
     fn features(&self, token: Arc<TokenRequirement>) -> Features {
         let Settings { app_version, states, planning, comparisons, tls, server_tls, .. } = &self.settings;
         let features = Features::default().with(app_version.clone()).with(Capacity::new(states.clone()));
+        let features = features.with(Pacing::default());
         #[cfg(feature = "routes")]
         let features = features.with(ClusterHeader::default());
         features

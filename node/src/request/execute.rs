@@ -26,6 +26,7 @@ use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::safeguards::app_version::{self, AppVersion};
 use crate::safeguards::failed_commands::FailedCommands;
+use crate::safeguards::pacing::Pacing;
 use crate::safeguards::space::admission::{Attempt, Request};
 
 /// How long a request waits for an unresponsive member before it is refused. A member that has just restarted
@@ -52,7 +53,8 @@ impl<D> LeaderRequest<D> {
 /// What requests need from the plan, which is in a higher layer.
 #[async_trait]
 pub(crate) trait Calls: Send + Sync {
-    fn has_key(&self, command: &dyn Any) -> bool;
+    /// `None` if `command` has no key.
+    fn slot_of(&self, command: &dyn Any) -> Option<u16>;
 
     /// Whether requests are routed by key. If a plan is expected, this holds even before it exists.
     fn routes_by_key(&self) -> bool;
@@ -66,6 +68,14 @@ pub(crate) trait Calls: Send + Sync {
         call: &[u8],
         within: Duration,
     ) -> Outcome;
+}
+
+/// The slot of `command`, if the node is slowing the writers of any slots.
+fn slot_if_paced(host: &Host, command: &dyn Any) -> Option<u16> {
+    if !Pacing::on(host).is_set() {
+        return None;
+    }
+    host.features.get::<Option<Arc<dyn Calls>>>().as_ref()?.slot_of(command)
 }
 
 /// Executes `leader_request` if this node leads `group`, taking about `within` at most. `bytes` is the request's
@@ -101,18 +111,30 @@ pub(crate) async fn execute(
     };
     let _attempt = session.map(|write| Attempt::begin(host, write));
 
-    // A write may have to wait for throttling, for disk space, and for the application version.
+    // A write may have to wait for a move of its slot, for throttling, for disk space, and for the application version.
     let mut admission = None;
     let mut version_to_admit = None;
     let mut delay = Duration::ZERO;
+    let mut paced_slot = None;
     if let LeaderRequest::Write(data) | LeaderRequest::WriteInSession(_, data) = &leader_request {
         admission = Request::of((raft, host, group), session, data.as_any(), bytes);
         let needed_version = AppVersion::on(host).needed_by(data.as_any());
         if AppVersion::on(host).must_admit(raft, needed_version) {
             version_to_admit = Some(needed_version);
         }
-        delay = host.budget.write_delay().min(within / 2);
+        delay = host.budget.write_delay();
+        paced_slot = slot_if_paced(host, data.as_any());
     }
+    if let Some(slot) = paced_slot {
+        let started = env.now();
+        if env.timeout(within / 2, Pacing::on(host).wait_for_turn(env, group, slot).boxed()).await.is_err() {
+            return Outcome::NotTaken(format!(
+                "slot {slot} is moving, and its writes are slowed until the copy catches up"
+            ));
+        }
+        within = within.saturating_sub(env.now().since(started));
+    }
+    delay = delay.min(within / 2);
     if !delay.is_zero() {
         env.sleep(delay).boxed().await;
         within -= delay;
@@ -229,7 +251,7 @@ async fn write(
 ) -> Outcome {
     let started = host.env.now();
     let plan = host.features.get::<Option<Arc<dyn Calls>>>().as_deref();
-    let plan = plan.filter(|plan| group == 0 && plan.has_key(proposal.as_any()));
+    let plan = plan.filter(|plan| group == 0 && plan.slot_of(proposal.as_any()).is_some());
     let outcome = match plan {
         Some(plan) => keys::write(raft, &host.env, plan, (session, proposal), within).boxed().await,
         None => raft.write(session, proposal, false, within).await,

@@ -142,8 +142,8 @@ impl Cluster {
 
 #[async_trait]
 impl Calls for Cluster {
-    fn has_key(&self, _: &dyn Any) -> bool {
-        true
+    fn slot_of(&self, _: &dyn Any) -> Option<u16> {
+        Some(0)
     }
 
     fn routes_by_key(&self) -> bool {

@@ -9,6 +9,7 @@
 //! | `app_version` | An application that is too old for a command |
 //! | `failed_commands` | A command that stops its group for good, or is skipped by only some replicas |
 //! | `overdue` | Deadlines that silently stop expiring |
+//! | `pacing` | Writers that keep their slot from moving |
 //! | `token` | Nodes without the cluster's token |
 //! | `duplicates` | A member that has bootstrapped a second cluster |
 //! | `succession` | A node that keeps serving after its cluster was replaced |
@@ -20,6 +21,7 @@ pub(crate) mod dials;
 pub(crate) mod duplicates;
 pub(crate) mod failed_commands;
 pub(crate) mod overdue;
+pub(crate) mod pacing;
 pub(crate) mod shutdown;
 pub(crate) mod space;
 pub(crate) mod succession;

@@ -55,7 +55,8 @@ pub struct Resize {
     /// The groups that own no slots. They are removed [after a while](crate::GroupPlan::keep_empty_for),
     /// highest number first.
     pub empty_groups: Vec<u64>,
-    /// The slots that stayed in their groups because they were [too large to move](crate::GroupPlan::move_at_once).
+    /// The slots that stayed in their groups because they were [too large to move](crate::GroupPlan::move_at_once),
+    /// or were written faster than they could be copied.
     pub too_large: SlotSet,
     /// The slots for which the last restore or recovery of the whole cluster found no rows.
     pub emptied: SlotSet,
@@ -114,7 +115,7 @@ fn record_request(moves: &mut Moves, goal: Option<Goal>) {
     moves.obstacle = None;
     moves.orders += 1;
     if goal.is_some() {
-        // Give the slots that were too large another chance.
+        // Give the slots that could not move another chance.
         moves.too_large = SlotSet::default();
     }
 }

@@ -26,11 +26,12 @@ use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots, last_cut};
 use crate::plan::stored::rows;
 use crate::request::execute::Calls;
 use crate::request::submit;
+use crate::safeguards::pacing::Pacing;
 
 #[async_trait]
 impl Calls for Planning {
-    fn has_key(&self, command: &dyn Any) -> bool {
-        self.keyed.as_ref().is_some_and(|keyed| keyed.key_of(command).is_some())
+    fn slot_of(&self, command: &dyn Any) -> Option<u16> {
+        Some(self.keyed.as_ref()?.key_of(command)?.slot())
     }
 
     fn routes_by_key(&self) -> bool {
@@ -136,6 +137,10 @@ impl Handler<'_> {
             Call::AppVersion { at_least } => {
                 let version = self.raise_app_version(at_least).await?;
                 Ok(codec::encode_value(&version))
+            }
+            Call::Pace(pace) => {
+                Pacing::on(&replica.host).set(replica.host.env.now(), group, pace);
+                Ok(Vec::new())
             }
             Call::SetAside(slots) => {
                 self.confirm_read().await?;

@@ -15,6 +15,7 @@ use super::copies::{LEFTOVERS, SlotCopy};
 use super::copying::{Cursor, Position};
 use super::losses::Gap;
 use super::owned_slots::{Content, OWNED_SLOTS, OwnedSlots, RowChange};
+use crate::safeguards::pacing::Pace;
 
 /// A request to a planned group. The sender does not need a replica of that group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,6 +49,8 @@ pub(crate) enum Call {
     /// Raises the group's application version to `at_least` if it is lower, and returns the version that its commands see
     /// from now on. Needs cluster version 13.
     AppVersion { at_least: u16 },
+    /// Slows the writes to some slots, whenever the receiving replica leads. Release 0.5.0 does not support this call.
+    Pace(Pace),
 }
 
 /// The wire format of [`Consistency`].

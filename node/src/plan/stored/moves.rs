@@ -28,7 +28,7 @@ pub(crate) struct Moves {
     pub(crate) goal: Option<Goal>,
     /// How many resize requests operators have made.
     pub(crate) orders: u64,
-    /// The slots that were too large to move. They stay in their groups until the next resize or split begins.
+    /// The slots that were too large or too busy to move. They stay in their groups until the next resize or split begins.
     pub(crate) too_large: SlotSet,
     /// The slots for which the last restore or recovery of the whole cluster found no rows.
     pub(crate) emptied: SlotSet,

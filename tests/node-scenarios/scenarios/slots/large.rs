@@ -1,5 +1,6 @@
 //! Slots that are copied before they are frozen, and groups that are split by bytes.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -164,21 +165,72 @@ async fn a_backup_and_a_drain_finish_during_a_copy_and_the_restore_has_each_row_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_move_is_abandoned_with_a_reason_if_writes_outrun_its_copy() {
-    let cluster = start(3, in_rounds(1).move_at_once(1 << 10)).await;
-    begin_copy(&cluster).await;
-    while progress(&cluster, |_| true).await.goal.is_some() {
+async fn a_slot_whose_writers_never_pause_moves_and_other_keys_are_not_slowed() {
+    let cluster = start(3, in_rounds(1).move_rate(1 << 20)).await;
+    cluster.client().write(put_rows(0, ROWS as usize)).await.unwrap();
+    let other_key = key_in(&SlotSet::from(SLOTS / 2..=SLOTS - 1));
+    let has_moved = Cell::new(false);
+    let overwrite = async |row| {
+        let client = cluster.client();
+        while !has_moved.get() {
+            client.write(put_rows(row, 1)).await.unwrap();
+        }
+    };
+    let resizing = async {
+        order(&cluster, 2).await.unwrap();
+        let client = cluster.client();
+        for name in 1..600 {
+            let begun = cluster.world().age();
+            client.write(Set::of(&other_key, name)).await.unwrap();
+            let took = cluster.world().age() - begun;
+            assert!(took < SECOND / 4, "a write to another key took {took:?}");
+            if owner(&cluster).await == 2 {
+                break;
+            }
+            sleep(SECOND / 10).await;
+        }
+        has_moved.set(true);
+    };
+    futures::join!(futures::future::join_all((0..64).map(overwrite)), resizing);
+    assert_eq!((owner(&cluster).await, listed(&cluster, "bulk").await.len()), (2, ROWS as usize));
+    assert_eq!(at_rest(&cluster).await.obstacle, None);
+}
+
+/// Until the goal has ended, writes commands of which a single one overflows the journal.
+async fn outrun_every_copy(cluster: &Cluster) -> Resize {
+    while progress(cluster, |_| true).await.goal.is_some() {
         cluster.client().write(put_rows(0, ROWS as usize)).await.unwrap();
         sleep(SECOND).await;
     }
-    let ended = at_rest(&cluster).await;
+    at_rest(cluster).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_whose_writes_outrun_its_copy_stays_and_others_move_instead() {
+    let cluster = start(3, in_rounds(1).move_at_once(1 << 10)).await;
+    begin_copy(&cluster).await;
+    let ended = outrun_every_copy(&cluster).await;
+    let slot = slot_of(moving_key().as_bytes());
+    assert_eq!((ended.groups, &ended.too_large, &ended.obstacle), (2, &SlotSet::from(slot..=slot), &None));
+    eventually(async || contents(&cluster, 2).await, |found| *found == (false, false)).await;
+    assert_eq!(settled(&cluster, |_| true).await.slots.owners()[&2].len(), SLOTS / 2);
+    assert_eq!(owner(&cluster).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_merge_is_abandoned_with_a_reason_if_writes_outrun_a_copy() {
+    let cluster = start(3, in_rounds(1).move_at_once(1 << 10)).await;
+    begin_copy(&cluster).await;
+    check_moved(&cluster).await;
+    order(&cluster, 1).await.unwrap();
+    let ended = outrun_every_copy(&cluster).await;
     assert!(
         ended.obstacle.as_ref().is_some_and(|it| it.contains("faster than they can be copied")),
         "{ended:?}"
     );
-    eventually(async || contents(&cluster, 2).await, |found| *found == (false, false)).await;
+    eventually(async || contents(&cluster, 1).await, |found| *found == (false, false)).await;
     assert_eq!(progress(&cluster, |_| true).await, ended);
-    assert_eq!(owner(&cluster).await, 1);
+    assert_eq!(owner(&cluster).await, 2);
 }
 
 #[tokio::test(start_paused = true)]

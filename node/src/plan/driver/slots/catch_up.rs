@@ -4,8 +4,11 @@
 //! slots. Requests wait while the slots are frozen, so the freeze must leave very little to copy.
 //!
 //! - The freeze is only proposed after a round that left nothing behind and had few changes, and never during a backup.
-//! - A copy that cannot keep up with the clients collects [`Setback`]s, and is eventually abandoned. Rounds that could not
-//!   have led to a freeze anyway do not count against it.
+//! - Each [`Setback`] slows the writers of the slots further, and they speed up again while the copy has an easy time. Rounds
+//!   that could not have led to a freeze anyway are not setbacks.
+//! - If even the slowest pace does not help, the copy is eventually abandoned.
+
+use std::time::Duration;
 
 use super::copier::{Contents, Sent, page_bytes};
 use super::hold::HoldState;
@@ -15,6 +18,9 @@ use crate::plan::local::settings::GroupPlan;
 const FROZEN_BYTES_MAX: u64 = 256 << 10;
 /// A copy is abandoned once its setbacks add up to this many points.
 const SETBACK_POINTS_MAX: u32 = 300;
+/// The bounds of the time between two writes to the slots, while their writers are slowed.
+const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const WRITE_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A copy's credit is at most this many times the size of a move.
 const CREDIT_FACTOR: u64 = 64;
 
@@ -134,6 +140,14 @@ pub(super) enum Setback {
 }
 
 impl Setback {
+    /// By how much it lengthens the time between two writes.
+    fn slowdown(self) -> u32 {
+        match self {
+            Self::Outrun | Self::FailedFreeze => 2,
+            Self::JournalLost => 16,
+        }
+    }
+
     fn points(self) -> u32 {
         match self {
             Self::Outrun => 1,
@@ -147,6 +161,8 @@ impl Setback {
 #[derive(Default)]
 pub(super) struct CatchUp {
     setback_points: u32,
+    /// The time between two writes to the slots. Zero unless their writers are slowed.
+    write_interval: Duration,
     /// How many bytes of rows are exempt from the rate limit, because as many bytes of changes were sent. Rows that clients
     /// add ahead of the scan are sent twice, so without this the scan might never reach its end.
     credit_bytes: u64,
@@ -155,8 +171,35 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUp {
+    /// Slows the writers. A setback counts towards giving up if they cannot be slowed further, or if it has cost all progress.
     pub(super) fn count(&mut self, setback: Setback) {
-        self.setback_points += setback.points();
+        if self.is_at_slowest_pace() || matches!(setback, Setback::JournalLost) {
+            self.setback_points += setback.points();
+        }
+        let interval = self.write_interval.max(WRITE_INTERVAL_MIN / 2) * setback.slowdown();
+        self.write_interval = interval.min(WRITE_INTERVAL_MAX);
+    }
+
+    /// Lets the writers speed up after a `round` in which that could not have delayed the freeze.
+    pub(super) fn ease_pace(&mut self, round: &Round, gate: FreezeGate, max_frozen_bytes: u64) {
+        // Twice the changes would still be fewer than the rows.
+        let is_well_ahead = 2 * round.change_bytes < round.row_bytes;
+        let is_light = round.write_load(max_frozen_bytes) == WriteLoad::Light;
+        let has_rows_left = round.remaining == Remaining::Rows;
+        let can_ease =
+            if gate == FreezeGate::Open { has_rows_left && (is_well_ahead || is_light) } else { is_light };
+        if can_ease {
+            let interval = self.write_interval / 2;
+            self.write_interval = if interval < WRITE_INTERVAL_MIN { Duration::ZERO } else { interval };
+        }
+    }
+
+    pub(super) fn write_interval(&self) -> Duration {
+        self.write_interval
+    }
+
+    pub(super) fn is_at_slowest_pace(&self) -> bool {
+        self.write_interval == WRITE_INTERVAL_MAX
     }
 
     pub(super) fn should_give_up(&self) -> bool {
@@ -274,11 +317,42 @@ mod tests {
     }
 
     #[test]
-    fn worse_setbacks_end_a_copy_sooner() {
+    fn setbacks_slow_the_writers_before_they_count_towards_giving_up() {
+        let mut catch_up = CatchUp::default();
+        for expected_ms in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_000] {
+            catch_up.count(Setback::Outrun);
+            assert_eq!((catch_up.write_interval().as_millis(), catch_up.setback_points), (expected_ms, 0));
+        }
+        catch_up.count(Setback::Outrun);
+        assert_eq!((catch_up.write_interval(), catch_up.setback_points), (WRITE_INTERVAL_MAX, 1));
+    }
+
+    #[test]
+    fn the_writers_speed_up_unless_the_freeze_is_near() {
+        let table = [
+            (ChangesAndRows, 400, 900, Rows, Open, true),
+            (ChangesAndRows, 500, 900, Rows, Open, false),
+            (ChangesOnly, 50, 0, Rows, Open, true),
+            (ChangesOnly, 51, 0, Rows, Open, false),
+            (ChangesAndRows, 50, 900, Nothing, Open, false),
+            (ChangesAndRows, 50, 0, Changes, Open, false),
+            (ChangesAndRows, 50, 0, Nothing, HeldByBackup, true),
+            (ChangesAndRows, 51, 0, Nothing, HeldByBackup, false),
+        ];
+        for (requested, change_bytes, row_bytes, remaining, gate, is_eased) in table {
+            let round = Round { requested, change_bytes, row_bytes, remaining };
+            let mut catch_up = CatchUp { write_interval: WRITE_INTERVAL_MIN, ..CatchUp::default() };
+            catch_up.ease_pace(&round, gate, FROZEN_BYTES);
+            assert_eq!(catch_up.write_interval().is_zero(), is_eased, "{round:?}, {gate:?}");
+        }
+    }
+
+    #[test]
+    fn at_the_slowest_pace_worse_setbacks_end_a_copy_sooner() {
         for (setback, limit) in
             [(Setback::Outrun, 300), (Setback::FailedFreeze, 15), (Setback::JournalLost, 3)]
         {
-            let mut catch_up = CatchUp::default();
+            let mut catch_up = CatchUp { write_interval: WRITE_INTERVAL_MAX, ..CatchUp::default() };
             for count in 1..=limit {
                 catch_up.count(setback);
                 assert_eq!(catch_up.should_give_up(), count == limit, "{count} times {setback:?}");

@@ -131,7 +131,8 @@ pub(super) enum VoterShortage {
     Lagging { group: u64, needed: usize, lagging: BTreeSet<u64> },
 }
 
-/// Waiting does not help, so the resize or split is abandoned.
+/// Waiting does not help. If the reason lies in certain slots, they stay and others move. Otherwise the resize or split is
+/// abandoned.
 ///
 /// That is only possible until the plan has recorded the move. From then on the source may be frozen, so every error is
 /// retried.
@@ -149,7 +150,7 @@ pub(super) enum GiveUp {
     RowTooLarge,
     #[error("slots {slots} are written faster than they can be copied: try again when they are less busy")]
     WritesOutrunCopy { slots: SlotSet },
-    /// The first slot is too large to move without an early copy. Only this slot is given up, and the others still move.
+    /// The first slot is too large to move without an early copy.
     #[error("a slot is too large to move")]
     SlotTooLarge,
 }

@@ -7,7 +7,8 @@
 //!
 //! - `fit` checks that the nodes can take more groups. `splitter` picks a group that is too large, after `measuring` it.
 //! - `mover` moves a range of slots between two `sides`, if it passes the `preflight` checks. `meter` records the progress.
-//! - `copier` copies a large range ahead of its move, until `catch_up` decides that it is time to freeze.
+//! - `copier` copies a large range ahead of its move, until `catch_up` decides that it is time to freeze. `pacer` slows
+//!   its writers if necessary.
 //! - `app_versions` raises the target to the source's application version.
 //! - `hold` keeps all slots in place during a backup.
 //!
@@ -29,6 +30,7 @@ pub(crate) mod hold;
 mod measuring;
 mod meter;
 mod mover;
+mod pacer;
 mod preflight;
 mod reconciling;
 mod redundancy;

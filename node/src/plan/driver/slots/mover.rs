@@ -25,6 +25,7 @@ use super::error::{GiveUp, Retry, StepError, Wait};
 use super::hold::HoldState;
 use super::measuring::measure;
 use super::meter::Meter;
+use super::pacer::Pacer;
 use super::preflight::Preflight;
 use super::redundancy::{self, Before};
 use super::sides::{Side, Sides};
@@ -51,6 +52,7 @@ pub(super) struct Mover<'a> {
     last_check: Option<PassedCheck>,
     last_measurement: Option<Measurement>,
     catch_up: CatchUp,
+    pacer: Pacer,
     /// When an early copy next checks the target's disks.
     next_space_check: Timestamp,
     /// Until then, the rate limit allows no rows to be read, unless they are frozen.
@@ -105,6 +107,7 @@ impl<'a> Mover<'a> {
             last_check: None,
             last_measurement: None,
             catch_up: CatchUp::default(),
+            pacer: Pacer::default(),
             next_space_check: now,
             throttled_until: now,
             meter: Meter::new(now),
@@ -248,11 +251,13 @@ impl Mover<'_> {
             self.preflight(view, moving).check_space(self.settings.move_bytes).await?;
             self.next_space_check = started_at + CHECK_VALID_FOR;
         }
+        self.pacer.set(self.node, view, moving, self.catch_up.write_interval()).await;
         let Some(round) = self.send_round(view, moving, started_at).await? else {
             return Ok(());
         };
 
         let gate = self.catch_up.freeze_gate(hold);
+        self.catch_up.ease_pace(&round, gate, max_frozen_bytes(&self.settings));
         match catch_up::next_step(&round, gate, max_frozen_bytes(&self.settings)) {
             NextStep::Continue => {}
             NextStep::CountSetback => self.catch_up.count(Setback::Outrun),
@@ -276,6 +281,16 @@ impl Mover<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the writers of the slots that are being copied cannot be slowed any further.
+    pub(super) fn is_at_slowest_pace(&self) -> bool {
+        self.catch_up.is_at_slowest_pace()
+    }
+
+    /// Stops slowing the writers of `moving`.
+    pub(super) async fn release_writers(&mut self, view: &PlanView, moving: SlotMove) {
+        self.pacer.set(self.node, view, moving, Duration::ZERO).await;
     }
 
     /// Sends the next part to the target. Returns `None` if there was no copy to continue, so that it has started one instead.
@@ -369,7 +384,12 @@ impl Mover<'_> {
                 tracing::warn!(group = moving.to, slots = %moving.slots(), "a recovery lost all rows of these slots");
                 self.serve_without_rows(view, moving, &source?, &target?).await
             }
-            Step::Record => self.record_new_owner(view, moving).await,
+            Step::Record => {
+                self.record_new_owner(view, moving).await?;
+                // The writes that still wait at the source are then redirected.
+                self.release_writers(view, moving).await;
+                Ok(())
+            }
             Step::Drop => self.delete_source_rows(view, moving, &source?, &target?).await,
             Step::Finish => self.finish(view, moving).await,
         }

@@ -63,6 +63,8 @@ struct Resizer<'a> {
     hold_watch: HoldWatch,
     splitter: Splitter,
     report_timer: ReportTimer,
+    /// Why the last range of slots was left in its group, although the goal needed it elsewhere.
+    left_behind: Option<GiveUp>,
 }
 
 enum Outcome {
@@ -81,6 +83,7 @@ impl<'a> Resizer<'a> {
             hold_watch: HoldWatch::default(),
             splitter: Splitter::default(),
             report_timer: ReportTimer::default(),
+            left_behind: None,
         }
     }
 
@@ -156,6 +159,12 @@ impl<'a> Resizer<'a> {
 
     async fn begin_move(&mut self, view: &PlanView, moves: &Moves, goal: Goal) -> Result<(), StepError> {
         let Some(wanted) = moves.next(&view.layout.slots) else {
+            let is_unreached = goal.slots_left(&view.layout.slots, &SlotSet::default()) > 0;
+            if let Some(reason) = self.left_behind.take()
+                && is_unreached
+            {
+                return self.give_up(view, reason.to_string()).await;
+            }
             tracing::info!(?goal, too_large = %moves.too_large, "all movable slots have moved");
             return self.end_goal(view, None).await;
         };
@@ -191,6 +200,7 @@ impl<'a> Resizer<'a> {
         let moving = copy.moving;
         let now = self.node.host.env.now();
         if copy.is_cancelled {
+            self.mover.release_writers(view, moving).await;
             return self.discard_copy(view, moving).await;
         }
         let is_wanted = moves.next(&view.layout.slots).is_some_and(|wanted| begins_with(wanted, moving));
@@ -200,6 +210,14 @@ impl<'a> Resizer<'a> {
         }
         let hold = self.hold_watch.observe(&view.table, now);
         match self.mover.copy_early(view, moving, hold).await {
+            Ok(()) if self.mover.is_at_slowest_pace() => {
+                let reason = format!(
+                    "slots {} are so busy that their writes are slowed to one per second, until their copy catches up",
+                    moving.slots()
+                );
+                report_obstacle(self.node, view, Obstacle::Other(reason)).await;
+                Ok(())
+            }
             Ok(()) => self.clear_obstacle(view, moves).await,
             Err(error @ StepError::Wait(Wait::NoSpace { .. })) => {
                 let reason = error.to_string();
@@ -207,12 +225,32 @@ impl<'a> Resizer<'a> {
                 self.cancel_copy(view, copy).await?;
                 Err(error)
             }
+            Err(StepError::GiveUp(reason @ (GiveUp::WritesOutrunCopy { .. } | GiveUp::RowTooLarge))) => {
+                self.schedule.record_abandoned_copy(now);
+                self.leave_behind(view, moving, reason).await
+            }
             Err(StepError::GiveUp(reason)) => {
                 self.schedule.record_abandoned_copy(now);
                 self.give_up(view, reason.to_string()).await
             }
             Err(error @ (StepError::Retry(_) | StepError::Wait(_))) => Err(error),
         }
+    }
+
+    /// Lets the goal do without the slots of `moving`, and take others if it can. The next round cancels their copy.
+    async fn leave_behind(
+        &mut self,
+        view: &PlanView,
+        moving: SlotMove,
+        reason: GiveUp,
+    ) -> Result<(), StepError> {
+        tracing::warn!(slots = %moving.slots(), group = moving.from, %reason, "slots cannot move and stay in their group");
+        self.left_behind = Some(reason);
+        self.update_moves(view, |moves| {
+            moves.too_large = &moves.too_large | &moving.slots();
+            moves.obstacle = None;
+        })
+        .await
     }
 
     /// The edit fails if the layout has changed since `view`, because the move may have been recorded.
