@@ -55,6 +55,11 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    /// Whether the node has no space for another replica.
+    pub(crate) fn is_full(&self) -> bool {
+        self.spare_bytes == Some(0) || self.is_disk_full
+    }
+
     /// `None` if the node cannot measure its disk.
     pub(crate) fn space(&self) -> Option<Space> {
         self.space.clone().or(self.spare_bytes.map(Space::ForNewData))

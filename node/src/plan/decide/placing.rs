@@ -76,6 +76,37 @@ pub(crate) fn decide(
     placer.edits
 }
 
+/// The nodes that each new group would get if the plan grew to `groups` now.
+///
+/// A group that would have to wait for more nodes gets some that are `full`, because those must then make space for it.
+pub(crate) fn preview(
+    view: &PlanView,
+    answering: &BTreeSet<u64>,
+    full: BTreeSet<u64>,
+    groups: u16,
+) -> BTreeMap<u64, Vec<u64>> {
+    let nodes = answering.iter().map(|node| (*node, Presence::Answers)).collect();
+    let presences = Presences { nodes, are_known: true };
+    let blockers = Blockers { full, ..Blockers::default() };
+    let mut placer = Placer::new(view, &presences, &blockers, &view.groups().collect());
+
+    let mut placed = BTreeMap::new();
+    for group in view.layout.groups().end() + 1..=u64::from(groups) {
+        let mut row = GroupRow::default();
+        while placer.lacks_replicas(&row) {
+            let others = placer.targets.iter().copied().filter(|node| !row.wanted.contains(node));
+            let eligible = placer.best_target(group, &row.wanted, placer.eligible_targets(&row));
+            let Some(node) = eligible.or_else(|| placer.best_target(group, &row.wanted, others)) else {
+                break;
+            };
+            row.wanted.push(node);
+            placer.load_mut(node).replicas += 1;
+        }
+        placed.insert(group, row.wanted);
+    }
+    placed
+}
+
 fn can_be_placed(view: &PlanView, row: &GroupRow, cluster: ClusterId) -> bool {
     if row.is_complete() {
         // If no member of the cluster has a replica, a new node would have nobody to join.

@@ -220,8 +220,10 @@ impl Watch {
         }
 
         for (id, report) in reports {
-            let Some(free_bytes) = report.spare_bytes else { continue };
-            if free_bytes > 0 && !report.is_disk_full {
+            if report.spare_bytes.is_none() {
+                continue;
+            }
+            if !report.is_full() {
                 self.full_nodes.remove(&id);
                 continue;
             }

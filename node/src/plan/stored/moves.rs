@@ -171,6 +171,11 @@ impl Goal {
         self.surpluses(&slots.owners(), staying).map(|surplus| surplus.count).sum()
     }
 
+    /// How many more slots `group` can receive, if it has the `owned` ones.
+    pub(crate) fn missing_slots(self, group: u64, owned: &SlotSet) -> u16 {
+        self.deficit(group, owned).map_or(0, |deficit| deficit.count)
+    }
+
     /// About how many bytes must still move. Unless the goal was measured, this assumes that each group's `size` is spread
     /// evenly over its slots.
     pub(crate) fn bytes_left(self, slots: &SlotMap, size: impl Fn(u64) -> u64) -> u64 {

@@ -329,12 +329,31 @@ async fn a_resize_that_would_take_the_space_of_clients_is_refused_or_waits() {
     load(&cluster).await;
     leave_for_new_data(&cluster, UNIT as i64).await;
     let reason = refusal_of(order(&cluster, 4).await);
-    assert!(reason.contains("needs about 3 MiB on each node, but node 1 has 0 MiB to spare"), "{reason}");
+    assert!(reason.contains("needs about 11 MiB on node 1, which has 0 MiB to spare"), "{reason}");
     order(&cluster, 1).await.unwrap();
     progress(&cluster, |it| it.obstacle.as_ref().is_some_and(|why| why.contains("has no space"))).await;
     put(&cluster, 1, 10).await.unwrap();
     cluster.ids().into_iter().for_each(|id| cluster.machine(id).disk().tell_room(None));
     assert_eq!(at_rest(&cluster).await.groups, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_group_is_split_onto_new_nodes() {
+    let cluster = planned(3, 1, |builder| builder).await;
+    load(&cluster).await;
+    leave_for_new_data(&cluster, -1).await;
+    refusal_of_kind(put(&cluster, 100, 30_000).await, WriteErrorKind::DiskFull);
+    assert!(refusal_of(order(&cluster, 2).await).contains("add nodes"));
+
+    for id in 4..=6 {
+        cluster.join(id).await.unwrap();
+    }
+    settled(&cluster, |plan| plan.nodes.len() == 6).await;
+    assert_eq!(resize(&cluster, 2).await.groups, 2);
+    assert_eq!(settled(&cluster, |_| true).await.groups[1].voters, [4, 5, 6]);
+    let moved = (0..100).find(|number| slot_of(key(*number).as_bytes()) < SLOTS / 2).unwrap();
+    assert_eq!(names(&cluster, &key(moved)).await, [1 + moved]);
+    put(&cluster, moved, 60_000).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

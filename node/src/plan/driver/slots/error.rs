@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use openraft_client::SlotSet;
 use openraft_engine::ClusterVersion;
 
+use super::fit::MIB;
 use crate::base::sets::named;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,8 +84,12 @@ pub(super) enum Wait {
 
     // Capacity and redundancy.
     /// An early copy that meets this error is cancelled, because it is filling that disk.
-    #[error("node {node} has no space for more data in group {group}: free some space on its disk")]
-    NoSpace { node: u64, group: u64 },
+    #[error(
+        "node {node} has no space for more data in group {group}: the move needs about {} MiB, and {} MiB are available. \
+         Free some space on its disk",
+        .needed_bytes.div_ceil(MIB), .spare_bytes / MIB
+    )]
+    NoSpace { node: u64, group: u64, needed_bytes: u64, spare_bytes: u64 },
     #[error("the state of group {group} would exceed its limit: delete data, or raise the limit")]
     StateLimit { group: u64 },
     #[error(transparent)]

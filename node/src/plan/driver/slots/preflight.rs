@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 
 use super::error::{GiveUp, Retry, StepError, Wait};
+use super::fit::disk_bytes;
 use super::redundancy::{self, Before};
 use super::requests;
 use super::sides::Side;
@@ -21,8 +22,6 @@ use crate::safeguards::space::Capacity;
 
 /// Without an early copy, the frozen slots may be up to this many times the size of a move.
 const OVERSIZE_FACTOR: u64 = 8;
-/// Rows are assumed to need this many times their size on disk: in the log, in the state, and for the database's own pages.
-const DISK_COST_FACTOR: u64 = 3;
 /// How long a node may take to report its free space.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -88,9 +87,12 @@ impl Preflight<'_> {
         let holders = self.view.holders(&self.view.group(group).unwrap_or_default());
         let queries: Vec<_> = holders.iter().map(|holder| self.allowance_on(*holder).boxed()).collect();
         let allowances = join_all(queries).await;
+        let needed_bytes = disk_bytes(bytes, self.settings);
         for (holder, allowance) in holders.into_iter().zip(allowances) {
-            if allowance.is_some_and(|allowance| allowance < DISK_COST_FACTOR * bytes) {
-                return Err(Wait::NoSpace { node: holder, group }.into());
+            if let Some(spare_bytes) = allowance
+                && spare_bytes < needed_bytes
+            {
+                return Err(Wait::NoSpace { node: holder, group, needed_bytes, spare_bytes }.into());
             }
         }
         Ok(())
