@@ -118,7 +118,7 @@ fn failure_reason(goal_groups: u16, state: &Resize, slots: &SlotMap) -> Option<S
         (None, Some(reason)) => Some(format!("the resize was abandoned: {reason}")),
         (None, None) if !state.too_large.is_empty() => Some(format!(
             "slots {} are too large to move, which needs cluster version 12 (`raftctl raise-version`) and an application \
-             with the default `TableApp::hash`",
+             with the default `TableApp::hash`. If you have both, they were written faster than they could be copied",
             state.too_large
         )),
         (None, None) => Some("the resize was stopped or superseded before it finished".to_owned()),

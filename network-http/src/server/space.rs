@@ -15,6 +15,10 @@ const MIB: u64 = 1 << 20;
 const WASTE_RATE: u64 = MIB;
 /// The sender's state may have shrunk, so there is always another attempt.
 const MAX_PAUSE: Duration = Duration::from_secs(300);
+/// The longest pause after a transfer that had plenty of space. It has met a quota, or a fault that may be over.
+const MAX_PAUSE_WITH_SPACE: Duration = Duration::from_secs(10);
+/// A state is assumed to take at most this many times the bytes of its snapshot.
+const GROWTH_FACTOR: u64 = 8;
 
 /// Why a snapshot is refused before any of it is received.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,7 +89,10 @@ impl FailedTransfers {
         {
             pause = pause.max(2 * previous.pause);
         }
-        self.0.insert(group, Failure { transfer, failed_at: now, pause: pause.min(MAX_PAUSE) });
+        let has_filled_disk =
+            transfer.free_before.is_some_and(|free| free / GROWTH_FACTOR <= transfer.written);
+        let max_pause = if has_filled_disk { MAX_PAUSE } else { MAX_PAUSE_WITH_SPACE };
+        self.0.insert(group, Failure { transfer, failed_at: now, pause: pause.min(max_pause) });
     }
 
     pub(super) fn forget(&mut self, group: u64) {
@@ -121,6 +128,14 @@ mod tests {
                 |after| failed.check(now + Duration::from_secs(after), 7, UNKNOWN_LENGTH, None).is_ok();
             assert_eq!((0..).find(|after| is_accepted(*after)), Some(seconds), "after {mib} MiB");
         }
+    }
+
+    #[test]
+    fn a_failure_with_plenty_of_space_causes_only_a_short_pause() {
+        let now = Instant::now();
+        let mut failed = FailedTransfers::default();
+        failed.record(now, 7, FailedTransfer { free_before: Some(100_000 * MIB), ..failed_after(1_000) });
+        assert_eq!(failed.check(now + MAX_PAUSE_WITH_SPACE, 7, UNKNOWN_LENGTH, None), Ok(()));
     }
 
     #[test]

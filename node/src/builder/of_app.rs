@@ -113,7 +113,7 @@ impl<A: TableApp> NodeBuilder<NodeTypes<tables::Store<A>>, OfApp<tables::Store<A
     /// `.backfill(INDEXING, Command::Backfill)`. Call this on all nodes, once for each backfill.
     ///
     /// The leader pauses after each step for as long as the step took. Steps are admitted like the writes of a client, so
-    /// if [`adds_data`](Self::adds_data) includes them, they wait while disks are nearly full. A step that fails or has no
+    /// unless [`adds_data`](Self::adds_data) excludes them, they wait while disks are nearly full. A step that fails or has no
     /// effect is logged as a warning, and retried at growing intervals of up to a minute.
     ///
     /// With a custom [snapshot format](TableApp::snapshot), it only logs a warning.
@@ -328,7 +328,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     ///
     /// The leader refuses these commands with [`WriteError::Refused`](crate::WriteError::Refused) unless a
     /// quorum of reachable voters has enough free space. This keeps the remaining space for commands that
-    /// delete data. Writes by [leader jobs](Self::while_leader), including ticks, and writes made directly through
+    /// delete data. Ticks, [`Leader::write`](crate::Leader::write) and writes made directly through
     /// [`Node::raft`](crate::Node::raft) are never refused for lack of space.
     ///
     /// Without this setting, the node warns at startup, and treats every command as adding data. Full disks then refuse

@@ -127,9 +127,11 @@ pub(crate) async fn execute(
     }
     if let Some(slot) = paced_slot {
         let started = env.now();
-        if env.timeout(within / 2, Pacing::on(host).wait_for_turn(env, group, slot).boxed()).await.is_err() {
-            return Outcome::NotTaken(format!(
-                "slot {slot} is moving, and its writes are slowed until the copy catches up"
+        // Leave a quarter of the time for the write itself.
+        let turn = env.timeout(within * 3 / 4, Pacing::on(host).wait_for_turn(env, group, slot).boxed());
+        if turn.await.is_err() {
+            return Outcome::Overloaded(format!(
+                "slot {slot} is moving, and its writes are slowed until the copy catches up: try again later"
             ));
         }
         within = within.saturating_sub(env.now().since(started));

@@ -1,11 +1,14 @@
 //! Slows the writers of slots that are being copied to another group, so that the copy can catch up with them.
 //!
 //! The driver of the move sets a [`Pace`] on every replica of the source, and renews it. The leader then lets one write to those
-//! slots through per interval, in the order of their arrival. Writes to other slots never wait here.
+//! slots through per interval. The slots take turns, so a quiet one hardly waits behind a busy one. Writes to slots outside the
+//! copy never wait here.
 //!
 //! A pace is only a hint, kept in memory. If it is lost, or outlives its move, nothing but speed is affected.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -35,7 +38,9 @@ pub(crate) struct Pacing {
     /// Lets every write avoid the locks.
     is_set: AtomicBool,
     current: Mutex<Option<Current>>,
-    /// When the last write was let through. The waiting writes queue for this lock, which is fair.
+    /// The writes to each slot queue for its lock, in the order of their arrival.
+    queues: Mutex<BTreeMap<u16, Arc<tokio::sync::Mutex<()>>>>,
+    /// When the last write was let through. The first write of each slot queues for this lock.
     last_write_at: tokio::sync::Mutex<Option<Timestamp>>,
 }
 
@@ -58,6 +63,10 @@ impl Pacing {
     pub(crate) fn set(&self, now: Timestamp, group: u64, pace: Pace) {
         let mut current = self.current.lock();
         self.is_set.store(!pace.interval.is_zero(), Ordering::Relaxed);
+        if current.as_ref().is_some_and(|current| current.pace.slots != pace.slots) || pace.interval.is_zero()
+        {
+            self.queues.lock().clear();
+        }
         *current = Some(Current { group, pace, expires_at: now + PACE_LIFETIME });
     }
 
@@ -66,6 +75,8 @@ impl Pacing {
         if self.interval_of(env.now(), group, slot).is_zero() {
             return;
         }
+        let queue = self.queues.lock().entry(slot).or_default().clone();
+        let _first_in_slot = queue.lock().await;
         let mut last_write_at = self.last_write_at.lock().await;
         while let Some(last) = *last_write_at {
             let now = env.now();
@@ -116,6 +127,14 @@ mod tests {
         let pacing = Pacing::default();
         pacing.set(env.now(), 1, Pace { slots: 5..=6, interval: SECOND });
         assert_eq!(delays(&pacing, &env, &[(1, 5), (1, 6), (1, 7), (2, 5), (1, 5)]).await, [0, 1, 0, 0, 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_slot_overtakes_the_queue_of_a_busy_one() {
+        let env = Env::tokio();
+        let pacing = Pacing::default();
+        pacing.set(env.now(), 1, Pace { slots: 5..=6, interval: SECOND });
+        assert_eq!(delays(&pacing, &env, &[(1, 5), (1, 5), (1, 5), (1, 5), (1, 6)]).await, [0, 1, 3, 4, 2]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -364,7 +364,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let snapshots = self.state_machine.snapshots().downgrade();
         let inbox = self.inbox.clone();
         let group = self.group;
+        let env = self.env.clone();
+        let attempts = self.awake.repair.fetches;
         let task = self.env.spawn("fetch-snapshot", async move {
+            let started = env.now();
             let fetched = async {
                 let begun = donor.begin_snapshot(covers).await?;
                 let sink = snapshots.upgrade().ok_or(NoSnapshot::NotYet)?.sink(begun.meta.clone()).await?;
@@ -380,6 +383,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     "could not fetch a snapshot to repair the corruption"
                 );
             });
+            if let Err(NoSnapshot::Storage(_)) = meta {
+                env.sleep(pause_after_unstored_snapshot(env.now().since(started), attempts)).await;
+            }
             // Sending fails only if the core has ended.
             let _ = inbox.send(RaftMsg::SnapshotFetched { meta: meta.ok() });
         });
@@ -461,4 +467,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.awake.notices.entries();
         }
     }
+}
+
+/// How long to wait after a fetch that has `wasted` this time on a snapshot that could not be stored. The disk is probably too
+/// small, so the next attempt would only fill it again.
+fn pause_after_unstored_snapshot(wasted: Duration, attempts: usize) -> Duration {
+    const MAX_DOUBLINGS: usize = 6;
+    const MAX_PAUSE: Duration = Duration::from_secs(60);
+    wasted.saturating_mul(1 << attempts.min(MAX_DOUBLINGS)).min(MAX_PAUSE)
 }

@@ -443,7 +443,8 @@ async fn a_state_that_does_not_fit_is_rarely_sent_again_and_arrives_once_there_i
     cluster.heal();
 
     sleep(60 * SECOND).await;
-    let sent = cluster.look(leader, |node| node.raft_node().snapshot_transfers().totals().bytes_sent).unwrap();
+    let sent =
+        cluster.look(leader, |node| node.raft_node().snapshot_transfers().totals().bytes_sent).unwrap();
     assert!((5_000_000..60_000_000).contains(&sent), "{sent} bytes were sent");
     assert_eq!(stale_key_on(&cluster, short, 200).await, None);
 

@@ -163,6 +163,8 @@ pub(super) struct CatchUp {
     setback_points: u32,
     /// The time between two writes to the slots. Zero unless their writers are slowed.
     write_interval: Duration,
+    /// The bytes of changes that were left in the journal after the last round.
+    backlog_bytes: u64,
     /// How many bytes of rows are exempt from the rate limit, because as many bytes of changes were sent. Rows that clients
     /// add ahead of the scan are sent twice, so without this the scan might never reach its end.
     credit_bytes: u64,
@@ -192,6 +194,14 @@ impl CatchUp {
             let interval = self.write_interval / 2;
             self.write_interval = if interval < WRITE_INTERVAL_MIN { Duration::ZERO } else { interval };
         }
+    }
+
+    /// Records what a round with `change_bytes` has left in the journal. Returns whether an earlier backlog is shrinking
+    /// quickly, in which case the round says nothing against the current writers.
+    pub(super) fn record_backlog(&mut self, backlog_bytes: u64, change_bytes: u64) -> bool {
+        let drained_bytes = self.backlog_bytes.saturating_sub(backlog_bytes);
+        self.backlog_bytes = backlog_bytes;
+        4 * drained_bytes > change_bytes
     }
 
     pub(super) fn write_interval(&self) -> Duration {
@@ -325,6 +335,16 @@ mod tests {
         }
         catch_up.count(Setback::Outrun);
         assert_eq!((catch_up.write_interval(), catch_up.setback_points), (WRITE_INTERVAL_MAX, 1));
+    }
+
+    #[test]
+    fn a_backlog_is_draining_if_more_than_a_quarter_of_a_round_goes_towards_it() {
+        let mut catch_up = CatchUp::default();
+        for (backlog_bytes, is_draining) in
+            [(900, false), (1_000, false), (900, false), (799, true), (0, true), (0, false)]
+        {
+            assert_eq!(catch_up.record_backlog(backlog_bytes, 400), is_draining, "{backlog_bytes} bytes");
+        }
     }
 
     #[test]

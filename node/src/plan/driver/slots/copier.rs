@@ -55,6 +55,8 @@ pub(super) struct Sent {
     pub(super) row_bytes: u64,
     /// Whether the target now has everything that the source had when the part was read.
     pub(super) is_complete: bool,
+    /// The bytes of changes that the journal had after this part.
+    pub(super) backlog_bytes: u64,
     /// The bytes of changes that the journal still holds although the target has applied them.
     pub(super) trimmable_bytes: u64,
 }
@@ -171,6 +173,7 @@ impl Copier<'_> {
             change_bytes,
             row_bytes: part.bytes.len() as u64 - change_bytes,
             is_complete: part.is_complete(),
+            backlog_bytes: part.journal.end - part.at.changes,
             trimmable_bytes: part.at.changes - part.journal.start,
         };
         if sent.is_complete && self.is_frozen(source) {

@@ -136,8 +136,7 @@ pub(super) enum VoterShortage {
     Lagging { group: u64, needed: usize, lagging: BTreeSet<u64> },
 }
 
-/// Waiting does not help. If the reason lies in certain slots, they stay and others move. Otherwise the resize or split is
-/// abandoned.
+/// Waiting does not help. The resize or split is abandoned, unless other slots can move instead.
 ///
 /// That is only possible until the plan has recorded the move. From then on the source may be frozen, so every error is
 /// retried.

@@ -75,6 +75,13 @@ struct Measurement {
     bytes: u64,
 }
 
+/// A round of an early copy that the target has applied.
+struct SentRound {
+    round: Round,
+    /// See [`CatchUp::record_backlog`].
+    is_draining: bool,
+}
+
 /// How the rows of the active move reach the target.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CopyMode {
@@ -251,15 +258,17 @@ impl Mover<'_> {
             self.preflight(view, moving).check_space(self.settings.move_bytes).await?;
             self.next_space_check = started_at + CHECK_VALID_FOR;
         }
-        self.pacer.set(self.node, view, moving, self.catch_up.write_interval()).await;
-        let Some(round) = self.send_round(view, moving, started_at).await? else {
+        let Some(sent) = self.send_round(view, moving, started_at).await? else {
+            self.pace_writers(view, moving).await;
             return Ok(());
         };
+        let SentRound { round, is_draining } = sent;
 
         let gate = self.catch_up.freeze_gate(hold);
         self.catch_up.ease_pace(&round, gate, max_frozen_bytes(&self.settings));
         match catch_up::next_step(&round, gate, max_frozen_bytes(&self.settings)) {
             NextStep::Continue => {}
+            NextStep::CountSetback if is_draining => {}
             NextStep::CountSetback => self.catch_up.count(Setback::Outrun),
             NextStep::AwaitRateLimit => {
                 // Changes are exempt from the limit, so come back for them even if it lasts longer.
@@ -277,10 +286,16 @@ impl Mover<'_> {
                 self.check_voters_of_copy(view, moving).await?;
                 self.preflight(view, moving).check_source_tables().await?;
                 tracing::info!(slots = %moving.slots(), from = moving.from, to = moving.to, "the copy of slots has caught up");
-                self.record_move(view, moving).await?;
+                return self.record_move(view, moving).await;
             }
         }
+        self.pace_writers(view, moving).await;
         Ok(())
+    }
+
+    /// Only a round that has succeeded renews the pace, so an outage of the target does not keep slowing the source.
+    async fn pace_writers(&mut self, view: &PlanView, moving: SlotMove) {
+        self.pacer.set(self.node, view, moving, self.catch_up.write_interval()).await;
     }
 
     /// Whether the writers of the slots that are being copied cannot be slowed any further.
@@ -299,7 +314,7 @@ impl Mover<'_> {
         view: &PlanView,
         moving: SlotMove,
         started_at: Timestamp,
-    ) -> Result<Option<Round>, StepError> {
+    ) -> Result<Option<SentRound>, StepError> {
         let sides = Sides::read(self.node, view, &moving).await;
         let source = sides.source?;
         let target = sides.target?;
@@ -329,7 +344,8 @@ impl Mover<'_> {
         let exempt_bytes = self.catch_up.spend_credit(&round, &self.settings);
         self.meter.add(exempt_bytes);
         self.charge_rows(started_at, sent.row_bytes - exempt_bytes);
-        Ok(Some(round))
+        let is_draining = self.catch_up.record_backlog(sent.backlog_bytes, sent.change_bytes);
+        Ok(Some(SentRound { round, is_draining }))
     }
 
     /// Checks the target's voters, and remembers the outcome for the next rounds.

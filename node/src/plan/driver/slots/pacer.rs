@@ -23,7 +23,7 @@ pub(super) struct Pacer {
 }
 
 impl Pacer {
-    /// Sets the time between two writes to the slots of `moving`. Zero lifts the limit. Call this in every round.
+    /// Sets the time between two writes to the slots of `moving`. Zero lifts the limit. Call this regularly to renew it.
     pub(super) async fn set(
         &mut self,
         node: &Replica,

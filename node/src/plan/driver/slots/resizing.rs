@@ -159,14 +159,12 @@ impl<'a> Resizer<'a> {
 
     async fn begin_move(&mut self, view: &PlanView, moves: &Moves, goal: Goal) -> Result<(), StepError> {
         let Some(wanted) = moves.next(&view.layout.slots) else {
-            let is_unreached = goal.slots_left(&view.layout.slots, &SlotSet::default()) > 0;
-            if let Some(reason) = self.left_behind.take()
-                && is_unreached
-            {
-                return self.give_up(view, reason.to_string()).await;
-            }
             tracing::info!(?goal, too_large = %moves.too_large, "all movable slots have moved");
-            return self.end_goal(view, None).await;
+            let is_unreached = goal.slots_left(&view.layout.slots, &SlotSet::default()) > 0;
+            let left_behind = if is_unreached { self.left_behind.as_ref() } else { None };
+            self.end_goal(view, left_behind.map(|reason| Obstacle::Other(reason.to_string()))).await?;
+            self.left_behind = None;
+            return Ok(());
         };
         check_all_groups_check_keys(view)?;
         check_ready(view, &wanted)?;
@@ -212,7 +210,7 @@ impl<'a> Resizer<'a> {
         match self.mover.copy_early(view, moving, hold).await {
             Ok(()) if self.mover.is_at_slowest_pace() => {
                 let reason = format!(
-                    "slots {} are so busy that their writes are slowed to one per second, until their copy catches up",
+                    "slots {} are written faster than they can be copied, even at the slowest pace for their clients",
                     moving.slots()
                 );
                 report_obstacle(self.node, view, Obstacle::Other(reason)).await;
@@ -225,8 +223,10 @@ impl<'a> Resizer<'a> {
                 self.cancel_copy(view, copy).await?;
                 Err(error)
             }
-            Err(StepError::GiveUp(reason @ (GiveUp::WritesOutrunCopy { .. } | GiveUp::RowTooLarge))) => {
-                self.schedule.record_abandoned_copy(now);
+            // A split has chosen these slots for their bytes, and the others may be empty.
+            Err(StepError::GiveUp(reason @ GiveUp::WritesOutrunCopy { .. }))
+                if matches!(moves.goal, Some(Goal::Groups(_))) =>
+            {
                 self.leave_behind(view, moving, reason).await
             }
             Err(StepError::GiveUp(reason)) => {
