@@ -76,11 +76,7 @@ pub(crate) enum Waiver {
     /// The first node of a cluster does not wait at once, because the others' calls may have come late.
     FirstNodeNotCalled,
 
-    // The workload spares the product, mostly because that does not throttle writers.
-    /// The clients stop so that the last resize can finish.
-    WritersStopped,
-    /// A write to a moving slot is not sent, so that its copy can catch up.
-    WriteToMoveWithheld,
+    // The workload spares the product.
     /// A client pauses before a retry, so that a slow cluster can empty its queue.
     RetryDelayed,
     /// A blackout flips no bits, because the balancer is swapping replicas.

@@ -15,7 +15,6 @@ use super::users::{self, User, Way};
 use super::{Scene, State, backups};
 use crate::application::Application;
 use crate::ask::ask;
-use crate::excuses::Waiver;
 use crate::faults::{heal_lines, leader, leader_among, note_full};
 use crate::meetings::{During, Event};
 use crate::replies::{addresses, disconnect};
@@ -24,7 +23,6 @@ use crate::{aims, windows};
 
 /// How long a fault waits for a move.
 const AIMED_WITHIN: Duration = Duration::from_secs(5);
-const WRITES_PER_MOVE: u32 = 6;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -109,9 +107,8 @@ async fn hold_after(scene: &Scene, step: Step, duration: Duration) -> Option<u64
     None
 }
 
-/// Writes to the keys of each move, so that early copies have changes to send. It stops before they must give up.
+/// Writes to the keys of each move, so that early copies have changes to send.
 pub(super) async fn follow_moves(scene: Scene) {
-    let (mut followed, mut writes) = (None, 0);
     loop {
         sleep(scene.millis(200, 600)).await;
         if !{ scene.book().is_quiet }
@@ -120,13 +117,8 @@ pub(super) async fn follow_moves(scene: Scene) {
         {
             let keys =
                 users::planned_keys().into_iter().filter(|key| slot_of(key.as_bytes()) == moving.first);
-            writes = if followed.replace(moving) == Some(moving) { writes + 1 } else { 1 };
             let Some(key) = scene.pick(keys) else { continue };
-            if writes <= WRITES_PER_MOVE {
-                users::write(&scene, Way::Node(scene.any_member()), &key).await.ok();
-            } else {
-                scene.waive(Waiver::WriteToMoveWithheld);
-            }
+            users::write(&scene, Way::Node(scene.any_member()), &key).await.ok();
         }
     }
 }

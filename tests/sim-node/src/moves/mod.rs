@@ -47,7 +47,6 @@ pub use self::scarcity::bulk::Bulk;
 pub use self::scarcity::run_with_scarcity;
 pub(crate) use self::settings::Moves;
 use self::settings::{Beginning, Ending};
-use crate::excuses::Waiver;
 use crate::faults::heal_lines;
 use crate::meetings::During;
 use crate::run::{Outcome, in_time, simulate};
@@ -63,9 +62,6 @@ type Checked = Result<(), String>;
 
 /// The operator waits this long after faults, so that an abandoned request cannot replace a later one.
 const ORDERS_ARRIVE_WITHIN: Duration = Duration::from_secs(5);
-
-/// In the last resize. A slow run sends only a few KB per second, so the writes to a large key can outrun its copy.
-const CLIENTS_STOP_AFTER: Duration = Duration::from_secs(200);
 
 /// Simulates one cluster whose groups are split and merged, on virtual time and on a tokio runtime of its own.
 ///
@@ -87,13 +83,8 @@ async fn play(scene: &Scene, options: &Options, rng: SmallRng, made: &mut BTreeS
 
     let ending = match scene.moves().ending {
         Ending::Intact => async {
-            let clients = async {
-                sleep(CLIENTS_STOP_AFTER).await;
-                scene.waive(Waiver::WritersStopped);
-                drop(running);
-                std::future::pending::<()>().await;
-            };
-            futures::future::select(operator::resize_to_the_end(scene).boxed(), clients.boxed()).await;
+            operator::resize_to_the_end(scene).await;
+            drop(running);
         }
         .boxed(),
         Ending::Restore => new_cluster::restore_during_a_resize(scene, running).boxed(),
