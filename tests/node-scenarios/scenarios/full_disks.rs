@@ -429,11 +429,14 @@ async fn after_a_call_without_room_the_state_is_opened_again_and_executes_each_c
 #[tokio::test(start_paused = true)]
 async fn a_state_that_does_not_fit_is_rarely_sent_again_and_arrives_once_there_is_space() {
     let cluster = filled(3, telling).await;
-    let leader = cluster.leader().await;
-    let short = follower(&cluster).await;
+    let short = 3;
     let disk = cluster.look(short, |node| node.status().disk).unwrap().unwrap();
     cluster.crash(short);
     fill(&cluster, 51..=200).await;
+    // Otherwise they could still send the purged entries from memory.
+    for id in [1, 2] {
+        cluster.restart(id).await.unwrap();
+    }
     cluster.machine(short).disk().set_capacity(Some(1 << 30));
     cluster.partition(&[short]);
     cluster.restart(short).await.unwrap();
@@ -443,9 +446,8 @@ async fn a_state_that_does_not_fit_is_rarely_sent_again_and_arrives_once_there_i
     cluster.heal();
 
     sleep(60 * SECOND).await;
-    let sent =
-        cluster.look(leader, |node| node.raft_node().snapshot_transfers().totals().bytes_sent).unwrap();
-    assert!((5_000_000..60_000_000).contains(&sent), "{sent} bytes were sent");
+    let totals = cluster.look(short, |node| node.raft_node().snapshot_transfers().totals()).unwrap();
+    assert!((4_000_000..40_000_000).contains(&totals.bytes_received), "{totals:?}");
     assert_eq!(stale_key_on(&cluster, short, 200).await, None);
 
     cluster.machine(short).disk().set_capacity(None);

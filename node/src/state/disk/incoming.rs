@@ -111,7 +111,9 @@ impl SnapshotSink for Sink {
     async fn finish(mut self: Box<Self>) -> Result<(), StorageError> {
         // If the thread has already stopped, its result says why.
         let _ = self.message_tx.send(Message::End).await;
-        self.wait_for_result().await
+        self.wait_for_result().await?;
+        // A database may write most of its data at the end. Failing here, and not in the installation, delays the next attempt.
+        self.check_space()
     }
 
     async fn abort(self: Box<Self>) {}
