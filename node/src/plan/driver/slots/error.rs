@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use openraft_client::SlotSet;
 use openraft_engine::ClusterVersion;
 
-use super::fit::MIB;
 use crate::base::sets::named;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,7 +86,7 @@ pub(super) enum Wait {
     #[error(
         "node {node} has no space for more data in group {group}: the move needs about {} MiB, and {} MiB are available. \
          Free some space on its disk",
-        .needed_bytes.div_ceil(MIB), .spare_bytes / MIB
+        .needed_bytes.div_ceil(1 << 20), .spare_bytes >> 20
     )]
     NoSpace { node: u64, group: u64, needed_bytes: u64, spare_bytes: u64 },
     #[error("the state of group {group} would exceed its limit: delete data, or raise the limit")]

@@ -29,7 +29,7 @@ use crate::plan::stored::view::PlanView;
 const GROWTH_FACTOR: u64 = 2;
 /// The rows also pass through the log, which is purged meanwhile. It is assumed to hold this many times the size of a move.
 const LOG_FACTOR: u64 = 8;
-pub(super) const MIB: u64 = 1 << 20;
+const MIB: u64 = 1 << 20;
 
 /// The disk space that a node needs to receive `row_bytes`. Accepting a resize and running it both use this.
 pub(super) fn disk_bytes(row_bytes: u64, settings: &GroupPlan) -> u64 {
