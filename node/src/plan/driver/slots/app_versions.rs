@@ -15,7 +15,6 @@ use crate::host::replica::Replica;
 use crate::plan::local::Planning;
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::view::PlanView;
-use crate::safeguards::app_version::AppVersion;
 
 /// This is short, because clients may be waiting for frozen slots.
 const INVENTORY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -75,9 +74,6 @@ async fn may_have_app_version(
     }
     if cluster_version >= ClusterVersion::SAFE_RECOVERY {
         return requests::has_version(node, view, group, version).await;
-    }
-    if AppVersion::on(&node.host).known() == 0 {
-        return Ok(false);
     }
     // Release 0.4.0 cannot answer that request.
     let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
