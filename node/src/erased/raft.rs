@@ -120,7 +120,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
         edit: PlanEdit,
         within: Duration,
     ) -> Result<LogId<u64>, Outcome>;
-    async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges>;
+    async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges<u64>>;
     async fn release_hold(&self) -> Result<bool, Fatal>;
 
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal>;
@@ -320,7 +320,7 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         Raft::propose_decision(self, term, membership, edit, within).await.map_err(not_written)
     }
 
-    async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges> {
+    async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges<u64>> {
         Raft::plan_changes(self, indexes).await
     }
 

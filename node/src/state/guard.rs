@@ -215,11 +215,16 @@ impl CommandGuard {
     }
 
     async fn record_failure(&self, failure: &CommandFailure, membership: &Membership<u64, BasicNode>) {
-        let mut voters = BTreeMap::new();
+        let mut voters = BTreeSet::new();
         for (id, member) in membership.nodes() {
             if membership.is_voter(id) {
-                voters.insert(*id, member.store_id);
+                voters.insert((*id, member.store_id));
             }
+        }
+        // A leader serves until its own removal is committed. Its store is no longer known.
+        let proposer = failure.log_id.leader_id.node_id;
+        if !membership.is_voter(&proposer) {
+            voters.insert((proposer, StoreId::default()));
         }
         let summary = Failure {
             command: shortened(&failure.command, RECORDED_CHARS),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_adapters::{Entry, LogIdOf, PlanEdit, RaftLogReader, RaftTypeConfig};
-use openraft_engine::RaftEntry;
+use openraft_engine::{RaftEntry, Replica};
 use tokio::sync::oneshot;
 
 use super::Raft;
@@ -18,12 +18,14 @@ use crate::inbox::write_caller::WriteCaller;
 /// How many bytes of entries are read at once.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The changes of the plan in some consecutive entries.
+/// The changes of the plan, and of the members, in some consecutive entries.
 #[doc(hidden)]
 #[derive(Debug)]
-pub struct PlanChanges {
+pub struct PlanChanges<NID> {
     /// In the order of the log.
     pub changes: Vec<Bytes>,
+    /// The voters of all memberships among those entries.
+    pub voters: Vec<Replica<NID>>,
     /// The index after the last entry that was read.
     pub next_index: u64,
 }
@@ -51,9 +53,18 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 
     /// Reads the first of the entries at `indexes`, which must be durable. `None` if the log cannot be read.
-    pub async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges> {
+    pub async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges<C::NodeId>> {
         let entries = self.shared.log.upgrade()?.read(indexes, READ_BYTES).await.ok()?;
         let changes = entries.iter().filter_map(|entry| entry.plan_change().cloned()).collect();
-        Some(PlanChanges { changes, next_index: entries.end_index()? })
+        let mut voters = Vec::new();
+        for run in entries.runs() {
+            let Some(membership) = run.membership() else { continue };
+            for (id, member) in membership.nodes() {
+                if membership.is_voter(id) {
+                    voters.push(Replica { node_id: *id, store_id: member.store_id });
+                }
+            }
+        }
+        Some(PlanChanges { changes, voters, next_index: entries.end_index()? })
     }
 }

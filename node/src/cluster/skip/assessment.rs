@@ -151,24 +151,26 @@ impl Facts<'_> {
 
     /// Why the skip needs the operator to accept a loss, if it does.
     fn loss_warning(&self) -> Option<String> {
-        let replaying = self.awaiting_consent();
-        if !replaying.is_empty() {
-            return Some(replay_warning(&named("node", &replaying)));
+        let departed = self.departed_voters();
+        if !departed.is_empty() {
+            // This comes first, because it does not depend on the builds that are running now.
+            return Some(format!(
+                "The voters no longer include {}, which may have applied and acknowledged the command. If another build ran \
+                 there, or an earlier one anywhere, deploy that one. To skip the command anyway, add --accept-loss",
+                named("node", &departed)
+            ));
         }
+        let replaying = self.awaiting_consent();
+        if replaying.is_empty() { None } else { Some(replay_warning(&named("node", &replaying))) }
+    }
+
+    fn departed_voters(&self) -> BTreeSet<u64> {
         // The operator has already accepted the losses of a recovery.
         let is_recovery = recovery_source(self.reports, self.log_id).is_some();
         if is_recovery || self.positions.values().any(|position| *position == Position::Skipped) {
-            return None;
+            return BTreeSet::new();
         }
-        let departed = departed_voters(&self.members, self.reports, self.log_id);
-        if departed.is_empty() {
-            return None;
-        }
-        Some(format!(
-            "The voters no longer include {}, which may have applied and acknowledged the command. If another build ran \
-             there, deploy that one. To skip the command anyway, add --accept-loss",
-            named("node", &departed)
-        ))
+        departed_voters(&self.members, self.reports, self.log_id)
     }
 
     /// The replicas that will not agree unless the operator accepts a loss.

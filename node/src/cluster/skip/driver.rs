@@ -36,7 +36,7 @@ pub(crate) fn start_skipping(node: &Replica) {
 
 struct Driver {
     node: Replica,
-    /// For each held group: its command, and the index before which its log has no decision about it.
+    /// For each held group: its command, and [how far](Self::searched_end) its log was searched.
     searched: BTreeMap<u64, (Subject, u64)>,
     restarted_at: BTreeMap<u64, Timestamp>,
 }
@@ -163,24 +163,31 @@ impl Driver {
         self.commands().advance(subject, stage).await
     }
 
-    /// The first decision about `subject` among the committed entries.
+    /// The index before which the log has no decision about `subject`, and all voters are in the record.
+    fn searched_end(&self, subject: Subject) -> u64 {
+        match self.searched.get(&subject.group) {
+            Some((searched, end)) if *searched == subject => *end,
+            _ => subject.log_id.index + 1,
+        }
+    }
+
+    /// The first decision about `subject` among the committed entries. On the way, this records who has been a voter.
     async fn search_log(
         &mut self,
         replica: &Replica,
         metrics: &Metrics,
         subject: Subject,
     ) -> Option<Decision> {
-        let mut next = match self.searched.get(&subject.group) {
-            Some((searched, next)) if *searched == subject => *next,
-            _ => subject.log_id.index + 1,
-        };
+        let mut next = self.searched_end(subject);
         let end = metrics.committed.next_index().min(metrics.flushed.next_index());
         while next < end {
-            let PlanChanges { changes, next_index } = replica.raft.plan_changes(next..end).await?;
+            let PlanChanges { changes, voters, next_index } = replica.raft.plan_changes(next..end).await?;
             let mut decisions = changes.iter().filter_map(|change| Decision::in_change(change));
             if let Some(decision) = decisions.find(|decision| decision.log_id() == subject.log_id) {
                 return Some(decision);
             }
+            // The next round tries again.
+            self.commands().add_voters(subject, &voters).await.ok()?;
             next = next_index;
             self.searched.insert(subject.group, (subject, next));
         }
@@ -202,9 +209,12 @@ impl Driver {
         if !is_settled || metrics.membership.membership.version() < ClusterVersion::VERSIONED_APPLY {
             return;
         }
-        let lacks_consent = !departed_voters(&members, &reports, subject.log_id).is_empty();
+        // This node's own report has the voters that it has found in its log.
+        let knows_all_voters =
+            self.searched_end(subject) >= metrics.last_log.next_index() && reports.contains_key(&metrics.id);
+        let may_skip = knows_all_voters && departed_voters(&members, &reports, subject.log_id).is_empty();
         match decide(subject.log_id, positions.into_values()) {
-            Some(skip @ Decision::Skip(_)) if metrics.leads() && !lacks_consent => {
+            Some(skip @ Decision::Skip(_)) if metrics.leads() && may_skip => {
                 let term = metrics.vote.term;
                 let proposing =
                     replica.raft.propose_decision(term, members.log_id, skip.edit(), PROPOSAL_TIMEOUT);

@@ -139,27 +139,19 @@ pub(super) fn positions(members: &Members, reports: &Reports, log_id: LogId<u64>
 }
 
 /// The nodes that may have acknowledged the command, but that a skip no longer asks. Empty once an operator has accepted that
-/// loss.
-///
-/// Any voter at that entry may have led the group. So may its proposer, which serves until its own removal is committed.
+/// loss. Only the reports of `members` count, because the leader sees no others.
 pub(super) fn departed_voters(members: &Members, reports: &Reports, log_id: LogId<u64>) -> BTreeSet<u64> {
-    let records: Vec<&Record> = reports.values().filter_map(|report| report.record_at(log_id)).collect();
     let mut departed = BTreeSet::new();
-    let Some(failure) = records.iter().find_map(|record| record.failure.as_ref()) else { return departed };
-    if records.iter().any(|record| record.accepts_loss) {
-        return departed;
-    }
-    for (id, store_id) in &failure.voters {
-        let still_votes = members.voters.contains(id) && members.nodes[id].0 == *store_id;
-        let has_never_run =
-            records.iter().any(|record| record.subject.store_id == *store_id && record.has_never_run());
-        if !still_votes && !has_never_run {
-            departed.insert(*id);
+    for record in members.nodes.keys().filter_map(|id| reports.get(id)?.record_at(log_id)) {
+        if record.accepts_loss {
+            return BTreeSet::new();
         }
-    }
-    let proposer = log_id.leader_id.node_id;
-    if !failure.voters.contains_key(&proposer) {
-        departed.insert(proposer);
+        for (id, store_id) in record.failure.iter().flat_map(|failure| &failure.voters) {
+            let still_votes = members.voters.contains(id) && members.nodes[id].0 == *store_id;
+            if !still_votes {
+                departed.insert(*id);
+            }
+        }
     }
     departed
 }
@@ -251,42 +243,48 @@ pub(super) async fn gather(
 
 #[cfg(test)]
 mod tests {
+    use openraft_engine::LeaderId;
+
     use super::*;
     use crate::safeguards::failed_commands::record::Failure;
 
-    /// The departed voters of a command that `proposer` gave to voters 1 to 3, whose stores had their ids as numbers. The
-    /// replicas in `failed` have never run it, and the group now has the `voters`. Both are node ids with their stores.
-    fn departed(proposer: u64, failed: &[(u64, u128)], voters: &[(u64, u128)]) -> Vec<u64> {
-        let log_id = LogId::new(1, proposer, 5);
+    const LOG_ID: LogId<u64> = LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index: 5 };
+
+    /// The report of a replica that has failed, and knows of these former voters. Each store has its node's id as its number.
+    fn report(voters: &[u64], accepts_loss: bool) -> Report {
         let failure = Failure {
             command: String::new(),
             cause: String::new(),
             cluster_version: ClusterVersion::NEWEST,
-            voters: (1..=3).map(|id| (id, StoreId(id.into()))).collect(),
+            voters: voters.iter().map(|&id| (id, StoreId(id.into()))).collect(),
             may_have_run: false,
         };
-        let mut reports = Reports::new();
-        for &(id, store) in failed {
-            let subject = Subject { group: 1, store_id: StoreId(store), log_id };
-            let record =
-                Record { subject, stage: Stage::Failed, failure: Some(failure.clone()), accepts_loss: false };
-            reports.insert(id, Report { records: vec![record], ..Report::default() });
-        }
+        let subject = Subject { group: 1, store_id: StoreId::default(), log_id: LOG_ID };
+        let record = Record { subject, stage: Stage::Failed, failure: Some(failure), accepts_loss };
+        Report { records: vec![record], ..Report::default() }
+    }
+
+    /// `voters` has the id and the store of each current voter.
+    fn departed(reports: &Reports, voters: &[(u64, u128)]) -> Vec<u64> {
         let nodes: BTreeMap<_, _> =
             voters.iter().map(|&(id, store)| (id, (StoreId(store), String::new()))).collect();
         let members = Members { log_id: None, voters: nodes.keys().copied().collect(), nodes };
-        departed_voters(&members, &reports, log_id).into_iter().collect()
+        departed_voters(&members, reports, LOG_ID).into_iter().collect()
     }
 
     #[test]
-    fn a_replica_that_has_left_needs_consent_unless_it_has_never_run_the_command() {
+    fn a_voter_that_has_left_or_has_a_new_store_needs_consent() {
         let all = [(1, 1), (2, 2), (3, 3)];
-        let two = [(1, 1), (2, 2)];
-        let replaced = [(1, 1), (2, 2), (3, 33)];
-        assert!(departed(1, &two, &all).is_empty());
-        assert_eq!(departed(1, &two, &two), [3]);
-        assert!(departed(1, &all, &two).is_empty(), "it has failed too");
-        assert_eq!(departed(3, &replaced, &replaced), [3], "its new store says nothing about the old one");
-        assert_eq!(departed(4, &all, &all), [4], "the leader had removed itself before the command");
+        let mut reports = Reports::from([(1, report(&[1, 2, 3], false))]);
+        assert!(departed(&reports, &all).is_empty());
+        assert_eq!(departed(&reports, &[(1, 1), (2, 2)]), [3]);
+        assert_eq!(departed(&reports, &[(1, 1), (2, 2), (3, 33)]), [3]);
+
+        reports.insert(2, report(&[1, 2, 3, 4], false));
+        assert_eq!(departed(&reports, &all), [4], "it became a voter after the command");
+        reports.insert(4, report(&[], true));
+        assert_eq!(departed(&reports, &all), [4], "the leader would not see this consent");
+        reports.insert(3, report(&[], true));
+        assert!(departed(&reports, &all).is_empty());
     }
 }

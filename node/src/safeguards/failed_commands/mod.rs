@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use openraft_adapters::PlanTable;
-use openraft_engine::{LogId, StoreId};
+use openraft_engine::{LogId, Replica, StoreId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -163,6 +163,18 @@ impl FailedCommands {
             Some(record)
         });
         requesting.await
+    }
+
+    /// Durably adds `voters` to those that may have acknowledged the command of `subject`.
+    pub(crate) async fn add_voters(&self, subject: Subject, voters: &[Replica<u64>]) -> io::Result<()> {
+        let adding = self.change(subject, |old| {
+            let mut record = old?;
+            if let Some(failure) = &mut record.failure {
+                failure.voters.extend(voters.iter().map(|voter| (voter.node_id, voter.store_id)));
+            }
+            Some(record)
+        });
+        adding.await
     }
 
     /// Durably moves the record of `subject` to `stage`, if it exists.

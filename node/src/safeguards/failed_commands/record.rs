@@ -1,6 +1,6 @@
 //! `Record`: how far one replica has come with one failed command, and the files that keep it. All calls block.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -51,9 +51,10 @@ pub(crate) struct Failure {
     pub(crate) cause: String,
     /// The group's cluster version at that entry.
     pub(crate) cluster_version: ClusterVersion,
-    /// The store of each voter at that entry.
+    /// The id and store of every replica that may have led the group with this command committed: its proposer, the voters at
+    /// its entry, and any later voters that this replica has found in its log while holding.
     #[serde(default)]
-    pub(crate) voters: BTreeMap<u64, StoreId>,
+    pub(crate) voters: BTreeSet<(u64, StoreId)>,
     /// Whether the replica first failed on it in a replay. An earlier build may then have applied and acknowledged it.
     pub(crate) may_have_run: bool,
 }

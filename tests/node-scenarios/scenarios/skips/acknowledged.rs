@@ -2,7 +2,7 @@
 
 use openraft_adapters::simulation::sleep;
 use openraft_node::recovery::{SkipError, SkipRequest, SkipState, failed_command_in, skip_command_in};
-use openraft_node::{App, Consistency, GroupPlan, Node, TestCluster};
+use openraft_node::{App, Consistency, GroupPlan, MembershipChange, Node, TestCluster};
 
 use super::fragile::{Append, FAILS, Fragile, InMemory, InTables};
 use super::site::{Site, eventually};
@@ -145,4 +145,36 @@ async fn a_command_that_a_removed_leader_has_acknowledged_is_skipped_only_if_the
     assert!(refusal(site.request(1, log_id).await).contains("no longer include node 3"));
     site.skip(1, SkipRequest::accepting_loss(log_id)).await;
     site.expect_on(1..=2, &[1]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_comes_and_goes_during_a_skip_needs_consent_too() {
+    let site = Site::<InTables>::unsharded(1).await;
+    site.cluster.join(4).await.unwrap();
+    site.expect_on([4], &[1]).await;
+    let absent = site.leader().await % 3 + 1;
+    let present = absent % 3 + 1;
+    site.cluster.crash(absent);
+    site.poison(Append::One(FAILS)).await;
+    let request_everywhere = async |ids: &[u64]| {
+        for _ in 0..20 {
+            for id in ids {
+                site.skip_if_stopped(*id).await;
+            }
+            sleep(SECOND).await;
+        }
+    };
+    request_everywhere(&[present, present % 3 + 1, 4]).await;
+
+    for change in [MembershipChange::AddVoters([4].into()), MembershipChange::RemoveVoters([4].into())] {
+        let change = async move |node: Node<InTables>| node.raft_node().force_change_members(change).await;
+        site.cluster.on(present, change).await.unwrap().unwrap();
+    }
+    site.cluster.launch(absent);
+    request_everywhere(&[absent]).await;
+
+    let found = site.preview(present).await;
+    assert!(found.may_be_acknowledged && found.detail.contains("no longer include node 4"), "{found:?}");
+    site.skip(present, SkipRequest::accepting_loss(found.log_id)).await;
+    site.expect_on(1..=3, &[1]).await;
 }
