@@ -35,7 +35,7 @@ pub(crate) async fn allow_deletions(options: AllowDeletionsOptions) -> Result<()
         eprintln!("warning: node {id} did not respond, so nothing has changed in the groups that it leads");
     }
     let text = match answer.seconds {
-        0 => "ok, full disks refuse deletions again\n".to_owned(),
+        0 => "ok, the permit for deletions has ended\n".to_owned(),
         seconds => format!("ok, deletions are allowed for {seconds} seconds\n"),
     };
     options.output.show(&answer, text)

@@ -43,7 +43,9 @@ pub(crate) async fn raise_app_version(options: RaiseOptions) -> Result<(), Failu
     let answered = options.cluster.client()?.call(&call, Repeat::Freely).await;
     let answered = answered.map_err(|error| error.of_an_earlier_release("raise the application version"))?;
     let answer: serde_json::Value = answered.json("the version was raised")?;
-    options.output.show(&answer, format!("ok, the application version is {}\n", answer["app_version"]))
+    let version = &answer["app_version"];
+    let note = if *version == 0 { ": no member that responds supports a higher one" } else { "" };
+    options.output.show(&answer, format!("ok, the application version is {version}{note}\n"))
 }
 
 /// Asks every endpoint to take a snapshot.

@@ -493,6 +493,6 @@ fn phase_after_failed_start<C: RaftTypeConfig>(
 /// Logs that a replica has failed, and returns the cause as text.
 fn log_failure(group: u64, cause: impl ToString) -> String {
     let reason = cause.to_string();
-    tracing::error!(group, reason, "a replica has failed; the other replicas are not affected");
+    tracing::error!(group, reason, "a replica has failed; the node's other groups are not affected");
     reason
 }

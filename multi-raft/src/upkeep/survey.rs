@@ -60,7 +60,7 @@ impl<C: RaftTypeConfig> Survey<C> {
         if let Some(cause) = failure(metrics.fatal.clone())
             && !running.failure_is_logged.swap(true, Ordering::Relaxed)
         {
-            tracing::error!(group, %cause, "a replica has failed; the other replicas are not affected");
+            tracing::error!(group, %cause, "a replica has failed; the node's other groups are not affected");
         }
         let membership = &metrics.membership.membership;
         let members = membership.nodes();
