@@ -97,7 +97,7 @@ pub use error::{
     TransferError, WriteError, WriteLimit,
 };
 #[doc(hidden)]
-pub use handle::holds::PlanChanges;
+pub use handle::holds::{Participant, PlanChanges};
 #[doc(hidden)]
 pub use handle::screen::Objection;
 pub use handle::trigger::Trigger;

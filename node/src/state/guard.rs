@@ -14,7 +14,7 @@ use openraft_adapters::{
     StorageError, codec, panic_text,
 };
 use openraft_client::Protocol;
-use openraft_core::Fatal;
+use openraft_core::{Fatal, Participant};
 use openraft_engine::{BasicNode, LeaderId, LogId, Membership, StoreId};
 use serde::Serialize;
 
@@ -221,18 +221,14 @@ impl CommandGuard {
                 voters.insert((*id, member.store_id));
             }
         }
-        // A leader serves until its own removal is committed. Its store is no longer known.
-        let proposer = failure.log_id.leader_id.node_id;
-        if !membership.is_voter(&proposer) {
-            voters.insert((proposer, StoreId::default()));
-        }
-        let summary = Failure {
+        let mut summary = Failure {
             command: shortened(&failure.command, RECORDED_CHARS),
             cause: shortened(&failure.cause, RECORDED_CHARS),
             cluster_version: membership.version(),
             voters,
             may_have_run: self.may_have_run(failure.log_id),
         };
+        summary.add_participant(Participant::Leader(failure.log_id.leader_id.node_id));
         self.commands.record_failure(self.subject(failure.log_id), summary).await;
     }
 

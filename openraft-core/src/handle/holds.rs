@@ -18,16 +18,25 @@ use crate::inbox::write_caller::WriteCaller;
 /// How many bytes of entries are read at once.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The changes of the plan, and of the members, in some consecutive entries.
+/// The changes of the plan in some consecutive entries, and who took part in them.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct PlanChanges<NID> {
     /// In the order of the log.
     pub changes: Vec<Bytes>,
-    /// The voters of all memberships among those entries.
-    pub voters: Vec<Replica<NID>>,
+    /// Who has proposed those entries, and the voters of their memberships, in the order of the log.
+    pub participants: Vec<Participant<NID>>,
     /// The index after the last entry that was read.
     pub next_index: u64,
+}
+
+/// A node that has led a group, or could have.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum Participant<NID> {
+    /// It need not be a voter: a node can lead until its removal is committed.
+    Leader(NID),
+    Voter(Replica<NID>),
 }
 
 #[doc(hidden)]
@@ -56,15 +65,17 @@ impl<C: RaftTypeConfig> Raft<C> {
     pub async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges<C::NodeId>> {
         let entries = self.shared.log.upgrade()?.read(indexes, READ_BYTES).await.ok()?;
         let changes = entries.iter().filter_map(|entry| entry.plan_change().cloned()).collect();
-        let mut voters = Vec::new();
+        let mut participants = Vec::new();
         for run in entries.runs() {
+            participants.push(Participant::Leader(run.log_id().leader_id.node_id));
             let Some(membership) = run.membership() else { continue };
             for (id, member) in membership.nodes() {
                 if membership.is_voter(id) {
-                    voters.push(Replica { node_id: *id, store_id: member.store_id });
+                    participants
+                        .push(Participant::Voter(Replica { node_id: *id, store_id: member.store_id }));
                 }
             }
         }
-        Some(PlanChanges { changes, voters, next_index: entries.end_index()? })
+        Some(PlanChanges { changes, participants, next_index: entries.end_index()? })
     }
 }

@@ -181,13 +181,16 @@ impl Driver {
         let mut next = self.searched_end(subject);
         let end = metrics.committed.next_index().min(metrics.flushed.next_index());
         while next < end {
-            let PlanChanges { changes, voters, next_index } = replica.raft.plan_changes(next..end).await?;
+            let PlanChanges { changes, participants, next_index } =
+                replica.raft.plan_changes(next..end).await?;
             let mut decisions = changes.iter().filter_map(|change| Decision::in_change(change));
             if let Some(decision) = decisions.find(|decision| decision.log_id() == subject.log_id) {
                 return Some(decision);
             }
+            let added = self.commands().add_participants(subject, &participants).await;
+            self.commands().note_agreement(subject, added.as_ref().err());
             // The next round tries again.
-            self.commands().add_voters(subject, &voters).await.ok()?;
+            added.ok()?;
             next = next_index;
             self.searched.insert(subject.group, (subject, next));
         }

@@ -16,7 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use openraft_adapters::PlanTable;
-use openraft_engine::{LogId, Replica, StoreId};
+use openraft_core::Participant;
+use openraft_engine::{LogId, StoreId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -165,12 +166,18 @@ impl FailedCommands {
         requesting.await
     }
 
-    /// Durably adds `voters` to those that may have acknowledged the command of `subject`.
-    pub(crate) async fn add_voters(&self, subject: Subject, voters: &[Replica<u64>]) -> io::Result<()> {
+    /// Durably adds `participants` to those that may have acknowledged the command of `subject`.
+    pub(crate) async fn add_participants(
+        &self,
+        subject: Subject,
+        participants: &[Participant<u64>],
+    ) -> io::Result<()> {
         let adding = self.change(subject, |old| {
             let mut record = old?;
             if let Some(failure) = &mut record.failure {
-                failure.voters.extend(voters.iter().map(|voter| (voter.node_id, voter.store_id)));
+                for participant in participants {
+                    failure.add_participant(*participant);
+                }
             }
             Some(record)
         });

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_adapters::system::data_dir::{SET_ASIDE, inherit_owner};
 use openraft_adapters::system::fs::{self, File, Open};
+use openraft_core::Participant;
 use openraft_engine::{ClusterVersion, LogId, StoreId};
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +53,7 @@ pub(crate) struct Failure {
     /// The group's cluster version at that entry.
     pub(crate) cluster_version: ClusterVersion,
     /// The id and store of every replica that may have led the group with this command committed: its proposer, the voters at
-    /// its entry, and any later voters that this replica has found in its log while holding.
+    /// its entry, and any later voters and leaders that this replica has found in its log while holding.
     #[serde(default)]
     pub(crate) voters: BTreeSet<(u64, StoreId)>,
     /// Whether the replica first failed on it in a replay. An earlier build may then have applied and acknowledged it.
@@ -74,6 +75,22 @@ pub(crate) struct Record {
 pub(crate) struct OfflineRequest {
     pub(crate) subject: Subject,
     pub(crate) accepts_loss: bool,
+}
+
+impl Failure {
+    /// Call this in the order of the log.
+    pub(crate) fn add_participant(&mut self, participant: Participant<u64>) {
+        match participant {
+            Participant::Voter(voter) => {
+                self.voters.insert((voter.node_id, voter.store_id));
+            }
+            Participant::Leader(leader) if self.voters.iter().any(|(id, _)| *id == leader) => {}
+            // Its store is no longer known. No member has the default one, so it counts as departed.
+            Participant::Leader(leader) => {
+                self.voters.insert((leader, StoreId::default()));
+            }
+        }
+    }
 }
 
 impl Record {
@@ -185,4 +202,28 @@ pub(super) fn save_command(dir: &Path, subject: Subject, saved: &SavedCommand) -
     file.sync_all()?;
     fs::sync_dir(dir)?;
     Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_engine::Replica;
+
+    use super::*;
+
+    #[test]
+    fn a_leader_that_is_not_a_voter_is_recorded_without_a_store() {
+        let mut failure = Failure {
+            command: String::new(),
+            cause: String::new(),
+            cluster_version: ClusterVersion::NEWEST,
+            voters: BTreeSet::from([(1, StoreId(1))]),
+            may_have_run: false,
+        };
+        let rejoined = Participant::Voter(Replica { node_id: 3, store_id: StoreId(33) });
+        for participant in [Participant::Leader(1), Participant::Leader(3), rejoined, Participant::Leader(3)]
+        {
+            failure.add_participant(participant);
+        }
+        assert_eq!(failure.voters, [(1, StoreId(1)), (3, StoreId::default()), (3, StoreId(33))].into());
+    }
 }
