@@ -2,12 +2,13 @@
 
 #![allow(clippy::disallowed_methods)] // Callers of the stories, not tasks of a node.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use maplit::{btreemap, btreeset};
 use openraft_adapters::Env;
 use openraft_adapters::memory::{Fate, MessageKind, Transit};
-use openraft_core::{ChangeMembershipError, Config, Raft, ServerState, WriteError};
+use openraft_core::{ChangeMembershipError, Config, Participant, Raft, ServerState, WriteError};
 use openraft_engine::{
     BasicNode, ChangePrecondition, ChangeRefused, InvalidChange, MembershipChange, NewNode, Replica, StoreId,
 };
@@ -65,6 +66,42 @@ async fn the_metrics_show_a_change_as_committed_when_its_caller_is_answered() {
         let changed = leader.change_membership(admit(replica(id), false)).await.expect("admitted");
         assert_eq!(leader.metrics().borrow().committed, Some(changed));
     }
+}
+
+async fn participants(raft: &Raft<Names>, mut indexes: Range<u64>) -> Vec<String> {
+    let mut names = Vec::new();
+    while !indexes.is_empty() {
+        let read = raft.plan_changes(indexes.clone()).await.expect("the entries are in the log");
+        for participant in read.participants {
+            let name = match participant {
+                Participant::Leader(id) => format!("leader {id}"),
+                Participant::Voter(voter) => format!("voter {}", voter.node_id),
+            };
+            names.push(name);
+        }
+        indexes.start = read.next_index;
+    }
+    names.dedup();
+    names
+}
+
+/// A skip relies on this to find every node that may have acknowledged its command.
+#[tokio::test(start_paused = true)]
+async fn the_log_names_each_leader_before_the_voters_that_it_proposed() {
+    let cluster = Cluster::start(3, config()).await;
+    cluster.raft(cluster.leader().await).transfer_leader(Some(1)).await.expect("node 1 takes over");
+    cluster.raft(1).wait(Some(Duration::from_secs(60))).state(ServerState::Leader).await.expect("it leads");
+    let first = write(&cluster, 1, "first").await;
+    cluster.raft(1).transfer_leader(Some(2)).await.expect("node 2 takes over");
+    let leader = cluster.raft(2);
+    leader.wait(Some(Duration::from_secs(60))).state(ServerState::Leader).await.expect("it leads");
+    let change = leader.change_membership(admit(replica(4), false)).await.expect("admitted");
+    let end = change.index + 1;
+
+    let since_the_write = participants(leader, first..end).await;
+    assert_eq!(since_the_write, ["leader 1", "leader 2", "voter 1", "voter 2", "voter 3"]);
+    let of_the_change = participants(leader, change.index..end).await;
+    assert_eq!(of_the_change, ["leader 2", "voter 1", "voter 2", "voter 3"]);
 }
 
 /// Callers must be woken in a fixed order, so that simulations are reproducible.
