@@ -186,9 +186,12 @@ async fn every_machine_is_replaced_by_join_drain_and_remove() {
             assert!(cluster.world().age() < 600 * SECOND, "the drain does not end");
             sleep(SECOND).await;
         }
-        assert_eq!(
-            cluster.look(old, |node| node.groups().list().iter().all(|info| info.role == "removed")),
-            Ok(true)
+        let replicas = cluster.look(old, |node| node.groups().list()).unwrap();
+        // A removed replica stops just before it is deleted.
+        let is_leaving = |role: &str| ["removed", "stopped", "changing"].contains(&role);
+        assert!(
+            replicas.iter().all(|info| is_leaving(&info.role) && !info.voters.contains(&old)),
+            "{replicas:?}"
         );
         remove().await.unwrap();
         cluster.crash(old);
