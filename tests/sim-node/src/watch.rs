@@ -137,7 +137,7 @@ fn check_reach<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A
     seen.applied = before.max(metrics.applied.map(|applied| applied.index)).map(|index| (replica, index));
 }
 
-/// Only damage may cost a replica its state on disk, and states never differ unless one is spoilt.
+/// Only damage or a lack of space may cost a replica its state on disk, and states never differ unless one is spoilt.
 fn check_loss<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>, seen: &mut Seen) {
     if scene.book().has_spoilt_state {
         return scene.waive_for_the_run(Waiver::ChecksOffAfterDivergence);
@@ -149,6 +149,11 @@ fn check_loss<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>
     }
     let loss = scene.cluster.look(id, |node| node.group(group)?.raft().state_loss()).ok().flatten();
     match (&loss, seen.has_lost_state) {
+        (Some(_), false) if has_dropped_state(scene, id, group) => {
+            scene.tell(format_args!("node {id} has dropped its state of the group {group}"));
+            check_drops_are_a_minority(scene, group, metrics);
+        }
+        (Some(_), true) if has_dropped_state(scene, id, group) => {}
         (Some(cause), _) if !scene.is_damaged(id) => {
             scene.fail(format!("node {id} has lost its state of the group {group} without a fault: {cause}"));
         }
@@ -163,6 +168,22 @@ fn check_loss<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>
         let has_duplicate = scene.book().twin.is_some();
         let what = format!("node {id} reports that its state of the group {group} differs: {mismatch:?}");
         scene.fail_or_waive(has_duplicate, Waiver::MismatchBesideDuplicate, what);
+    }
+}
+
+fn has_dropped_state<A: Application>(scene: &Scene<A>, id: u64, group: u64) -> bool {
+    let loss = scene.cluster.look(id, |node| node.group(group)?.raft().state_loss()).ok().flatten();
+    loss.is_some_and(|cause| cause.to_string().contains("dropped to make space"))
+}
+
+fn check_drops_are_a_minority<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>) {
+    for voters in metrics.membership.membership.voters() {
+        let dropped: Vec<_> = voters.iter().filter(|id| has_dropped_state(scene, **id, group)).collect();
+        if voters.len() - dropped.len() <= voters.len() / 2 {
+            scene.fail(format!(
+                "of the voters {voters:?} of the group {group}, {dropped:?} have dropped their states"
+            ));
+        }
     }
 }
 
