@@ -180,6 +180,11 @@ impl<C: RaftTypeConfig> ReplicationHandle<C> {
         self.signals.snapshot_wanted.store(true, Ordering::Relaxed);
     }
 
+    /// Sets whether the follower gets only heartbeats, from the next update on: see `Sender::withhold`.
+    pub fn withhold(&self, is_withheld: bool) {
+        self.signals.is_withheld.store(is_withheld, Ordering::Relaxed);
+    }
+
     /// If the follower is unreachable, cuts the backoff of the task and of its network short at the next update.
     pub fn retry_soon(&self) {
         self.signals.retry_wanted.store(true, Ordering::Relaxed);

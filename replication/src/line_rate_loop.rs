@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -297,6 +298,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
         }
         let LeaderUpdate { last, committed, position, heartbeat, state_hash, .. } = update;
         let promise = self.signals.promise();
+        self.sender.withhold(self.signals.is_withheld.load(Ordering::Relaxed));
         if take_flag(&self.signals.snapshot_wanted) {
             self.sender.on_snapshot_wanted();
         }

@@ -11,6 +11,8 @@ pub(crate) struct Signals {
     promise: AtomicU64,
     /// Whether to send a snapshot although the log has all entries that the follower needs.
     pub(crate) snapshot_wanted: AtomicBool,
+    /// Whether the follower gets only heartbeats.
+    pub(crate) is_withheld: AtomicBool,
     /// Whether to retry soon if the follower is unreachable.
     pub(crate) retry_wanted: AtomicBool,
     /// Whether the connection has taken, or the follower has stored, more of the snapshot since the last report.

@@ -173,6 +173,17 @@ pub trait DurableState: Send + Sync + 'static {
         }
     }
 
+    /// Whether the state is lost only because it was dropped on purpose, to make space for its replacement. Default: `false`.
+    fn is_dropped(&self) -> bool {
+        false
+    }
+
+    /// Whether the replacement for a dropped state is arriving. The core fetches no other meanwhile, because the disk has
+    /// space for only one. Default: `false`.
+    fn is_receiving_replacement(&self) -> bool {
+        false
+    }
+
     /// From now on, calls `notify` after each new fault. It does not block.
     fn on_fault(&self, notify: Box<dyn Fn() + Send + Sync>);
 

@@ -204,7 +204,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The approximate size of the log in bytes. It is exact until a truncation or a purge splits a run of
     /// entries of which only the total size is known, such as the entries found at startup.
     pub fn log_bytes(&self) -> u64 {
-        self.sizes.weight(0..u64::MAX)
+        self.log_bytes_from(0)
+    }
+
+    /// Like [`log_bytes`](Self::log_bytes), for the entries from index `first` on.
+    pub fn log_bytes_from(&self, first: u64) -> u64 {
+        self.sizes.weight(first..u64::MAX)
     }
 
     /// The last entry dropped from the front of the log.

@@ -136,6 +136,7 @@ struct SenderState<NID> {
     /// next probe starts.
     probe_limit: Option<Option<LeaderId<NID>>>,
     snapshot: SnapshotStep<NID>,
+    supply: Supply,
     /// The greatest committed entry that was sent to the follower. Reset when a heartbeat is lost. Lost appends
     /// do not matter, because the probe that follows them carries the commit index again.
     commit_sent: Option<LogId<NID>>,
@@ -150,6 +151,16 @@ enum SnapshotStep<NID> {
     None,
     Choosing,
     Sent { last: Option<LogId<NID>>, position: u64 },
+}
+
+/// Which data the follower gets. It always gets heartbeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Supply {
+    All,
+    /// See [`Sender::withhold`].
+    Withheld,
+    /// Entries are withheld, but a snapshot has been asked for.
+    OneSnapshot,
 }
 
 /// Deadlines and pauses.
@@ -210,6 +221,7 @@ impl<NID: NodeId> Sender<NID> {
                 reading: None,
                 probe_limit: None,
                 snapshot: SnapshotStep::None,
+                supply: Supply::All,
                 commit_sent: None,
                 position_sent: 0,
                 report: ReplicationReport::empty(config.session, config.target),
@@ -297,6 +309,24 @@ impl<NID: NodeId> Sender<NID> {
         };
     }
 
+    /// Sets whether the follower gets only heartbeats, for example because its disk is full. That merely delays messages,
+    /// as any network may. Those under way continue, and [`on_snapshot_wanted`](Self::on_snapshot_wanted) still sends one
+    /// snapshot.
+    pub fn withhold(&mut self, is_withheld: bool) {
+        let state = &mut self.state;
+        match (state.supply, is_withheld) {
+            (Supply::All, true) => state.supply = Supply::Withheld,
+            (Supply::Withheld | Supply::OneSnapshot, false) => {
+                state.supply = Supply::All;
+                // The follower may have fetched a snapshot meanwhile. A probe finds that out before another is sent.
+                if state.appends.is_empty() && state.reading.is_none() {
+                    state.progress.on_broken();
+                }
+            }
+            (Supply::All, false) | (Supply::Withheld | Supply::OneSnapshot, true) => {}
+        }
+    }
+
     /// What to do next, or `None` until something happens. A heartbeat that the leader asked for comes first,
     /// then data. A heartbeat for a new position or commit comes last, because the data may carry both.
     pub fn next(&mut self, now: Timestamp) -> Option<Next<NID>> {
@@ -315,6 +345,11 @@ impl<NID: NodeId> Sender<NID> {
 
     fn next_data(&mut self) -> Option<Next<NID>> {
         let state = &mut self.state;
+        match state.supply {
+            Supply::All => {}
+            Supply::Withheld => return None,
+            Supply::OneSnapshot => state.supply = Supply::Withheld,
+        }
         if let Some(limit) = state.probe_limit.take() {
             let low = state.progress.matched().next_index();
             let high = state.progress.next();
@@ -430,6 +465,9 @@ impl<NID: NodeId> Sender<NID> {
         self.state.reading = None;
         self.state.probe_limit = None;
         self.state.progress.on_snapshot_wanted();
+        if self.state.supply == Supply::Withheld && self.state.snapshot == SnapshotStep::None {
+            self.state.supply = Supply::OneSnapshot;
+        }
     }
 
     /// The header of the snapshot that [`Next::Snapshot`] asked for.

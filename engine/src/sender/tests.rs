@@ -304,3 +304,33 @@ fn a_sender_that_continues_sends_nothing_by_itself_and_then_the_next_entry_at_on
     let Some(Next::Read(plan)) = sender.next(START) else { panic!("the new entry is to be sent") };
     assert_eq!((plan.entries, plan.prev_log_id), (6..7, Some(Some(id(5)))));
 }
+
+#[test]
+fn a_follower_whose_entries_are_withheld_gets_heartbeats_and_is_probed_afterwards() {
+    let mut sender = replicating(9);
+    sender.withhold(true);
+    sender.update(news(12, Some(12), 1));
+    let request = heartbeat(&mut sender, START).expect("there is a new position");
+    assert_eq!(request.committed, Some(id(9)));
+    assert_eq!(sender.next(START), None);
+
+    sender.withhold(false);
+    assert_eq!(send_appends(&mut sender, START), [(10, 10)]);
+    answer(&mut sender, START, 1, matched(9));
+    assert_eq!(send_appends(&mut sender, START), [(10, 12), (12, 13)]);
+}
+
+#[test]
+fn a_snapshot_that_is_wanted_while_entries_are_withheld_is_attempted_once() {
+    let mut sender = replicating(9);
+    sender.withhold(true);
+    sender.update(news(12, None, 0));
+    sender.on_snapshot_wanted();
+    assert_eq!(sender.next(START), Some(Next::Snapshot));
+
+    sender.on_snapshot_wanted();
+    sender.on_snapshot_failed(START);
+    let later = START + ms(1_000);
+    sender.expire(later);
+    assert_eq!(sender.next(later), None, "neither entries nor another snapshot follow");
+}

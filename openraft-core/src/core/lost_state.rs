@@ -65,10 +65,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let was_lost = self.engine.has_lost_state();
         match self.state_machine.fault() {
             Some(StateFault::Lost(cause)) if !was_lost => {
-                tracing::error!(
-                    %id, error = %cause, group = self.group,
-                    "the state is lost; requesting a copy from other members"
-                );
+                if !self.state_machine.durable().is_some_and(|state| state.is_dropped()) {
+                    tracing::error!(
+                        %id, error = %cause, group = self.group,
+                        "the state is lost; requesting a copy from other members"
+                    );
+                }
                 self.engine.handle_state_lost(true);
                 self.awake.repair.cause = Some(cause);
             }
@@ -106,7 +108,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.engine.resign_without_state(now);
             }
         }
-        let may_fetch = !self.engine.is_leader() && !self.awake.repair.is_installing();
+        let is_arriving = self.state_machine.durable().is_some_and(|state| state.is_receiving_replacement());
+        let may_fetch = !self.engine.is_leader() && !self.awake.repair.is_installing() && !is_arriving;
         if may_fetch && self.engine.misfit().is_none() {
             let purged = self.engine.purged();
             let end = self.engine.applied().next_index();

@@ -76,6 +76,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             // On the wire, it is a heartbeat.
             self.count_heartbeat(now);
         }
+        self.update_withholding(now);
         let to_all = self.engine.replicates_to_all(now, spare_lag);
         let heartbeat = reason == Reason::Heartbeat;
         for (id, replication) in self.awake.replications.iter() {
@@ -150,6 +151,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         stop: &[u64],
     ) {
         self.awake.replications.retain(|_, replication| !stop.contains(&replication.handle.session()));
+        self.awake.withholding.restart_watch();
         // The new tasks read the log on other threads. The store must know the last entry by then.
         self.submit_append();
         for target in start {

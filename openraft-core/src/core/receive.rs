@@ -199,6 +199,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 // The caller may have given up.
                 let _ = tx.send(done);
             }
+            RaftMsg::LogBytes { first, tx } => {
+                // The caller may have given up.
+                let _ = tx.send(self.engine.log_bytes_from(first));
+            }
             RaftMsg::UpdateReplicationMatched { target, session } => self.handle_report(now, target, session),
             RaftMsg::VoteReplied { asked, reply } => self.engine.handle_vote_reply(now, asked, reply),
             RaftMsg::Shutdown { deadline } => {

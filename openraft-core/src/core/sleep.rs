@@ -31,6 +31,7 @@ impl<C: RaftTypeConfig, T, A> RaftCore<C, T, A> {
             metrics: self.metrics,
             requires_token: self.requires_token,
             avoided: self.avoided,
+            withheld: self.withheld,
             hooks: self.hooks,
             inbox: self.inbox,
             state_machine_done: self.state_machine_done,

@@ -17,6 +17,7 @@ use super::repair::Repair;
 use super::respond::Responder;
 use super::session_time::SessionTime;
 use super::wake::{Timers, Waiter};
+use super::withholding::Withholding;
 use crate::Config;
 use crate::apply::pending_writes::PendingWrites;
 use crate::inbox::Queues;
@@ -91,6 +92,7 @@ pub(crate) struct Awake<C: RaftTypeConfig> {
     pub(super) batching: Batching,
     pub(super) notices: Notices,
     pub(super) repair: Repair<C>,
+    pub(super) withholding: Withholding,
     /// The task of each follower.
     pub(super) replications: LiteMap<C::NodeId, Replication<C>>,
     /// As it was at the end of the last turn.
@@ -114,6 +116,7 @@ impl<C: RaftTypeConfig> Awake<C> {
             batching: Batching::new(config.turn_messages),
             notices: Notices::new(config.heartbeat_interval(), Duration::from_millis(spare_follower_lag_ms)),
             repair: Repair::default(),
+            withholding: Withholding::default(),
             replications: LiteMap::new(),
             backlog: Backlog::default(),
             leader_view: LeaderView::default(),
@@ -135,6 +138,7 @@ impl<C: RaftTypeConfig> Awake<C> {
             repair,
             // These are rebuilt from the engine or the tail.
             replications: _,
+            withholding: _,
             backlog: _,
             leader_view: _,
             urgent: _,

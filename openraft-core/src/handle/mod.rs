@@ -9,6 +9,7 @@ mod membership;
 pub(crate) mod screen;
 mod server;
 pub(crate) mod trigger;
+mod withholding;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,6 +29,7 @@ use tokio::sync::{Mutex, oneshot, watch};
 
 use crate::apply::WeakSnapshots;
 use crate::core::avoided::Avoided;
+use crate::core::withholding::Withheld;
 use crate::inbox::Inbox;
 use crate::inbox::gate::Gate;
 use crate::inbox::message::{ClientWriteRequest, Proposals, RaftMsg, ReadFailure, SessionWrite};
@@ -101,6 +103,7 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
         OnceLock<Box<dyn Fn() -> Option<openraft_engine::ClusterVersion> + Send + Sync>>,
     /// Returns the nodes that should not lead.
     pub(crate) avoided: Avoided<C::NodeId>,
+    pub(crate) withheld: Arc<Withheld<C::NodeId>>,
     /// See [`Raft::refuse_clients`].
     pub(crate) refuses_clients: AtomicBool,
     /// Set if the state is on disk.

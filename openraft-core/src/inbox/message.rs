@@ -140,6 +140,8 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     TransferLeader { to: Option<C::NodeId>, tx: oneshot::Sender<Result<(), TransferRefused<C::NodeId>>> },
     /// A caller triggers an action. The answer says whether there was anything to do.
     Trigger { what: Triggered<C>, tx: oneshot::Sender<bool> },
+    /// A caller asks for the size of the log from index `first` on.
+    LogBytes { first: u64, tx: oneshot::Sender<u64> },
     /// A replication task has put a report into its outbox.
     UpdateReplicationMatched { target: C::NodeId, session: u64 },
     /// A peer has answered a vote request.
@@ -151,7 +153,7 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     /// The snapshot that this node requested from a member has been received and is durable. `None` if the
     /// fetch failed.
     SnapshotFetched { meta: Option<SnapshotMetaOf<C>> },
-    /// A follower lacks an entry that is purged here.
+    /// A follower lacks an entry that is purged here, or has no space for the entries that it lacks.
     SnapshotWanted { by: ReplicaOf<C> },
     /// A member without a state needs a newer snapshot than this node has.
     BuildSnapshot,

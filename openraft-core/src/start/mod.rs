@@ -25,6 +25,7 @@ use crate::apply::chunks::Chunks;
 use crate::apply::pending_writes::PendingWrites;
 use crate::core::lost_state::possible_donors;
 use crate::core::state::{Awake, Kept, Turn};
+use crate::core::withholding::Withheld;
 use crate::core::{RaftCore, run_core};
 use crate::handle::HandleState;
 use crate::host::Sleepers;
@@ -221,6 +222,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 
         let fatal = Arc::new(OnceLock::new());
         let avoided = Arc::new(OnceLock::new());
+        let withheld = Arc::new(Withheld::default());
         let weak_reader = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
         let write_times = WriteCounters::default();
@@ -243,6 +245,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             metrics: metrics_tx,
             requires_token: requires_token.clone(),
             avoided: avoided.clone(),
+            withheld: withheld.clone(),
             hooks: hooks.clone(),
             inbox: OwnedInbox(inbox.clone()),
             state_machine_done,
@@ -266,6 +269,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             requires_token,
             token_version: OnceLock::new(),
             avoided,
+            withheld,
             refuses_clients: AtomicBool::new(false),
             durable: durable.as_ref().map(Arc::downgrade),
             keeps_sessions,
