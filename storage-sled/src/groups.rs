@@ -70,15 +70,18 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
 
     async fn clear(&self, group: u64) -> Result<(), StorageError> {
         self.handle.shared.check_writable()?;
+        // The state goes first, because removing the log takes a write, which may need that space.
+        let place = StatePlace::new(self.dir(), group);
+        if fs::exists(&place.dir()) {
+            let action = format!("removing {}", place.dir().display());
+            self.handle
+                .blocking(move |_| place.remove().map_err(|error| StorageError::new(action, &error)))
+                .await?;
+        }
         self.handle.logs.remove(group).await?;
         SledStore::snapshots(self, group).remove_all().await?;
         self.snapshots.forget_unused();
-        let place = StatePlace::new(self.dir(), group);
-        if !fs::exists(&place.dir()) {
-            return Ok(());
-        }
-        let action = format!("removing {}", place.dir().display());
-        self.handle.blocking(move |_| place.remove().map_err(|error| StorageError::new(action, &error))).await
+        Ok(())
     }
 
     async fn clear_state(&self, group: u64) -> Result<(), StorageError> {

@@ -177,6 +177,14 @@ impl StatePlace {
         Ok(())
     }
 
+    /// Removes a state that has no successor. It is renamed first, so that a restart never opens a part of its files.
+    pub fn discard(&self, number: u64) -> io::Result<()> {
+        let renamed = self.dir().join(format!("{number}{UNFINISHED}"));
+        fs::rename(&self.state(number), &renamed)?;
+        sync_dir(&self.dir())?;
+        fs::remove_dir_all(&renamed)
+    }
+
     /// Moves a state into a subdirectory of the node's directory, and returns its path.
     pub fn set_aside(&self, number: u64) -> io::Result<PathBuf> {
         let aside = SetAside::states(&self.store, self.group).free();

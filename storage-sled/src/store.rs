@@ -147,6 +147,38 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.handle.shared.limits.min_free_space_for_snapshot()
     }
 
+    /// For `openraft-node`: creates the ballast file, of [`snapshot_room_bytes`](Self::snapshot_room_bytes). The store releases
+    /// it when a record finds the disk full.
+    #[doc(hidden)]
+    pub async fn create_ballast(&self) -> Result<(), StorageError> {
+        self.handle.shared.check_writable()?;
+        let bytes = self.snapshot_room_bytes();
+        let creating = self.handle.blocking(move |shared| {
+            shared
+                .ballast
+                .create(bytes)
+                .map_err(|error| StorageError::new("creating the ballast file", &error))
+        });
+        creating.await
+    }
+
+    /// For `openraft-node`: removes the ballast file, if there is one.
+    #[doc(hidden)]
+    pub async fn release_ballast(&self) -> Result<(), StorageError> {
+        self.handle.shared.check_writable()?;
+        let releasing = self.handle.blocking(|shared| {
+            shared.ballast.release();
+            Ok(())
+        });
+        releasing.await
+    }
+
+    /// For `openraft-node`: the part of the free space that comes from the released ballast file.
+    #[doc(hidden)]
+    pub fn released_ballast_bytes(&self) -> u64 {
+        self.handle.shared.ballast.released_bytes()
+    }
+
     /// The total size of the directory's files, in bytes.
     ///
     /// # Errors

@@ -13,6 +13,7 @@ use super::database::Database;
 use super::format::SEAL_BYTES;
 use super::metrics::Counters;
 use super::queue::Queue;
+use crate::directory::ballast::Ballast;
 use crate::directory::disk::{self, Disk, SHORTAGE_PAUSE};
 use crate::directory::files::Temporary;
 use crate::directory::lock::Lock;
@@ -93,6 +94,7 @@ pub(crate) struct SharedStore {
     pub(crate) dir: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) limits: Limits,
+    pub(crate) ballast: Ballast,
     pub(crate) queue: Queue,
     pub(crate) counters: Counters,
     pub(crate) frozen: Option<Frozen>,

@@ -196,7 +196,11 @@ impl Writer {
         if set.writes.is_empty() {
             return Ok(());
         }
-        self.shared.wait_for_free_space(disk::free_space, self.shared.limits.min_free_space())?;
+        let needed_bytes = self.shared.limits.min_free_space();
+        if self.shared.free_space() < needed_bytes {
+            self.shared.ballast.release();
+            self.shared.wait_for_free_space(disk::free_space, needed_bytes)?;
+        }
         let counters = &self.shared.counters;
         Counters::add(&counters.batches, 1);
         Counters::add(&counters.payload_bytes, set.bytes as u64);

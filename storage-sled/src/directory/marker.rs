@@ -62,8 +62,8 @@ const RECOVERING: &str = "recovering";
 const CHECKSUM: &str = "checksum: ";
 /// What a directory may hold and still count as empty. Some file systems have `lost+found` in the root of an
 /// empty disk. `rejoin` is the marker file of a node that is being replaced.
-pub(crate) const ALLOWED_WITHOUT_STORE: [&str; 5] =
-    [LOCK_FILE, NEW_MARKER, "lost+found", "rejoin", "rejoin.new"];
+pub(crate) const ALLOWED_WITHOUT_STORE: [&str; 6] =
+    [LOCK_FILE, NEW_MARKER, names::BALLAST, "lost+found", "rejoin", "rejoin.new"];
 
 /// `content`, followed by the line with its checksum.
 pub(crate) fn sealed(content: &str) -> String {

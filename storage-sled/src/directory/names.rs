@@ -18,6 +18,8 @@ pub(crate) const SNAPSHOTS: &str = "snapshots";
 pub(crate) const APP_STATES: &str = "app-states";
 /// A node's list of states that must not be used. The store only touches this file to set it aside.
 pub(crate) const FENCED_STATES: &str = "fenced-states";
+/// The ballast file. It has no content, so it stays when a store is set aside, and serves the next one.
+pub(crate) const BALLAST: &str = "ballast";
 /// If this file exists, a store may be created next to unrelated files.
 pub(crate) const SHARED: &str = "shared-directory";
 /// The high-water mark of sled's log.

@@ -26,6 +26,7 @@ use crate::db::database::{self, Database, Sizes};
 use crate::db::high_water_mark;
 use crate::db::shared::{Frozen, Limits, SharedStore};
 use crate::db::tree::Tree;
+use crate::directory::ballast::Ballast;
 use crate::directory::disk::{self, Disk};
 use crate::directory::error::OpenError;
 use crate::directory::files::Temporary;
@@ -148,6 +149,7 @@ impl Opening {
     ) -> Arc<SharedStore> {
         let Self { dir, disk, lock, marker, .. } = self;
         Arc::new(SharedStore {
+            ballast: Ballast::in_store(&dir),
             dir,
             disk,
             limits: Limits::for_segment_size(marker.segment_size),
