@@ -21,6 +21,7 @@ use crate::options::{
     RestoreOptions, SnapshotOptions, StatusOptions, TransferOptions,
 };
 use crate::program::Program;
+use crate::rebuild_state::{RebuildStateOptions, rebuild_state};
 use crate::recover_groups::{self, RecoverGroupsOptions};
 use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
@@ -30,7 +31,7 @@ use crate::skip::{self, SkipOptions};
 use crate::{backup, can_stop, doctor, go_back, groups, orders, recover, resources, status};
 
 /// The admin commands. Besides those of [`Command`](crate::Command), it has `allow-deletions`, `discard`, `drain`,
-/// `recover-groups`, `report`, `require-token`, `resume-cluster`, `skip-command`, `groups resize`, `groups move`,
+/// `rebuild-state`, `recover-groups`, `report`, `require-token`, `resume-cluster`, `skip-command`, `groups resize`, `groups move`,
 /// `member replace`, `status --resources`, `recover --combine`, `member remove --despite-groups`,
 /// `raise-version --app`, `doctor --entries`, `health --cluster`, `health --can-stop` and `health --wait`.
 #[derive(Debug)]
@@ -113,6 +114,7 @@ pub(crate) enum Tree {
     },
     RecoverGroups(RecoverGroupsOptions),
     Discard(DiscardOptions),
+    RebuildState(RebuildStateOptions),
     SkipCommand(Box<SkipOptions>),
     ResumeCluster(ResumeOptions),
     Drain(DrainOptions),
@@ -202,6 +204,7 @@ impl Tree {
             Self::Report(options) => report::report(program.name, options).await,
             Self::RecoverGroups(options) => recover_groups::recover_groups(options).await,
             Self::Discard(options) => discard::discard(options).await,
+            Self::RebuildState(options) => rebuild_state(options).await,
             Self::AllowDeletions(options) => allow_deletions(options).await,
             Self::SkipCommand(options) => skip::skip(*options).await,
         }

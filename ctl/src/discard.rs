@@ -5,10 +5,9 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Answered, CallError, Repeat};
-use crate::endpoints::query_statuses;
+use crate::endpoints::endpoint_of_node;
 use crate::exit::Failure;
 use crate::http::Call;
-use crate::one_cluster::check_one_cluster;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::verdict::{Verdict, judge};
@@ -46,17 +45,10 @@ struct Discarded {
 pub(crate) async fn discard(options: DiscardOptions) -> Result<(), Failure> {
     let DiscardOptions { cluster, output, group, node, force } = options;
     let client = cluster.client()?;
-    let found = query_statuses(&client).await;
-    check_one_cluster(&found)?;
-    let Some((endpoint, _)) =
-        found.iter().find(|(_, status)| status.as_ref().is_ok_and(|status| status.id == node))
-    else {
-        let message = format!("node {node} is not among the endpoints that responded; nothing was changed");
-        return Err(Failure::error(message));
-    };
+    let endpoint = endpoint_of_node(&client, node).await?;
     // Never retry: the node may have rejoined the group by the time a second request arrives.
     let call = Call::new(Method::POST, format!("{GROUPS_PATH}/{group}/discard?force={force}"));
-    let answer = match judge(client.ask(endpoint, &call).await, Repeat::OnlyIfNotDone, None) {
+    let answer = match judge(client.ask(&endpoint, &call).await, Repeat::OnlyIfNotDone, None) {
         Verdict::Done(answer) => answer,
         Verdict::Stop(CallError::OutcomeUnknown { reason }) | Verdict::Next { reason, maybe_done: true } => {
             return Err(Failure::OutcomeUnknown(format!(

@@ -12,8 +12,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::client::{Client, Repeat};
+use crate::exit::Failure;
 use crate::http::{Answer, Call};
 use crate::no_status::{NO_ANSWER_WORDS, REFUSED_WORDS};
+use crate::one_cluster::check_one_cluster;
 use crate::wire::{self, ErrorBody};
 
 /// Responses that arrive within this time are shown together, in the order of the endpoints.
@@ -42,6 +44,18 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
         Err(error) => Err(error.to_string()),
     };
     (endpoint.to_owned(), status)
+}
+
+/// The endpoint at which `node` responds, for a command that only that node can carry out.
+pub(crate) async fn endpoint_of_node(client: &Client, node: u64) -> Result<String, Failure> {
+    let found = query_statuses(client).await;
+    check_one_cluster(&found)?;
+    match responses(&found).find(|(_, status)| status.id == node) {
+        Some((endpoint, _)) => Ok(endpoint.clone()),
+        None => Err(Failure::error(format!(
+            "node {node} is not among the endpoints that responded; nothing was changed"
+        ))),
+    }
 }
 
 /// Returns the status of each endpoint, omitting those that take longer than [`RESPONSE_TIMEOUT`].

@@ -58,7 +58,7 @@
 //!   membership, and `replace` lets a node rejoin.
 //! - `groups` lists the groups, `resize` changes their number, `move_group` places one, and `discard` drops a
 //!   replica. `orders` transfers leadership, takes snapshots and raises the version. `require_token` makes
-//!   nodes require the token from each other.
+//!   nodes require the token from each other. `rebuild_state` replaces a state with a compact copy.
 //! - `skip` gets a group past a command on which the application fails.
 //! - `backup` takes and restores backups, which `download` fetches. `report` gathers details for a bug report.
 //! - `doctor`, `recover` and `go_back` work on the directories of stopped nodes: corruption checks, disaster
@@ -109,6 +109,7 @@ mod program;
 #[doc(hidden)]
 pub mod progress;
 #[doc(hidden)]
+mod rebuild_state;
 pub mod recover;
 mod recover_groups;
 mod replace;

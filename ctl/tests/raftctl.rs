@@ -121,6 +121,7 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     let allowed = raftctl(&endpoints, &["allow-deletions", "--seconds", "5"]).await;
     assert_eq!(text(&allowed.stdout), "ok, deletions are allowed for 5 seconds\n");
     assert_eq!(text(&allowed.stderr), "", "all members were reached");
+    comes_to_say(&endpoints, &["rebuild-state", "0", "--node", "2"], 1, "it has no file to rebuild").await;
 
     let leader = nodes[0].raft().wait(Some(LONG)).leader().await.unwrap().current_leader.unwrap();
     let other = if leader == 3 { "2" } else { "3" };

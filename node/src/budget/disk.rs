@@ -14,6 +14,8 @@ const DELETION_RESERVE_UNITS_MAX: u64 = 25;
 const LOG_UNITS_MAX: u64 = 400;
 /// How many units of purged segments are kept if checkpoints do not depend on bytes.
 const SPARE_UNITS_DEFAULT: u64 = 12;
+/// The plan tries to leave each node space for its states to grow by their size divided by this.
+const GROWTH_MARGIN_DIVISOR: u64 = 10;
 /// The longest that a write waits because a snapshot transfer keeps the log above its share.
 const WRITE_DELAY_MAX: Duration = Duration::from_secs(1);
 
@@ -52,6 +54,12 @@ pub(crate) struct Disk {
     pub(crate) reserve: u64,
     /// The most that moving one of this node's replicas would copy.
     pub(crate) largest_state: u64,
+    /// What all states take, without their unused pages. Release 0.5.0 does not send this field or the next two.
+    pub(crate) states: u64,
+    /// What rewriting the files of all tables would free.
+    pub(crate) unused: u64,
+    /// The most that the changes in the tables' memory will take of `free`.
+    pub(crate) unflushed: u64,
 }
 
 impl Disk {
@@ -101,6 +109,18 @@ impl Disk {
     /// How many more bytes must be free before `purpose` may take `bytes`.
     pub(crate) fn shortfall(&self, purpose: Purpose, bytes: u64) -> u64 {
         self.floor(purpose).saturating_add(bytes).saturating_sub(self.free)
+    }
+
+    /// How many bytes new replicas may take, if they only improve the balance.
+    pub(crate) fn for_rebalancing(&self) -> u64 {
+        self.allowance(Purpose::Move).saturating_sub(self.states / GROWTH_MARGIN_DIVISOR)
+    }
+
+    /// Whether replicas should move to other nodes. The log and the unused pages give way as a disk fills, so they count as
+    /// free until it is full. They vary with the load, and would otherwise send replicas back and forth.
+    pub(crate) fn needs_relief(&self) -> bool {
+        let free = self.free.saturating_add(self.log).saturating_add(self.unused);
+        Self { free, ..*self }.for_rebalancing() == 0 || self.allowance(Purpose::NewData) == 0
     }
 
     /// Whether a view of a state that has changed must be closed. `free_at_open` is the free space when it was opened.
@@ -196,6 +216,40 @@ impl Space {
         }
     }
 
+    /// Whether there is some space for new data, but less than the node keeps from it.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        match self {
+            Self::Measured { disk, .. } => {
+                (1..disk.floor(Purpose::NewData)).contains(&disk.allowance(Purpose::NewData))
+            }
+            Self::Exhausted | Self::ForNewData(_) => false,
+        }
+    }
+
+    /// See [`Disk::unflushed`].
+    pub(crate) fn unflushed(&self) -> u64 {
+        match self {
+            Self::Measured { disk, .. } => disk.unflushed,
+            Self::Exhausted | Self::ForNewData(_) => 0,
+        }
+    }
+
+    /// See [`Disk::for_rebalancing`].
+    pub(crate) fn for_rebalancing(&self) -> u64 {
+        match self {
+            Self::Measured { disk, .. } => disk.for_rebalancing(),
+            Self::Exhausted | Self::ForNewData(_) => self.allowance(Purpose::Move, None),
+        }
+    }
+
+    /// See [`Disk::needs_relief`].
+    pub(crate) fn needs_relief(&self) -> bool {
+        match self {
+            Self::Measured { disk, .. } => disk.needs_relief(),
+            Self::Exhausted | Self::ForNewData(_) => self.for_new_data() == 0,
+        }
+    }
+
     /// How many bytes of new data fit, if they go to the right groups.
     pub(crate) fn for_new_data(&self) -> u64 {
         match self {
@@ -216,7 +270,29 @@ mod tests {
 
     /// Think of MiB.
     fn disk(free: u64) -> Disk {
-        Disk { free, unit: 20, log: 30, log_growth: 4, reserve: 40, largest_state: 80 }
+        Disk { free, unit: 20, log: 30, log_growth: 4, reserve: 40, largest_state: 80, ..Disk::default() }
+    }
+
+    #[test]
+    fn a_node_needs_relief_before_it_is_full_and_receives_replicas_only_well_before_that() {
+        // Each row: the free space, the unused pages, the space for rebalancing, and whether replicas should leave.
+        let table = [
+            (300, 0, 76, false),
+            (224, 0, 0, false),
+            (195, 0, 0, false),
+            (194, 0, 0, true),
+            (194, 1, 0, false),
+            (85, 500, 0, false),
+            (84, 500, 0, true),
+        ];
+        for (free, unused, for_rebalancing, needs_relief) in table {
+            let disk = Disk { states: 1_000, unused, ..disk(free) };
+            assert_eq!(
+                (disk.for_rebalancing(), disk.needs_relief()),
+                (for_rebalancing, needs_relief),
+                "{disk:?}"
+            );
+        }
     }
 
     #[test]

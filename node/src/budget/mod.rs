@@ -50,12 +50,15 @@ pub(crate) struct Budget {
     reserve_for_states: AtomicU64,
     /// See [`RaftNode::reserve_disk`](crate::RaftNode::reserve_disk).
     reserve_for_application: AtomicU64,
+    /// The sum of all [`SpaceClaim`]s.
+    claimed_bytes: AtomicU64,
     largest_state: AtomicU64,
     /// What all states take on disk, without unused pages.
     used_state_bytes: AtomicU64,
     /// What rewriting the files of all tables would free.
     unused_page_bytes: AtomicU64,
     backlog_limit: AtomicU64,
+    unit: AtomicU64,
     write_delay_ms: AtomicU64,
     /// The sum of all [`GroupCache`]s.
     group_cache_bytes: AtomicU64,
@@ -75,6 +78,20 @@ impl Drop for GroupCache {
     }
 }
 
+/// Disk space that is kept from new data and background work until this is dropped.
+#[cfg(feature = "sled")]
+pub(crate) struct SpaceClaim {
+    budget: Arc<Budget>,
+    bytes: u64,
+}
+
+#[cfg(feature = "sled")]
+impl Drop for SpaceClaim {
+    fn drop(&mut self) {
+        self.budget.claimed_bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
 impl Budget {
     pub(crate) fn new(limits: Limits, max_proposal_bytes: u64, max_connections: usize) -> Arc<Self> {
         let open_files = limits.open_files.into_iter().chain(limits::open_file_limit()).min();
@@ -91,10 +108,12 @@ impl Budget {
             probe: OnceLock::new(),
             reserve_for_states: AtomicU64::new(0),
             reserve_for_application: AtomicU64::new(0),
+            claimed_bytes: AtomicU64::new(0),
             largest_state: AtomicU64::new(0),
             used_state_bytes: AtomicU64::new(0),
             unused_page_bytes: AtomicU64::new(0),
             backlog_limit: AtomicU64::new(u64::MAX),
+            unit: AtomicU64::new(0),
             write_delay_ms: AtomicU64::new(0),
             group_cache_bytes: AtomicU64::new(0),
         })
@@ -109,13 +128,28 @@ impl Budget {
         self.probe.get().map_or(&Unknown, |probe| &**probe)
     }
 
-    /// Measures the disk. `None` if the store cannot; then nothing is refused.
+    /// Measures the disk. `None` if the store cannot; then nothing is refused. The space of a released ballast file does not
+    /// count as free.
     pub(crate) fn disk(&self) -> Option<Disk> {
+        let measured = self.probe().measure()?;
         let reserve = self.reserve_for_states.load(Relaxed).max(self.reserve_for_application.load(Relaxed));
-        let disk =
-            Disk { reserve, largest_state: self.largest_state.load(Relaxed), ..self.probe().measure()? };
+        let disk = Disk {
+            free: measured.free.saturating_sub(self.probe().released_ballast()),
+            reserve: reserve.saturating_add(self.claimed_bytes.load(Relaxed)),
+            largest_state: self.largest_state.load(Relaxed),
+            states: self.used_state_bytes.load(Relaxed),
+            unused: self.unused_page_bytes.load(Relaxed),
+            unflushed: self.unflushed_bytes(),
+            ..measured
+        };
         self.backlog_limit.store(disk.backlog_limit(), Relaxed);
+        self.unit.store(disk.unit, Relaxed);
         Some(disk)
+    }
+
+    /// [`Disk::unit`], without measuring the disk. It is 0 until the first measurement.
+    pub(crate) fn unit(&self) -> u64 {
+        self.unit.load(Relaxed)
     }
 
     /// [`Disk::backlog_limit`] as of the last measurement, which every applied batch makes.
@@ -139,6 +173,16 @@ impl Budget {
         self.disk().map_or(0, |disk| disk.shortfall(purpose, bytes))
     }
 
+    /// Like [`shortfall`](Self::shortfall), for work that may use the space of the ballast file. `None` unless that has been
+    /// released.
+    #[cfg(feature = "sled")]
+    pub(crate) fn shortfall_in_ballast(&self, purpose: Purpose, bytes: u64) -> Option<u64> {
+        if self.probe().released_ballast() == 0 {
+            return None;
+        }
+        Some(self.probe().measure()?.shortfall(purpose, bytes))
+    }
+
     /// The most disk space that the changes in the tables' memory will take.
     pub(crate) fn unflushed_bytes(&self) -> u64 {
         #[cfg(feature = "sled")]
@@ -148,12 +192,33 @@ impl Budget {
         0
     }
 
+    /// Starts writing those changes to disk.
+    pub(crate) fn start_flush(&self) {
+        #[cfg(feature = "sled")]
+        if let Some((tables, _)) = self.tables.get() {
+            tables.fold_all();
+        }
+    }
+
     /// Completes when those changes are on disk.
     pub(crate) async fn flush(&self) {
         #[cfg(feature = "sled")]
         if let Some((tables, _)) = self.tables.get() {
             tables.fold_all_and_wait().await;
         }
+    }
+
+    /// Adds `bytes` to the reserve.
+    #[cfg(feature = "sled")]
+    pub(crate) fn claim_space(self: &Arc<Self>, bytes: u64) -> SpaceClaim {
+        self.claimed_bytes.fetch_add(bytes, Relaxed);
+        SpaceClaim { budget: self.clone(), bytes }
+    }
+
+    /// The space that replacements of dropped states are waiting for.
+    #[cfg(feature = "sled")]
+    pub(crate) fn claimed_bytes(&self) -> u64 {
+        self.claimed_bytes.load(Relaxed)
     }
 
     /// Takes up to `wanted` bytes for the page cache of a group other than 0.
@@ -190,9 +255,7 @@ impl Budget {
     /// See [`Disk::needs_unused_pages`].
     #[cfg(feature = "sled")]
     pub(crate) fn needs_unused_pages(&self) -> bool {
-        let used = self.used_state_bytes.load(Relaxed);
-        let unused = self.unused_page_bytes.load(Relaxed);
-        self.disk().is_some_and(|disk| disk.needs_unused_pages(used, unused))
+        self.disk().is_some_and(|disk| disk.needs_unused_pages(disk.states, disk.unused))
     }
 
     pub(crate) fn reserve_for_application(&self, bytes: u64) {

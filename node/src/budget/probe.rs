@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
 use openraft_core::TimeCounts;
 
 use super::disk::Disk;
@@ -46,6 +48,21 @@ pub(crate) trait DiskProbe: Send + Sync {
 
     /// Returns the log's unused space to the file system. That may first take four times `copy_bytes`.
     fn shrink_log(&self, _copy_bytes: u64) {}
+
+    /// Creates the store's ballast file, which takes one [`unit`](Disk::unit). Returns whether it exists now.
+    fn create_ballast(&self) -> BoxFuture<'static, bool> {
+        ready(false).boxed()
+    }
+
+    /// Removes the ballast file, if there is one.
+    fn release_ballast(&self) -> BoxFuture<'static, ()> {
+        ready(()).boxed()
+    }
+
+    /// The part of the free space that comes from the released ballast file.
+    fn released_ballast(&self) -> u64 {
+        0
+    }
 }
 
 pub(crate) type AnyDisk = Arc<dyn DiskProbe>;
@@ -111,5 +128,20 @@ impl<C: crate::base::requirements::NodeTypeConfig> DiskProbe
         if let Some(store) = self.upgrade() {
             store.logs().shrink(copy_bytes);
         }
+    }
+
+    fn create_ballast(&self) -> BoxFuture<'static, bool> {
+        let Some(store) = self.upgrade() else { return ready(false).boxed() };
+        async move { store.create_ballast().await.is_ok() }.boxed()
+    }
+
+    fn release_ballast(&self) -> BoxFuture<'static, ()> {
+        let Some(store) = self.upgrade() else { return ready(()).boxed() };
+        // This fails only for a store that writes nothing, and so needs no space.
+        async move { drop(store.release_ballast().await) }.boxed()
+    }
+
+    fn released_ballast(&self) -> u64 {
+        self.upgrade().map_or(0, |store| store.released_ballast_bytes())
     }
 }

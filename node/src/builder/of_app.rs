@@ -547,6 +547,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
                 #[cfg(feature = "sled")]
                 departures: states.departures.clone(),
                 #[cfg(feature = "sled")]
+                node: states.node.clone(),
+                #[cfg(feature = "sled")]
                 store: store.sled.clone(),
             });
             let Store { identity, log, snapshots, groups, disk, dir, .. } = store;

@@ -63,6 +63,8 @@ use crate::safeguards::overdue::OverdueDeadlines;
 use crate::safeguards::pacing::Pacing;
 use crate::safeguards::space::Capacity;
 use crate::safeguards::space::log_bound::start_bounding_log;
+use crate::safeguards::space::polling::start_polling;
+use crate::safeguards::space::review::start_reviewing;
 use crate::safeguards::token::enforcement::{self, DemandToken};
 use crate::safeguards::token::joining::JoinTarget;
 use crate::safeguards::token::requirement::TokenRequirement;
@@ -265,6 +267,8 @@ impl Starting {
         // With a custom transport, this node may be unable to dial the members' addresses.
         if network.is_http {
             start_dialling(&node);
+            start_polling(&node);
+            start_reviewing(&node);
             duplicates::start(&node);
             succession::start(&node, self.resumed_beside);
         }

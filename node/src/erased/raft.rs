@@ -51,6 +51,12 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     fn reserve(&self, bytes: u64) -> Result<Reservation, String>;
     fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<u64> + Send + Sync>);
 
+    fn withhold_entries_from(&self, members: BTreeSet<u64>);
+    fn withheld_members(&self) -> BTreeSet<u64>;
+    fn needs_withheld_members(&self) -> bool;
+    fn send_snapshot_to(&self, follower: Replica<u64>);
+    async fn log_bytes_from(&self, first: u64) -> Option<u64>;
+
     /// Calls `hook` whenever the leader changes, until the result is dropped.
     fn on_leader_change(&self, hook: LeaderHook) -> Box<dyn Send>;
 
@@ -122,6 +128,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     ) -> Result<LogId<u64>, Outcome>;
     async fn plan_changes(&self, indexes: Range<u64>) -> Option<PlanChanges<u64>>;
     async fn release_hold(&self) -> Result<bool, Fatal>;
+    async fn lacks(&self, log_id: LogId<u64>) -> Result<bool, Fatal>;
 
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal>;
     async fn retry_followers(&self) -> Result<bool, Fatal>;
@@ -185,6 +192,26 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 
     fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<u64> + Send + Sync>) {
         Raft::avoid_as_leaders(self, nodes);
+    }
+
+    fn withhold_entries_from(&self, members: BTreeSet<u64>) {
+        Raft::withhold_entries_from(self, members);
+    }
+
+    fn withheld_members(&self) -> BTreeSet<u64> {
+        Raft::withheld_members(self)
+    }
+
+    fn needs_withheld_members(&self) -> bool {
+        Raft::needs_withheld_members(self)
+    }
+
+    fn send_snapshot_to(&self, follower: Replica<u64>) {
+        Raft::send_snapshot_to(self, follower);
+    }
+
+    async fn log_bytes_from(&self, first: u64) -> Option<u64> {
+        Raft::log_bytes_from(self, first).await
     }
 
     fn on_leader_change(&self, hook: LeaderHook) -> Box<dyn Send> {
@@ -326,6 +353,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 
     async fn release_hold(&self) -> Result<bool, Fatal> {
         self.trigger().release_hold().await
+    }
+
+    async fn lacks(&self, log_id: LogId<u64>) -> Result<bool, Fatal> {
+        self.trigger().lacks(log_id).await
     }
 
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal> {

@@ -89,6 +89,16 @@ pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
 pub(crate) struct GroupLoad {
     /// `None` if the application does not report it.
     pub(crate) bytes: Option<u64>,
+    /// What the state takes on disk. Release 0.5.0 does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) disk_bytes: Option<u64>,
     pub(crate) writes_per_s: u64,
     pub(crate) reads_per_s: u64,
+}
+
+impl GroupLoad {
+    /// What another replica would take on disk, as far as that is known.
+    pub(crate) fn footprint(&self) -> Option<u64> {
+        self.bytes.max(self.disk_bytes)
+    }
 }

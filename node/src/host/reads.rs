@@ -12,8 +12,8 @@ use super::replica::Replica;
 use crate::base::deadline::{self, RETRY_PAUSE};
 use crate::erased::error::CallError;
 
-/// How long a read may take on a node that has closed its port. A leader without an open connection can no
-/// longer send it entries, so the client should try another node.
+/// How long a read may take on a node that has closed its port, or that the leader has left behind. It may get no more
+/// entries, so the client should try another node.
 const DRAINING_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn shutting_down() -> ReadError {
@@ -76,6 +76,14 @@ impl Replica {
                 let mut confirming = self.raft.ensure_linearizable(policy);
                 let mut confirmed =
                     env.timeout(end.min(draining_deadline).since(env.now()), &mut confirming).await;
+                if confirmed.is_err()
+                    && !metrics.leads()
+                    && self.raft.withheld_members().contains(&metrics.id)
+                {
+                    let reason =
+                        format!("node {} is behind, because its disk is full: use another node", metrics.id);
+                    return Err(ReadError::Unavailable { reason });
+                }
                 // Nearly all reads are confirmed by now, so only the slow ones pay for watching the phase.
                 if confirmed.is_err() && draining_deadline < end {
                     confirmed = tokio::select! {

@@ -75,6 +75,15 @@ impl Replica {
         }
     }
 
+    /// This node's running replica of `group`, which may be 0. `self` must be the replica of group 0.
+    pub(crate) fn raft_of(&self, group: u64) -> Option<Arc<dyn AnyRaft>> {
+        debug_assert_eq!(self.group(), None, "only group 0 knows the node's other replicas");
+        if group == 0 {
+            return Some(self.raft.clone());
+        }
+        Some(self.host.groups()?.replica(group)?.raft)
+    }
+
     /// Runs `work` on a separate task until the node starts to shut down.
     pub(crate) fn run_until_closing<F>(&self, name: &'static str, work: impl FnOnce(Self) -> F)
     where

@@ -30,9 +30,11 @@ use crate::plan::local::checks::{check_replicas, groups_to_check};
 use crate::plan::local::replaced::{REPLACED_PATH, replaced_ids};
 use crate::request::receive::handle_request;
 use crate::safeguards::app_version::AppVersion;
+use crate::safeguards::comparison::advice::differences;
 use crate::safeguards::comparison::{Comparisons, HASHES_PATH};
 use crate::safeguards::dials::report::dial_report;
 use crate::safeguards::duplicates::{CLAIM_PATH, handle_claim};
+use crate::safeguards::space::footprints::{self, FOOTPRINTS_PATH};
 use crate::safeguards::space::permit::{self, PERMIT_PATH};
 
 /// The paths that only other nodes use. They need the node role.
@@ -46,6 +48,7 @@ const FOR_NODES: &[&str] = &[
     HASHES_PATH,
     SKIP_PATH,
     PERMIT_PATH,
+    FOOTPRINTS_PATH,
 ];
 
 /// Checks the credentials of each request. Handles requests from other nodes, and passes all others to
@@ -165,10 +168,11 @@ async fn answer_probe(node: Weak<Replica>, probe: Probe) -> Response<Full<Bytes>
 }
 
 /// Handles a request from another member. A `GET` asks for this node's inventory, dial report or replaced ids. A
-/// `POST` carries a rejoin request, a leader claim, a permit for deletions, or a query for state hashes or failed commands.
+/// `POST` carries a rejoin request, a leader claim, a permit for deletions, or a query about some of its replicas.
 async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let path = request.uri().path().to_owned();
-    let has_body = [REJOIN_PATH, CLAIM_PATH, PERMIT_PATH, HASHES_PATH, SKIP_PATH].contains(&&*path);
+    let has_body =
+        [REJOIN_PATH, CLAIM_PATH, PERMIT_PATH, HASHES_PATH, SKIP_PATH, FOOTPRINTS_PATH].contains(&&*path);
     let method = if has_body { "POST" } else { "GET" };
     if request.method() != method {
         return only_for_nodes(method);
@@ -192,6 +196,13 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
                 json(&Comparisons::on(&node.host).report(&groups, AppVersion::on(&node.host).known()))
             }
             Err(_) => refusal(Code::BadQuery, "the body is not a valid list of groups"),
+        },
+        Ok(body) if path == FOOTPRINTS_PATH => match serde_json::from_slice(&body) {
+            Ok(query) => {
+                let diverged = differences(&node).into_keys().collect();
+                json(&footprints::answer(&node, query, diverged).await)
+            }
+            Err(_) => refusal(Code::BadQuery, "the body is not a valid query for footprints"),
         },
         Ok(body) if path == SKIP_PATH => match serde_json::from_slice(&body) {
             Ok(query) => json(&report::answer(&node, query).await),

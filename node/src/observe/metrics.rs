@@ -486,6 +486,7 @@ mod tests {
     #[test]
     fn only_the_ten_largest_and_the_ten_busiest_of_a_thousand_replicas_have_series() {
         let load = |group: u64| GroupLoad {
+            disk_bytes: None,
             bytes: Some(group),
             writes_per_s: u64::from(group == 500),
             reads_per_s: u64::from(group == 600),

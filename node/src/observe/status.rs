@@ -24,7 +24,7 @@ use crate::safeguards::comparison::advice::{advice, differences};
 use crate::safeguards::comparison::gaps::{self, gaps};
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::report::why_cut_off;
-use crate::safeguards::space::shortages::space_wait_reason;
+use crate::safeguards::space::shortages::space_wait_reasons;
 use crate::safeguards::token::requirement::requires_token;
 
 /// How long a member may take to send its status.
@@ -142,7 +142,7 @@ fn add_conditions(status: &mut NodeStatus, replica: &Replica, metrics: &Metrics)
             .waiting_for
             .push(format!("for a restart, because its log or database accepts no more writes: {cause}"));
     }
-    status.waiting_for.extend(space_wait_reason(replica));
+    status.waiting_for.extend(space_wait_reasons(replica));
     status.waiting_for.extend(waits_for_snapshots(replica));
     status.waiting_for.extend(waits_for_state(&*replica.raft));
     status.waiting_for.extend(waits_for_plan(replica));

@@ -1,6 +1,6 @@
 //! What a node reports to the others about itself and its dials.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_engine::{ClusterId, StoreId};
@@ -47,6 +47,9 @@ pub(crate) struct Report {
     /// Whether its disk is hanging, or was slow a moment ago. Release 0.3.0 does not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_disk_slow: bool,
+    /// The members that it knows to be left behind for lack of space, by group. Release 0.5.0 does not send it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) left_behind: BTreeMap<u64, BTreeSet<u64>>,
     /// Keyed by the node that was dialled.
     pub(crate) dials: BTreeMap<u64, Dial>,
     /// How long its last round of dials took.

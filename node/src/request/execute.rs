@@ -28,6 +28,7 @@ use crate::safeguards::app_version::{self, AppVersion};
 use crate::safeguards::failed_commands::FailedCommands;
 use crate::safeguards::pacing::Pacing;
 use crate::safeguards::space::admission::{Attempt, Request};
+use crate::safeguards::space::left_behind;
 
 /// How long a request waits for an unresponsive member before it is refused. A member that has just restarted
 /// may be ready before the leader notices.
@@ -271,6 +272,11 @@ async fn change(
     expected_membership: Option<LogId<u64>>,
     within: Duration,
 ) -> Outcome {
+    if check == VoterCheck::Ask
+        && let Err(reason) = left_behind::check_change(raft, &wanted)
+    {
+        return Outcome::Refused(reason);
+    }
     let conditions = expected_membership.map(ChangePrecondition::Membership).into_iter().collect();
     let is_removal = matches!(wanted, MembershipChange::RemoveNodes(_));
     let index = match before(env, env.now() + within, raft.change_membership(wanted, conditions, check)).await

@@ -18,6 +18,8 @@ pub(crate) struct GroupStates<A: Protocol> {
     states: Arc<Mutex<WeakStates<A>>>,
     #[cfg(feature = "sled")]
     pub(crate) departures: Arc<crate::plan::local::departures::Departures>,
+    #[cfg(feature = "sled")]
+    pub(crate) node: Arc<super::node_link::NodeLink>,
 }
 
 type WeakStates<A> = LiteMap<u64, Weak<dyn AnyState<A>>>;
@@ -28,6 +30,8 @@ impl<A: Protocol> Clone for GroupStates<A> {
             states: self.states.clone(),
             #[cfg(feature = "sled")]
             departures: self.departures.clone(),
+            #[cfg(feature = "sled")]
+            node: self.node.clone(),
         }
     }
 }
@@ -38,6 +42,8 @@ impl<A: Protocol> GroupStates<A> {
             states: Arc::default(),
             #[cfg(feature = "sled")]
             departures: Arc::default(),
+            #[cfg(feature = "sled")]
+            node: Arc::default(),
         }
     }
 

@@ -14,6 +14,9 @@ use openraft_engine::Timestamp;
 use super::groups::GroupStates;
 use super::{SharedState, StateSettings};
 use crate::host::group_info::GroupLoad;
+use crate::host::replica::Replica;
+use crate::plan::stored::rows::LAYOUT;
+use crate::safeguards::space::footprints::StateFootprint;
 use crate::safeguards::space::{Estimate, Growth, StateSizes};
 
 /// Counts the disk space that one command needs in a state. `None` if the state cannot be read.
@@ -57,7 +60,9 @@ impl<A: Protocol> StateSizes for Sizes<A> {
         for (group, state) in &self.states.all() {
             let gauges = state.gauges();
             let [writes_per_s, reads_per_s] = gauges.traffic.rates(started, now);
-            loads.insert(*group, GroupLoad { bytes: gauges.size(), writes_per_s, reads_per_s });
+            let load =
+                GroupLoad { bytes: gauges.size(), disk_bytes: gauges.footprint(), writes_per_s, reads_per_s };
+            loads.insert(*group, load);
         }
         loads
     }
@@ -99,5 +104,34 @@ impl<A: Protocol> StateSizes for Sizes<A> {
         let all =
             self.states.all().into_iter().map(|(group, state)| (group, state.gauges().reusable_bytes()));
         all.filter(|(_, bytes)| *bytes > 0).collect()
+    }
+
+    fn footprint_of(&self, group: u64) -> Option<StateFootprint> {
+        let state = self.states.get(group)?;
+        if state.gauges().is_about_to_be_dropped() { None } else { Some(state.gauges().state_footprint()) }
+    }
+
+    fn is_dropped(&self, group: u64) -> bool {
+        self.states.get(group).is_some_and(|state| state.gauges().is_dropped())
+    }
+
+    fn with_unused_pages(&self) -> BTreeMap<u64, StateFootprint> {
+        let all =
+            self.states.all().into_iter().map(|(group, state)| (group, state.gauges().state_footprint()));
+        all.filter(|(_, footprint)| footprint.unused_bytes > 0).collect()
+    }
+
+    fn has_plan(&self) -> bool {
+        self.states.get(0).is_some_and(|state| state.gauges().plan().get(LAYOUT).is_some())
+    }
+
+    fn rebuild<'a>(&self, node: &'a Replica, group: u64) -> BoxFuture<'a, Result<(), String>> {
+        let state = self.states.get(group);
+        Box::pin(async move {
+            match state {
+                Some(state) => state.rebuild(node).await,
+                None => Err(format!("this node has no running replica of group {group}")),
+            }
+        })
     }
 }

@@ -15,6 +15,8 @@ pub(crate) mod guard;
 pub(crate) mod keyed;
 pub(crate) mod limit;
 pub(crate) mod memory;
+#[cfg(feature = "sled")]
+mod node_link;
 pub(crate) mod screen;
 mod traffic;
 pub(crate) mod watching;
@@ -40,6 +42,7 @@ use crate::plan::stored::messages::TableQuery;
 use crate::plan::stored::owned_slots::Gate;
 use crate::safeguards::comparison::Comparisons;
 use crate::safeguards::failed_commands::FailedCommands;
+use crate::safeguards::space::footprints::StateFootprint;
 use crate::state::guard::CommandGuard;
 
 /// The state of one replica, as its readers see it.
@@ -63,6 +66,11 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
     /// Writes the rows of these slots to a file in this directory. Only tables have such rows.
     async fn set_aside(self: Arc<Self>, _: SlotSet, _: PathBuf) -> Result<(), ReadError> {
         Ok(())
+    }
+
+    /// See [`RaftNode::rebuild_state`](crate::RaftNode::rebuild_state).
+    async fn rebuild(self: Arc<Self>, _node: &Replica) -> Result<(), String> {
+        Err("this state is in memory, so it has no file to rebuild".to_owned())
     }
 
     /// Like [`set_aside`](Self::set_aside), for the log entries of any group on this node, from an index onward.
@@ -125,6 +133,12 @@ pub(crate) struct Gauges {
     unused_bytes: AtomicU64,
     /// What its tables take on disk, without unused pages.
     page_bytes: AtomicU64,
+    /// The size of the entries that have been applied since `size` was measured.
+    unmeasured_bytes: AtomicU64,
+    /// Whether the replica is asking the others if it may drop this state. It cannot vouch for theirs meanwhile.
+    is_about_to_be_dropped: AtomicBool,
+    /// Whether it has done so, and has no replacement yet.
+    is_dropped: AtomicBool,
     changed: Notify,
     plan: Mutex<PlanTable>,
     /// Notified when `plan` changes.
@@ -185,6 +199,12 @@ impl Gauges {
 
     pub(crate) fn record_size(&self, bytes: u64) {
         self.size.store(bytes.saturating_add(1), Ordering::Relaxed);
+        self.unmeasured_bytes.store(0, Ordering::Relaxed);
+    }
+
+    #[cfg(feature = "sled")]
+    pub(crate) fn record_unmeasured(&self, entry_bytes: u64) {
+        self.unmeasured_bytes.fetch_add(entry_bytes, Ordering::Relaxed);
     }
 
     /// If `size` is `None`, the previous size is kept.
@@ -253,6 +273,35 @@ impl Gauges {
         Some(self.size()?.max(self.page_bytes.load(Ordering::Relaxed)))
     }
 
+    /// The state is measured only every few seconds. This assumes that the entries since then have added their own size.
+    pub(crate) fn state_footprint(&self) -> StateFootprint {
+        let unmeasured_bytes = self.unmeasured_bytes.load(Ordering::Relaxed);
+        StateFootprint {
+            data_bytes: self.size().unwrap_or(0) + unmeasured_bytes,
+            used_bytes: self.footprint().unwrap_or(0) + unmeasured_bytes,
+            unused_bytes: self.unused_bytes(),
+        }
+    }
+
+    /// Returns the previous value.
+    #[cfg(feature = "sled")]
+    pub(crate) fn record_about_to_be_dropped(&self, is_about_to: bool) -> bool {
+        self.is_about_to_be_dropped.swap(is_about_to, Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_about_to_be_dropped(&self) -> bool {
+        self.is_about_to_be_dropped.load(Ordering::SeqCst)
+    }
+
+    #[cfg(feature = "sled")]
+    pub(crate) fn record_dropped(&self, is_dropped: bool) {
+        self.is_dropped.store(is_dropped, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_dropped(&self) -> bool {
+        self.is_dropped.load(Ordering::SeqCst)
+    }
+
     pub(crate) fn unused_bytes(&self) -> u64 {
         self.unused_bytes.load(Ordering::Relaxed)
     }
@@ -317,6 +366,8 @@ pub(crate) struct Context<A: Protocol> {
     pub(crate) budget: Arc<crate::budget::Budget>,
     #[cfg(feature = "sled")]
     pub(crate) departures: Arc<crate::plan::local::departures::Departures>,
+    #[cfg(feature = "sled")]
+    pub(crate) node: Arc<node_link::NodeLink>,
     /// Cannot be upgraded if the node uses custom stores.
     #[cfg(feature = "sled")]
     pub(crate) store: std::sync::Weak<openraft_storage_sled::SledStore<NodeTypes<A>>>,

@@ -133,6 +133,7 @@ impl NodeInventory {
     fn is_impaired_in(&self, group: u64) -> bool {
         self.shortages.failure.is_some()
             || self.shortages.waiting.contains(&group)
+            || self.shortages.behind.contains(&group)
             || self.differences.get(&group).is_some_and(|difference| difference.is_outvoted())
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn replay_warning(replicas: &str) -> String {
     format!(
         "On {replicas}, the command first failed after a restart, so an earlier build may have applied and acknowledged it, \
          and later commands may depend on it. If the failure began with an upgrade, go back to that build. If the build \
-         has not changed, nothing is lost. To skip the command, add --accept-loss"
+         has not changed and its `apply` is deterministic, nothing is lost. To skip the command, add --accept-loss"
     )
 }
 

@@ -14,6 +14,7 @@ use crate::observe::resources::{Resources, resources};
 use crate::observe::{metrics, readiness, status};
 use crate::safeguards::dials::report;
 use crate::safeguards::space::permit::{self, DeletionsAnswer};
+use crate::safeguards::space::rebuild;
 use crate::safeguards::space::shortages;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
@@ -101,6 +102,19 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// disks refuse every command. Small writes pass too, so stop the clients that add data first.
     pub async fn allow_deletions(&self, duration: Duration) -> DeletionsAnswer {
         permit::grant(&self.replica, duration).await
+    }
+
+    /// Drops this node's on-disk state of `group`, which may be 0, and fetches a copy from another member. Use it to get back
+    /// the unused space of a file that the disk has no space to rewrite.
+    ///
+    /// It returns once the state is dropped. Until the copy has arrived, the replica votes and stores entries, but serves no
+    /// reads, and the group has one state fewer. A leader transfers its leadership first.
+    ///
+    /// # Errors
+    /// [`WriteError::Refused`](crate::WriteError::Refused), with the state unchanged, unless a quorum formed by the other voters
+    /// has up-to-date states, and the copy will fit.
+    pub async fn rebuild_state(&self, group: u64) -> Result<(), crate::WriteError> {
+        rebuild::rebuild_state(&self.replica, group).await
     }
 
     /// Returns the durations of this node's log syncs, or `None` if the store does not report them.

@@ -103,9 +103,9 @@ pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
         "there is no route {method} {}; the routes are: GET ui, status, cluster, cluster/groups, members, \
          groups, plan, resources, metrics, backup, health and ready; PUT and DELETE members/ID; POST \
-         members/ID/promote, members/ID/replace, groups/GROUP/discard, groups/GROUP/move, transfer-leader, \
-         raise-version, raise-app-version and snapshot; POST and DELETE require-token and members/ID/drain; \
-         GET and POST recover-groups; GET, POST and DELETE plan/resize",
+         members/ID/promote, members/ID/replace, groups/GROUP/discard, groups/GROUP/move, \
+         groups/GROUP/rebuild-state, transfer-leader, raise-version, raise-app-version, allow-deletions and snapshot; \
+         POST and DELETE require-token and members/ID/drain; GET and POST recover-groups; GET, POST and DELETE plan/resize",
         uri.path()
     );
     AdminError::new(AdminErrorCode::UnknownRoute, message).into_response()

@@ -41,6 +41,7 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/ready", get(monitor::ready));
     let operator_routes = Router::new()
         .route("/groups/{group}/discard", post(operator::discard))
+        .route("/groups/{group}/rebuild-state", post(operator::rebuild_state))
         .route("/groups/{group}/skip", get(skip::skip).post(skip::skip))
         .route("/groups/{group}/move", post(operator::move_group))
         .route("/plan/resize", post(operator::resize).delete(operator::resize))

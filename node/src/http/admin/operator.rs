@@ -39,6 +39,7 @@ use crate::plan::admin::status::{PlannedGroup, plan_status};
 use crate::plan::decide::recovery::lost::LostGroup;
 use crate::request::submit;
 use crate::safeguards::space::permit::{self, DeletionsAnswer};
+use crate::safeguards::space::rebuild;
 
 /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
 fn admin_error(node: &Replica, error: WriteError, refused: AdminErrorCode) -> AdminError {
@@ -334,6 +335,23 @@ pub(super) async fn backup_stored(
     let stored = stored.min(unix_seconds());
     weak.node()?.host.counters.last_stored_backup_s.fetch_max(stored, Ordering::Relaxed);
     Ok(Json(serde_json::json!({ "stored": stored })))
+}
+
+/// Replaces this node's state of a group with a copy from another member.
+pub(super) async fn rebuild_state(
+    State(weak): State<WeakNode>,
+    group: Id,
+    uri: Uri,
+) -> Result<Json<serde_json::Value>, AdminError> {
+    let Ok(axum::extract::Path(group)) = group else {
+        let message = "specify the group by its number, as in groups/7/rebuild-state";
+        return Err(AdminError::new(AdminErrorCode::BadQuery, message));
+    };
+    check_no_query(&uri)?;
+    match rebuild::rebuild_state(&*weak.node()?, group).await {
+        Ok(()) => Ok(Json(serde_json::json!({ "group": group }))),
+        Err(error) => Err(AdminError::new(AdminErrorCode::ChangeRefused, error.into_reason())),
+    }
 }
 
 pub(super) async fn allow_deletions(

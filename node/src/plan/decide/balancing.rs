@@ -5,6 +5,9 @@
 //!
 //! - After a change, the target's load is still a margin below what the source had before.
 //! - A change is made only if it qualifies in two consecutive checks.
+//!
+//! Before either, replicas leave a node whose disk is about to be full. Such a node receives none, and no move makes its target
+//! one, so that cannot oscillate either.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +26,8 @@ use crate::plan::stored::view::PlanView;
 const MARGIN_DIVISOR: u64 = 10;
 /// A new replica is assumed to need this multiple of its size: for the snapshot, the state, and the database's own pages.
 pub(crate) const COST_FACTOR: u64 = 3;
+/// A group is moved to make space only if it takes at least its node's bytes divided by this, or the minimum shift.
+const WORTHWHILE_SHARE_DIVISOR: u64 = 100;
 /// After a replica has failed to arrive, its group and its target are left out of swaps for this long. Either may be the cause.
 const FAILED_MOVE_BACKOFF: Duration = Duration::from_secs(24 * 3_600);
 
@@ -44,6 +49,8 @@ impl Default for MinShift {
 pub(crate) enum Change {
     /// The replica of group `large` on node `full` swaps places with the replica of group `small` on node `free`.
     Swap { large: u64, full: u64, small: u64, free: u64 },
+    /// The replica of `group` leaves node `full`, which is short of space, for node `free`.
+    MakeSpace { group: u64, full: u64, free: u64 },
     /// `node` becomes the preferred leader of `group`.
     Lead { group: u64, node: u64 },
 }
@@ -56,6 +63,7 @@ impl Change {
                 let moves = [move_edit(view, large, full, free), move_edit(view, small, free, full)];
                 moves.into_iter().flatten().collect()
             }
+            Self::MakeSpace { group, full, free } => move_edit(view, group, full, free).into_iter().collect(),
             Self::Lead { group, node } => {
                 let pin = Pin { leader: Some(node), is_by_operator: false };
                 vec![rows::write(&view.table, (PIN, group), &pin)]
@@ -83,6 +91,8 @@ pub(crate) struct Measured {
     pub(crate) unavailable: BTreeSet<u64>,
     /// The space for moves, on the nodes that have reported it. The others are assumed to have enough.
     pub(crate) spare_bytes: BTreeMap<u64, u64>,
+    /// The nodes whose replicas should move to others. They have no spare bytes.
+    pub(crate) short_of_space: BTreeSet<u64>,
 }
 
 impl Measured {
@@ -105,11 +115,21 @@ impl Measured {
                 impaired.insert(group);
             }
         }
-        Self { loads: inventory.loads(), impaired, unavailable: inventory.unavailable(), spare_bytes }
+        Self {
+            loads: inventory.loads(),
+            impaired,
+            unavailable: inventory.unavailable(),
+            spare_bytes,
+            ..Self::default()
+        }
     }
 
     fn bytes(&self, group: u64) -> u64 {
         self.loads.get(&group).and_then(|load| load.bytes).unwrap_or(0)
+    }
+
+    fn footprint(&self, group: u64) -> u64 {
+        self.loads.get(&group).and_then(GroupLoad::footprint).unwrap_or(0)
     }
 
     fn requests(&self, group: u64) -> u64 {
@@ -161,9 +181,13 @@ impl Balancer {
     /// The change to make now. All groups in `view` must be settled.
     pub(crate) fn decide(&mut self, view: &PlanView, measured: &Measured, now: Timestamp) -> Option<Change> {
         self.failed_moves.retain(|_, noticed| now.since(*noticed) < FAILED_MOVE_BACKOFF);
-        if let Some(Change::Swap { large, full, small, free }) = self.last_change.take() {
-            self.check_arrival(view, large, free, now);
-            self.check_arrival(view, small, full, now);
+        match self.last_change.take() {
+            Some(Change::Swap { large, full, small, free }) => {
+                self.check_arrival(view, large, free, now);
+                self.check_arrival(view, small, full, now);
+            }
+            Some(Change::MakeSpace { group, free, .. }) => self.check_arrival(view, group, free, now),
+            Some(Change::Lead { .. }) | None => {}
         }
 
         let candidate = self.candidate.take();
@@ -177,7 +201,10 @@ impl Balancer {
             self.last_change = Some(change);
             return Some(change);
         }
-        self.candidate = loads.best_swap().or_else(|| loads.best_leader_transfer());
+        self.candidate = loads
+            .best_move_for_space()
+            .or_else(|| loads.best_swap())
+            .or_else(|| loads.best_leader_transfer());
         None
     }
 
@@ -290,6 +317,20 @@ impl<'a> NodeLoads<'a> {
                 let shifted_bytes = self.measured.bytes(large).checked_sub(self.measured.bytes(small))?;
                 relief(*self.bytes.get(&full)?, *self.bytes.get(&free)?, shifted_bytes, self.min_shift.bytes)
             }
+            Change::MakeSpace { group, full, free } => {
+                let freed_bytes = self.measured.footprint(group);
+                let min_bytes =
+                    self.min_shift.bytes.min(self.bytes.get(&full)? / WORTHWHILE_SHARE_DIVISOR).max(1);
+                // A node that has not reported its space may be no better off.
+                let is_target_known =
+                    self.bytes.contains_key(&free) && self.measured.spare_bytes.contains_key(&free);
+                let is_needed = self.measured.short_of_space.contains(&full) && freed_bytes >= min_bytes;
+                if is_needed && is_target_known && self.may_move(group, full, free) {
+                    Some(freed_bytes)
+                } else {
+                    None
+                }
+            }
             Change::Lead { group, node } => {
                 let row = self.movable.get(&group)?;
                 if !row.wanted.contains(&node) || !self.measured.has_space(node, 0) {
@@ -314,13 +355,32 @@ impl<'a> NodeLoads<'a> {
         if !row.wanted.contains(&from) || row.wanted.contains(&to) || row.declined.contains(&to) {
             return false;
         }
+        // A full node may be behind in this group, and no other replica can leave until it has caught up.
+        let short = &self.measured.short_of_space;
+        if !short.contains(&from) && row.wanted.iter().any(|node| short.contains(node)) {
+            return false;
+        }
         let has_failed_recently =
             self.failed_moves.keys().any(|failed| failed.group == group || failed.target == to);
-        if has_failed_recently || !self.measured.has_space(to, self.measured.bytes(group)) {
+        if has_failed_recently || !self.measured.has_space(to, self.measured.footprint(group)) {
             return false;
         }
         let others = row.wanted.iter().filter(|node| **node != from);
         self.zones.crowding(to, others.clone()) <= self.zones.crowding(from, others)
+    }
+
+    /// The move that frees the most on a node that is short of space. It goes to the node with the most to spare.
+    fn best_move_for_space(&self) -> Option<Change> {
+        let mut offers = Vec::new();
+        for (&group, row) in &self.movable {
+            for &full in row.wanted.iter().filter(|node| self.measured.short_of_space.contains(node)) {
+                for (&free, &spare_bytes) in &self.measured.spare_bytes {
+                    let change = Change::MakeSpace { group, full, free };
+                    offers.extend(self.relief(change).map(|freed_bytes| (freed_bytes, spare_bytes, change)));
+                }
+            }
+        }
+        offers.into_iter().max().map(|(.., change)| change)
     }
 
     /// The best swap for the fullest node that has one.

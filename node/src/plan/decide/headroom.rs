@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::balancing::COST_FACTOR;
 use super::placing::MOVES_PER_NODE;
-use crate::budget::disk::{Purpose, Space};
+use crate::budget::disk::Space;
 use crate::host::group_info::GroupLoad;
 use crate::peers::report::Report;
 use crate::plan::stored::view::PlanView;
@@ -44,7 +44,7 @@ impl Headroom {
     pub(crate) fn record_reports(&mut self, view: &PlanView, reports: &[(u64, Report)]) {
         for (node, report) in reports {
             if let Some(space) = report.space() {
-                self.spare_bytes.insert(*node, space.allowance(Purpose::Move, None));
+                self.spare_bytes.insert(*node, space.for_rebalancing());
             }
             if let Some(Space::Measured { disk, .. }) = &report.space {
                 let rounded = disk.largest_state.checked_next_power_of_two().unwrap_or(u64::MAX);
@@ -62,7 +62,7 @@ impl Headroom {
     pub(crate) fn record_loads(&mut self, loads: BTreeMap<u64, GroupLoad>) {
         let largest = self.largest_state();
         for (group, load) in loads {
-            self.group_bytes.insert(group, load.bytes.unwrap_or(largest));
+            self.group_bytes.insert(group, load.footprint().unwrap_or(largest));
         }
     }
 

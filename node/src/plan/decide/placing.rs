@@ -401,6 +401,11 @@ impl<'a> Placer<'a> {
     /// A move must spread the group over more zones, or else even out the replica counts without crowding a zone. Each move
     /// is thus strict progress, and rebalancing terminates.
     fn balancing_move(&self, group: u64, row: &GroupRow, from: u64) -> Option<BalancingMove> {
+        // A full node may be behind in this group, and no other replica can leave until it has caught up.
+        let full = &self.blockers.full;
+        if !full.contains(&from) && row.wanted.iter().any(|node| full.contains(node)) {
+            return None;
+        }
         let headroom = &self.blockers.headroom;
         let others = wanted_without(row, Some(from));
         // Choose among the nodes that would have space once their current moves are done, and wait if the best one is busy.

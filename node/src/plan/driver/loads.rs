@@ -6,7 +6,6 @@ use futures::FutureExt;
 use futures::future::join_all;
 use openraft_engine::ClusterVersion;
 
-use crate::budget::disk::Purpose;
 use crate::cluster::inventory::{self, INVENTORY_TIMEOUT, Inventory};
 use crate::host::replica::Replica;
 use crate::plan::decide::balancing::{Balancer, Measured};
@@ -47,11 +46,7 @@ async fn measure(node: &Replica, planning: &Planning) -> Option<(PlanView, Measu
     }
 
     let mut measured = Measured::of(&view, &inventory);
-    let min_bytes = planning.settings.plan().min_shift.bytes;
-    let has_large_group = measured.loads.values().any(|load| load.bytes >= Some(min_bytes));
-    if has_large_group {
-        add_free_space(node, &view, &inventory, &mut measured).await;
-    }
+    add_free_space(node, &view, &inventory, &mut measured).await;
     Some((view, measured))
 }
 
@@ -60,26 +55,22 @@ fn allows_balancing(view: &PlanView) -> bool {
         && view.groups().all(|(_, row)| view.is_settled(&row))
 }
 
-/// Asks every node how much space it has for new replicas.
+/// Asks every node how much space it has for new replicas, and whether it needs to get rid of some.
 async fn add_free_space(node: &Replica, view: &PlanView, inventory: &Inventory, measured: &mut Measured) {
     let requests: Vec<_> =
-        view.node_ids().map(|id| space_for_replicas(node, view, inventory, id).boxed()).collect();
+        view.node_ids().map(|id| report_from(node, view, id, INVENTORY_TIMEOUT).boxed()).collect();
     let responses = join_all(requests).await;
     for (id, response) in view.node_ids().zip(responses) {
-        if let Some(free_bytes) = response {
-            // A disk that the inventory lists as full stays full. It may have unused space inside the files of its states,
-            // but a new replica cannot use that.
-            measured.spare_bytes.entry(id).or_insert(free_bytes);
+        let Some(report) = response else { continue };
+        if report.replica_limit.is_some_and(|limit| inventory.replicas_on(id) >= limit) {
+            measured.spare_bytes.insert(id, 0);
+        }
+        let Some(space) = report.space() else { continue };
+        // A disk that the inventory lists as full stays full. It may have unused space inside the files of its states, but a
+        // new replica cannot use that.
+        measured.spare_bytes.entry(id).or_insert(space.for_rebalancing());
+        if space.needs_relief() {
+            measured.short_of_space.insert(id);
         }
     }
-}
-
-/// How many bytes a new replica may take on node `id`. `None` if the node does not say.
-async fn space_for_replicas(node: &Replica, view: &PlanView, inventory: &Inventory, id: u64) -> Option<u64> {
-    let report = report_from(node, view, id, INVENTORY_TIMEOUT).await?;
-    let is_out_of_open_files = report.replica_limit.is_some_and(|limit| inventory.replicas_on(id) >= limit);
-    if is_out_of_open_files {
-        return Some(0);
-    }
-    Some(report.space()?.allowance(Purpose::Move, None))
 }

@@ -24,6 +24,7 @@ use crate::plan::stored::copies::SlotCopy;
 use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots};
 use crate::plan::stored::rows;
 use crate::plan::stored::view::PlanView;
+use crate::safeguards::space::ballast;
 
 /// Identifies the data that a check is about.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,7 +77,7 @@ impl Planning {
         false
     }
 
-    fn may_have_movable_rows(&self, group: u64) -> bool {
+    pub(crate) fn may_have_movable_rows(&self, group: u64) -> bool {
         // All groups have the same kind of state as group 0.
         let has_tables = self.keyed.as_ref().is_some_and(|keyed| keyed.has_tables(0));
         // A replica that lags or is corrupt may not know that its group is open.
@@ -119,6 +120,7 @@ async fn save_moved_rows(
     }
     let Some(keyed) = planning.keyed.as_deref() else { return Ok(()) };
 
+    ballast::release_for_group_0(&node.host).await;
     let view = planning.confirmed_view(node).await.map_err(SaveError::ConfirmPlan)?;
     let is_planned = planning.is_open(group) || view.as_ref().is_some_and(|view| is_in_plan(view, group));
     if !is_planned {

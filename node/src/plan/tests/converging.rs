@@ -12,7 +12,7 @@ use crate::plan::decide::splitting::{Division, divide};
 use crate::plan::stored::moves::Goal;
 
 /// Returns numbers below its argument.
-fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
+pub(super) fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
     let mut state = seed;
     move |end| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -3,6 +3,7 @@
 mod balancing;
 mod converging;
 #[cfg(feature = "sled")]
+mod filling;
 pub(crate) mod history;
 #[cfg(feature = "sled")]
 mod recovery_model;

@@ -78,7 +78,7 @@ pub(super) fn recorded_fences(node: &Replica) -> Vec<FenceStatus> {
 }
 
 fn fence_status(node: &Replica, group: u64) -> Option<FenceStatus> {
-    let raft = if group == 0 { node.raft.clone() } else { node.host.groups()?.replica(group)?.raft };
+    let raft = node.raft_of(group)?;
     Some(FenceStatus { group, store_id: raft.replica().store_id, is_raised: raft.state_fence()?.is_raised() })
 }
 

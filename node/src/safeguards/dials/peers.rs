@@ -16,6 +16,8 @@ pub(super) struct Peers {
     pub(super) addresses: BTreeMap<u64, String>,
     /// The nodes in `addresses` that lead one of this node's groups.
     pub(super) leaders: BTreeSet<u64>,
+    /// The learners of the groups that this node leads, unless they are in `addresses`. Only their free space matters.
+    pub(super) learners: BTreeMap<u64, String>,
     /// The groups that this node leads, by their voter sets.
     pub(super) led_groups: BTreeMap<Vec<BTreeSet<u64>>, Vec<LedGroup>>,
 }
@@ -62,6 +64,7 @@ impl Peers {
         for (group, raft) in node.host.running_groups() {
             self.add_group(group, &raft.metrics());
         }
+        self.learners.retain(|id, _| !self.addresses.contains_key(id));
         // Prefer the addresses in group 0, because a node that has moved updates that group first.
         for (id, member) in group_0.membership.membership.nodes() {
             if let Some(address) = self.addresses.get_mut(id) {
@@ -81,6 +84,9 @@ impl Peers {
             let is_fellow_voter = membership.is_voter(&me) && membership.is_voter(id);
             if is_leader || is_fellow_voter {
                 self.addresses.entry(*id).or_insert_with(|| member.node.addr.clone());
+            }
+            if metrics.leads() && !membership.is_voter(id) {
+                self.learners.insert(*id, member.node.addr.clone());
             }
             if is_leader {
                 self.leaders.insert(*id);

@@ -64,6 +64,7 @@ pub(crate) fn dial_report(node: &Replica) -> Report {
     let space = shortages::space(host);
     let is_disk_full = host.budget.is_full();
     let alone = place_if_alone(node);
+    let left_behind = Capacity::on(host).left_behind.by_group();
 
     let results = Dials::on(host).lock();
     Report {
@@ -81,6 +82,7 @@ pub(crate) fn dial_report(node: &Replica) -> Report {
         space,
         replica_limit: host.budget.files.replica_limit(),
         state_limit: local_state_limit(node),
+        left_behind,
     }
 }
 

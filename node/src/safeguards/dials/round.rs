@@ -19,7 +19,6 @@ use super::judge::{Complaints, Transfers, WhyStillLeads, staying_voters};
 use super::knowledge::{Dials, ReportedDials, second_cluster_message};
 use super::peers::Peers;
 use crate::base::sets::named;
-use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
 use crate::peers::forward::Forwarder;
@@ -164,6 +163,9 @@ impl DialTask {
                 requests.push(self.dial(cluster_id, *id, address).boxed());
             }
         }
+        for (id, address) in &self.peers.learners {
+            requests.push(self.fetch_space(cluster_id, *id, address).boxed());
+        }
         join_all(requests).await;
         let round_duration = self.env.now().since(started_at);
         self.dials.lock().round_duration = round_duration;
@@ -202,8 +204,7 @@ impl DialTask {
         {
             let peer_report =
                 report.as_ref().filter(|report| report.id == id && report.cluster_id == Some(cluster_id));
-            let space = peer_report.and_then(Report::space);
-            Capacity::on(&host).ledger.lock().record(self.env.now(), id, watermark, space);
+            Capacity::on(&host).record_report(self.env.now(), id, watermark, peer_report);
             self.record_peer_status(id, address, peer_report);
         }
 
@@ -223,6 +224,24 @@ impl DialTask {
         self.record_occupant(&host, cluster_id, id, &report);
         if report.cluster_id == Some(cluster_id) {
             host.learn_replaced_clusters(report.replaces).await;
+        }
+    }
+
+    /// Asks learner `id` for its report, and records only its free space.
+    async fn fetch_space(&self, cluster_id: ClusterId, id: u64, address: &str) {
+        let Some(watermark) = self.host.upgrade().map(|host| Capacity::on(&host).ledger.lock().watermark())
+        else {
+            return;
+        };
+        // A learner must not delay the round by more than this, even if connecting to it hangs.
+        let asking = self.forwarder.ask_for_dials(address, self.answer_timeout);
+        let report: Option<Report> = match self.env.timeout(self.answer_timeout, asking).await {
+            Ok(Ok(answer)) => serde_json::from_slice(&answer.body).ok(),
+            Ok(Err(_)) | Err(_) => None,
+        };
+        let report = report.filter(|report| report.id == id && report.cluster_id == Some(cluster_id));
+        if let Some(host) = self.host.upgrade() {
+            Capacity::on(&host).record_report(self.env.now(), id, watermark, report.as_ref());
         }
     }
 
@@ -390,21 +409,13 @@ impl DialTask {
 }
 
 async fn transfer_leadership(weak_node: Weak<Replica>, group: u64, to: u64) {
-    let Some(raft) = running_replica(&weak_node, group) else { return };
+    let Some(raft) = weak_node.upgrade().and_then(|node| node.raft_of(group)) else { return };
     if let Err(error) = raft.transfer_leader(Some(to)).await {
         tracing::debug!(group, to, %error, "the leadership is not handed over");
         // The target may have been elected anyway, but cannot connect to this node to say so. A quiescent leader would find
         // out only after minutes.
         let _ = raft.trigger_heartbeat().await;
     }
-}
-
-fn running_replica(weak_node: &Weak<Replica>, group: u64) -> Option<Arc<dyn AnyRaft>> {
-    let node = weak_node.upgrade()?;
-    if group == 0 {
-        return Some(node.raft.clone());
-    }
-    Some(node.host.groups()?.replica(group)?.raft)
 }
 
 /// If the `report` from the address of member `id` reveals a second version of this cluster, returns its id. An unrelated

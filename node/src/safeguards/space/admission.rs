@@ -7,12 +7,16 @@
 //! | any command, if the application has not classified them | too few voters have disk space. A `permit` makes more available |
 //! | a command that states a large cost | too few voters have disk space, or the cost exceeds the leader's memory limit |
 //!
+//! Members without space for admitted data are left behind first. If the leader is one of them, it transfers its leadership.
+//!
 //! A refusal tells the client that nothing was written. So a write in a session is refused only once the leader knows that
 //! no other attempt of it has been executed or is in flight here.
 //!
 //! [`Request::of`] and [`Request::admit_now`] are on the hot path of writes, and never wait for a peer.
 
 use std::any::Any;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -23,8 +27,10 @@ use openraft_engine::Timestamp;
 use parking_lot::MutexGuard;
 
 use super::known::{Headroom, Need, SpaceLedger};
+use super::left_behind;
 use super::permit::PERMITTED_COMMAND_BYTES;
-use super::quorum::QuorumCheck;
+use super::quorum::{Decision, QuorumCheck};
+use super::review::is_still_behind;
 use super::shortages::{report_of, space_on_disk};
 use super::{Capacity, Estimate, Growth};
 use crate::base::message::Outcome;
@@ -36,7 +42,7 @@ use crate::host::Host;
 
 /// A command is assumed to need this many times its encoded size: in the log, in the state, and for the database's own
 /// pages.
-const COST_FACTOR: u64 = 3;
+pub(super) const COST_FACTOR: u64 = 3;
 /// This is added to the cost of every command, however small.
 const BASE_COST_BYTES: u64 = 1 << 10;
 /// Keeps sums of costs from overflowing, whatever an application states.
@@ -82,6 +88,24 @@ impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         lock_ledger(self.host).end_attempt(self.write);
     }
+}
+
+/// Why a command has no space.
+enum NotReserved {
+    /// Members would have to be left behind, which takes new reports.
+    StaleReports,
+    /// The leader itself has too little, and this voter should take over.
+    LeaderIsFull {
+        successor: u64,
+    },
+    Refused(Outcome),
+}
+
+/// Whether the members have been asked for their space on behalf of a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reports {
+    Earlier,
+    Refreshed,
 }
 
 /// A command that needs disk space, on the leader of its group.
@@ -135,6 +159,10 @@ impl<'a> Request<'a> {
     /// The fast path: admits the command if every known report shows enough space. Otherwise, call [`admit`](Self::admit).
     pub(crate) fn admit_now(&self) -> Option<Admitted<'a>> {
         self.check_state_limit().ok()?;
+        // A member that is behind may report space for this command, but has none for the entries before it.
+        if !self.raft.withheld_members().is_empty() {
+            return None;
+        }
         let mut ledger = self.lock_fresh_ledger();
         if !ledger.is_enough_everywhere(self.need) {
             return None;
@@ -201,6 +229,12 @@ impl<'a> Request<'a> {
 
     fn reserve(&self, ledger: &mut SpaceLedger) -> Admitted<'a> {
         ledger.admit(self.need.bytes);
+        if ledger.nearly_full_nodes().next().is_some() {
+            Capacity::on(self.host).needs_poll.notify_one();
+        }
+        if self.stated_bytes > 0 {
+            Capacity::on(self.host).left_behind.add_stated_cost(self.need.group, self.stated_bytes);
+        }
         Admitted { host: self.host, cost: self.need.bytes }
     }
 
@@ -256,18 +290,32 @@ impl<'a> Request<'a> {
         if self.is_wide() {
             self.account_for_earlier_commands(within / 2).await;
         }
-        let metrics = self.raft.metrics();
-        if let Ok(admitted) = self.try_reserve(&metrics) {
+        match self.reserve_with_new_reports().await {
+            Ok(admitted) => Ok(admitted),
+            Err(NotReserved::Refused(refusal)) => Err(refusal),
+            Err(NotReserved::LeaderIsFull { successor }) => {
+                // Recorded first, because the write may time out during the transfer. If that fails, a retry tries another voter.
+                lock_ledger(self.host).record_handover(self.host.env.now(), successor);
+                let _ = self.raft.transfer_leader(Some(successor)).await;
+                Err(Outcome::NotTaken(format!(
+                    "the leader's disk is full, so it is handing over to node {successor}"
+                )))
+            }
+            Err(NotReserved::StaleReports) => unreachable!("the reports were refreshed"),
+        }
+    }
+
+    async fn reserve_with_new_reports(&self) -> Result<Admitted<'a>, NotReserved> {
+        if let Ok(admitted) = self.try_reserve(Reports::Earlier) {
             return Ok(admitted);
         }
-
         let _refreshing = Capacity::on(self.host).refresh_lock.lock().await;
         // Another write may have refreshed the reports while this one waited for the lock.
-        if let Ok(admitted) = self.try_reserve(&metrics) {
+        if let Ok(admitted) = self.try_reserve(Reports::Earlier) {
             return Ok(admitted);
         }
-        self.refresh_reports(&metrics).await;
-        self.try_reserve(&metrics)
+        self.refresh_reports().await;
+        self.try_reserve(Reports::Refreshed)
     }
 
     /// Measures this node's disk once it has applied all earlier commands, including those of a former leader.
@@ -289,22 +337,87 @@ impl<'a> Request<'a> {
     }
 
     /// Decides by the reports that have arrived so far. The check and the reservation happen under one lock.
-    fn try_reserve(&self, metrics: &Metrics) -> Result<Admitted<'a>, Outcome> {
+    fn try_reserve(&self, reports: Reports) -> Result<Admitted<'a>, NotReserved> {
+        let metrics = self.raft.metrics();
         let mut ledger = lock_ledger(self.host);
+        let (withheld, protected) = self.withheld_and_protected(&metrics);
         let check = QuorumCheck {
             ledger: &ledger,
             voter_sets: metrics.membership.membership.voters(),
-            is_reachable: &|id| is_reachable(metrics, id),
+            is_reachable: &|id| is_reachable(&metrics, id),
             need: self.need,
             is_wide: self.is_wide(),
+            withheld: &withheld,
+            protected: &protected,
+            min_gain_bytes: self.host.budget.unit(),
         };
-        match check.headroom() {
-            Headroom::Enough => Ok(self.reserve(&mut ledger)),
-            Headroom::Promised => Err(Outcome::NotTaken(
-                "the disks are nearly full, and writes in flight may use up the remaining space".to_owned(),
-            )),
-            Headroom::Lacking => Err(Outcome::Refused(self.describe_shortage(&check))),
+        match check.decide() {
+            Decision::Admit => {}
+            Decision::AdmitWithout(_) if reports == Reports::Earlier => {
+                return Err(NotReserved::StaleReports);
+            }
+            Decision::AdmitWithout(members) => self.leave_behind(members, &check, &metrics)?,
+            Decision::Wait => {
+                let reason = "the disks are nearly full, and writes in flight may use up the remaining space";
+                return Err(NotReserved::Refused(Outcome::NotTaken(reason.to_owned())));
+            }
+            Decision::Refuse => {
+                return Err(NotReserved::Refused(Outcome::Refused(self.describe_shortage(&check))));
+            }
         }
+        if self.need.purpose == Purpose::NewData && self.raft.needs_withheld_members() {
+            return Err(NotReserved::Refused(Outcome::NotTaken(format!(
+                "there is no space for more data on {}, and the other voters are not keeping up",
+                named("node", &withheld)
+            ))));
+        }
+        Ok(self.reserve(&mut ledger))
+    }
+
+    /// The members that get no entries, and those that get new data only if they have space. A member that is catching up is
+    /// neither.
+    fn withheld_and_protected(&self, metrics: &Metrics) -> (BTreeSet<u64>, BTreeSet<u64>) {
+        let capacity = Capacity::on(self.host);
+        let mut stragglers = capacity.left_behind.stragglers(self.need.group);
+        stragglers.retain(|id, straggler| is_still_behind(metrics, *id, straggler));
+        let mut protected = BTreeSet::new();
+        if metrics.leads() && capacity.may_leave_behind_in(self.need.group) {
+            protected.extend(
+                metrics.membership.membership.nodes().keys().filter(|id| !stragglers.contains_key(id)),
+            );
+        }
+        (left_behind::withheld(&stragglers), protected)
+    }
+
+    /// Keeps all later entries from `members`. Fails if the leader is one of them, and another voter can take over.
+    fn leave_behind(
+        &self,
+        mut members: BTreeSet<u64>,
+        check: &QuorumCheck<'_>,
+        metrics: &Metrics,
+    ) -> Result<(), NotReserved> {
+        if members.remove(&metrics.id) {
+            // With a custom transport there are no reports, so a successor could not leave this node behind either.
+            let has_report = |id| check.ledger.allowance(id, self.need).is_some();
+            let candidates = metrics.followers.iter().filter(|(id, _)| {
+                metrics.membership.membership.is_voter(id) && check.has_plenty(**id) && has_report(**id)
+            });
+            // A voter that cannot apply entries looks like any other here, but refuses to lead. So the voters take turns.
+            let best = candidates
+                .max_by_key(|(id, follower)| (Reverse(check.ledger.last_handover(**id)), follower.matched));
+            if let Some((successor, _)) = best {
+                return Err(NotReserved::LeaderIsFull { successor: *successor });
+            }
+        }
+        if !members.is_empty() {
+            Capacity::on(self.host).left_behind.leave(
+                self.host.env.now(),
+                self.need.group,
+                self.raft,
+                &members,
+            );
+        }
+        Ok(())
     }
 
     /// Tells the client which voters lack space, and what to do about it.
@@ -346,13 +459,13 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Asks the reachable voters that may have too little space how much they have now.
-    async fn refresh_reports(&self, metrics: &Metrics) {
+    /// Asks the reachable members that may have too little space how much they have now.
+    async fn refresh_reports(&self) {
         let now = self.host.env.now();
-        let membership = &metrics.membership.membership;
+        let metrics = self.raft.metrics();
         let mut requests = Vec::new();
-        for (id, member) in membership.nodes() {
-            if membership.is_voter(id) && is_reachable(metrics, *id) && self.needs_new_report(now, *id) {
+        for (id, member) in metrics.membership.membership.nodes() {
+            if is_reachable(&metrics, *id) && self.needs_new_report(now, *id) {
                 requests.push(refresh_report(self.host, metrics.id, *id, &member.node.addr).boxed());
             }
         }
@@ -403,7 +516,7 @@ fn lock_ledger(host: &Host) -> MutexGuard<'_, SpaceLedger> {
     Capacity::on(host).ledger.lock()
 }
 
-/// Records the current free space of voter `id`, which is either this node, `me`, or the peer at `address`.
+/// Records the current free space of member `id`, which is either this node, `me`, or the peer at `address`.
 async fn refresh_report(host: &Host, me: u64, id: u64, address: &str) {
     let watermark = lock_ledger(host).watermark();
     let space = if id == me {

@@ -31,7 +31,7 @@ pub(super) struct Need {
 pub(super) enum Headroom {
     /// The reported space is too small.
     Lacking,
-    /// The reported space would be enough, but other admitted commands may use it up.
+    /// The reported space would be enough, but other admitted commands, or unflushed changes, may use it up.
     Promised,
     Enough,
 }
@@ -61,12 +61,16 @@ impl SpaceReport {
 pub(crate) struct SpaceLedger {
     /// By node id.
     reports: BTreeMap<u64, SpaceReport>,
+    /// The last reports of the nodes that are still asked, but no longer answer. `received_at` is the time of the last attempt.
+    of_silent_nodes: BTreeMap<u64, SpaceReport>,
     /// The total cost of all commands admitted since this node started.
     admitted_bytes: u64,
     /// The part of `admitted_bytes` whose writes have ended.
     finished_bytes: u64,
     /// How many attempts of each write await admission or their outcome, by client id and sequence number. Never zero.
     attempts_in_flight: BTreeMap<(u128, u64), u32>,
+    /// When this node last tried to hand a group over because its own disk was full, by the id of the successor.
+    handovers: BTreeMap<u64, Timestamp>,
 }
 
 impl SpaceLedger {
@@ -84,10 +88,26 @@ impl SpaceLedger {
             watermark.finished_bytes,
             self.finished_bytes
         );
-        self.reports.retain(|id, report| *id != node && now.since(report.received_at) < REPORT_LIFETIME);
+        let previous = self.reports.remove(&node).or_else(|| self.of_silent_nodes.remove(&node));
+        for reports in [&mut self.reports, &mut self.of_silent_nodes] {
+            reports.retain(|_, report| now.since(report.received_at) < REPORT_LIFETIME);
+        }
         if let Some(space) = space {
             self.reports.insert(node, SpaceReport { received_at: now, space, watermark });
+        } else if let Some(previous) = previous {
+            self.of_silent_nodes.insert(node, SpaceReport { received_at: now, ..previous });
         }
+    }
+
+    /// Whether `node` has stopped answering, and the commands that were admitted since may not fit on its disk.
+    pub(super) fn is_silent_and_overdrawn(&self, node: u64) -> bool {
+        let Some(report) = self.of_silent_nodes.get(&node) else { return false };
+        self.admitted_bytes - report.watermark.finished_bytes > report.space.for_new_data()
+    }
+
+    /// The nodes that have some space for new data, but less than their reserve.
+    pub(super) fn nearly_full_nodes(&self) -> impl Iterator<Item = u64> {
+        self.reports.iter().filter(|(_, report)| report.space.is_nearly_full()).map(|(id, _)| *id)
     }
 
     /// Whether the report of `node` is younger than `max_age`.
@@ -121,7 +141,10 @@ impl SpaceLedger {
         let Some(remaining_bytes) = report.allowance(need).checked_sub(need.bytes) else {
             return Headroom::Lacking;
         };
-        let promised_bytes = self.admitted_bytes - report.watermark.finished_bytes;
+        let mut promised_bytes = self.admitted_bytes - report.watermark.finished_bytes;
+        if need.purpose == Purpose::NewData {
+            promised_bytes += report.space.unflushed();
+        }
         if remaining_bytes < promised_bytes { Headroom::Promised } else { Headroom::Enough }
     }
 
@@ -140,6 +163,14 @@ impl SpaceLedger {
             self.finished_bytes,
             self.admitted_bytes
         );
+    }
+
+    pub(super) fn record_handover(&mut self, now: Timestamp, successor: u64) {
+        self.handovers.insert(successor, now);
+    }
+
+    pub(super) fn last_handover(&self, successor: u64) -> Option<Timestamp> {
+        self.handovers.get(&successor).copied()
     }
 
     pub(super) fn begin_attempt(&mut self, write: ClientSession) {
@@ -189,6 +220,20 @@ mod tests {
         assert!(!ledger.is_enough_everywhere(need(31)));
         ledger.record(NOW, 2, ledger.watermark(), Some(Space::ForNewData(100)));
         assert!(ledger.is_enough_everywhere(need(100)));
+    }
+
+    #[test]
+    fn a_silent_node_is_overdrawn_once_more_was_admitted_than_it_last_had_space_for() {
+        let mut ledger = SpaceLedger::default();
+        ledger.record(NOW, 2, ledger.watermark(), Some(Space::ForNewData(100)));
+        for (second, expected) in [(6, false), (12, false), (18, true)] {
+            ledger.admit(50);
+            ledger.finish(50);
+            ledger.record(NOW + Duration::from_secs(second), 2, ledger.watermark(), None);
+            assert_eq!(ledger.is_silent_and_overdrawn(2), expected, "second {second}");
+        }
+        ledger.record(NOW, 2, ledger.watermark(), Some(Space::Exhausted));
+        assert!(!ledger.is_silent_and_overdrawn(2));
     }
 
     #[test]

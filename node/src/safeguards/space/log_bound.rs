@@ -1,4 +1,5 @@
-//! Keeps the log, which all groups share, within its share of the disk. Also keeps the budget's reserve up to date.
+//! Keeps the log, which all groups share, within its share of the disk. Also keeps the budget's reserve and the ballast
+//! file up to date.
 //!
 //! When the log's files exceed the share, the groups in the oldest segments take a snapshot and purge, until the log is down
 //! to half of the share. The newer half stays, so followers that keep up never need a snapshot.
@@ -15,6 +16,7 @@ use openraft_adapters::Env;
 use openraft_engine::{LogIdOptionExt, Timestamp};
 
 use super::Capacity;
+use super::ballast::BallastKeeper;
 use crate::budget::Budget;
 use crate::budget::disk::{Disk, Purpose, write_delay};
 use crate::erased::groups::AnyGroups;
@@ -64,6 +66,7 @@ struct LogBound {
     keeps_spares: bool,
     /// The snapshots that this task has triggered and that have not finished, by group.
     pending_snapshots: BTreeMap<u64, PendingSnapshot>,
+    ballast: BallastKeeper,
 }
 
 struct PendingSnapshot {
@@ -79,6 +82,7 @@ impl LogBound {
             shrunk_at: now,
             keeps_spares: false,
             pending_snapshots: BTreeMap::new(),
+            ballast: BallastKeeper::default(),
         }
     }
 
@@ -92,6 +96,7 @@ impl LogBound {
             drop(node);
 
             let Some(disk) = host.budget.disk() else { return };
+            self.ballast.check(&host, &disk).await;
             let pause = self.round(&host, &group_0, &disk).await;
             drop(host);
             drop(group_0);
@@ -108,7 +113,8 @@ impl LogBound {
         let activity = self.writes.observe(now, written_bytes, disk.unit);
 
         // A node may have thousands of states, so they are rarely measured once their sizes have settled.
-        if activity.is_recently_written || activity.is_idle {
+        // On a full disk they also shrink without writes, when a replica is deleted or a file is rewritten.
+        if activity.is_recently_written || activity.is_idle || disk.allowance(Purpose::NewData) == 0 {
             update_reserve(host, disk);
         }
         let must_drop_spares = self.fit_segments(host, disk, share);
@@ -136,7 +142,7 @@ impl LogBound {
             budget.probe().shrink_log(disk.log_copy_limit());
         }
 
-        let is_near_a_limit = disk.log > share / 2 || disk.allowance(Purpose::Move) == 0;
+        let is_near_a_limit = disk.log > share / 2 || disk.allowance(Purpose::Move) <= disk.unflushed;
         if awaits_snapshots || (activity.is_busy && is_near_a_limit) {
             URGENT_CHECK_INTERVAL
         } else {

@@ -7,9 +7,10 @@ use openraft_adapters::system::limits::open_files;
 use serde::{Deserialize, Serialize};
 
 use super::Capacity;
+use super::footprints::StateFootprint;
 use crate::base::sets::named;
 use crate::budget::Budget;
-use crate::budget::disk::Space;
+use crate::budget::disk::{Disk, Purpose, Space};
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::peers::report::{DIALS_PATH, Report};
@@ -23,12 +24,58 @@ pub(crate) struct Shortages {
     pub(crate) disk_bytes: Option<u64>,
     /// The groups that have stopped applying entries until there is free disk space.
     pub(crate) waiting: BTreeSet<u64>,
+    /// The groups whose leaders have left it behind for lack of space. Release 0.5.0 does not send this field or the next.
+    pub(crate) behind: BTreeSet<u64>,
+    /// The group with the most unused space in a file that cannot be rewritten, if only the reserve is left.
+    pub(crate) bloated: Option<Bloat>,
     /// The groups that it leads, and whose states have reached the size limit.
     pub(crate) at_limit: BTreeSet<u64>,
     /// Why its log or its database accepts no more writes.
     pub(crate) failure: Option<String>,
     /// How many files it has open, and its limit, if it is running out of them.
     pub(crate) files: Option<(u64, u64)>,
+}
+
+/// A file of tables that cannot give back its unused pages, because the disk has no space for a copy of the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Bloat {
+    group: u64,
+    unused_bytes: u64,
+    /// How much more free space the copy needs.
+    missing_bytes: u64,
+}
+
+impl Bloat {
+    /// The worst such file on a node that has no space for background work.
+    fn on(host: &Host) -> Option<Self> {
+        let disk = host.budget.disk()?;
+        if disk.allowance(Purpose::Move) > 0 {
+            return None;
+        }
+        let states = Capacity::on(host).states.as_ref()?.with_unused_pages();
+        let bloated = states.into_iter().filter_map(|(group, state)| Self::of(group, state, &disk));
+        bloated.max_by_key(|bloat| bloat.unused_bytes)
+    }
+
+    fn of(group: u64, state: StateFootprint, disk: &Disk) -> Option<Self> {
+        // Steady writes need the rest, and the tables would not rewrite the file for it either.
+        let is_worthwhile = state.unused_bytes > disk.unit.max(state.used_bytes / 2);
+        let missing_bytes = disk.shortfall(Purpose::Apply, state.used_bytes);
+        if !is_worthwhile || missing_bytes == 0 {
+            return None;
+        }
+        Some(Self { group, unused_bytes: state.unused_bytes, missing_bytes })
+    }
+
+    fn advice(self, id: u64) -> String {
+        format!(
+            "the file of group {0} on node {id} has {1} MiB unused, and rewriting it needs {2} MiB more free space: free that \
+             much, or replace the file with a copy from the other voters by running `raftctl rebuild-state {0} --node {id}`",
+            self.group,
+            self.unused_bytes >> 20,
+            self.missing_bytes.div_ceil(1 << 20)
+        )
+    }
 }
 
 impl Shortages {
@@ -49,6 +96,14 @@ impl Shortages {
                 bytes >> 20
             ));
         }
+        if !self.behind.is_empty() {
+            messages.push(format!(
+                "node {id} has no space for the latest entries of {}, and does not count towards their fault tolerance: free \
+                 some disk space, or delete data",
+                named("group", &self.behind)
+            ));
+        }
+        messages.extend(self.bloated.map(|bloat| bloat.advice(id)));
         if !self.at_limit.is_empty() {
             messages.push(format!(
                 "node {id} refuses new data in {}, because the state has reached its limit: delete data, or raise the limit",
@@ -71,6 +126,8 @@ pub(crate) fn of(node: &Replica) -> Shortages {
     Shortages {
         disk_bytes: free_bytes_if_full(budget),
         waiting: groups_waiting_for_space(&node.host),
+        behind: Capacity::on(&node.host).left_behind.groups_of(node.raft.replica().node_id),
+        bloated: if budget.is_full() { Bloat::on(&node.host) } else { None },
         at_limit: led_groups_at_limit(node),
         failure: budget.probe().failure(),
         files: open_files().filter(|open| budget.files.is_running_out(*open)).zip(budget.files.limit),
@@ -100,16 +157,23 @@ fn led_groups_at_limit(node: &Replica) -> BTreeSet<u64> {
     groups
 }
 
-/// Completes "the node is waiting", if any of its groups waits for disk space. Only the status of group 0 shows this.
-pub(crate) fn space_wait_reason(node: &Replica) -> Option<String> {
+/// Each message completes "the node is waiting", for disk space. Only the status of group 0 shows them.
+pub(crate) fn space_wait_reasons(node: &Replica) -> Vec<String> {
+    let mut reasons = Vec::new();
     if node.group().is_some() {
-        return None;
+        return reasons;
     }
+    let id = node.raft.replica().node_id;
     let waiting = groups_waiting_for_space(&node.host);
-    if waiting.is_empty() {
-        return None;
+    if !waiting.is_empty() {
+        reasons.push(format!("for free space on its disk, to apply entries in {}", named("group", &waiting)));
     }
-    Some(format!("for free space on its disk, to apply entries in {}", named("group", &waiting)))
+    let behind = Capacity::on(&node.host).left_behind.groups_of(id);
+    if !behind.is_empty() {
+        reasons.push(format!("for free space on its disk, to catch up in {}", named("group", &behind)));
+    }
+    reasons.extend(Bloat::on(&node.host).map(|bloat| format!("for an operator: {}", bloat.advice(id))));
+    reasons
 }
 
 /// How many bytes this node has left for new data, if that is known.
@@ -127,8 +191,14 @@ pub(crate) fn space(host: &Host) -> Option<Space> {
 }
 
 /// Measures the free space on the disk and inside the states' files. Returns `None` if the store cannot measure it.
+///
+/// New data waits for the space that unflushed changes may take. So if that is a good part of it, this starts their flush.
 pub(super) fn space_on_disk(host: &Host) -> Option<Space> {
-    Some(Space::measured(host.budget.disk()?, || reusable_bytes(host)))
+    let space = Space::measured(host.budget.disk()?, || reusable_bytes(host));
+    if space.unflushed() > space.allowance(Purpose::NewData, None) / 2 {
+        host.budget.start_flush();
+    }
+    Some(space)
 }
 
 fn reusable_bytes(host: &Host) -> BTreeMap<u64, u64> {

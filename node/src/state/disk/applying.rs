@@ -208,6 +208,7 @@ impl<A: DiskApp> DiskMachine<A> {
         };
 
         self.unsynced.add(measurements.duration, batch_bytes);
+        self.state.gauges.record_unmeasured(batch_bytes);
         self.state.gauges.record_plan(ledger.sessions.plan());
         self.ledger = Some(ledger);
         self.reopen_backoff = None;

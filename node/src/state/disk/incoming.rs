@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::records::Meta;
 use super::site::Site;
-use super::state::DiskState;
+use super::state::{DiskState, Transfer};
 use crate::base::pipe::ChunkReader;
 use crate::budget::Budget;
 use crate::budget::disk::Purpose;
@@ -47,7 +47,11 @@ pub(super) struct Sink {
 impl Sink {
     /// Starts the thread that restores the snapshot `meta`. If that succeeds, `state` keeps the new database until
     /// it is [taken](DiskState::take_received).
-    pub(super) fn open(state: &Arc<DiskState>, meta: &Meta) -> Result<Box<Self>, StorageError> {
+    pub(super) fn open(
+        state: &Arc<DiskState>,
+        meta: &Meta,
+        transfer: Transfer,
+    ) -> Result<Box<Self>, StorageError> {
         let (message_tx, message_rx) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let (result_tx, result_rx) = oneshot::channel();
         let mut content = Content { status: Status::Receiving, closing: state.closing().boxed(), message_rx };
@@ -60,6 +64,7 @@ impl Sink {
         let thread_state = state.clone();
         let work = Box::new(move || {
             let result = restore(&site, meta, &mut input, &thread_state);
+            drop(transfer);
             // The sink may have been dropped.
             let _ = result_tx.send(result);
         });

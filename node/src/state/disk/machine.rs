@@ -27,6 +27,7 @@ use super::app::DiskApp;
 use super::applying::APPLYING;
 use super::batch::{Ledger, Results};
 use super::database::StateOpener;
+use super::dropping;
 use super::error::StateError;
 use super::incoming::Sink;
 use super::reader::DiskReader;
@@ -44,6 +45,7 @@ use crate::safeguards::comparison::Comparisons;
 use crate::safeguards::comparison::gaps::{Gap, MissingHash};
 use crate::state::groups::GroupStates;
 use crate::state::guard::{CommandGuard, ReplaySource};
+use crate::state::node_link::NodeLink;
 use crate::state::{Context, SharedState, StateKind, downcast, into_reply};
 
 const RECORDING_CUT: &str = "recording a history cut in";
@@ -62,6 +64,7 @@ impl<A: DiskApp> StateKind<A> for OnDisk<A> {
 
     fn start_tasks(&self, node: &crate::host::replica::Replica, states: &GroupStates<A>) {
         super::overdue::watch(node, states.clone());
+        states.node.connect(node);
     }
 
     fn machine(
@@ -338,7 +341,8 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<NodeTypes<A>>>> {
         let skipped = self.guard.replay_source();
-        Some(Arc::new(Transfers::<A> { state: self.state.clone(), skipped, _app: PhantomData }))
+        let node = self.context.node.clone();
+        Some(Arc::new(Transfers::<A> { state: self.state.clone(), skipped, node, _app: PhantomData }))
     }
 
     fn durable_state(&self) -> Option<Arc<dyn DurableState>> {
@@ -353,7 +357,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
     }
 
     async fn snapshot_sink(&mut self, meta: &Meta) -> Result<Box<dyn SnapshotSink>, StorageError> {
-        Ok(Sink::open(&self.state, meta)?)
+        Ok(Sink::open(&self.state, meta, self.state.begin_transfer()?)?)
     }
 
     async fn install_snapshot(&mut self, meta: &Meta) -> Result<(), StorageError> {
@@ -425,6 +429,7 @@ fn hash_view(
 struct Transfers<A> {
     state: Arc<DiskState>,
     skipped: ReplaySource,
+    node: Arc<NodeLink>,
     _app: PhantomData<fn() -> A>,
 }
 
@@ -435,7 +440,9 @@ impl<A: DiskApp> SnapshotAccess<NodeTypes<A>> for Transfers<A> {
     }
 
     async fn snapshot_sink(&self, meta: &Meta) -> Result<Box<dyn SnapshotSink>, StorageError> {
-        Ok(Sink::open(&self.state, meta)?)
+        let transfer = self.state.begin_transfer()?;
+        dropping::make_space_for(&self.state, &self.node, meta).await;
+        Ok(Sink::open(&self.state, meta, transfer)?)
     }
 
     async fn apply_to_received(

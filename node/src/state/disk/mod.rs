@@ -7,7 +7,7 @@
 //! | Databases | `site` creates, opens and disposes of them, and `database` erases their type. `state` has the one that is in service |
 //! | The state machine | `machine`, with `applying`, `syncing` and `installing` |
 //! | Startup | `start` opens the database, and `decision` decides what to do with it |
-//! | A full disk | `space` waits for free space, and `reopening` recovers from a failed write |
+//! | A full disk | `space` waits for free space, and `reopening` recovers from a failed write. `dropping` gives up a state to make space for its replacement |
 //! | Transfers | `outgoing` streams from a read view through `chunks`. `incoming` restores into a new database |
 //! | Reads | `reader` answers queries, `sharing` lets them share a view, and `held` keeps a view between calls |
 //! | Moving slots | `slots` reads their rows. `last_copy` decides when rows must be saved before a deletion, `set_aside` writes them to a file, and `unapplied` saves the log entries that they lack |
@@ -23,6 +23,7 @@ pub(crate) mod checkpoint;
 mod chunks;
 pub(crate) mod database;
 pub(crate) mod decision;
+pub(crate) mod dropping;
 pub(crate) mod error;
 pub(crate) mod held;
 mod incoming;

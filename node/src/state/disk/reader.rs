@@ -24,10 +24,11 @@ use super::outgoing::{self, ViewLimits};
 use super::set_aside::{Destination, RowsOutcome};
 use super::sharing::SharedReads;
 use super::state::DiskState;
-use super::{slots, unapplied};
+use super::{dropping, slots, unapplied};
 use crate::base::threads::{Lane, QUERY_CONCURRENCY};
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
+use crate::host::replica::Replica;
 use crate::plan::local::keyed::{moved, without_tables};
 use crate::plan::stored::messages::TableQuery;
 use crate::state::{AnyState, Gauges};
@@ -117,6 +118,10 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
             self.state.gauges.check_slot(None)?;
         }
         self.read_with(move |view| slots::answer::<A>(view, tables(view), request)).await?
+    }
+
+    async fn rebuild(self: Arc<Self>, node: &Replica) -> Result<(), String> {
+        dropping::rebuild(&self.state, node).await.map_err(|error| error.to_string())
     }
 
     async fn set_aside(self: Arc<Self>, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {

@@ -64,6 +64,8 @@ pub(super) struct OpenDatabase {
 pub(super) enum Disposal {
     Keep,
     Remove,
+    /// Remove them although no other state has replaced this one.
+    Discard,
     /// Move them to where an operator can inspect them.
     SetAside,
 }
@@ -150,6 +152,7 @@ impl Site {
         let result = match disposal {
             Disposal::Keep => Ok(()),
             Disposal::Remove => fs::remove_dir_all(&self.place.state(number)),
+            Disposal::Discard => self.place.discard(number),
             Disposal::SetAside => self.set_aside(number),
         };
         if let Err(error) = result {
@@ -182,7 +185,7 @@ impl OpenDatabase {
         async move { drop(close_requested.wait_for(|is_requested| *is_requested).await) }
     }
 
-    /// Ends all streams and held views, and waits until the last reference is gone and the files are closed.
+    /// Ends all streams and held views, and waits until the last reference is gone and the files are closed and disposed of.
     pub(super) async fn close(self: Arc<Self>) {
         let mut until_closed = self.close_requested.subscribe();
         self.close_requested.send_replace(true);
@@ -225,8 +228,8 @@ impl Drop for OpenDatabase {
         let last_sender = self.close_requested.clone();
         in_background(move || {
             drop(database);
-            drop(last_sender);
             site.dispose_of(number, disposal);
+            drop(last_sender);
         });
     }
 }

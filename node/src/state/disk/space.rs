@@ -59,6 +59,12 @@ impl Site {
     /// Applying must also leave the tables enough space to flush. If it would not, this starts their flushes,
     /// which free the pages that they replace.
     fn missing_bytes(&self, purpose: Purpose, bytes: u64) -> u64 {
+        // The ballast is released so that the node can follow the plan. The other tables may not flush into its space.
+        if self.owner.group == 0
+            && let Some(missing) = self.budget.shortfall_in_ballast(purpose, bytes)
+        {
+            return missing;
+        }
         match self.opener.pool.tables.get() {
             Some(tables) if purpose == Purpose::Apply => {
                 let missing = self.budget.shortfall(purpose, bytes + tables.room_for_folds());
@@ -186,7 +192,7 @@ impl DiskState {
     /// Awaits `future`, which belongs to `opened` and may be waiting for disk space.
     ///
     /// # Errors
-    /// If the database is waiting for space while the replica is starting or stopping.
+    /// If the database is waiting for space while the replica is starting or stopping, or if it is dropped meanwhile.
     pub(super) async fn unless_stuck<T>(
         &self,
         opened: &OpenDatabase,
@@ -195,6 +201,7 @@ impl DiskState {
         tokio::select! {
             biased;
             output = future => Ok(output),
+            () = opened.until_close_requested() => Err(opened.site.error("writing", "it has been dropped")),
             () = self.until_stuck(opened) => {
                 let cause = opened.site.error("writing", "the disk is full");
                 self.record_shortage(&cause);

@@ -188,7 +188,7 @@ impl<A: DiskApp> DiskMachine<A> {
             snapshot = meta.name(),
             "restoring the state on disk from the stored snapshot"
         );
-        let mut sink = Sink::open(&self.state, &meta)?;
+        let mut sink = Sink::open(&self.state, &meta, self.state.begin_transfer()?)?;
         let mut offset = 0;
         loop {
             let chunk = match source.read_at(offset, CHUNK_BYTES).await {

@@ -5,6 +5,7 @@
 //!   failure is final.
 //! - The core is notified, and replaced databases and snapshots are dropped, only after the lock is released.
 
+use std::mem::replace;
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
@@ -17,8 +18,9 @@ use super::error::StateError;
 use super::records::Meta;
 use super::set_aside::RowFiles;
 use super::site::{Disposal, OpenDatabase, Site, StagedState};
+use crate::budget::SpaceClaim;
 use crate::budget::disk::Purpose;
-use crate::state::Gauges;
+use crate::state::{Gauges, Pages};
 
 /// The node's handles may keep this after the replica has stopped. It has no open files then.
 pub(super) struct DiskState {
@@ -27,6 +29,8 @@ pub(super) struct DiskState {
     pub(super) lineage: Mutex<Lineage<u64>>,
     pub(super) row_files: RowFiles,
     inner: Mutex<Inner>,
+    /// Each [`Transfer`] has a clone of this.
+    transfers: Arc<()>,
     /// The [`Site`] has the only receiver, so this channel closes once no files are in use.
     in_use: watch::Sender<()>,
     is_closing: watch::Sender<bool>,
@@ -42,6 +46,8 @@ struct Inner {
     current: Option<Arc<OpenDatabase>>,
     received: Option<Received>,
     fault: Option<StateFault>,
+    /// The space for the replacement of a dropped state, which other groups must not take.
+    claim: Option<SpaceClaim>,
     /// The error of the last call that failed on a full disk, since the last attempt to start.
     shortage: Option<StorageError>,
     notify_core: Option<Arc<dyn Fn() + Send + Sync>>,
@@ -51,6 +57,13 @@ struct Inner {
 struct Received {
     meta: Meta,
     staged: StagedState,
+    /// Whether the core has postponed a fetch for it.
+    was_awaited: bool,
+}
+
+/// Keep this while a snapshot is being received.
+pub(super) struct Transfer {
+    _counted: Arc<()>,
 }
 
 /// Whether another database was open when a new one entered service.
@@ -93,6 +106,7 @@ impl DiskState {
             lineage: Mutex::default(),
             row_files: RowFiles::default(),
             inner: Mutex::default(),
+            transfers: Arc::default(),
             in_use: watch::Sender::new(()),
             is_closing: watch::Sender::new(false),
             may_wait: watch::Sender::new(false),
@@ -176,12 +190,53 @@ impl DiskState {
         if let Some(StateFault::Lost(_)) = inner.fault {
             inner.fault = None;
         }
+        self.gauges.record_dropped(false);
+        inner.claim = None;
         let old = inner.current.replace(new);
         drop(inner);
 
         let Some(old) = old else { return Predecessor::NotOpen };
         *old.disposal.lock() = if is_old_suspect { Disposal::SetAside } else { Disposal::Remove };
         Predecessor::Open
+    }
+
+    /// Takes `opened` out of service for good, and reports the state as lost. Its files are removed once it is closed. Does
+    /// nothing and returns `false` if it is no longer in service, or has a fault.
+    pub(super) fn drop_database(
+        &self,
+        opened: &Arc<OpenDatabase>,
+        cause: StorageError,
+        claim: SpaceClaim,
+    ) -> bool {
+        let mut inner = self.inner.lock();
+        if inner.fault.is_some() || !inner.is_current(&Arc::downgrade(opened)) {
+            return false;
+        }
+        inner.fault = Some(StateFault::Lost(cause));
+        self.gauges.record_dropped(true);
+        inner.claim = Some(claim);
+        // The caller still has a reference, so this does not close it under the lock.
+        inner.current = None;
+        // Its size still counts for the reserve, which the replacement will need.
+        let used_bytes = self.gauges.footprint().unwrap_or(0);
+        self.gauges.record_pages(Pages { used_bytes, ..Pages::default() });
+        self.gauges.record_database_waiting(false);
+        drop(inner);
+
+        *opened.disposal.lock() = Disposal::Discard;
+        self.wake_core();
+        true
+    }
+
+    /// Registers a snapshot that is about to be received. Fails if another is already replacing a dropped state, because the
+    /// disk has space for only one.
+    pub(super) fn begin_transfer(&self) -> Result<Transfer, StorageError> {
+        // The lock keeps two transfers from passing the check together.
+        let _inner = self.inner.lock();
+        if self.gauges.is_dropped() && Arc::strong_count(&self.transfers) > 1 {
+            return Err(StorageError::message("receiving a snapshot", "another one is already arriving"));
+        }
+        Ok(Transfer { _counted: self.transfers.clone() })
     }
 
     /// Keeps a received snapshot until it is installed, and deletes any earlier one.
@@ -191,7 +246,7 @@ impl DiskState {
             drop(inner);
             return Err(not_running());
         }
-        let earlier = inner.received.replace(Received { meta, staged });
+        let earlier = inner.received.replace(Received { meta, staged, was_awaited: false });
         drop(inner);
         drop(earlier);
         Ok(())
@@ -297,6 +352,7 @@ impl DiskState {
         let mut inner = self.inner.lock();
         let released =
             (inner.site.take(), inner.current.take(), inner.received.take(), inner.notify_core.take());
+        inner.claim = None;
         drop(inner);
         // A handle may keep reading the gauges.
         self.gauges.record_waiting(false);
@@ -310,6 +366,21 @@ impl DiskState {
 impl DurableState for DiskState {
     fn fault(&self) -> Option<StateFault> {
         self.inner.lock().fault.clone()
+    }
+
+    fn is_dropped(&self) -> bool {
+        self.gauges.is_dropped()
+    }
+
+    fn is_receiving_replacement(&self) -> bool {
+        let mut inner = self.inner.lock();
+        if !self.gauges.is_dropped() {
+            return false;
+        }
+        // A snapshot that has just arrived gets the time until the next call to be installed. It may never be.
+        let has_just_arrived =
+            inner.received.as_mut().is_some_and(|received| !replace(&mut received.was_awaited, true));
+        has_just_arrived || Arc::strong_count(&self.transfers) > 1
     }
 
     fn on_fault(&self, notify: Box<dyn Fn() + Send + Sync>) {

@@ -260,6 +260,7 @@ impl<D: Database> Replica<D> {
             env: env.clone(),
             budget,
             departures: Arc::default(),
+            node: Arc::default(),
             store: Arc::downgrade(&store),
         });
         context.comparisons.fences.open(Path::new(DIRECTORY)).unwrap();

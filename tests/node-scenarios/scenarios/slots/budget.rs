@@ -1,6 +1,7 @@
 //! One budget per node: the log of all groups, the last free space, open files and memory.
 
 mod combined;
+mod one_full_node;
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;

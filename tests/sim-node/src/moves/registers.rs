@@ -34,6 +34,8 @@ pub struct Set {
     pub expect: Option<Option<u64>>,
     /// About how many bytes the value takes besides its own.
     pub ballast: usize,
+    /// Makes the command larger, and has no effect.
+    pub padding: String,
     /// A row that it also writes.
     pub stray: Option<Stray>,
     /// What else it does with the rows of its key.
