@@ -2,8 +2,8 @@
 //!
 //! Beside the usual clients and faults, `buckets` fill the disks with `bulk` rows and delete wide ranges, while the operator
 //! resizes and reads backups slowly. When the faults have ended, the disks are filled once more and the operator follows the
-//! errors' advice. Every group must then accept writes again, and every node must recover, without a larger disk. Only a
-//! node whose disk is smaller than its peers' may ask for more.
+//! errors' advice. Every group must then accept writes again, and every node must recover, without a larger disk. Only
+//! the one node whose disk is smaller than those of all its peers may ask for more.
 
 mod buckets;
 pub(super) mod bulk;
@@ -60,8 +60,7 @@ pub(super) fn limit_machines(scene: &Scene) {
     let scarcity = scene.scarcity();
     for id in scene.members() {
         let machine = scene.cluster.machine(id);
-        let thirds = if scarcity.small_node == Some(id) { 2 } else { 3 };
-        machine.disk().set_capacity(Some(scarcity.disk_bytes / 3 * thirds));
+        machine.disk().set_capacity(Some(scarcity.disk_bytes_of(id)));
         machine.disk().limit_open_files(Some(scarcity.descriptors_for_files()));
     }
 }
@@ -93,6 +92,7 @@ async fn play(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BT
     scene.book().is_quiet = true;
     in_time(scene, "the last restarts", service::until_settled(scene)).await;
     let _advice = follow_advice_for_small_disk(scene);
+    let _rebuilds = scene.begin(rebuild_states_when_advised(scene.clone()));
     in_time(scene, "filling the disks", fill(scene, &mut buckets)).await;
     free_and_check(scene, running, buckets).await;
     super::close_record(scene);
@@ -103,6 +103,7 @@ pub(super) async fn fill_and_free(scene: &Scene, running: Vec<Running>) {
     let mut buckets: Vec<_> = (0..BUCKETS).map(Bucket::new).collect();
     scene.book().is_quiet = true;
     let _advice = follow_advice_for_small_disk(scene);
+    let _rebuilds = scene.begin(rebuild_states_when_advised(scene.clone()));
     try_to_resize(scene, 100).await;
     in_time(scene, "filling the disks", fill(scene, &mut buckets)).await;
     try_to_resize(scene, 12).await;
@@ -221,6 +222,29 @@ async fn enlarge_disk_when_advised(scene: Scene, id: u64) {
             return scene.cluster.machine(id).disk().set_capacity(Some(scene.scarcity().disk_bytes));
         }
     }
+}
+
+async fn rebuild_states_when_advised(scene: Scene) {
+    loop {
+        sleep(10 * SECOND).await;
+        let health =
+            scene.ask(async |node| Ok::<_, String>(node.raft_node().groups_health(SECOND).await)).await;
+        let faults = health.map(|health| health.faults()).unwrap_or_default();
+        for (group, id) in faults.iter().filter_map(|fault| advised_rebuild(fault)) {
+            let outcome =
+                scene.cluster.on(id, async move |node| node.raft_node().rebuild_state(group).await).await;
+            scene.tell(format_args!(
+                "the operator rebuilds the state of group {group} on node {id}: {outcome:?}"
+            ));
+        }
+    }
+}
+
+/// The group and the node in the command that `fault` advises.
+fn advised_rebuild(fault: &str) -> Option<(u64, u64)> {
+    let (_, command) = fault.split_once("`raftctl rebuild-state ")?;
+    let (group, node) = command.trim_end_matches('`').split_once(" --node ")?;
+    Some((group.parse().ok()?, node.parse().ok()?))
 }
 
 async fn note_obstacle(scene: &Scene, bucket: &Bucket, cause: String) {

@@ -19,8 +19,10 @@ const MIB: u64 = 1 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::moves) struct Scarcity {
     pub(in crate::moves) disk_bytes: u64,
-    /// This node's disk is a third smaller, so a quorum accepts more than it can hold.
+    /// This node's disk is a third smaller, so it falls behind.
     pub(in crate::moves) small_node: Option<u64>,
+    /// Whether the nodes' disks have three quarters, all, or five quarters of `disk_bytes`.
+    pub(super) has_unequal_disks: bool,
     pub(super) open_files: u64,
     pub(super) key_bytes: usize,
     pub(super) value_bytes: usize,
@@ -29,6 +31,16 @@ pub(in crate::moves) struct Scarcity {
 }
 
 impl Scarcity {
+    pub(super) fn disk_bytes_of(self, id: u64) -> u64 {
+        if self.small_node == Some(id) {
+            self.disk_bytes / 3 * 2
+        } else if self.has_unequal_disks {
+            self.disk_bytes / 4 * (3 + id % 3)
+        } else {
+            self.disk_bytes / 3 * 3
+        }
+    }
+
     /// Gives nearly all rows to one routing key. Their keys are long, so deleting them is expensive.
     pub(in crate::moves) fn skewed(self) -> Self {
         Self { is_skewed: true, key_bytes: 900, value_bytes: 20, ..self }
@@ -55,11 +67,15 @@ impl Scarcity {
 
 pub(in crate::moves) fn draw(seed: u64, rng: &mut SmallRng) -> Settings {
     let mut settings = moves::settings::draw(seed, rng);
-    let (nodes, replicas) = [(3, 3), (3, 3), (3, 1), (3, 3), (4, 3)][(seed % 5) as usize];
+    // With more nodes than replicas, some fill long before the others.
+    let is_wide = seed % 7 == 1;
+    let narrow = [(3, 3), (3, 3), (3, 1), (3, 3), (4, 3)][(seed % 5) as usize];
+    let (nodes, replicas) = if is_wide { (5 + seed / 7 % 3, 3) } else { narrow };
     let (key_bytes, value_bytes) = [(16, 1_000), (250, 700), (16, 9_000)][rng.random_range(0..3)];
     let scarcity = Scarcity {
         disk_bytes: rng.random_range(24..=40) * MIB,
-        small_node: (seed % 5 == 3).then(|| rng.random_range(1..=nodes)),
+        small_node: (seed % 5 == 3 && !is_wide).then(|| rng.random_range(1..=nodes)),
+        has_unequal_disks: is_wide,
         open_files: rng.random_range(48..=64),
         key_bytes,
         value_bytes,
