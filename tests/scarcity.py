@@ -1,9 +1,12 @@
 #!/usr/bin/env python3
-"""Runs three real nodes on small file systems, and fills them again and again.
+"""Runs real nodes on small file systems, and fills them again and again.
 
 Each round writes until puts are refused. With the disks full, it reads a backup slowly, kills a node and orders a resize.
 Then it deletes most objects, as the error advises. Puts must succeed again without more disk space, the groups must resize,
 and no acknowledged write may be lost.
+
+With more than three nodes, the disks are unequal and half of the objects are in one bucket, so some nodes fill long before
+the others. The operator then also rebuilds the states that `health` names.
 
 It mounts tmpfs, so run it under `unshare --map-root-user --mount`.
 """
@@ -14,6 +17,7 @@ import itertools
 import json
 import os
 import random
+import re
 import shutil
 import socket
 import subprocess
@@ -44,18 +48,16 @@ def free_port() -> int:
         return int(listener.getsockname()[1])
 
 
-def bucket_and_name(number: int) -> tuple[str, str]:
-    return f"bucket-{number % BUCKETS}", f"{number}-".ljust(1000, "n")
-
-
 class Cluster:
-    def __init__(self, program: Path, work: Path, disk_mib: int) -> None:
+    def __init__(self, program: Path, work: Path, nodes: int, disk_mib: int) -> None:
         self.program, self.work = program, work
-        self.ports = {node: free_port() for node in (1, 2, 3)}
+        self.is_uneven = nodes > 3
+        self.ports = {node: free_port() for node in range(1, nodes + 1)}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         for node in self.ports:
             self.disk(node).mkdir()
-            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_mib}m", "small", self.disk(node)], check=True)
+            size_mib = disk_mib * (7 + node % 3) // 8 if self.is_uneven else disk_mib
+            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "small", self.disk(node)], check=True)
 
     def disk(self, node: int) -> Path:
         return self.work / f"disk-{node}"
@@ -77,9 +79,18 @@ class Cluster:
         environment = {**os.environ, "OBJECTS_ENDPOINTS": endpoints}
         return subprocess.run([self.program, *words], env=environment, capture_output=True, text=True, timeout=2 * PATIENCE_SECONDS)
 
+    def succeeds_or_follow_advice(self, *words: str) -> bool:
+        if self.command(*words).returncode == 0:
+            return True
+        health = self.command("health", "--cluster")
+        for advice in set(re.findall(r"`raftctl (rebuild-state [^`]+)`", health.stdout + health.stderr)):
+            said = self.command(*advice.split())
+            print(f"  {advice}: {(said.stdout + said.stderr).strip()}", flush=True)
+        return False
+
     def until_command_succeeds(self, *words: str) -> None:
         try:
-            until(" ".join(words), lambda: self.command(*words).returncode == 0)
+            until(" ".join(words), lambda: self.succeeds_or_follow_advice(*words))
         except SystemExit:
             last = self.command(*words)
             print(f"with {self.least_free_mib()} MiB free, the command says: {last.stdout}{last.stderr}")
@@ -121,9 +132,14 @@ class Objects:
         self.stored: set[int] = set()
         self.uncertain: set[int] = set()
 
+    def bucket_and_name(self, number: int) -> tuple[str, str]:
+        is_in_large_bucket = self.cluster.is_uneven and number % 2 == 0
+        bucket = "large" if is_in_large_bucket else f"bucket-{number % BUCKETS}"
+        return bucket, f"{number}-".ljust(1000, "n")
+
     def put(self) -> str:
         number = next(self.numbers)
-        bucket, name = bucket_and_name(number)
+        bucket, name = self.bucket_and_name(number)
         outcome = self.cluster.write({"Put": {"bucket": bucket, "name": name, "location": "l" * 1000, "expect": "Any"}})
         if outcome == "done":
             self.stored.add(number)
@@ -140,7 +156,7 @@ class Objects:
                 raise SystemExit(f"puts are neither taken nor refused: {outcome}")
 
     def delete(self, number: int) -> None:
-        bucket, name = bucket_and_name(number)
+        bucket, name = self.bucket_and_name(number)
         command = {"Delete": {"bucket": bucket, "name": name, "expect": "Any"}}
         until(f"the deletion of object {number}", lambda: self.cluster.write(command) == "done")
         self.stored.remove(number)
@@ -157,14 +173,17 @@ class Objects:
 
 
 def one_round(cluster: Cluster, objects: Objects, number: int) -> None:
-    groups, killed, source = (8, 4)[number % 2], 1 + number % 3, 1 + (number + 1) % 3
+    groups = (8, 4)[number % 2]
+    killed = 1 + number % len(cluster.ports)
+    source = 1 + (number + 1) % len(cluster.ports)
     with ThreadPoolExecutor(WRITERS) as writers, ThreadPoolExecutor(1) as reader:
         list(writers.map(objects.fill, range(WRITERS)))
         print(f"round {number}: full with {len(objects.stored)} objects and {cluster.least_free_mib()} MiB free", flush=True)
         cluster.kill(killed)
         cluster.start(killed)
         until("all nodes after a restart", lambda: cluster.command("health").returncode == 0)
-        if groups == 8 and "MiB" not in (said := cluster.command("groups", "resize", "8")).stderr:
+        # With unequal disks, other nodes may still have space for a split.
+        if groups == 8 and not cluster.is_uneven and "MiB" not in (said := cluster.command("groups", "resize", "8")).stderr:
             raise SystemExit(f"a split of full disks was not refused: {said}")
         backup = reader.submit(cluster.back_up_slowly, source, 30)
         list(writers.map(objects.delete, random.sample(sorted(objects.stored), len(objects.stored) * 9 // 10)))
@@ -180,11 +199,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path, help="object-names")
     parser.add_argument("--seconds", type=int, default=1800, help="no round starts after this time")
+    parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--disk-mib", type=int, default=256)
     options = parser.parse_args()
     work = Path(tempfile.mkdtemp(prefix="scarcity-"))
     print(f"if this fails, the nodes' logs stay in {work}", flush=True)
-    cluster, end = Cluster(options.program.resolve(), work, options.disk_mib), time.monotonic() + options.seconds
+    cluster = Cluster(options.program.resolve(), work, options.nodes, options.disk_mib)
+    end = time.monotonic() + options.seconds
     try:
         for node in cluster.ports:
             cluster.start(node)
