@@ -2,8 +2,8 @@
 
 mod balancing;
 mod converging;
-#[cfg(feature = "sled")]
 mod filling;
+#[cfg(feature = "sled")]
 pub(crate) mod history;
 #[cfg(feature = "sled")]
 mod recovery_model;
@@ -222,7 +222,11 @@ fn a_node_without_room_gets_no_replica_and_keeps_those_that_it_has() {
     bench.blockers.full.insert(5);
     bench.drain(4);
     bench.run();
-    assert_eq!(bench.loads(), [16, 16, 16, 0, 12]);
+    // Node 5 may be behind in its groups, so they do not help to even out the counts until it has space.
+    assert_eq!(bench.loads(), [14, 17, 17, 0, 12]);
+    bench.blockers.full.clear();
+    bench.run();
+    assert_eq!(bench.loads(), [15, 15, 15, 0, 15]);
 
     let mut new = Bench::new(20, 4, 0);
     new.blockers.full.insert(4);
