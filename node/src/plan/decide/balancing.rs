@@ -186,7 +186,12 @@ impl Balancer {
                 self.check_arrival(view, large, free, now);
                 self.check_arrival(view, small, full, now);
             }
-            Some(Change::MakeSpace { group, free, .. }) => self.check_arrival(view, group, free, now),
+            Some(Change::MakeSpace { group, full, free }) => {
+                // If the replica has left, `placing` may merely have passed it on to even out the counts.
+                if view.group(group).is_some_and(|row| row.wanted.contains(&full)) {
+                    self.check_arrival(view, group, free, now);
+                }
+            }
             Some(Change::Lead { .. }) | None => {}
         }
 
