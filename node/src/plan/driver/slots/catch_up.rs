@@ -20,7 +20,7 @@ const FROZEN_BYTES_MAX: u64 = 256 << 10;
 const SETBACK_POINTS_MAX: u32 = 300;
 /// The bounds of the time between two writes to the slots, while their writers are slowed.
 const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(1);
-const WRITE_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const WRITE_INTERVAL_MAX: Duration = Duration::from_secs(4);
 /// A copy's credit is at most this many times the size of a move.
 const CREDIT_FACTOR: u64 = 64;
 
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn setbacks_slow_the_writers_before_they_count_towards_giving_up() {
         let mut catch_up = CatchUp::default();
-        for expected_ms in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_000] {
+        for expected_ms in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_024, 2_048, 4_000] {
             catch_up.count(Setback::Outrun);
             assert_eq!((catch_up.write_interval().as_millis(), catch_up.setback_points), (expected_ms, 0));
         }
