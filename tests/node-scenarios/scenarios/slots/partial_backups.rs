@@ -124,6 +124,8 @@ async fn either_side_of_a_stuck_move_can_be_left_out() {
         let cluster = start(1, slowly(2)).await;
         fill(&cluster, 1).await;
         let owners = settled(&cluster, |_| true).await.slots.owners();
+        // Otherwise a move could end before the group stops.
+        cluster.machine(1).disk().slow_down_syncs(SECOND / 50);
         order(&cluster, 1).await.unwrap();
         let is_moving = async |node: Node<Store<Registers>>| node.resize_progress().await.unwrap().moving;
         let moving = loop {
