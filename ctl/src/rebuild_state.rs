@@ -12,7 +12,7 @@ use crate::output::OutputOptions;
 use crate::verdict::{Verdict, judge};
 use crate::wire::GROUPS_PATH;
 
-/// Replace one node's state of a group with a compact copy from another member.
+/// Replace one node's state of a group with a compact copy.
 ///
 /// Use this when `status` says that a file has unused space, but the disk is too full to rewrite it. The node deletes the file,
 /// and keeps its vote and its log. It refuses unless a quorum formed by the other voters has up-to-date states.
