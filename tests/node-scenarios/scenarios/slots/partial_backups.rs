@@ -138,7 +138,9 @@ async fn either_side_of_a_stuck_move_can_be_left_out() {
         stop_group(&cluster, stopped, &key_in(&stationary)).await;
 
         let refusal = backup(&cluster, 1, Consistency::Linearizable).await.unwrap_err().to_string();
-        assert!(refusal.contains("still moving") && refusal.contains("--leave-out"), "{refusal}");
+        // The source stops just after it has handed over the rows, so only their deletion is stuck.
+        let cause = if stopped == moving.from { "missing group 2" } else { "still moving" };
+        assert!(refusal.contains(cause) && refusal.contains("--leave-out"), "{refusal}");
         let bytes = backup_without(&cluster, Consistency::Linearizable, stopped).await.unwrap();
         let restored = restore_partial(&cluster, &bytes).await;
         check_restored(&cluster, &restored, stopped).await;
