@@ -6,9 +6,11 @@
 //! Rows count as [safe](Rows::Safe) only if, under a confirmed plan, every owner answers that it has all of its slots and
 //! has recorded no loss in them that the replica does not know about.
 
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
-use futures::{FutureExt, StreamExt, stream};
+use futures::FutureExt;
 use openraft_adapters::PlanTable;
 use openraft_client::SlotSet;
 use openraft_engine::Backoff;
@@ -165,8 +167,17 @@ impl Departures {
 pub(crate) async fn run(node: &Replica, planning: &Planning) {
     let keyed = planning.keyed.as_ref().expect("only an application with keys gets here");
     let mut rx = keyed.departures().rx.lock().await;
-    let requests = stream::poll_fn(|context| rx.poll_recv(context));
-    requests.for_each_concurrent(None, |request| answer(node, planning, request)).await;
+    let mut answers = Vec::new();
+    // The answers are polled in the order of their requests. Several may wait for the same metrics, which would wake them in
+    // a random order that a simulation could not reproduce.
+    poll_fn(|context| {
+        while let Poll::Ready(Some(request)) = rx.poll_recv(context) {
+            answers.push(answer(node, planning, request).boxed());
+        }
+        answers.retain_mut(|answer| answer.poll_unpin(context).is_pending());
+        Poll::<()>::Pending
+    })
+    .await;
 }
 
 /// Retries until the owners answer, or the replica stops waiting.
