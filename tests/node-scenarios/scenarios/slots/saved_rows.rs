@@ -15,6 +15,10 @@ use super::returns::{discard, replace_node_3};
 use super::*;
 use crate::full_disks::use_up_spare_room;
 
+const NEWEST: ClusterVersion = ClusterVersion::NEWEST;
+/// The last version at which one entry deletes all rows of a move.
+const WITHOUT_SLICES: ClusterVersion = ClusterVersion::VERSIONED_APPLY;
+
 /// The keys whose write `name` is in the row files in `dir`. Call it on the machine that has them.
 pub(crate) fn saved_keys(dir: &str, name: u64) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
@@ -35,7 +39,7 @@ pub(crate) fn saved_keys(dir: &str, name: u64) -> BTreeSet<String> {
 }
 
 /// Checks that the files of node 3 have the upper half, even after a power cut.
-async fn check_saved(cluster: &Cluster, case: impl Debug) {
+pub(super) async fn check_saved(cluster: &Cluster, case: impl Debug) {
     sleep(40 * SECOND).await;
     cluster.crash(3);
     cluster.restart(3).await.unwrap();
@@ -60,9 +64,9 @@ async fn a_survivor_saves_the_rows_that_its_own_log_deletes() {
 }
 
 /// Node 3 is down, and has missed the merge of group 2. That group does not depend on nodes 4 and 5, but its target does.
-async fn with_a_lagging_source_replica(needs_snapshot: bool) -> Cluster {
-    let cluster = Cluster::start_on_disk(5, 1, Registers::open, |_, builder| {
-        builder.serve_clients().plan(GroupPlan::new(2, 3)).config(|config| {
+pub(super) async fn with_a_lagging_source_replica(needs_snapshot: bool, version: ClusterVersion) -> Cluster {
+    let cluster = Cluster::start_on_disk(5, 1, Registers::open, move |_, builder| {
+        builder.serve_clients().plan(GroupPlan::new(2, 3)).first_version(version).config(|config| {
             (config.snapshot_keep_entries, config.purge_pin_bytes) = (0, 0);
         })
     })
@@ -88,19 +92,21 @@ async fn with_a_lagging_source_replica(needs_snapshot: bool) -> Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn a_lagging_replica_of_a_healthy_source_saves_the_rows_that_the_target_has_lost() {
-    for needs_snapshot in [false, true] {
-        let cluster = with_a_lagging_source_replica(needs_snapshot).await;
+    for case in [(false, WITHOUT_SLICES), (false, NEWEST), (true, NEWEST)] {
+        let (needs_snapshot, version) = case;
+        let cluster = with_a_lagging_source_replica(needs_snapshot, version).await;
         lose_4_and_5(&cluster).await;
         discard(&cluster, 2, 1).await;
         recover(&cluster, &[1]).await;
-        check_saved(&cluster, needs_snapshot).await;
+        check_saved(&cluster, case).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lagging_replica_keeps_nothing_once_the_target_is_back_even_on_a_full_disk() {
-    for (needs_snapshot, is_full) in [(false, false), (true, false), (false, true)] {
-        let cluster = with_a_lagging_source_replica(needs_snapshot).await;
+    let cases = [(false, false, WITHOUT_SLICES), (true, false, NEWEST), (false, true, WITHOUT_SLICES)];
+    for (needs_snapshot, is_full, version) in cases {
+        let cluster = with_a_lagging_source_replica(needs_snapshot, version).await;
         [4, 5].into_iter().for_each(|id| cluster.crash(id));
         cluster.restart(3).await.unwrap();
         is_full.then(|| use_up_spare_room(&cluster, 3));
@@ -118,7 +124,7 @@ async fn a_lagging_replica_keeps_nothing_once_the_target_is_back_even_on_a_full_
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_was_replaced_while_it_was_down_saves_moved_rows_unless_the_target_has_them() {
     for is_target_lost in [false, true] {
-        let cluster = with_a_lagging_source_replica(false).await;
+        let cluster = with_a_lagging_source_replica(false, NEWEST).await;
         replace_node_3(&cluster, 4).await;
         [4, 5].into_iter().filter(|_| is_target_lost).for_each(|id| cluster.crash(id));
         cluster.restart(3).await.unwrap();
@@ -205,7 +211,7 @@ async fn a_file_of_rows_survives_a_failed_call_or_a_power_cut_at_each_step() {
 
 #[tokio::test(start_paused = true)]
 async fn a_combination_names_and_saves_old_rows_of_slots_that_have_restarted_empty() {
-    let cluster = with_a_lagging_source_replica(true).await;
+    let cluster = with_a_lagging_source_replica(true, NEWEST).await;
     let image = |id| cluster.machine(id).disk().copy(Cluster::DIRECTORY.as_ref()).unwrap();
     let workshop = cluster.world().machine();
     workshop.disk().put("/old".as_ref(), &image(3));
