@@ -39,6 +39,8 @@ impl ClusterVersion {
     /// Commands see the [application version](crate::Membership::effective_app_version), an operator can skip a
     /// command that fails, and an expiry that leaves its group's slots is rolled back alone.
     pub const VERSIONED_APPLY: Self = Self(13);
+    /// The rows of slots that have moved are deleted in slices, and no entry waits for their new owner.
+    pub const SLICED_DELETION: Self = Self(14);
     /// A fictitious future release, with an addition of every kind: see `docs/upgrading.md`.
     /// Its number is far ahead, so that real releases never reach it.
     #[cfg(feature = "next-release")]
@@ -46,7 +48,7 @@ impl ClusterVersion {
 
     /// The newest version that this library understands.
     #[cfg(not(feature = "next-release"))]
-    pub const NEWEST: Self = Self::VERSIONED_APPLY;
+    pub const NEWEST: Self = Self::SLICED_DELETION;
     /// The newest version that this library understands.
     #[cfg(feature = "next-release")]
     pub const NEWEST: Self = Self::MADE_UP;

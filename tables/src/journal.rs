@@ -6,6 +6,8 @@
 
 use std::ops::RangeInclusive;
 
+use openraft_adapters::slots::SlotSet;
+
 use crate::error::Error;
 use crate::stream::{TABLE, push_item};
 use crate::table::Table;
@@ -147,6 +149,14 @@ impl Writer {
     pub fn end_journal(&mut self) -> Result<(), Error> {
         if self.journal()?.is_some() {
             self.delete_range(JOURNAL, ..);
+        }
+        Ok(())
+    }
+
+    /// Deletes the journal if it covers any of `slots`.
+    pub(crate) fn end_journal_of(&mut self, slots: &SlotSet) -> Result<(), Error> {
+        if self.journal()?.is_some_and(|journal| !(slots & &journal.slots.into()).is_empty()) {
+            self.end_journal()?;
         }
         Ok(())
     }

@@ -34,7 +34,7 @@
 //! - `pool`: the threads and the budget that stores share.
 //! - `stream`: all tables as one stream of bytes.
 //! - `slots`: limits a view to some slots, and reads the rows of slots. `moving`: carries those to another store.
-//!   `journal` records what changes meanwhile.
+//!   `journal` records what changes meanwhile, and `slices` deletes them afterwards.
 
 mod budget;
 mod bundle;
@@ -52,6 +52,7 @@ mod rewrite;
 mod rows;
 mod run;
 mod shared;
+mod slices;
 mod slots;
 mod span;
 mod store;
@@ -70,6 +71,8 @@ pub use journal::Journal;
 pub use moving::Cursor;
 pub use pool::Pool;
 pub use rows::Rows;
+#[doc(hidden)]
+pub use slices::RetainedSlice;
 pub use span::{KeyRange, Prefix};
 pub use store::{Observer, Store};
 pub use table::{SlottedTable, Table};

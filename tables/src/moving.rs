@@ -154,9 +154,7 @@ impl Writer {
         for (name, span) in spans {
             self.delete_span(name.get(), span);
         }
-        if self.journal()?.is_some_and(|journal| !(slots & &journal.slots.into()).is_empty()) {
-            self.end_journal()?;
-        }
+        self.end_journal_of(slots)?;
         self.forget_pieces();
         Ok(())
     }

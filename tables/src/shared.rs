@@ -73,6 +73,13 @@ impl State {
         self.fault.clone().map_or(Ok(()), Err)
     }
 
+    /// Returns the view of the new writer.
+    fn take_turn(&mut self) -> View {
+        debug_assert!(!self.is_writing, "there is one writer at a time");
+        self.is_writing = true;
+        View(self.view.0.clone(), Origin::Writer, None)
+    }
+
     /// Whether the active layer is full, and cannot be frozen yet.
     fn is_full(&self, budget: &Budget) -> bool {
         self.frozen.is_some() && self.view.0.active.bytes >= budget.flush_bytes()
@@ -224,11 +231,26 @@ impl Shared {
         self.work_until(|state| match state.check() {
             Err(error) => Some(Err(error)),
             Ok(()) if state.is_writing || state.is_full(self.budget()) => None,
-            Ok(()) => {
-                state.is_writing = true;
-                Some(Ok(View(state.view.0.clone(), Origin::Writer, None)))
-            }
+            Ok(()) => Some(Ok(state.take_turn())),
         })
+    }
+
+    /// Like [`begin`](Self::begin), for a tiny batch. Returns `None` rather than wait for a flush, or risk making the next
+    /// batch wait for one.
+    pub(crate) fn try_begin(&self) -> Result<Option<View>, Error> {
+        block_on(self.budget().until(|| {
+            let mut state = self.state.lock();
+            if let Err(error) = state.check() {
+                return Some(Err(error));
+            }
+            if state.is_writing {
+                return None;
+            }
+            if state.frozen.is_some() && state.view.0.active.bytes >= self.flush_bytes() / 2 {
+                return Some(Ok(None));
+            }
+            Some(Ok(Some(state.take_turn())))
+        }))
     }
 
     /// Ends the turn to write, and publishes `written` as a batch if it is given.

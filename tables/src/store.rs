@@ -121,6 +121,17 @@ impl Store {
         finish(Writer::for_batch(&self.0)?, work)
     }
 
+    /// Like [`write`](Self::write), for a tiny batch from a second writer. It never waits for the disk: while flushes are
+    /// behind, it does nothing and returns `None`.
+    ///
+    /// # Errors
+    /// If the store has failed.
+    #[doc(hidden)]
+    pub fn try_write<T>(&self, work: impl FnOnce(&mut Writer) -> T) -> Result<Option<T>, Error> {
+        let Some(view) = self.0.try_begin()? else { return Ok(None) };
+        finish(Writer::with_turn(&self.0, view), |tables| Ok(Some(work(tables))))
+    }
+
     /// Like [`write`](Self::write), for more than fits into memory. It is not atomic: do not use the store
     /// after an error, or after a crash that came before the next [`sync`](Self::sync) returned. A sync that
     /// began before the end of the load does not count.

@@ -380,8 +380,13 @@ impl Writer {
     }
 
     pub(crate) fn for_batch(shared: &Arc<Shared>) -> Result<Self, Error> {
-        Ok(Self {
-            view: shared.begin()?,
+        Ok(Self::with_turn(shared, shared.begin()?))
+    }
+
+    /// `view` must come with the turn to write.
+    pub(crate) fn with_turn(shared: &Arc<Shared>, view: View) -> Self {
+        Self {
+            view,
             shared: shared.clone(),
             mode: Mode::Batch,
             loader: None,
@@ -392,7 +397,7 @@ impl Writer {
             import: Import::None,
             bundle: Bundle::default(),
             marked_command: None,
-        })
+        }
     }
 
     pub(crate) fn for_load(shared: &Arc<Shared>) -> Result<Self, Error> {

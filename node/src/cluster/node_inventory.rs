@@ -147,6 +147,9 @@ pub(crate) struct Readable {
     /// The slots for which its state has rows. Release 0.4.0 does not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) copies: Option<SlotSet>,
+    /// The slots of which it has rows that its group has deleted, or has begun to. Release 0.5.0 has none.
+    #[serde(default, skip_serializing_if = "SlotSet::is_empty")]
+    pub(crate) deleted_slots: SlotSet,
 }
 
 impl HeldReplica {

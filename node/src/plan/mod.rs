@@ -52,7 +52,11 @@ pub(crate) fn start_planning(replica: &Replica) {
     if planning.keyed.is_some() {
         let planning = planning.clone();
         replica.run_until_closing("departures", |node| async move {
-            futures::join!(local::departures::run(&node, &planning), local::removed::run(&node, &planning));
+            futures::join!(
+                local::departures::run(&node, &planning).boxed(),
+                local::retained::run(&node, &planning).boxed(),
+                local::removed::run(&node, &planning).boxed()
+            );
         });
     }
     replica.run_until_closing("plan", |node| async move { run_plan(&node, &planning).await });

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use openraft_adapters::ClientSession;
 use openraft_client::shared::{one_slot, values};
-use openraft_client::{Consistency, Key, Keys, Protocol, ReadError, SlotSet, WriteError};
+use openraft_client::{Consistency, Key, Keys, Protocol, ReadError, WriteError};
 use openraft_core::WriteReply;
 
 use super::SharedState;
@@ -20,6 +20,7 @@ use crate::base::types::NodeTypes;
 use crate::host::replica::Replica;
 use crate::plan::local::keyed::{Keyed, NAMES_NO_GROUP, check_key};
 use crate::plan::local::{calls, once};
+use crate::plan::stored::deletions::{Retained, Selection};
 use crate::plan::stored::messages::{FeedAnswer, FeedRequest, TableQuery};
 use crate::request::sessions::in_session;
 use crate::request::submit;
@@ -201,8 +202,17 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         self.usable(group)?.query_slots(query).await
     }
 
-    async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {
-        self.usable(group)?.set_aside(slots, dir).await
+    async fn retained(&self, group: u64) -> Result<Vec<Retained>, ReadError> {
+        self.usable(group)?.retained().await
+    }
+
+    #[cfg(feature = "sled")]
+    async fn release(&self, group: u64, retained: Retained) -> Result<(), ReadError> {
+        self.usable(group)?.release(retained).await
+    }
+
+    async fn set_aside(&self, group: u64, rows: Selection, dir: PathBuf) -> Result<(), ReadError> {
+        self.usable(group)?.set_aside(rows, dir).await
     }
 
     #[cfg(feature = "sled")]

@@ -30,7 +30,7 @@ use async_trait::async_trait;
 use openraft_adapters::{
     Fenced, HistoryCut, PlanKey, PlanTable, RaftStateMachine, SessionResult, SnapshotStore, StateFence,
 };
-use openraft_client::{Key, Protocol, ReadError, SlotSet};
+use openraft_client::{Key, Protocol, ReadError};
 use openraft_engine::StoreId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -38,6 +38,7 @@ use tokio::sync::Notify;
 use crate::base::types::NodeTypes;
 use crate::host::replica::Replica;
 use crate::plan::local::keyed::{moved, without_tables};
+use crate::plan::stored::deletions::{Retained, Selection};
 use crate::plan::stored::messages::TableQuery;
 use crate::plan::stored::owned_slots::Gate;
 use crate::safeguards::comparison::Comparisons;
@@ -63,8 +64,19 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
         without_tables(&query)
     }
 
-    /// Writes the rows of these slots to a file in this directory. Only tables have such rows.
-    async fn set_aside(self: Arc<Self>, _: SlotSet, _: PathBuf) -> Result<(), ReadError> {
+    /// The deleted rows that the state still has. Only tables have such rows.
+    async fn retained(&self) -> Result<Vec<Retained>, ReadError> {
+        Ok(Vec::new())
+    }
+
+    /// Deletes retained rows for good.
+    #[cfg(feature = "sled")]
+    async fn release(&self, _: Retained) -> Result<(), ReadError> {
+        Ok(())
+    }
+
+    /// Writes these rows to a file in this directory. Only tables have such rows.
+    async fn set_aside(self: Arc<Self>, _: Selection, _: PathBuf) -> Result<(), ReadError> {
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
 use openraft_adapters::HistoryCut;
+use openraft_adapters::codec::encode_value;
 use openraft_adapters::system::scaled;
 use openraft_adapters::system::thread::SlowMutex;
 use openraft_client::{Keys, Protocol, SlotSet};
@@ -253,8 +254,10 @@ impl<A: TableApp> Store<A> {
     }
 }
 
+/// Applies the change that is attached to the entry at `index`. Returns whether its edit may take effect.
 fn change_rows(
     tables: &mut Writer,
+    index: u64,
     RowChange { needs_all_slotted, deleted, piece, copy_step }: RowChange,
 ) -> Result<bool, StateError> {
     if needs_all_slotted && tables.plain_table()?.is_some() {
@@ -270,6 +273,12 @@ fn change_rows(
         }
         Some(CopyStep::EndJournal) => tables.end_journal()?,
         Some(CopyStep::BeginPart) => tables.forget_pieces(),
+        Some(CopyStep::DeleteSlice(slice)) => {
+            tables.delete_slice(&slice.slots, slice.max_bytes, index, &encode_value(&slice))?;
+            if slice.discards_partial_row {
+                tables.forget_pieces();
+            }
+        }
         Some(CopyStep::CheckJournal { .. }) | None => {}
     }
     if !deleted.is_empty() {
@@ -304,6 +313,7 @@ impl<A: TableApp> DiskApp for Store<A> {
 
     const USES_SIMULATED_FILES: bool = true;
     const TABLES: Option<fn(&View) -> &View> = Some(|view| view);
+    const TABLE_STORE: Option<fn(&Self) -> &openraft_tables::Store> = Some(|store| &store.tables);
 
     fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
         self.apply_for(batch)
@@ -428,7 +438,7 @@ mod tests {
     use super::*;
 
     fn take_step(tables: &mut Writer, step: CopyStep) -> Result<bool, StateError> {
-        change_rows(tables, RowChange { copy_step: Some(step), ..RowChange::default() })
+        change_rows(tables, 1, RowChange { copy_step: Some(step), ..RowChange::default() })
     }
 
     #[test]

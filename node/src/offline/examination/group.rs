@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::history::PlanHistory;
 use crate::base::status::MemberStatus;
+use crate::plan::stored::copies::Copies;
 
 /// What a node's directory holds for one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -105,6 +106,9 @@ pub struct StateExamination {
     /// Whether the stored snapshot contains a full state, rather than being a checkpoint.
     #[serde(skip)]
     pub(crate) is_stored_whole: bool,
+    /// The slots of which it retains deleted rows, if it is used.
+    #[serde(skip)]
+    pub(crate) retained: Copies,
 }
 
 /// Why a replica is quarantined, so that it neither votes nor acknowledges writes.

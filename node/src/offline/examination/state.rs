@@ -4,7 +4,7 @@
 //! never modified.
 
 use openraft_adapters::system::thread::spawn_blocking;
-use openraft_adapters::{LogState, PlanTable, StorageError};
+use openraft_adapters::{LogState, StorageError};
 use openraft_engine::StoreId;
 use openraft_storage_sled::{StateOwner, StatePlace};
 
@@ -15,8 +15,7 @@ use crate::state::disk::checkpoint;
 use crate::state::disk::database::StateOpener;
 use crate::state::disk::decision::{Kind, StartupDecision, StoreContents};
 use crate::state::disk::error::StateError;
-use crate::state::disk::offline::{OF_ANOTHER_HISTORY, StoredState, why_lost};
-use crate::state::disk::records::Position;
+use crate::state::disk::offline::{IntactState, OF_ANOTHER_HISTORY, StoredState, why_lost};
 
 /// Locates the newest state of `group`, which is the one that a node would open. Fails if there is none.
 pub(crate) fn stored_state(
@@ -49,7 +48,7 @@ enum Condition {
     /// The state is corrupt, or belongs to another replica.
     Corrupt { reason: String },
     /// The whole state was read. It may still not match the log.
-    Intact { position: Box<Position>, plan: PlanTable },
+    Intact(Box<IntactState>),
 }
 
 /// Reads the whole state, as if taking a snapshot.
@@ -67,7 +66,7 @@ async fn read_state(
     // A database may panic on corrupt files.
     let result = joined.unwrap_or_else(|panic| Err(StateError::damaged(panic)));
     match result {
-        Ok((position, plan)) => Ok(Condition::Intact { position: Box::new(position), plan }),
+        Ok(intact) => Ok(Condition::Intact(Box::new(intact))),
         Err(error) if error.is_damage() => Ok(Condition::Corrupt { reason: error.to_string() }),
         Err(error) if opener.only_inspects_tables => {
             tracing::warn!(group = place.group(), %error, "could not examine the tables");
@@ -160,9 +159,7 @@ impl GroupExamination {
             Condition::Missing => self.record_unusable_state(&why_lost(false)),
             Condition::Corrupt { reason } if can_import_snapshot(&store_contents) => self.damage.push(reason),
             Condition::Corrupt { reason } => self.record_unusable_state(&reason),
-            Condition::Intact { position, plan } => {
-                self.record_intact_state(&mut state, &position, plan, &store_contents);
-            }
+            Condition::Intact(intact) => self.record_intact_state(&mut state, *intact, &store_contents),
             Condition::Unexamined { number } => {
                 state.examined = false;
                 if let Some(replay) = read_plan_table(place, number, state.owner, &store_contents).await {
@@ -178,10 +175,10 @@ impl GroupExamination {
     fn record_intact_state(
         &mut self,
         state: &mut StateExamination,
-        position: &Position,
-        plan: PlanTable,
+        intact: IntactState,
         store_contents: &StoreContents,
     ) {
+        let IntactState { position, plan, retained } = intact;
         let applied = position.applied;
         match store_contents.decide(Some(applied)) {
             // The stored snapshot is newer, and will replace the state.
@@ -210,6 +207,7 @@ impl GroupExamination {
         state.applied = applied;
         state.owner = Some(position.owner);
         state.is_used = true;
+        state.retained = retained;
     }
 
     fn record_unusable_state(&mut self, reason: &str) {

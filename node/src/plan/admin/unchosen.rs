@@ -71,7 +71,7 @@ pub(super) fn announce(view: &PlanView, inventory: &Inventory, lost: &mut LostGr
     };
 
     let mut unchosen = Vec::new();
-    for node in view.node_ids() {
+    for node in view.node_ids().filter(|node| *node != source) {
         let Some(rows) = unchosen_rows_on(view, inventory, node, group, &source_slots) else { continue };
         let slots = &rows.slots;
         // Writing to a string cannot fail.
@@ -85,7 +85,8 @@ pub(super) fn announce(view: &PlanView, inventory: &Inventory, lost: &mut LostGr
     unchosen
 }
 
-/// The rows that the replica of `group` on `node` has outside `source_slots`, if any.
+/// The rows that the replica of `group` on `node` has outside `source_slots`, if any. That includes deleted rows, which the
+/// recovery source may have released already.
 fn unchosen_rows_on(
     view: &PlanView,
     inventory: &Inventory,
@@ -97,7 +98,7 @@ fn unchosen_rows_on(
     if !replica.is_active_member() {
         return None;
     }
-    let slots = slots_with_rows(replica)? - source_slots;
+    let slots = &(slots_with_rows(replica)? - source_slots) | &replica.readable()?.deleted_slots;
     if slots.is_empty() {
         return None;
     }

@@ -4,12 +4,13 @@
 //!   `blockers` and `headroom`. `balancing` evens out bytes and requests, and `voters` picks the voters of group 0.
 //! - For the reconciler: `steps` decides what a node does next, `retirement` which voters may be removed, and `pace`
 //!   when to retry.
-//! - For slots: `move_steps` decides the next step of a move, `splitting` where a group is divided, and `recovered` who owns
-//!   the slots after a recovery.
+//! - For slots: `move_steps` decides the next step of a move, `deleting` the slices of a deletion, `splitting` where a group
+//!   is divided, and `recovered` who owns the slots after a recovery.
 //! - `recovery`: how a group that has lost its majority continues under a new id.
 
 pub(crate) mod balancing;
 pub(crate) mod blockers;
+pub(crate) mod deleting;
 pub(crate) mod headroom;
 pub(crate) mod move_steps;
 pub(crate) mod pace;

@@ -28,9 +28,9 @@ pub(crate) enum Step {
     BeginEmpty,
     /// The plan names the target as the owner.
     Record,
-    /// The source deletes the rows.
+    /// The source deletes the rows, or their first slice.
     Drop,
-    /// The plan ends the move, which was either completed or declined.
+    /// The source deletes any other slices. Then the plan ends the move, which was either completed or declined.
     Finish,
 }
 
@@ -43,7 +43,7 @@ enum SourceState {
     Declined,
     /// It has the rows, but no longer serves them.
     Frozen,
-    /// It no longer has the rows.
+    /// It no longer has all rows.
     Dropped,
 }
 
@@ -156,11 +156,15 @@ impl OwnedSlots {
         self.without_transit(moving.slots())
     }
 
-    /// Ends a transit by deleting the rows of the `deleted` slots. Losses are kept only for the slots that are still served.
+    /// Ends a transit by deleting the rows of the `deleted` slots at once.
     fn without_transit(&self, deleted: SlotSet) -> (Self, RowChange) {
-        let owned_slots =
-            Self { transit: Transit::None, losses: self.losses.of(&self.served), ..self.clone() };
+        let owned_slots = Self { transit: Transit::None, ..self.with_losses_of_served_slots() };
         (owned_slots, RowChange { deleted, ..RowChange::default() })
+    }
+
+    /// Forgets the losses of all other slots.
+    pub(crate) fn with_losses_of_served_slots(&self) -> Self {
+        Self { losses: self.losses.of(&self.served), ..self.clone() }
     }
 }
 

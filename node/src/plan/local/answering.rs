@@ -10,17 +10,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use openraft_adapters::{PlanEdit, SessionError, codec};
-use openraft_client::{Consistency, ReadError, WriteError};
+use openraft_client::{Consistency, ReadError, SlotSet, WriteError};
 use openraft_engine::{ClusterId, ClusterVersion, LogId};
 
 use super::Planning;
 use super::guards::{open_replica, serving_replica};
+use super::keyed::Keyed;
 use crate::base::deadline;
 use crate::base::message::{LeaderRequest, Outcome};
 use crate::erased::metrics::Metrics;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::LEFTOVERS;
+use crate::plan::stored::deletions::Selection;
 use crate::plan::stored::messages::{Call, Survey};
 use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots, last_cut};
 use crate::plan::stored::rows;
@@ -144,11 +146,12 @@ impl Handler<'_> {
             }
             Call::SetAside(slots) => {
                 self.confirm_read().await?;
-                keyed.set_aside(group, slots, self.data_dir()?).await.map_err(to_write_error)?;
+                let rows = Selection::Slots(slots);
+                keyed.set_aside(group, rows, self.data_dir()?).await.map_err(to_write_error)?;
                 Ok(Vec::new())
             }
             Call::SetAsideStale(slots) => {
-                let obstacle = match keyed.set_aside(group, slots, self.data_dir()?).await {
+                let obstacle = match set_aside_with_retained(keyed, group, slots, self.data_dir()?).await {
                     Ok(()) => None,
                     Err(ReadError::Refused { reason }) => Some(reason),
                     // An unreadable state must not block the recovery, which moves its files aside.
@@ -231,6 +234,20 @@ impl Handler<'_> {
             leftovers: None,
         })
     }
+}
+
+async fn set_aside_with_retained(
+    keyed: &dyn Keyed,
+    group: u64,
+    slots: SlotSet,
+    dir: PathBuf,
+) -> Result<(), ReadError> {
+    // Rows move from the slots into retained slices, so this order misses none.
+    keyed.set_aside(group, Selection::Slots(slots), dir.clone()).await?;
+    for retained in keyed.retained(group).await? {
+        keyed.set_aside(group, Selection::Retained(retained), dir.clone()).await?;
+    }
+    Ok(())
 }
 
 /// Every call fails with a [`WriteError`], even one that only reads. Most failed reads may be retried elsewhere.

@@ -202,10 +202,20 @@ pub(crate) async fn survey(
 
 /// A [`survey`] without edits that also fetches the group's leftovers.
 pub(crate) async fn inspect(node: &Replica, view: &PlanView, group: u64) -> Result<Survey, String> {
-    let mut found = survey(node, view, group, Vec::new()).await?;
-    // Leftovers are rows of moved slots that a recovery has brought back.
-    let may_have_leftovers = found.row.is_some() && found.cut > 0 && view.layout.epoch() > 0;
-    if may_have_leftovers {
+    let found = survey(node, view, group, Vec::new()).await?;
+    with_leftovers(node, view, group, found).await
+}
+
+/// Adds the leftovers of `group` to its survey. If they are newer than the survey, all edits that are based on it fail.
+pub(crate) async fn with_leftovers(
+    node: &Replica,
+    view: &PlanView,
+    group: u64,
+    mut found: Survey,
+) -> Result<Survey, String> {
+    let has_any_slot_moved = found.row.is_some() && view.layout.epoch() > 0;
+    let was_recovered = found.cut > 0;
+    if has_any_slot_moved && (was_recovered || view.deletes_in_slices()) {
         found.leftovers = ask(node, view, group, Call::Leftovers).await?;
     }
     Ok(found)

@@ -150,6 +150,7 @@ pub(crate) async fn check_replicas(node: &Replica, groups: &BTreeSet<u64>) -> BT
         let mut result = checks.use_result(group, asked_at);
         if let Checked::Read(readable) = &mut result {
             readable.copies = planning.copies(group).map(|copies| copies.slots());
+            readable.deleted_slots = planning.deleted_slots(group);
         }
         results.insert(group, result);
     }
@@ -186,6 +187,7 @@ fn to_checked(read: Result<ReplicaCheck<LogId<u64>>, GroupError>) -> Checked {
                 is_unsaved,
                 lineage,
                 copies: None,
+                deleted_slots: Default::default(),
             })
         }
         Err(GroupError::Busy { .. } | GroupError::Stopped) => Checked::NotYet,
@@ -330,6 +332,7 @@ mod tests {
             is_unsaved: false,
             lineage: Vec::new(),
             copies: None,
+            deleted_slots: Default::default(),
         };
         // Each result is stored at second 0 and used at second 10.
         let table = [

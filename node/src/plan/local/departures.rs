@@ -1,4 +1,4 @@
-//! Lets a replica that is about to delete rows ask whether their current owner still has them.
+//! Lets a replica that is about to give up rows ask whether their current owner still has them.
 //!
 //! The driver checks this before it proposes a deletion. But a replica may apply the entry much later, when it catches up
 //! or replays its log in a recovery, and the owner may have lost the rows by then.
@@ -18,8 +18,10 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::Planning;
 use super::calls::survey;
+use super::retained::RetainingReplicas;
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::SlotCopy;
+use crate::plan::stored::deletions::Retained;
 use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots, RowChange, may_be_the_only_copy};
 use crate::plan::stored::rows;
 
@@ -36,7 +38,7 @@ pub(crate) struct Departure {
 }
 
 impl Departure {
-    /// The slots that the replica deletes if its next entry has these `edits`.
+    /// The slots that the replica deletes at once, without retaining their rows, if its next entry has these `edits`.
     pub(crate) fn by_entry(table: &PlanTable, edits: &[u8]) -> Option<Self> {
         let attachment = table.attachment(edits)?;
         let RowChange { deleted, .. } = RowChange::decode(&attachment).ok()?;
@@ -44,6 +46,12 @@ impl Departure {
             return None;
         }
         Some(Self { slots: deleted, former: owned_slots_or_default(table) })
+    }
+
+    /// The slots whose deleted rows the replica gives up if it releases `retained`.
+    pub(crate) fn of_retained(retained: &Retained) -> Self {
+        let former = OwnedSlots { losses: retained.known_losses.clone(), ..OwnedSlots::default() };
+        Self { slots: retained.slots.clone(), former }
     }
 
     /// The slots whose rows the replica gives up if it installs a snapshot with `snapshot_table`.
@@ -143,12 +151,13 @@ pub(crate) struct Departures {
     tx: mpsc::UnboundedSender<Request>,
     /// Locked for as long as [`run`] runs.
     rx: Mutex<mpsc::UnboundedReceiver<Request>>,
+    pub(crate) retaining: RetainingReplicas,
 }
 
 impl Default for Departures {
     fn default() -> Self {
         let (tx, rx) = mpsc::unbounded_channel();
-        Self { tx, rx: Mutex::new(rx) }
+        Self { tx, rx: Mutex::new(rx), retaining: RetainingReplicas::default() }
     }
 }
 

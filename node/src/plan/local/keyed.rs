@@ -15,7 +15,8 @@ use openraft_engine::ClusterId;
 
 use super::Planning;
 use crate::host::replica::Replica;
-use crate::plan::stored::copies::Copies;
+use crate::plan::stored::copies::{Copies, SlotCopy};
+use crate::plan::stored::deletions::{Retained, Selection};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::messages::{FeedAnswer, FeedRequest, TableQuery};
 use crate::plan::stored::owned_slots::OWNED_SLOTS;
@@ -69,9 +70,16 @@ pub(crate) trait Keyed: Send + Sync {
     /// Reads the local state of `group`. For a linearizable result, the caller must confirm the read first.
     async fn query_tables(&self, group: u64, query: TableQuery) -> Result<Vec<u8>, ReadError>;
 
-    /// Writes the rows of `slots` in the state of `group` to a file in `dir`. Fails with `Refused` if the file cannot be
+    /// The deleted rows that the state of `group` still has, oldest first.
+    async fn retained(&self, group: u64) -> Result<Vec<Retained>, ReadError>;
+
+    /// Deletes rows that the state of `group` has retained, for good.
+    #[cfg(feature = "sled")]
+    async fn release(&self, group: u64, retained: Retained) -> Result<(), ReadError>;
+
+    /// Writes some `rows` in the state of `group` to a file in `dir`. Fails with `Refused` if the file cannot be
     /// written, and with another error if the state cannot be read.
-    async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError>;
+    async fn set_aside(&self, group: u64, rows: Selection, dir: PathBuf) -> Result<(), ReadError>;
 
     /// Writes the log entries of `group` to a file, starting at index `first`.
     #[cfg(feature = "sled")]
@@ -164,6 +172,17 @@ impl Planning {
     /// The slots of which the local replica of `group` has all rows. `None` if it does not check keys.
     pub(crate) fn copies(&self, group: u64) -> Option<Copies> {
         Copies::in_table(&self.tables.table(group))
+    }
+
+    /// The slots of which the local replica of `group` has rows that are deleted, or are about to be.
+    pub(crate) fn deleted_slots(&self, group: u64) -> SlotSet {
+        let copies = SlotCopy::in_table(&self.tables.table(group)).unwrap_or_default();
+        let deleting = SlotCopy::slots(&copies, SlotCopy::is_deleting);
+        #[cfg(feature = "sled")]
+        if let Some(keyed) = &self.keyed {
+            return &deleting | &keyed.departures().retaining.slots(group);
+        }
+        deleting
     }
 
     fn checks_keys(&self, group: u64) -> bool {

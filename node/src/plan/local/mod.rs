@@ -13,8 +13,9 @@
 //! | `calls`, `answering` | Send a call to any planned group, and answer it there |
 //! | `once` | Writes a command at most once, in one of the node's own sessions |
 //! | `reports` | Asks a node about its resources |
-//! | `departures` | Asks the owner of rows before a replica deletes them |
-//! | `removed` | Does the same before a removed replica is deleted |
+//! | `departures` | Asks the owner of rows before a replica gives them up |
+//! | `retained` | Releases deleted rows once their owner has answered |
+//! | `removed` | Asks the owners before a removed replica is deleted |
 //! | `checks` | Reads the surviving replicas for a recovery |
 //! | `replaced` | Finds the replicas that must halt after a recovery |
 //! | `earlier_history` | Decides which new groups must start above the terms of a lost one |
@@ -33,6 +34,8 @@ pub(crate) mod own_groups;
 pub(super) mod removed;
 pub(crate) mod replaced;
 pub(super) mod reports;
+#[cfg(feature = "sled")]
+pub(crate) mod retained;
 pub(crate) mod routes;
 pub(crate) mod settings;
 

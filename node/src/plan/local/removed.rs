@@ -21,6 +21,7 @@ use super::keyed::Keyed;
 use crate::cluster::discard::{Discard, drop_replica};
 use crate::host::replica::Replica;
 use crate::plan::stored::copies::SlotCopy;
+use crate::plan::stored::deletions::Selection;
 use crate::plan::stored::owned_slots::{OWNED_SLOTS, OwnedSlots};
 use crate::plan::stored::rows;
 use crate::plan::stored::view::PlanView;
@@ -207,13 +208,16 @@ impl<'a> RemovedReplica<'a> {
 
     /// Whether this replica may have the last copy of some rows in `slots`. It may if an owner does not answer.
     async fn is_at_risk(&self, slots: &SlotSet) -> bool {
-        if slots.is_empty() {
+        self.may_be_last_copy(&Departure { slots: slots.clone(), former: self.owned_slots.clone() }).await
+    }
+
+    async fn may_be_last_copy(&self, departure: &Departure) -> bool {
+        if departure.slots.is_empty() {
             return false;
         }
         if self.is_group_merged_away {
             return true;
         }
-        let departure = Departure { slots: slots.clone(), former: self.owned_slots.clone() };
         departure.judge(self.node, self.planning).await != Some(Rows::Safe)
     }
 
@@ -230,27 +234,40 @@ impl<'a> RemovedReplica<'a> {
             at_risk = &at_risk | &self.moved_slots;
         }
         // The slots that the group still owns may have left too, and come back without their rows.
-        let retained_slots = &self.held_slots - &self.moved_slots;
-        if self.may_have_missed_a_move && self.is_at_risk(&retained_slots).await {
-            at_risk = &at_risk | &retained_slots;
+        let kept_slots = &self.held_slots - &self.moved_slots;
+        if self.may_have_missed_a_move && self.is_at_risk(&kept_slots).await {
+            at_risk = &at_risk | &kept_slots;
         }
 
-        if at_risk.is_empty() {
-            return Ok(());
-        }
         debug_assert!(
             (&at_risk - &self.held_slots).is_empty(),
             "group {} can set aside only slots that it holds: {at_risk:?} is not within {:?}",
             self.group,
             self.held_slots
         );
-        self.keyed.set_aside(self.group, at_risk, dir.to_owned()).await.map_err(SaveError::SetAsideRows)
+        if !at_risk.is_empty() {
+            self.set_aside_rows(Selection::Slots(at_risk), dir).await?;
+        }
+
+        // This comes last, because the replica may have applied more slices meanwhile.
+        for retained in self.keyed.retained(self.group).await.map_err(SaveError::SetAsideRows)? {
+            if !retained.is_saved && self.may_be_last_copy(&Departure::of_retained(&retained)).await {
+                self.set_aside_rows(Selection::Retained(retained), dir).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_aside_rows(&self, rows: Selection, dir: &Path) -> Result<(), SaveError> {
+        self.keyed.set_aside(self.group, rows, dir.to_owned()).await.map_err(SaveError::SetAsideRows)
     }
 
     /// An unusable state cannot export its rows. If any are at risk, this keeps what is left of the state, and the log.
     async fn save_unusable_state(&self, checked: DataVersion) -> Result<(), SaveError> {
         let slots = if self.may_have_missed_a_move { SlotSet::all() } else { self.moved_slots.clone() };
-        if !self.is_at_risk(&slots).await {
+        // Which losses were known when rows were deleted is stored with them, and cannot be read now.
+        let retains_rows = !self.keyed.departures().retaining.slots(self.group).is_empty();
+        if !retains_rows && !self.is_at_risk(&slots).await {
             return Ok(());
         }
 

@@ -17,8 +17,8 @@ use super::layout::Layout;
 use super::owned_slots::{OWNED_SLOTS, OwnedSlots};
 use super::rows;
 
-/// The key of a group's *leftovers* in its own table: the copies that a recovery brought back, although the plan assigns
-/// their slots to another group. This row changes only together with the [`OwnedSlots`].
+/// The key of a group's *leftovers* in its own table: the copies that it is deleting, and those that a recovery brought
+/// back although the plan assigns their slots to another group. This row changes only together with the [`OwnedSlots`].
 pub(crate) const LEFTOVERS: PlanKey = (rows::SETTLING, 0);
 
 /// A group's copy of the rows of some slots. Changing this type needs a new cluster version.
@@ -30,7 +30,7 @@ pub(crate) struct SlotCopy {
     pub(crate) stage: Stage,
 }
 
-/// What the group last did with a copy. Within one epoch, a later stage has everything that an earlier one has.
+/// What the group last did with a copy. Within one epoch, a served copy has everything that a frozen one has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Stage {
     /// The group was receiving the rows, and may have only some of them.
@@ -38,6 +38,11 @@ pub(crate) enum Stage {
     /// The group had frozen the slots to move them away.
     Frozen,
     Served,
+    /// The group has begun the [deletion](super::deletions) `since`, and may have only some of the rows. Needs cluster
+    /// version 14.
+    Deleting {
+        since: u64,
+    },
 }
 
 impl SlotCopy {
@@ -65,7 +70,14 @@ impl SlotCopy {
 
     /// Whether this copy has all rows of its slots.
     pub(crate) fn is_whole(&self) -> bool {
-        self.stage != Stage::Arriving
+        match self.stage {
+            Stage::Frozen | Stage::Served => true,
+            Stage::Arriving | Stage::Deleting { .. } => false,
+        }
+    }
+
+    pub(crate) fn is_deleting(&self) -> bool {
+        matches!(self.stage, Stage::Deleting { .. })
     }
 
     /// Orders the whole copies of a slot: one with a higher rank descends from one with a lower rank.
@@ -104,11 +116,18 @@ impl Copies {
         Some(Self::of(copies.into_iter().filter(SlotCopy::is_whole)))
     }
 
-    /// The partial copies that a group's own `table` records: what had arrived of an unfinished move.
+    /// The partial copies that a group's own `table` records: what had arrived of an unfinished move, or is left of a deletion.
     #[cfg(feature = "sled")]
     pub(crate) fn partial_in_table(table: &PlanTable) -> Self {
         let copies = SlotCopy::in_table(table).unwrap_or_default();
         Self::of(copies.into_iter().filter(|copy| !copy.is_whole()))
+    }
+
+    /// Those of the partial copies that are being deleted.
+    #[cfg(feature = "sled")]
+    pub(crate) fn deleting_in_table(table: &PlanTable) -> Self {
+        let copies = SlotCopy::in_table(table).unwrap_or_default();
+        Self::of(copies.into_iter().filter(SlotCopy::is_deleting))
     }
 
     fn of(copies: impl Iterator<Item = SlotCopy>) -> Self {

@@ -11,6 +11,7 @@ use openraft_adapters::PlanKey;
 use openraft_client::SlotSet;
 use serde::{Deserialize, Serialize};
 
+use super::deletions::Slice;
 use super::moves::{Goal, SlotMove};
 
 /// The key of the [`EarlyCopy`] in the plan.
@@ -72,7 +73,7 @@ impl Position {
     }
 }
 
-/// A step of an early copy, attached to an edit of the source's or the target's owned slots.
+/// A step of an early copy or of a deletion, attached to an edit of the source's or the target's owned slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CopyStep {
     /// The source starts to journal its writes to `slots`. It deletes the journal if that grows beyond `max_bytes`.
@@ -91,4 +92,6 @@ pub(crate) enum CopyStep {
     /// The target's chunk starts a new part. The previous part may have been interrupted, so any incomplete row is
     /// discarded.
     BeginPart,
+    /// Either group deletes some rows that it no longer needs. Needs cluster version 14.
+    DeleteSlice(Slice),
 }

@@ -35,8 +35,8 @@ pub(crate) enum Call {
     Leftovers,
     /// Makes the receiving replica write its rows of these slots to a file, after a linearizable read.
     SetAside(SlotSet),
-    /// Like [`SetAside`](Self::SetAside), but needs no quorum. Returns the reason if the file cannot be written, as an
-    /// `Option<String>`.
+    /// Like [`SetAside`](Self::SetAside), but needs no quorum, and also saves the deleted rows that the replica retains.
+    /// Returns the reason if a file cannot be written, as an `Option<String>`.
     SetAsideStale(SlotSet),
     /// Returns whether the group has committed this cluster version. Needs cluster version 12.
     HasVersion(u16),

@@ -8,6 +8,7 @@
 //! | [`owned_slots`], [`losses`] | each planned group | The slots that it owns, and the versions that recoveries lost |
 //! | [`copies`] | each planned group | All slots whose rows it has, whether or not it owns them |
 //! | [`copying`] | both | The state of an early copy of large slots |
+//! | [`deletions`] | each planned group | The slices in which it deletes rows |
 //! | [`messages`] | | Requests to a group, and their responses |
 //!
 //! Everything is encoded with postcard, which identifies fields and variants by position. Never reorder them. Any
@@ -15,6 +16,7 @@
 
 pub(crate) mod copies;
 pub(crate) mod copying;
+pub(crate) mod deletions;
 pub(crate) mod layout;
 pub(crate) mod losses;
 pub(crate) mod messages;

@@ -154,7 +154,7 @@ impl Clock {
 pub(crate) struct RowChange {
     /// Makes the edit fail if a plain (not slotted) table has rows, because a move would leave them behind.
     pub(crate) needs_all_slotted: bool,
-    /// The slots whose rows are deleted. This happens before `piece` is imported.
+    /// The slots whose rows are deleted at once, before `piece` is imported. From cluster version 14, slices have emptied them.
     pub(crate) deleted: SlotSet,
     /// The next chunk of a stream of rows, and whether it is the last one.
     pub(crate) piece: Option<(Bytes, bool)>,
@@ -165,7 +165,7 @@ pub(crate) struct RowChange {
 }
 
 impl RowChange {
-    /// A change that consists only of a step of an early copy.
+    /// A change that consists only of `step`.
     pub(crate) fn of(step: CopyStep) -> Self {
         Self { copy_step: Some(step), ..Self::default() }
     }

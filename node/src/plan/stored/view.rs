@@ -223,6 +223,11 @@ impl PlanView {
         self.members.membership.version() >= ClusterVersion::LARGE_SLOTS
     }
 
+    /// Whether the cluster has reached the version at which rows are deleted in slices. Its groups may not have yet.
+    pub(crate) fn deletes_in_slices(&self) -> bool {
+        self.members.membership.version() >= ClusterVersion::SLICED_DELETION
+    }
+
     pub(crate) fn early_copy(&self) -> Option<EarlyCopy> {
         rows::read(&self.table, COPY)
     }

@@ -815,6 +815,7 @@ fn no_recovery_is_ordered_while_a_survivor_has_not_read_its_replica() {
         is_member: true,
         is_unsaved: false,
         copies: None,
+        deleted_slots: Default::default(),
     };
     assert_eq!(found_with(Checked::Read(read)).state, LostState::Recoverable);
     for (checked, advice) in [

@@ -92,6 +92,7 @@ impl<'a> Group<'a> {
             is_unsaved: false,
             lineage: Vec::new(),
             copies: Copies::in_table(&point.table).map(|copies| copies.slots()),
+            deleted_slots: Default::default(),
         }));
         held
     }

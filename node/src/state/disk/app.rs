@@ -168,6 +168,10 @@ pub trait DiskApp: Protocol + Sized {
     #[allow(clippy::type_complexity)]
     const TABLES: Option<fn(&Self::View) -> &openraft_tables::View> = None;
 
+    /// Returns the store of those tables. Set if [`TABLES`](Self::TABLES) is.
+    #[doc(hidden)]
+    const TABLE_STORE: Option<fn(&Self) -> &openraft_tables::Store> = None;
+
     /// Whether the state has no hash, but would have one if the library's tables hashed their rows.
     #[doc(hidden)]
     fn needs_rehash(view: &Self::View) -> bool {

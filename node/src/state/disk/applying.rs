@@ -113,7 +113,8 @@ impl<A: DiskApp> DiskMachine<A> {
         Ok(results)
     }
 
-    /// Starts a new transaction at each entry that may delete moved rows, so that they can be saved first.
+    /// Starts a new transaction at each entry that may delete moved rows, so that no transaction has more than one slice, and
+    /// whole slots can be saved first.
     async fn apply_in_parts(
         &mut self,
         entries: &EntryRange<NodeTypes<A>>,
@@ -126,7 +127,12 @@ impl<A: DiskApp> DiskMachine<A> {
         }
         let mut results = Vec::new();
         for part in last_copy::split(entries) {
-            results.extend(self.apply_with_retries(&part, treatment).await?);
+            let sliced_slots = last_copy::sliced_slots(&self.state.gauges.plan(), &part);
+            let applied = self.apply_with_retries(&part, treatment).await;
+            if let Some(slots) = sliced_slots {
+                self.context.departures.retaining.add(self.group, &slots);
+            }
+            results.extend(applied?);
         }
         Ok(results)
     }

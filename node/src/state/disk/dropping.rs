@@ -7,7 +7,7 @@
 //!   them is known to have diverged.
 //! - None of those voters is about to drop its state too. Each says so before it asks, so of two that ask at the same time, at
 //!   least one learns of the other.
-//! - The owners of its slots have lost none of their rows, so this is not the last copy of rows that have moved.
+//! - The owners of its slots and of its retained rows have lost nothing, so this is not the last copy of rows that have moved.
 //! - The replacement fits once this state is gone.
 
 use std::collections::BTreeSet;
@@ -269,9 +269,18 @@ impl Checks<'_> {
         if !has_any_slot_moved {
             return Ok(());
         }
-        match (Departure { slots, former }).judge(self.node, planning).await {
-            Some(Rows::Safe) => Ok(()),
-            Some(Rows::MayBeLost) | None => Err(Kept::MayHaveLastCopy),
+        let mut departures = vec![Departure { slots, former }];
+        // Rows move from the slots into retained slices, so listing those after reading the table misses none.
+        for retained in planning.retained(self.group).await.map_err(|_| Kept::NotWorking)? {
+            if !retained.is_saved {
+                departures.push(Departure::of_retained(&retained));
+            }
         }
+        for departure in departures {
+            if departure.judge(self.node, planning).await != Some(Rows::Safe) {
+                return Err(Kept::MayHaveLastCopy);
+            }
+        }
+        Ok(())
     }
 }

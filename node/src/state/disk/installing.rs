@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openraft_adapters::{StateFault, StorageError};
+use openraft_client::SlotSet;
 use openraft_engine::{Lineage, LogIdOptionExt};
 
 use super::app::DiskApp;
@@ -16,6 +17,7 @@ use super::batch::Ledger;
 use super::last_copy::OldRows;
 use super::machine::DiskMachine;
 use super::records::{Meta, Stored};
+use super::retained;
 use super::site::{Disposal, OpenDatabase, Progress, Site, StagedState};
 use super::space::{ChangeError, RETRY_BACKOFF};
 use super::state::Predecessor;
@@ -150,6 +152,7 @@ impl<A: DiskApp> DiskMachine<A> {
         self.state_number = opened.number;
         self.unsynced = Unsynced::default();
         self.last_sync = None;
+        self.report_retained_rows(&opened).await;
 
         if let Some(hook) = A::AFTER_ENTERING_SERVICE {
             let running = APPLY.run(false, move || {
@@ -161,6 +164,20 @@ impl<A: DiskApp> DiskMachine<A> {
         }
         self.state.gauges.record_applied(applied_end, size);
         predecessor
+    }
+
+    /// Lets the node release the rows that `opened` has retained before it entered service.
+    async fn report_retained_rows(&mut self, opened: &Arc<OpenDatabase>) {
+        if !self.has_movable_rows() {
+            return;
+        }
+        let opened = opened.clone();
+        let listed = APPLY.run(false, move || retained::slots_in(opened.database())).await;
+        // The next read reports the error.
+        let slots = listed.unwrap_or_else(|_| SlotSet::all());
+        if !slots.is_empty() {
+            self.context.departures.retaining.add(self.group, &slots);
+        }
     }
 
     /// Makes `opened` the database that reads use, and calls [`DiskApp::enter_service`].

@@ -1,8 +1,11 @@
-//! Keeps a replica from deleting the last copy of moved rows, whether through a log entry or a snapshot.
+//! Keeps a replica from discarding the last copy of moved rows, whether through a snapshot or a log entry.
 //!
-//! A replica may apply a deletion long after it was proposed, when the group that took over the rows has lost
-//! them. So it first asks that group, their *owner*. Unless the owner promptly confirms that it has the rows,
-//! they are written to a file. If the confirmation arrives later, the file is removed.
+//! A replica may do so long after the move, when the group that took over the rows has lost them. So it first
+//! asks that group, their *owner*. Unless the owner promptly confirms that it has the rows, they are written to a
+//! file. If the confirmation arrives later, the file is removed.
+//!
+//! An entry does this only if it was written below cluster version 14, and so deletes whole slots at once. A slice
+//! never waits, because its rows are retained.
 //!
 //! None of this changes the replicated state. See "Late deletions" in `docs/internals/slots.md`.
 
@@ -17,6 +20,7 @@ use openraft_client::SlotSet;
 use super::app::DiskApp;
 use super::error::StateError;
 use super::machine::DiskMachine;
+use super::retained;
 use super::set_aside::{Destination, RowsOutcome};
 use super::site::{OpenDatabase, Site, StagedState};
 use super::space::{ChangeError, RETRY_BACKOFF};
@@ -25,6 +29,9 @@ use crate::base::threads::APPLY;
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
 use crate::plan::local::departures::{Departure, Rows};
+use crate::plan::stored::copying::CopyStep;
+use crate::plan::stored::deletions::Selection;
+use crate::plan::stored::owned_slots::RowChange;
 
 /// How long an entry waits for the owner's answer. This is short because the group's clients wait too, and the
 /// file would usually have the rows of only one move.
@@ -59,10 +66,19 @@ pub(super) fn split<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Vec<EntryRang
     parts
 }
 
-/// The slots that `part` deletes from a state whose plan table is `table`. `part` must come from [`split`].
+/// The slots that `part` deletes at once from a state whose plan table is `table`. `part` must come from [`split`].
 pub(super) fn departure<C: RaftTypeConfig>(table: &PlanTable, part: &EntryRange<C>) -> Option<Departure> {
     let first_entry = part.iter().next()?;
     Departure::by_entry(table, first_entry.plan_change()?)
+}
+
+/// Like [`departure`], for the slots of which `part` deletes a slice.
+pub(super) fn sliced_slots<C: RaftTypeConfig>(table: &PlanTable, part: &EntryRange<C>) -> Option<SlotSet> {
+    let attachment = table.attachment(part.iter().next()?.plan_change()?)?;
+    match RowChange::decode(&attachment).ok()?.copy_step? {
+        CopyStep::DeleteSlice(slice) => Some(slice.slots.into()),
+        _ => None,
+    }
 }
 
 impl<A: DiskApp> DiskMachine<A> {
@@ -71,7 +87,7 @@ impl<A: DiskApp> DiskMachine<A> {
         A::TABLES.is_some() && self.group != 0 && A::keys().is_some()
     }
 
-    /// Saves the rows that `part` is about to delete. It must be one of the parts that [`split`] returns.
+    /// Saves the rows that `part` is about to delete at once. It must be one of the parts that [`split`] returns.
     pub(super) async fn save_rows_deleted_by(
         &mut self,
         part: &EntryRange<NodeTypes<A>>,
@@ -85,11 +101,11 @@ impl<A: DiskApp> DiskMachine<A> {
             "only the first entry of {part:?} may change the plan"
         );
         let Some(departure) = departure(ledger.sessions.plan(), part) else { return Ok(()) };
-        self.save_rows(departure, OWNER_TIMEOUT_FOR_ENTRY).boxed().await
+        self.save_slots(departure, OWNER_TIMEOUT_FOR_ENTRY).boxed().await
     }
 
-    /// Saves the rows of slots that `staged` no longer has, and unapplied entries that may have written to them, unless
-    /// their owner is known to have them. Hands `staged` back.
+    /// Saves the rows of slots that `staged` no longer has, retained rows, and unapplied entries that may have written to such
+    /// slots, unless their owner is known to have them. Hands `staged` back.
     ///
     /// Call this before [`StagedState::complete`], because from then on even a restart discards the log.
     pub(super) async fn save_before_snapshot(
@@ -118,30 +134,49 @@ impl<A: DiskApp> DiskMachine<A> {
             return OldRows::Unreadable;
         }
         let Some(ledger) = &self.ledger else { return OldRows::Saved };
-        let Some(departure) = Departure::by_snapshot(ledger.sessions.plan(), new_table) else {
-            return OldRows::Saved;
-        };
-        match self.save_rows(departure, OWNER_TIMEOUT_FOR_SNAPSHOT).await {
+        let departure = Departure::by_snapshot(ledger.sessions.plan(), new_table);
+        match self.save_departing_and_retained(departure).await {
             Ok(()) => OldRows::Saved,
             Err(_) => OldRows::Unreadable,
         }
     }
 
-    /// Returns once the departing rows are in a file, or their owner has confirmed that it has them.
-    async fn save_rows(&mut self, departure: Departure, owner_timeout: Duration) -> Result<(), ChangeError> {
-        let site = self.state.site()?;
+    async fn save_departing_and_retained(&mut self, departure: Option<Departure>) -> Result<(), ChangeError> {
+        if let Some(departure) = departure {
+            self.save_slots(departure, OWNER_TIMEOUT_FOR_SNAPSHOT).await?;
+        }
+        for retained in self.change(SAVING, |opened| retained::in_database(opened.database())).await? {
+            if !self.state.row_files.has_saved(&retained) {
+                let departure = Departure::of_retained(&retained);
+                self.save_rows(Selection::Retained(retained), departure, OWNER_TIMEOUT_FOR_SNAPSHOT).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves the rows that the tables have in the departing slots, if there are any.
+    async fn save_slots(&mut self, departure: Departure, owner_timeout: Duration) -> Result<(), ChangeError> {
         let slots = departure.slots.clone();
-        let thread_slots = slots.clone();
-        if !self.change(SAVING, move |opened| has_rows(opened, &thread_slots)).await? {
+        if !self.change(SAVING, move |opened| has_rows(opened, &slots)).await? {
             return Ok(());
         }
+        self.save_rows(Selection::Slots(departure.slots.clone()), departure, owner_timeout).await
+    }
 
+    /// Returns once the departing `rows` are in a file, or their owner has confirmed that it has them.
+    async fn save_rows(
+        &mut self,
+        rows: Selection,
+        departure: Departure,
+        owner_timeout: Duration,
+    ) -> Result<(), ChangeError> {
+        let site = self.state.site()?;
         let pending_answer = self.context.departures.ask(departure).boxed().shared();
         let mut answer = site.env.timeout(owner_timeout, pending_answer.clone()).await.ok().flatten();
         let mut backoff = RETRY_BACKOFF;
         while answer != Some(Rows::Safe) {
             let destination = self.destination_for_rows(&site, answer)?;
-            let error = match self.write_rows(slots.clone(), destination).await? {
+            let error = match self.write_rows(rows.clone(), destination).await? {
                 RowsOutcome::Written(file) => {
                     if answer.is_none() {
                         site.env.spawn("unconfirmed-rows", remove_if_safe(file, pending_answer));
@@ -176,14 +211,14 @@ impl<A: DiskApp> DiskMachine<A> {
 
     async fn write_rows(
         &mut self,
-        slots: SlotSet,
+        rows: Selection,
         destination: Destination,
     ) -> Result<RowsOutcome, ChangeError> {
         let state = self.state.clone();
         let writing = self.change(SAVING, move |opened| {
             let view = opened.database().view()?;
             let Some(tables) = view.tables() else { return Ok(RowsOutcome::NoFileNeeded) };
-            state.row_files.write(tables, &slots, &destination)
+            state.row_files.write(tables, &rows, &destination)
         });
         writing.await
     }

@@ -10,7 +10,7 @@
 //! | A full disk | `space` waits for free space, and `reopening` recovers from a failed write. `dropping` gives up a state to make space for its replacement |
 //! | Transfers | `outgoing` streams from a read view through `chunks`. `incoming` restores into a new database |
 //! | Reads | `reader` answers queries, `sharing` lets them share a view, and `held` keeps a view between calls |
-//! | Moving slots | `slots` reads their rows. `last_copy` decides when rows must be saved before a deletion, `set_aside` writes them to a file, and `unapplied` saves the log entries that they lack |
+//! | Moving slots | `slots` reads their rows, and `retained` lists and releases deleted ones. `last_copy` decides when rows must be saved before they are discarded, `set_aside` writes them to a file, and `unapplied` saves the log entries that they lack |
 //! | Comparing replicas | `rehash` gives a hash to tables that have none |
 //! | Deadlines | `overdue` notices when they stop expiring |
 //! | Offline tools | `offline` reads the state of a stopped node, and `salvage` extracts rows from it |
@@ -40,6 +40,7 @@ pub(crate) mod records;
 pub(crate) mod rehash;
 mod reopening;
 pub(crate) mod reporter;
+mod retained;
 pub(crate) mod salvage;
 mod set_aside;
 mod sharing;

@@ -11,9 +11,19 @@ use openraft_storage_sled::{StateCopy, StateOwner, StatePlace};
 use super::database::{Database, Export, StateOpener, required_records};
 use super::error::StateError;
 use super::records::{Meta, Position};
+use super::retained;
 use super::start::wrong_owner_message;
 pub(crate) use super::start::{OF_ANOTHER_HISTORY, why_lost};
 use crate::base::any_types::AnyTypes;
+use crate::plan::stored::copies::Copies;
+
+/// What a state has recorded.
+pub(crate) struct IntactState {
+    pub(crate) position: Position,
+    pub(crate) plan: PlanTable,
+    /// The slots of which it retains deleted rows.
+    pub(crate) retained: Copies,
+}
 
 /// A replica's newest state, and how to open it.
 #[derive(Clone)]
@@ -52,10 +62,13 @@ impl StoredState {
     }
 
     /// Like [`records`](Self::records), but first reads the whole state to check that it is intact.
-    pub(crate) fn examine(&self, owner: Option<StateOwner>) -> Result<(Position, PlanTable), StateError> {
+    pub(crate) fn examine(&self, owner: Option<StateOwner>) -> Result<IntactState, StateError> {
         self.read(|database| {
             export(database, |_| io::sink())?;
-            self.records_in(database, owner)
+            let (position, plan) = self.records_in(database, owner)?;
+            let deletions = retained::in_database(database)?;
+            let retained = Copies(deletions.into_iter().map(|rows| (rows.epoch, rows.slots)).collect());
+            Ok(IntactState { position, plan, retained })
         })
     }
 

@@ -30,6 +30,7 @@ use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
 use crate::host::replica::Replica;
 use crate::plan::local::keyed::{moved, without_tables};
+use crate::plan::stored::deletions::{Retained, Selection};
 use crate::plan::stored::messages::TableQuery;
 use crate::state::{AnyState, Gauges};
 
@@ -124,7 +125,15 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
         dropping::rebuild(&self.state, node).await.map_err(|error| error.to_string())
     }
 
-    async fn set_aside(self: Arc<Self>, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {
+    async fn retained(&self) -> Result<Vec<Retained>, ReadError> {
+        self.list_retained().await
+    }
+
+    async fn release(&self, retained: Retained) -> Result<(), ReadError> {
+        self.release_retained(retained).await
+    }
+
+    async fn set_aside(self: Arc<Self>, rows: Selection, dir: PathBuf) -> Result<(), ReadError> {
         let Some(tables) = A::TABLES else { return Ok(()) };
         let permit = self.set_aside_permit.clone().acquire_owned().await;
         let writing = self.on_query_thread(move |state| {
@@ -137,7 +146,7 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
                 is_provisional: false,
             };
             let view = opened.database().typed::<A>().view();
-            let outcome = view.and_then(|view| state.row_files.write(tables(&view), &slots, &destination));
+            let outcome = view.and_then(|view| state.row_files.write(tables(&view), &rows, &destination));
             state.check_read(&opened, outcome)
         });
         match writing.await? {

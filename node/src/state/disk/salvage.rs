@@ -1,7 +1,7 @@
 //! `Salvage`: saves the rows of some slots from a stopped replica that a recovery does not use. All calls block.
 //!
 //! It replays the replica's log on a temporary copy of its state, so the original files are not changed. Rows are
-//! written to a file before each entry that deletes them, and once more at the end.
+//! written to a file before each entry that deletes them at once. What is left or retained is written at the end.
 
 use std::path::PathBuf;
 
@@ -13,8 +13,10 @@ use super::database::Database;
 use super::error::StateError;
 use super::last_copy;
 use super::offline::StoredState;
+use super::retained;
 use super::set_aside::{self, Destination, RowsOutcome};
 use crate::base::any_types::AnyTypes;
+use crate::plan::stored::deletions::Selection;
 
 pub(crate) struct Salvage {
     database: Box<dyn Database>,
@@ -34,11 +36,11 @@ impl Salvage {
         Ok(Self { database, _copy: copy, group, wanted_slots: slots, dir })
     }
 
-    /// Applies the next entries, and saves the wanted rows that they delete.
+    /// Applies the next entries, and saves the wanted rows that they delete without retaining them.
     pub(crate) fn replay(self, entries: &EntryRange<AnyTypes>) -> Result<Self, StateError> {
         for part in last_copy::split(entries) {
             if let Some(deleted) = self.slots_deleted_by(&part)? {
-                self.save(&(&deleted & &self.wanted_slots))?;
+                self.save(&Selection::Slots(&deleted & &self.wanted_slots))?;
             }
             self.database.replay(&part)?;
         }
@@ -47,9 +49,14 @@ impl Salvage {
         Ok(self)
     }
 
-    /// Saves the wanted rows that are left.
+    /// Saves the wanted rows that are left or retained.
     pub(crate) fn finish(self) -> Result<(), StateError> {
-        self.save(&self.wanted_slots)
+        for retained in retained::in_database(&*self.database)? {
+            if !(&retained.slots & &self.wanted_slots).is_empty() {
+                self.save(&Selection::Retained(retained))?;
+            }
+        }
+        self.save(&Selection::Slots(self.wanted_slots.clone()))
     }
 
     fn slots_deleted_by(&self, part: &EntryRange<AnyTypes>) -> Result<Option<SlotSet>, StateError> {
@@ -58,7 +65,7 @@ impl Salvage {
         Ok(last_copy::departure(sessions.plan(), part).map(|departure| departure.slots))
     }
 
-    fn save(&self, slots: &SlotSet) -> Result<(), StateError> {
+    fn save(&self, rows: &Selection) -> Result<(), StateError> {
         let view = self.database.view()?;
         let Some(tables) = view.tables() else { return Ok(()) };
         let destination = Destination {
@@ -67,7 +74,7 @@ impl Salvage {
             max_bytes: Some(StatePlace::room_in(&self.dir)),
             is_provisional: false,
         };
-        match set_aside::write(tables, slots, &destination)? {
+        match set_aside::write(tables, rows, &destination)? {
             RowsOutcome::Written(_) | RowsOutcome::NoFileNeeded => Ok(()),
             RowsOutcome::NotWritten(error) => Err(StateError::new(error.to_string())),
         }

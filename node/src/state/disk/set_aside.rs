@@ -1,4 +1,4 @@
-//! Writes the rows of some slots to a file in the node's directory, before they are deleted.
+//! Writes the rows of some slots to a file in the node's directory, before the replica gives them up.
 //!
 //! The file is in JSON Lines format, with one object for each row: `table`, and `routing_key`, `key` and `value`
 //! in hexadecimal. It gets its final name only once it is complete and durable.
@@ -12,9 +12,11 @@ use openraft_adapters::system::fs::{self, File, Open};
 use openraft_adapters::system::thread::SlowMutex;
 use openraft_client::SlotSet;
 use openraft_tables::View;
+use parking_lot::Mutex;
 
 use super::error::StateError;
 use super::records::{HEAD, RECORDS, key_of_row, row_in};
+use crate::plan::stored::deletions::{Retained, Selection};
 use crate::plan::stored::owned_slots::OWNED_SLOTS;
 
 /// In the file, a row takes at most this many times its weight in the tables.
@@ -87,9 +89,18 @@ impl Destination {
 /// Writes the row files of one replica, one at a time.
 #[derive(Default)]
 pub(super) struct RowFiles {
+    /// Held while a file is written.
+    writing: SlowMutex<()>,
     /// What was last saved for good, so that a retry need not write it again. Checking whether the file exists
     /// would prove nothing: after a failed sync, the next one may succeed without making its name durable.
-    last_saved: SlowMutex<Option<RowsVersion>>,
+    saved: Mutex<Saved>,
+}
+
+#[derive(Default)]
+struct Saved {
+    slots: Option<RowsVersion>,
+    /// A replica rarely saves any, so these are never removed.
+    retained: Vec<Retained>,
 }
 
 /// Identifies the content of a file without reading the rows.
@@ -102,32 +113,60 @@ struct RowsVersion {
     head: Option<Vec<u8>>,
 }
 
+impl RowsVersion {
+    fn of(tables: &View, slots: &SlotSet) -> Result<Self, StateError> {
+        let is_any_served = tables.slots().is_none_or(|served| !(served & slots).is_empty());
+        let head = if is_any_served { tables.get(RECORDS, HEAD)? } else { None };
+        Ok(Self { owned_slots_generation: owned_slots_generation(tables)?, slots: slots.clone(), head })
+    }
+
+    /// Whether these are the rows from right before the deletion that has `retained` some of them.
+    fn includes(&self, retained: &Retained) -> bool {
+        self.owned_slots_generation == retained.since
+            && self.head.is_none()
+            && (&retained.slots - &self.slots).is_empty()
+    }
+}
+
 impl RowFiles {
-    /// Like [`write()`], but does nothing if the previous call has saved the same rows.
+    /// Like [`write()`], but does nothing if an earlier call has saved the same rows.
     pub(super) fn write(
         &self,
         tables: &View,
-        slots: &SlotSet,
+        rows: &Selection,
         destination: &Destination,
     ) -> Result<RowsOutcome, StateError> {
-        let is_any_served = tables.slots().is_none_or(|served| !(served & slots).is_empty());
-        let head = if is_any_served { tables.get(RECORDS, HEAD)? } else { None };
-
-        let mut last_saved = self.last_saved.lock();
-        let version = RowsVersion {
-            owned_slots_generation: owned_slots_generation(tables)?,
-            slots: slots.clone(),
-            head,
+        let _writing = self.writing.lock();
+        let mut version = None;
+        let was_saved = match rows {
+            Selection::Slots(slots) => {
+                version = Some(RowsVersion::of(tables, slots)?);
+                self.saved.lock().slots == version
+            }
+            Selection::Retained(retained) => self.has_saved(retained),
         };
-        if last_saved.as_ref() == Some(&version) {
+        if was_saved {
             return Ok(RowsOutcome::NoFileNeeded);
         }
-        let outcome = write(tables, slots, destination)?;
-        let is_saved = !matches!(outcome, RowsOutcome::NotWritten(_));
-        if is_saved && !destination.is_provisional {
-            *last_saved = Some(version);
+
+        let outcome = write(tables, rows, destination)?;
+        if matches!(outcome, RowsOutcome::NotWritten(_)) || destination.is_provisional {
+            return Ok(outcome);
+        }
+        let mut saved = self.saved.lock();
+        match rows {
+            Selection::Slots(_) => saved.slots = version,
+            Selection::Retained(retained) => saved.retained.push(retained.clone()),
         }
         Ok(outcome)
+    }
+
+    /// Whether a file that will not be removed has the `retained` rows. After a restart, this no longer knows.
+    pub(super) fn has_saved(&self, retained: &Retained) -> bool {
+        let saved = self.saved.lock();
+        let before_deletion = saved.slots.as_ref().is_some_and(|version| version.includes(retained));
+        let afterwards = saved.retained.iter().any(|slices| slices.includes(retained));
+        before_deletion || afterwards
     }
 }
 
@@ -138,15 +177,18 @@ fn owned_slots_generation(tables: &View) -> Result<u64, StateError> {
     Ok(row_in(&key, &record)?.generation)
 }
 
-/// Durably writes the rows of `slots` to a new file, if there are any.
+/// Durably writes `rows` to a new file, if there are any.
 pub(super) fn write(
     tables: &View,
-    slots: &SlotSet,
+    rows: &Selection,
     destination: &Destination,
 ) -> Result<RowsOutcome, StateError> {
-    let generation = owned_slots_generation(tables)?;
+    let (slots, generation) = match rows {
+        Selection::Slots(slots) => (slots, owned_slots_generation(tables)?),
+        Selection::Retained(retained) => (&retained.slots, retained.since),
+    };
     let max_weight = destination.max_bytes.map_or(u64::MAX, |bytes| bytes / MAX_EXPANSION);
-    let Some(weight) = weigh(tables, slots, max_weight)? else {
+    let Some(weight) = weigh(tables, rows, max_weight)? else {
         return Ok(RowsOutcome::NotWritten(FileError::NoSpace { dir: destination.dir.clone() }));
     };
     if weight == 0 {
@@ -154,7 +196,7 @@ pub(super) fn write(
     }
 
     let partial_path = destination.partial_path(FileKind::Rows);
-    let written = match write_rows(tables, slots, &partial_path) {
+    let written = match write_rows(tables, rows, &partial_path) {
         Ok(written) => written,
         Err(read_error) => {
             discard(&partial_path);
@@ -174,8 +216,21 @@ pub(super) fn write(
     }
 }
 
-/// The weight of the rows in `slots`, or `None` if it exceeds `max_weight`.
-fn weigh(tables: &View, slots: &SlotSet, max_weight: u64) -> Result<Option<u64>, StateError> {
+/// The weight of `rows`, or `None` if it exceeds `max_weight`.
+fn weigh(tables: &View, rows: &Selection, max_weight: u64) -> Result<Option<u64>, StateError> {
+    match rows {
+        Selection::Slots(slots) => weigh_slots(tables, slots, max_weight),
+        Selection::Retained(retained) => {
+            // Some of the slices may have been released since they were listed.
+            let mut slices = tables.retained_slices()?;
+            slices.retain(|slice| retained.indexes.contains(&slice.id));
+            let total = slices.iter().map(|slice| slice.weight).sum();
+            Ok(if total <= max_weight { Some(total) } else { None })
+        }
+    }
+}
+
+fn weigh_slots(tables: &View, slots: &SlotSet, max_weight: u64) -> Result<Option<u64>, StateError> {
     let mut total = 0;
     for range in slots.ranges() {
         let (slots_that_fit, weight) = tables.weigh_slots(&range, max_weight - total)?;
@@ -194,19 +249,23 @@ pub(super) fn discard(partial_path: &Path) {
 
 /// Writes and syncs the file, and returns its checksum. The outer error is a failed read of the tables, and the
 /// inner one a failed write of the file.
-fn write_rows(tables: &View, slots: &SlotSet, path: &Path) -> Result<io::Result<u32>, StateError> {
+fn write_rows(tables: &View, rows: &Selection, path: &Path) -> Result<io::Result<u32>, StateError> {
     let mut out = match File::private(path, Open::Emptied) {
         Ok(file) => BufWriter::new(file),
         Err(error) => return Ok(Err(error)),
     };
     let mut hasher = crc32fast::Hasher::new();
     let mut written = Ok(());
-    tables.visit_slots(slots, |table, routing_key, key, value| {
+    let write_row = |table: &str, routing_key: &[u8], key: &[u8], value: &[u8]| {
         let line = json_line(table, routing_key, key, value);
         hasher.update(line.as_bytes());
         written = out.write_all(line.as_bytes());
         written.is_ok()
-    })?;
+    };
+    match rows {
+        Selection::Slots(slots) => tables.visit_slots(slots, write_row)?,
+        Selection::Retained(retained) => tables.visit_retained(&retained.indexes, write_row)?,
+    }
     let synced = written.and_then(|()| flush_and_sync(&mut out));
     Ok(synced.map(|()| hasher.finalize()))
 }

@@ -14,7 +14,7 @@ use super::*;
 use crate::full_disks::use_up_spare_room;
 use crate::lost_groups::remove;
 
-const ROWS: u32 = 100;
+pub(super) const ROWS: u32 = 100;
 
 /// The large slot has 100 KB, so it takes about 25 seconds and 25 rounds.
 fn in_rounds(groups: u16) -> GroupPlan {
@@ -25,7 +25,7 @@ fn bulk(bulk: Bulk) -> Set {
     Set { bulk: Some(bulk), ..Set::of(&moving_key(), 0) }
 }
 
-fn put_rows(first: u32, count: usize) -> Set {
+pub(super) fn put_rows(first: u32, count: usize) -> Set {
     bulk(Bulk::Put { first, rows: vec![(String::new(), "v".repeat(1_000)); count] })
 }
 
@@ -38,7 +38,7 @@ async fn begin_copy(cluster: &Cluster) {
     progress(cluster, |it| it.bytes_moved > 20_000).await;
 }
 
-async fn listed(cluster: &Cluster, table: &str) -> Vec<Vec<u8>> {
+pub(super) async fn listed(cluster: &Cluster, table: &str) -> Vec<Vec<u8>> {
     let (client, mut next, mut keys) = (cluster.client_of([1]), Some(Listing::of(table)), Vec::new());
     while let Some(listing) = next {
         let page = client.list(&listing).await.unwrap();
@@ -48,7 +48,7 @@ async fn listed(cluster: &Cluster, table: &str) -> Vec<Vec<u8>> {
     keys
 }
 
-async fn owner(cluster: &Cluster) -> u64 {
+pub(super) async fn owner(cluster: &Cluster) -> u64 {
     cluster
         .look(1, |node| node.raft_node().plan())
         .unwrap()

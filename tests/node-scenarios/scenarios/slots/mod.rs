@@ -19,6 +19,7 @@ mod routing;
 pub(crate) mod saved_rows;
 mod second_faults;
 mod shelves;
+mod slices;
 mod uncommitted_entries;
 mod unusable_states;
 

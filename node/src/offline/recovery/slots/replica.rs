@@ -88,10 +88,29 @@ impl<'a> KeptReplica<'a> {
         deleted
     }
 
-    /// The slots of which it has received a part that the new cluster, with these `owners` and `epochs`, may lack.
+    /// The slots of which it has a part that the new cluster, with these `owners` and `epochs`, may lack.
     pub(super) fn partial_rows_at_risk(&self, owners: &[OwnedSlots], epochs: &Epochs) -> SlotSet {
         let partial = self.table().map(Copies::partial_in_table).unwrap_or_default();
         &self.superseded(owners, &partial.slots()) | &epochs.lacking(&partial)
+    }
+
+    /// Like [`partial_rows_at_risk`](Self::partial_rows_at_risk), for its [`deleted_rows`](Self::deleted_rows).
+    pub(super) fn deleted_rows_at_risk(&self, owners: &[OwnedSlots], epochs: &Epochs) -> SlotSet {
+        // The slots may have come back since their deletion, so its current record of losses says nothing about these rows.
+        let deleted = self.deleted_rows();
+        let mut with_any_loss = SlotSet::default();
+        for owner in owners {
+            with_any_loss = &with_any_loss | &owner.lost_since(&OwnedSlots::default());
+        }
+        &(&with_any_loss & &deleted.slots()) | &epochs.lacking(&deleted)
+    }
+
+    /// The copies that its state on disk has begun to delete, and of which it still has or retains rows.
+    pub(super) fn deleted_rows(&self) -> Copies {
+        let Some(state) = &self.found.state else { return Copies::default() };
+        let mut deleted = Copies::deleting_in_table(stored_table(self.found).table());
+        deleted.0.extend(state.retained.0.iter().cloned());
+        deleted
     }
 
     /// Those of `slots` with which one of the `owners` has continued after losing rows.

@@ -221,12 +221,17 @@ impl<'a> NewCluster<'a> {
             let dropped = &self.dropped_slots(replica) - &lost;
             let is_kept = self.kept.get(group).is_some_and(|kept| kept.is_same_as(replica));
             report.add_dropped(dir, *group, &dropped, is_kept);
-            // The node sets aside the rows of a kept replica when it deletes them.
-            if is_kept {
+            // The node sets aside the rows of a kept replica when it deletes them. But a state from another directory arrives
+            // as a snapshot, without the rows that it has retained.
+            if is_kept && is_target {
                 continue;
             }
-            let unused = &dropped | &replica.partial_rows_at_risk(&self.owners, &self.reached);
-            report.unused.extend(UnusedRows::of(&dir.dir, replica.found, replica.last, &lost | &unused));
+            let mut unused = replica.deleted_rows_at_risk(&self.owners, &self.reached);
+            if !is_kept {
+                let partial = replica.partial_rows_at_risk(&self.owners, &self.reached);
+                unused = &(&unused | &partial) | &(&lost | &dropped);
+            }
+            report.unused.extend(UnusedRows::of(&dir.dir, replica.found, replica.last, unused));
         }
     }
 
@@ -263,7 +268,9 @@ impl<'a> NewCluster<'a> {
         let deleted = replica.pending_deletions();
         let present = self.inventory.state_of(replica).map(|state| state.copies.slots()).unwrap_or_default();
         let superseded = replica.superseded(&self.owners, &(&present | &deleted.slots()));
-        &superseded | &self.reached.lacking(&deleted)
+        // A cancelled early copy has a later epoch than its intact source, so these count only if there is no whole copy.
+        let without_whole_copy = self.reached.absent(&replica.deleted_rows().slots());
+        &(&superseded | &self.reached.lacking(&deleted)) | &without_whole_copy
     }
 
     /// Reports the slots of which no directory has rows. [`compare_with`](Self::compare_with) must have run for all

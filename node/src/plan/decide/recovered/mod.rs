@@ -64,6 +64,7 @@ pub(crate) fn reconciled(layout: &Layout, group: u64, survey: &Survey, floor: u6
         ..OwnedSlots::default()
     };
     new = match active_move {
+        Some(moving) if moving.from == group && is_deleting(layout, &moving, survey) => new,
         // The freeze may be lost, and the target may already serve the slots.
         Some(moving) if moving.from == group => new.frozen(layout.epoch(), &moving),
         Some(moving) => as_target_of(&moving, &old, new),
@@ -77,6 +78,13 @@ pub(crate) fn reconciled(layout: &Layout, group: u64, survey: &Survey, floor: u6
         new = new.taking_back(&returned, survey, floor);
     }
     new
+}
+
+/// Whether the source of `moving` had begun to delete its rows. It then serves its other slots while the deletion continues.
+fn is_deleting(layout: &Layout, moving: &SlotMove, source: &Survey) -> bool {
+    let of_this_move =
+        SlotCopy::slots(&source.leftovers(), |copy| copy.is_deleting() && copy.epoch == layout.epoch());
+    layout.slots.group_of(moving.first) == moving.to && !(&of_this_move & &moving.slots()).is_empty()
 }
 
 /// Adjusts the `new` slots of the target of `moving` to how much of that move its `old` state has received.

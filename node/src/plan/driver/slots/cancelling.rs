@@ -8,6 +8,7 @@
 
 use openraft_adapters::PlanEdit;
 
+use super::deletion::{self, Progress};
 use super::error::{Retry, StepError, Wait};
 use super::sides::owned_slots_as_of;
 use super::{disposal, requests};
@@ -15,9 +16,10 @@ use crate::host::replica::Replica;
 use crate::plan::decide::recovered;
 use crate::plan::stored::copies::{SlotCopy, Stage};
 use crate::plan::stored::layout::Layout;
+use crate::plan::stored::messages::Survey;
 use crate::plan::stored::moves::SlotMove;
 use crate::plan::stored::owned_slots::{OwnedSlots, RowChange, Transit};
-use crate::plan::stored::rows::{GROUP, RECONCILED, SETTLING};
+use crate::plan::stored::rows::{self, GROUP, LAYOUT, RECONCILED, SETTLING, Settling};
 use crate::plan::stored::view::PlanView;
 
 /// Whether finishing `moving` would pass over surviving rows, unless its other group has them. [`prepare`] checks that.
@@ -66,6 +68,7 @@ pub(super) async fn prepare(
     if !may_cancel {
         return Ok(None);
     }
+    hand_over_deletion(node, view, if recovered_group == from { to } else { from }).await?;
 
     let slots = moving.slots();
     tracing::warn!(%slots, from, to, "cancelling a move whose rows a recovery has lost");
@@ -96,6 +99,20 @@ async fn has_source_deleted_rows(
     }
 }
 
+/// If `group` is in the middle of a deletion, this makes `settling` finish it. The move would have done that.
+async fn hand_over_deletion(node: &Replica, view: &PlanView, group: u64) -> Result<(), StepError> {
+    if view.settling(group).is_some() {
+        return Ok(());
+    }
+    let leftovers = requests::inspect(node, view, group).await?.leftovers();
+    if !leftovers.iter().any(SlotCopy::is_deleting) {
+        return Ok(());
+    }
+    let edit =
+        rows::write(&view.table, (SETTLING, group), &Settling::default()).relying_on(&view.table, LAYOUT);
+    requests::edit_plan(node, vec![edit]).await
+}
+
 #[derive(PartialEq, Eq)]
 enum Target {
     /// It has none of the move's rows, and no chunk in flight can take effect.
@@ -104,21 +121,38 @@ enum Target {
     Serving,
 }
 
-/// Deletes what the target has received, and rewrites its owned slots so that any chunk still in flight fails. If the move
+/// Begins to delete what the target has received, and rewrites its owned slots so that any chunk still in flight fails. If the move
 /// continues after all, it starts again from the first chunk.
 async fn stop_target(node: &Replica, view: &PlanView, moving: &SlotMove) -> Result<Target, StepError> {
     let group = moving.to;
-    let before = requests::inspect(node, view, group).await?;
-    let owned_slots = owned_slots_as_of(view, &before).ok_or(Wait::SlotsUnknown { group })?;
-    if owned_slots.served.contains(moving.first) {
-        return Ok(Target::Serving);
+    loop {
+        let survey = requests::inspect(node, view, group).await?;
+        let owned_slots = owned_slots_as_of(view, &survey).ok_or(Wait::SlotsUnknown { group })?;
+        if owned_slots.served.contains(moving.first) {
+            return Ok(Target::Serving);
+        }
+        // The recovered source may have lost the rows that have already arrived.
+        let arrived = owned_slots.arriving();
+        if !arrived.is_empty() {
+            disposal::set_aside(node, view, group, &arrived).await?;
+        }
+        // The first slice ends the transit, so nothing has arrived in the next round of this loop.
+        if deletion::begin(node, view, group, &survey, &arrived).await? == Progress::NothingToDo {
+            end_transit(node, view, group, &survey, owned_slots).await?;
+            return Ok(Target::Stopped);
+        }
     }
+}
 
-    // The recovered source may have lost the rows that have already arrived.
+/// Rewrites the `owned_slots` that `group` had in the survey `before`, and deletes what is left of any arriving slots.
+async fn end_transit(
+    node: &Replica,
+    view: &PlanView,
+    group: u64,
+    before: &Survey,
+    owned_slots: OwnedSlots,
+) -> Result<(), StepError> {
     let deleted = owned_slots.arriving();
-    if !deleted.is_empty() {
-        disposal::set_aside(node, view, group, &deleted).await?;
-    }
     let leftovers = SlotCopy::without(before.leftovers(), &deleted);
     let stopped = OwnedSlots { transit: Transit::None, ..owned_slots };
     let edits = before.edits_with(&stopped, &RowChange { deleted, ..RowChange::default() }, &leftovers);
@@ -129,5 +163,5 @@ async fn stop_target(node: &Replica, view: &PlanView, moving: &SlotMove) -> Resu
     if !was_rewritten || after.reconciled() != Some(stopped) {
         return Err(Retry::EditConflict { group }.into());
     }
-    Ok(Target::Stopped)
+    Ok(())
 }

@@ -12,6 +12,7 @@
 use openraft_client::SlotSet;
 use openraft_engine::ClusterVersion;
 
+use super::deletion::Progress;
 use super::error::{GiveUp, Retry, StepError, Wait};
 use super::sides::{Side, Sides};
 use super::{disposal, group_id, requests};
@@ -96,7 +97,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Starts or restarts the copy: the source begins a new journal, and then the target empties the slots and stages them.
+    /// Starts or restarts the copy: the source begins a new journal, and then the target stages the slots. If the target has
+    /// rows in them, this only works on deleting those, and must be called again.
     pub(super) async fn start(&self, source: &Side, target: &Side) -> Result<(), StepError> {
         let Self { node, view, moving, .. } = *self;
         let slots = moving.slots();
@@ -106,6 +108,9 @@ impl Copier<'_> {
             return Err(Retry::GroupChanged { group: moving.to }.into());
         }
         self.check_versions().await?;
+        if target.resume_deletion(node, view).await? == Progress::Worked {
+            return Ok(());
+        }
 
         // A group receives one range at a time, so any other partial copy is deleted too.
         let deleted = &slots | &target.owned_slots.arriving();
@@ -115,6 +120,9 @@ impl Copier<'_> {
         };
         if must_set_aside(&deleted, &leftovers, &target.owned_slots, &source.owned_slots) {
             disposal::set_aside(node, view, moving.to, &deleted).await?;
+        }
+        if target.begin_deletion(node, view, &deleted).await? == Progress::Worked {
+            return Ok(());
         }
 
         let journal_id = self.begin_journal(source).await?;
@@ -264,7 +272,8 @@ impl Copier<'_> {
     }
 
     /// Deletes the journal and the staged rows of a cancelled copy. This rewrites both groups, which fails any edit in flight.
-    pub(super) async fn discard(&self) -> Result<(), StepError> {
+    /// Call it until there is nothing more to do.
+    pub(super) async fn discard(&self) -> Result<Progress, StepError> {
         let Self { node, view, moving, .. } = *self;
         debug_assert_eq!(
             view.early_copy().map(|copy| copy.is_cancelled),
@@ -276,14 +285,20 @@ impl Copier<'_> {
         // The journal is ended even if the target cannot be read.
         let source = self.end_journal(sides.source?).await?;
         let target = sides.target?;
-        if let Some(staged) = target.owned_slots.staged()
-            && !are_replaceable(&staged.slots, &target.owned_slots, &source.owned_slots)
-        {
-            disposal::set_aside(node, view, moving.to, &staged.slots).await?;
+        if target.resume_deletion(node, view).await? == Progress::Worked {
+            return Ok(Progress::Worked);
+        }
+        if let Some(staged) = target.owned_slots.staged() {
+            if !are_replaceable(&staged.slots, &target.owned_slots, &source.owned_slots) {
+                disposal::set_aside(node, view, moving.to, &staged.slots).await?;
+            }
+            if target.begin_deletion(node, view, &staged.slots).await? == Progress::Worked {
+                return Ok(Progress::Worked);
+            }
         }
         let (owned_slots, deletion) = target.owned_slots.unstaged();
         target.write(node, view, owned_slots, deletion).await?;
-        Ok(())
+        Ok(Progress::NothingToDo)
     }
 
     /// Returns the source as it is afterwards.

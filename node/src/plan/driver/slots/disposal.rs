@@ -7,12 +7,31 @@ use futures::FutureExt;
 use futures::future::join_all;
 use openraft_client::SlotSet;
 
+use super::deletion::{self, Progress};
 use super::error::{StepError, Wait};
 use crate::base::deadline;
 use crate::host::replica::Replica;
 use crate::plan::local::calls::ask_node;
-use crate::plan::stored::messages::Call;
+use crate::plan::stored::messages::{Call, Survey};
 use crate::plan::stored::view::PlanView;
+
+/// Takes the next step of a [`deletion`] of `slots` whose rows must be set aside first.
+pub(super) async fn save_and_delete(
+    node: &Replica,
+    view: &PlanView,
+    group: u64,
+    survey: &Survey,
+    slots: &SlotSet,
+) -> Result<Progress, StepError> {
+    if deletion::resume(node, view, group, survey).await? == Progress::Worked {
+        return Ok(Progress::Worked);
+    }
+    if slots.is_empty() {
+        return Ok(Progress::NothingToDo);
+    }
+    set_aside(node, view, group, slots).await?;
+    deletion::begin(node, view, group, survey, slots).await
+}
 
 /// Asks every voter of `group` to write its rows of `slots` to a file, and waits for all of them. Succeeds if a majority has
 /// done so.

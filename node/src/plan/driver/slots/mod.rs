@@ -16,13 +16,15 @@
 //!
 //! - `settling` deals with the rows that a recovery has lost or brought back, and `cancelling` with the active move.
 //!
-//! Both loops use `redundancy`, which checks that the new group of some rows has enough voters, and `disposal`, which saves
-//! rows that may be the only copy. `requests` has the typed requests to the plan and the groups, and `error` the ways to fail.
+//! Both loops use `redundancy`, which checks that the new group of some rows has enough voters, `disposal`, which saves
+//! rows that may be the only copy, and `deletion`, which deletes rows in slices. `requests` has the typed requests to the plan
+//! and the groups, and `error` the ways to fail.
 
 mod app_versions;
 pub(in crate::plan) mod cancelling;
 mod catch_up;
 mod copier;
+mod deletion;
 mod disposal;
 mod error;
 pub(in crate::plan) mod fit;

@@ -12,6 +12,7 @@
 //! - The target starts serving only with a last chunk that was read from a frozen source, or if the source has already
 //!   deleted the rows and a recovery has lost them in the target.
 //! - The source deletes its rows only after the plan names the target, and enough of the target's voters have them.
+//!   The move ends only after the last slice of that deletion.
 
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use openraft_engine::Timestamp;
 
 use super::catch_up::{self, CatchUp, NextStep, Round, Setback, max_frozen_bytes};
 use super::copier::{Contents, Copier, chunk_bytes, may_copy_early};
+use super::deletion::Progress;
 use super::error::{GiveUp, Retry, StepError, Wait};
 use super::hold::HoldState;
 use super::measuring::measure;
@@ -79,7 +81,7 @@ struct Measurement {
 struct SentRound {
     round: Round,
     /// See [`CatchUp::record_backlog`].
-    is_draining: bool,
+    is_excused: bool,
 }
 
 /// How the rows of the active move reach the target.
@@ -153,6 +155,10 @@ impl Mover<'_> {
         let node = self.node;
         let target = Side::read(node, view, wanted.to).await?;
         self.preflight(view, wanted).check_source_tables().await?;
+        // The target may still be deleting an earlier copy of these slots.
+        if target.resume_deletion(node, view).await? == Progress::Worked {
+            return Ok(());
+        }
 
         let prefix =
             requests::weigh(node, view, wanted.from, wanted.range(), self.settings.move_bytes).await?;
@@ -262,13 +268,15 @@ impl Mover<'_> {
             self.pace_writers(view, moving).await;
             return Ok(());
         };
-        let SentRound { round, is_draining } = sent;
+        let SentRound { round, is_excused } = sent;
+
+        tracing::debug!(?round, is_excused, pace = ?self.catch_up.write_interval(), "a round of an early copy");
 
         let gate = self.catch_up.freeze_gate(hold);
         self.catch_up.ease_pace(&round, gate, max_frozen_bytes(&self.settings));
         match catch_up::next_step(&round, gate, max_frozen_bytes(&self.settings)) {
             NextStep::Continue => {}
-            NextStep::CountSetback if is_draining => {}
+            NextStep::CountSetback if is_excused => {}
             NextStep::CountSetback => self.catch_up.count(Setback::Outrun),
             NextStep::AwaitRateLimit => {
                 // Changes are exempt from the limit, so come back for them even if it lasts longer.
@@ -344,8 +352,8 @@ impl Mover<'_> {
         let exempt_bytes = self.catch_up.spend_credit(&round, &self.settings);
         self.meter.add(exempt_bytes);
         self.charge_rows(started_at, sent.row_bytes - exempt_bytes);
-        let is_draining = self.catch_up.record_backlog(sent.backlog_bytes, sent.change_bytes);
-        Ok(Some(SentRound { round, is_draining }))
+        let is_excused = self.catch_up.record_backlog(sent.backlog_bytes, sent.change_bytes);
+        Ok(Some(SentRound { round, is_excused }))
     }
 
     /// Checks the target's voters, and remembers the outcome for the next rounds.
@@ -371,9 +379,11 @@ impl Mover<'_> {
             return Ok(());
         };
         tracing::debug!(slots = %moving.slots(), from = moving.from, to = moving.to, ?step, "slots move");
+        let has_new_owner = view.layout.slots.group_of(moving.first) == moving.to;
+        let is_deleting = step == Step::Drop || (step == Step::Finish && has_new_owner);
         match self.take_step(view, moving, step, sides).await {
             Ok(()) => Ok(()),
-            Err(error) if step == Step::Drop => Err(Stalled::Deletion(error)),
+            Err(error) if is_deleting => Err(Stalled::Deletion(error)),
             Err(error) => Err(Stalled::Transfer(error)),
         }
     }
@@ -407,7 +417,10 @@ impl Mover<'_> {
                 Ok(())
             }
             Step::Drop => self.delete_source_rows(view, moving, &source?, &target?).await,
-            Step::Finish => self.finish(view, moving).await,
+            Step::Finish => match self.complete_deletion(view, &source?).await? {
+                Progress::Worked => Ok(()),
+                Progress::NothingToDo => self.finish(view, moving).await,
+            },
         }
     }
 
@@ -556,8 +569,8 @@ impl Mover<'_> {
             offset = 0;
             part = requests::export(node, view, moving.from, offset).await?;
         }
-        if offset == 0 {
-            self.save_earlier_rows(view, moving, &target).await?;
+        if offset == 0 && self.clear_target(view, moving, &target).await? == Progress::Worked {
+            return Ok(());
         }
         self.charge_rows(started_at, part.bytes.len() as u64);
 
@@ -589,26 +602,33 @@ impl Mover<'_> {
             "the source of {moving:?} still has the rows: {:?}",
             source.owned_slots
         );
-        self.save_earlier_rows(view, moving, target).await?;
+        if self.clear_target(view, moving, target).await? == Progress::Worked {
+            return Ok(());
+        }
         let shipment = Shipment::of(view.layout.epoch(), &moving, &source.survey, Content::default());
         let (owned_slots, change) = shipment.piece(&target.survey, &target.owned_slots, 0, Bytes::new());
         target.write(self.node, view, owned_slots, change).await?;
         Ok(())
     }
 
-    /// Call this before sending the first chunk, which deletes whatever the target has in the slots. After a recovery, the
-    /// source may no longer have those rows.
-    async fn save_earlier_rows(
+    /// Call this before sending the first chunk, which deletes whatever the target still has in the slots. After a recovery,
+    /// the source may no longer have those rows, so they are saved.
+    async fn clear_target(
         &self,
         view: &PlanView,
         moving: SlotMove,
         target: &Side,
-    ) -> Result<(), StepError> {
-        let may_have_rows = !target.owned_slots.arriving().is_empty() || view.settling(moving.to).is_some();
-        if may_have_rows && requests::has_rows(self.node, view, moving.to, moving.range()).await? {
-            disposal::set_aside(self.node, view, moving.to, &moving.slots()).await?;
+    ) -> Result<Progress, StepError> {
+        let node = self.node;
+        if target.resume_deletion(node, view).await? == Progress::Worked {
+            return Ok(Progress::Worked);
         }
-        Ok(())
+        let may_have_rows = !target.owned_slots.arriving().is_empty() || view.settling(moving.to).is_some();
+        if !may_have_rows || !requests::has_rows(node, view, moving.to, moving.range()).await? {
+            return Ok(Progress::NothingToDo);
+        }
+        disposal::set_aside(node, view, moving.to, &moving.slots()).await?;
+        target.begin_deletion(node, view, &moving.slots()).await
     }
 
     /// Names the target in the plan, once it serves the slots.
@@ -617,7 +637,7 @@ impl Mover<'_> {
         requests::edit_plan(self.node, vec![unless_recovered(view, &moving, edit)]).await
     }
 
-    /// Deletes the source's rows, once they are equally safe in the target.
+    /// Begins to delete the source's rows, once they are equally safe in the target.
     async fn delete_source_rows(
         &self,
         view: &PlanView,
@@ -644,9 +664,26 @@ impl Mover<'_> {
         if may_be_the_only_copy(&slots, &source.owned_slots, &target.owned_slots) {
             disposal::set_aside(self.node, view, from, &slots).await?;
         }
-        let (owned_slots, deletion) = source.owned_slots.dropped(&moving);
-        source.write(self.node, view, owned_slots, deletion).await?;
+        if source.begin_deletion(self.node, view, &slots).await? == Progress::NothingToDo {
+            let (owned_slots, deletion) = source.owned_slots.dropped(&moving);
+            source.write(self.node, view, owned_slots, deletion).await?;
+        }
         Ok(())
+    }
+
+    /// Deletes the remaining slices in the source, and then its record of losses in the slots that have left.
+    async fn complete_deletion(&self, view: &PlanView, source: &Side) -> Result<Progress, StepError> {
+        if source.resume_deletion(self.node, view).await? == Progress::Worked {
+            return Ok(Progress::Worked);
+        }
+        // A recovered group may need those records for slots that it has yet to take back.
+        let is_at_rest = source.owned_slots.transit == Transit::None && view.settling(source.group).is_none();
+        let trimmed = source.owned_slots.with_losses_of_served_slots();
+        if !is_at_rest || trimmed == source.owned_slots {
+            return Ok(Progress::NothingToDo);
+        }
+        source.write(self.node, view, trimmed, RowChange::default()).await?;
+        Ok(Progress::Worked)
     }
 
     /// Ends the move in the plan, whether it was completed or declined.

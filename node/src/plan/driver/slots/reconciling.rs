@@ -14,6 +14,7 @@ use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::PlanEdit;
 use openraft_engine::{ClusterId, ClusterVersion, Timestamp};
 
+use super::deletion::Progress;
 use super::error::{Retry, StepError, Wait};
 use super::{
     QUERY_CONCURRENCY, RETRY_AFTER, ReportTimer, disposal, group_id, report_obstacle, requests, settling,
@@ -287,7 +288,8 @@ async fn reconcile(
         if !settling::is_decided(view, group, &survey) {
             return settling::decide(node, view, group, &survey, waited, donors).await;
         }
-        survey = assign_slots(node, view, group, &survey).await?;
+        let Some(assigned) = assign_slots(node, view, group, &survey).await? else { return Ok(()) };
+        survey = assigned;
     }
     if survey.reconciled().is_none() {
         return Err(Wait::GroupVersion { group, version: ClusterVersion::SLOTS }.into());
@@ -299,13 +301,13 @@ async fn reconcile(
 /// Writes the slots that the plan gives to `group` into that group, which lets it serve. Returns its survey afterwards.
 ///
 /// The group keeps its rows of other groups' slots as leftovers. If it would hand over a slot of which it has only some
-/// rows, those are saved to a file and then deleted.
+/// rows, those are saved to a file and then deleted. Returns `None` while that deletion takes other edits.
 async fn assign_slots(
     node: &Replica,
     view: &PlanView,
     group: u64,
     survey: &Survey,
-) -> Result<Survey, StepError> {
+) -> Result<Option<Survey>, StepError> {
     // Slots that return to this group continue above this version, which their last owner may have reached.
     let floor = view.settling(group).unwrap_or_default().floor;
     let mut owned_slots = recovered::reconciled(&view.layout, group, survey, floor);
@@ -316,14 +318,18 @@ async fn assign_slots(
         "group {group} would delete slots {deleted} while it serves {}",
         owned_slots.served
     );
-    if !deleted.is_empty()
-        && let Err(error) = disposal::set_aside(node, view, group, &deleted).await
-    {
-        tracing::warn!(group, reason = error.to_string(), "a recovered group cannot serve yet");
-        return Err(error);
+    if !deleted.is_empty() {
+        match disposal::save_and_delete(node, view, group, survey, &deleted).await {
+            Ok(Progress::NothingToDo) => {}
+            Ok(Progress::Worked) => return Ok(None),
+            Err(error) => {
+                tracing::warn!(group, reason = error.to_string(), "a recovered group cannot serve yet");
+                return Err(error);
+            }
+        }
     }
     let edits = survey.edits_with(&owned_slots, &RowChange { deleted, ..RowChange::default() }, &leftovers);
     let after = requests::edit_group(node, view, group, edits).await?;
     tracing::info!(group, slots = %owned_slots.served, "the group now checks keys and knows its slots");
-    Ok(after)
+    Ok(Some(after))
 }

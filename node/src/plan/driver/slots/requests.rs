@@ -42,6 +42,16 @@ pub(super) async fn inspect(node: &Replica, view: &PlanView, group: u64) -> Resu
     calls::inspect(node, view, group).await.map_err(request_failed)
 }
 
+/// Adds the leftovers of `group` to its `survey`.
+pub(super) async fn with_leftovers(
+    node: &Replica,
+    view: &PlanView,
+    group: u64,
+    survey: Survey,
+) -> Result<Survey, StepError> {
+    calls::with_leftovers(node, view, group, survey).await.map_err(request_failed)
+}
+
 /// Like [`inspect`], but also succeeds on release 0.4.0, which does not report leftovers.
 pub(super) async fn inspect_any_release(
     node: &Replica,

@@ -14,6 +14,7 @@ use std::ops::RangeInclusive;
 use openraft_client::{SLOTS, SlotSet};
 use openraft_engine::{ClusterId, Timestamp};
 
+use super::deletion::{self, Progress};
 use super::error::{GiveUp, Retry, StepError, Wait};
 use super::fit::check_fit;
 use super::hold::{HoldState, HoldWatch};
@@ -263,8 +264,9 @@ impl<'a> Resizer<'a> {
     /// Cleans up both groups of a cancelled copy, and only then removes the copy from the plan.
     async fn discard_copy(&self, view: &PlanView, moving: SlotMove) -> Result<(), StepError> {
         let groups = view.layout.groups();
-        if groups.contains(&moving.from) && groups.contains(&moving.to) {
-            self.mover.copier(view, moving).discard().await?;
+        let has_both_groups = groups.contains(&moving.from) && groups.contains(&moving.to);
+        if has_both_groups && self.mover.copier(view, moving).discard().await? == Progress::Worked {
+            return Ok(());
         }
         requests::edit_plan(self.node, vec![view.table.edit(COPY, None)]).await
     }
@@ -350,6 +352,9 @@ impl<'a> Resizer<'a> {
             Some(owned_slots) if view.layout.slots_of(group).is_empty() => owned_slots,
             _ => return Err(Wait::SlotsUnknown { group }.into()),
         };
+        if deletion::resume(node, view, group, &survey).await? == Progress::Worked {
+            return Ok(());
+        }
         // An obstacle means that the group may have data outside its slots.
         let is_empty = requests::obstacle(node, view, group).await?.is_none()
             && !requests::has_rows(node, view, group, 0..=SLOTS - 1).await?;

@@ -16,6 +16,7 @@ use openraft_adapters::PlanEdit;
 use openraft_client::SlotSet;
 use openraft_engine::{ClusterId, ClusterVersion};
 
+use super::deletion::{self, Progress};
 use super::error::{Retry, StepError, Wait};
 use super::redundancy::{self, Before};
 use super::sides::owned_slots_as_of;
@@ -267,7 +268,11 @@ pub(super) async fn settle(
                 let partial = &SlotCopy::partial(&leftovers) & &returned;
                 if !partial.is_empty() {
                     check_not_receiving(group, &owned_slots)?;
-                    disposal::set_aside(node, view, group, &partial).await?;
+                    if disposal::save_and_delete(node, view, group, &survey, &partial).await?
+                        == Progress::Worked
+                    {
+                        return Ok(());
+                    }
                 }
                 // With the current epoch, no other copy of these slots can count as newer.
                 owned_slots.epoch = view.layout.epoch();
@@ -275,7 +280,14 @@ pub(super) async fn settle(
                 partial
             }
             SettleStep::Dispose(foreign) => {
-                prepare_disposal(node, view, group, &owned_slots, foreign).await?
+                if deletion::resume(node, view, group, &survey).await? == Progress::Worked {
+                    return Ok(());
+                }
+                let slots = prepare_disposal(node, view, group, &owned_slots, foreign).await?;
+                if deletion::begin(node, view, group, &survey, &slots).await? == Progress::Worked {
+                    return Ok(());
+                }
+                slots
             }
             SettleStep::ClearLeftovers => SlotSet::default(),
             SettleStep::Finish => {

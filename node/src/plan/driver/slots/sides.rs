@@ -4,7 +4,9 @@
 //! anyone has written the group's owned slots since.
 
 use futures::FutureExt;
+use openraft_client::SlotSet;
 
+use super::deletion::{self, Progress};
 use super::error::{Retry, StepError, Wait};
 use super::requests;
 use crate::host::replica::Replica;
@@ -14,7 +16,7 @@ use crate::plan::stored::owned_slots::{OwnedSlots, RowChange};
 use crate::plan::stored::view::PlanView;
 
 pub(super) struct Side {
-    group: u64,
+    pub(super) group: u64,
     pub(super) survey: Survey,
     /// Decoded from `survey`, and reconciled with the group's last history cut.
     pub(super) owned_slots: OwnedSlots,
@@ -48,6 +50,25 @@ impl Side {
             return Err(Retry::EditConflict { group }.into());
         }
         Ok(after)
+    }
+
+    /// See [`deletion::resume`].
+    pub(super) async fn resume_deletion(
+        &self,
+        node: &Replica,
+        view: &PlanView,
+    ) -> Result<Progress, StepError> {
+        deletion::resume(node, view, self.group, &self.survey).await
+    }
+
+    /// See [`deletion::begin`].
+    pub(super) async fn begin_deletion(
+        &self,
+        node: &Replica,
+        view: &PlanView,
+        slots: &SlotSet,
+    ) -> Result<Progress, StepError> {
+        deletion::begin(node, view, self.group, &self.survey, slots).await
     }
 }
 
