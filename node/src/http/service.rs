@@ -199,8 +199,11 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
         },
         Ok(body) if path == FOOTPRINTS_PATH => match serde_json::from_slice(&body) {
             Ok(query) => {
-                let diverged = differences(&node).into_keys().collect();
-                json(&footprints::answer(&node, query, diverged).await)
+                let mut differences = differences(&node);
+                let diverged = differences.keys().copied().collect();
+                differences.retain(|_, difference| difference.is_fenced());
+                let fenced = differences.into_keys().collect();
+                json(&footprints::answer(&node, query, &diverged, &fenced).await)
             }
             Err(_) => refusal(Code::BadQuery, "the body is not a valid query for footprints"),
         },

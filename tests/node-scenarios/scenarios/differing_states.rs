@@ -101,6 +101,23 @@ async fn the_verdict_names_a_leader_that_differs_and_none_of_its_followers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_correct_state_is_not_rebuilt_while_a_member_that_differs_could_supply_the_copy() {
+    let cluster = Cluster::start_on_disk(5, 1, open_journal, |_, node| {
+        node.serve_clients().state_hash(Ledger::hash).compare_states_every(SECOND)
+    })
+    .await;
+    let leader = cluster.leader().await;
+    let differing = leader % 5 + 1;
+    let correct = differing % 5 + 1;
+    spoil(&cluster, differing, 1).await;
+    sleep(5 * SECOND).await;
+
+    let rebuilt = cluster.on(correct, async |node| node.raft_node().rebuild_state(0).await).await.unwrap();
+    let reason = rebuilt.unwrap_err().to_string();
+    assert!(reason.contains(&format!("the state of node {differing} differs")), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_differs_gets_the_state_of_the_majority_while_clients_write() {
     for is_on_disk in KINDS {
         let cluster = start(is_on_disk, true).await;

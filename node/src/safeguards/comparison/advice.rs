@@ -38,6 +38,11 @@ impl Difference {
         self != Self::Disputed
     }
 
+    /// Whether the state serves neither reads nor snapshots.
+    pub(crate) fn is_fenced(self) -> bool {
+        matches!(self, Self::Fetches | Self::Again)
+    }
+
     /// The message for this difference in `groups` on node `id`. The message for a dispute does not use `id`.
     fn advice(self, id: u64, groups: &BTreeSet<u64>) -> String {
         let groups = named("group", groups);

@@ -57,6 +57,9 @@ pub(crate) struct ReplicaFootprint {
     pub(crate) state: Option<StateFootprint>,
     /// Whether it has dropped its state for a snapshot, and takes only one at a time.
     pub(crate) is_dropped: bool,
+    /// Whether its state is known to differ from another replica's, and is not fenced.
+    #[serde(default)]
+    pub(crate) offers_diverged_state: bool,
 }
 
 /// One node's answer.
@@ -76,8 +79,14 @@ pub(crate) struct FootprintQuery {
     pub(crate) required_entry: Option<LogId<u64>>,
 }
 
-/// This node's answer. `diverged` has the groups whose states are known to differ from another replica's.
-pub(crate) async fn answer(node: &Replica, query: FootprintQuery, diverged: BTreeSet<u64>) -> Footprints {
+/// This node's answer. `diverged` has the groups whose states are known to differ from another replica's. Those
+/// that are also `fenced` give no snapshots.
+pub(crate) async fn answer(
+    node: &Replica,
+    query: FootprintQuery,
+    diverged: &BTreeSet<u64>,
+    fenced: &BTreeSet<u64>,
+) -> Footprints {
     let mut replicas = BTreeMap::new();
     for group in query.groups {
         let Some(raft) = node.raft_of(group) else { continue };
@@ -86,7 +95,9 @@ pub(crate) async fn answer(node: &Replica, query: FootprintQuery, diverged: BTre
             Some(entry) => raft.lacks(entry).await != Ok(false),
             None => false,
         };
-        if is_of_another_history || diverged.contains(&group) {
+        let has_diverged = diverged.contains(&group);
+        footprint.offers_diverged_state = has_diverged && !fenced.contains(&group);
+        if is_of_another_history || has_diverged {
             footprint.state = None;
         }
         replicas.insert(group, footprint);
@@ -109,6 +120,7 @@ async fn of_replica(node: &Replica, group: u64, raft: &dyn AnyRaft) -> ReplicaFo
         applied: metrics.applied,
         state,
         is_dropped: Capacity::on(&node.host).states.as_ref().is_some_and(|states| states.is_dropped(group)),
+        offers_diverged_state: false,
     }
 }
 

@@ -3,8 +3,9 @@
 //! That happens for a snapshot that would not fit otherwise, or when an operator asks for a rebuild. The replica keeps its vote
 //! and its log, and continues like one whose state is corrupt. It first makes sure of all of these:
 //!
-//! - A quorum formed by the other voters has working states that include its own, and the snapshot if there is one. None of
-//!   them is known to have diverged.
+//! - A quorum formed by the other voters has working states that include its own, and the snapshot if there is one.
+//! - No member reports that it has diverged, because any of them may supply the replacement. For a rebuild, all must answer.
+//! - The replica's membership has not changed meanwhile, so the other voters are still members.
 //! - None of those voters is about to drop its state too. Each says so before it asks, so of two that ask at the same time, at
 //!   least one learns of the other.
 //! - The owners of its slots and of its retained rows have lost nothing, so this is not the last copy of rows that have moved.
@@ -33,7 +34,7 @@ use crate::plan::stored::owned_slots::OWNED_SLOTS;
 use crate::plan::stored::rows;
 use crate::safeguards::comparison::advice::differences;
 use crate::safeguards::space::ballast;
-use crate::safeguards::space::footprints::{self, FootprintQuery, StateFootprint};
+use crate::safeguards::space::footprints::{self, FootprintQuery, ReplicaFootprint, StateFootprint};
 use crate::state::node_link::NodeLink;
 
 /// How long all checks may take together. The sender of a snapshot gives up after twice as long, by default.
@@ -50,6 +51,14 @@ pub(super) enum Kept {
     NotWorking,
     #[error("it differs from another replica's, and may be the right one: see `raftctl health --cluster`")]
     Diverged,
+    #[error(
+        "the state of node {0} differs from another replica's, and could replace it: see `raftctl health --cluster`"
+    )]
+    OtherDiverged(u64),
+    #[error("{} must respond first, because any member may supply the copy", named("node", .0))]
+    SilentMembers(BTreeSet<u64>),
+    #[error("the members of the group are changing")]
+    MembersChange,
     #[error("the replica leads its group: transfer the leadership first")]
     Leads,
     #[error("the snapshot does not continue this replica's history")]
@@ -145,6 +154,15 @@ struct Target {
     membership: Membership<u64, BasicNode>,
 }
 
+impl Target {
+    /// The state of `replica`, if it works and has reached this target.
+    fn state_of(&self, replica: &ReplicaFootprint) -> Option<StateFootprint> {
+        let has_reached =
+            replica.applied >= self.applied && replica.applied.next_index() >= self.applied.next_index();
+        if has_reached { replica.state } else { None }
+    }
+}
+
 struct Checks<'a> {
     state: &'a DiskState,
     node: &'a Replica,
@@ -156,6 +174,7 @@ struct Checks<'a> {
 impl Checks<'_> {
     /// Returns the estimated size of the replacement.
     async fn run(&self) -> Result<u64, Kept> {
+        let own_membership = self.raft.metrics().membership.log_id;
         let target = self.check_replica()?;
         let newer = self.confirm(&target).await?;
         let new_bytes = self.check_space(&newer)?;
@@ -163,6 +182,9 @@ impl Checks<'_> {
         // That may have taken seconds, so the last word is again the voters', and this replica's.
         self.confirm(&target).await?;
         self.check_replica()?;
+        if self.raft.metrics().membership.log_id != own_membership {
+            return Err(Kept::MembersChange);
+        }
         Ok(new_bytes)
     }
 
@@ -179,6 +201,9 @@ impl Checks<'_> {
             return Err(Kept::Leads);
         }
         let Some(meta) = self.snapshot else {
+            if metrics.membership.log_id > metrics.committed {
+                return Err(Kept::MembersChange);
+            }
             return Ok(Target {
                 applied: metrics.applied,
                 membership: metrics.membership.membership.clone(),
@@ -196,6 +221,10 @@ impl Checks<'_> {
         {
             return Err(Kept::NotNewer);
         }
+        // An entry up to the snapshot's last one is either part of the snapshot, or will never be committed.
+        if metrics.membership.log_id > meta.last_log_id {
+            return Err(Kept::MembersChange);
+        }
         Ok(Target { applied: meta.last_log_id, membership: membership.clone() })
     }
 
@@ -203,35 +232,50 @@ impl Checks<'_> {
     async fn confirm(&self, target: &Target) -> Result<StateFootprint, Kept> {
         let me = self.raft.replica().node_id;
         let voters = target.membership.voter_ids();
-        let others: Vec<u64> = voters.iter().copied().filter(|id| *id != me).collect();
+        let others: Vec<u64> = target.membership.nodes().keys().copied().filter(|id| *id != me).collect();
         let mut missing = BTreeSet::new();
         for round in 0..ROUNDS {
             if round > 0 {
                 self.node.host.env.sleep(ROUND_PAUSE).await;
             }
-            let states = join_all(others.iter().map(|id| self.state_on(*id, target))).await;
-            missing =
-                others.iter().zip(&states).filter(|(_, state)| state.is_none()).map(|(id, _)| *id).collect();
+            let answers = join_all(others.iter().map(|id| self.ask(*id, target))).await;
+            let mut states = Vec::new();
+            let mut silent = BTreeSet::new();
+            missing.clear();
+            for (id, answer) in others.iter().zip(answers) {
+                match answer {
+                    Some(replica) if replica.offers_diverged_state => return Err(Kept::OtherDiverged(*id)),
+                    Some(_) => {}
+                    None => drop(silent.insert(*id)),
+                }
+                match answer.and_then(|replica| target.state_of(&replica)) {
+                    _ if !voters.contains(id) => {}
+                    Some(state) => states.push(state),
+                    None => drop(missing.insert(*id)),
+                }
+            }
             let has_quorum = is_quorum(target.membership.voters(), |id| id != me && !missing.contains(&id));
-            if has_quorum
-                && let Some(smallest) = states.into_iter().flatten().min_by_key(|state| state.used_bytes)
-            {
+            if has_quorum && let Some(smallest) = states.into_iter().min_by_key(|state| state.used_bytes) {
+                // A snapshot comes from the leader, and a member that is down must not keep this one from catching up.
+                if self.snapshot.is_none() && !silent.is_empty() {
+                    return Err(Kept::SilentMembers(silent));
+                }
                 return Ok(smallest);
             }
         }
         if missing.is_empty() { Err(Kept::TooFewVoters) } else { Err(Kept::NoQuorum(missing)) }
     }
 
-    /// The state of voter `id`, if it works and has reached `target`.
-    async fn state_on(&self, id: u64, target: &Target) -> Option<StateFootprint> {
+    /// What member `id` says about its replica. `None` if it is silent, or has another store than the membership names.
+    async fn ask(&self, id: u64, target: &Target) -> Option<ReplicaFootprint> {
         let member = target.membership.nodes().get(&id)?;
-        let query = FootprintQuery { groups: vec![self.group], required_entry: self.raft.metrics().applied };
+        let metrics = self.raft.metrics();
+        // Without this state, the committed entries after it could no longer be applied either.
+        let required_entry = metrics.applied.max(metrics.committed);
+        let query = FootprintQuery { groups: vec![self.group], required_entry };
         let mut answer =
             footprints::ask(&self.node.host, id, &member.node.addr, &query, ANSWER_TIMEOUT).await.ok()?;
-        let replica = answer.replicas.remove(&self.group)?;
-        let has_reached =
-            replica.applied >= target.applied && replica.applied.next_index() >= target.applied.next_index();
-        if replica.store_id == member.store_id && has_reached { replica.state } else { None }
+        answer.replicas.remove(&self.group).filter(|replica| replica.store_id == member.store_id)
     }
 
     fn check_space(&self, newer: &StateFootprint) -> Result<u64, Kept> {
