@@ -171,6 +171,17 @@ impl Place {
     }
 }
 
+/// A copy that cannot fit would use up the space that the node's other groups need, at every attempt.
+fn check_space_for(state: &StatePlace) -> Result<(), String> {
+    // If the state cannot be measured, the copy reports why.
+    let numbers = state.numbers().unwrap_or_default();
+    let needed: u64 = numbers.into_iter().filter_map(|number| state.bytes(number).ok()).sum();
+    match needed.saturating_sub(StatePlace::room_in(&state.dir())).div_ceil(1 << 20) {
+        0 => Ok(()),
+        missing_mib => Err(not_written(format!("the disk has no space for it: free {missing_mib} MiB"))),
+    }
+}
+
 /// The data of a stopped replica. Errors are messages for the operator.
 struct Copying<C: NodeTypeConfig> {
     log: Arc<dyn RaftLogStorage<C>>,
@@ -180,7 +191,11 @@ struct Copying<C: NodeTypeConfig> {
 
 impl<C: NodeTypeConfig> Copying<C> {
     async fn copy_state(&self, from: StatePlace, to: StatePlace) -> Result<(), String> {
-        match on_disk(move || from.copy_to(&to).map_err(not_written)).await? {
+        let copying = on_disk(move || {
+            check_space_for(&from)?;
+            from.copy_to(&to).map_err(not_written)
+        });
+        match copying.await? {
             0 => Ok(()),
             blocks => self.unreadable("its state on disk", format!("{blocks} of its blocks are unreadable")),
         }
