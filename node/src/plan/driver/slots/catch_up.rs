@@ -163,6 +163,8 @@ pub(super) struct CatchUp {
     setback_points: u32,
     /// The time between two writes to the slots. Zero unless their writers are slowed.
     write_interval: Duration,
+    /// Whether `write_interval` has risen since the last round.
+    has_just_slowed: bool,
     /// The bytes of changes that were left in the journal after the last round.
     backlog_bytes: u64,
     /// How many bytes of rows are exempt from the rate limit, because as many bytes of changes were sent. Rows that clients
@@ -178,6 +180,7 @@ impl CatchUp {
         if self.is_at_slowest_pace() || matches!(setback, Setback::JournalLost) {
             self.setback_points += setback.points();
         }
+        self.has_just_slowed = !self.is_at_slowest_pace();
         let interval = self.write_interval.max(WRITE_INTERVAL_MIN / 2) * setback.slowdown();
         self.write_interval = interval.min(WRITE_INTERVAL_MAX);
     }
@@ -196,12 +199,13 @@ impl CatchUp {
         }
     }
 
-    /// Records what a round with `change_bytes` has left in the journal. Returns whether an earlier backlog is shrinking
-    /// quickly, in which case the round says nothing against the current writers.
+    /// Records what a round with `change_bytes` has left in the journal. Returns whether the round says nothing against the
+    /// current pace: its changes were written before that was set, or an earlier backlog is shrinking quickly.
     pub(super) fn record_backlog(&mut self, backlog_bytes: u64, change_bytes: u64) -> bool {
         let drained_bytes = self.backlog_bytes.saturating_sub(backlog_bytes);
         self.backlog_bytes = backlog_bytes;
-        4 * drained_bytes > change_bytes
+        let predates_pace = std::mem::take(&mut self.has_just_slowed);
+        predates_pace || 4 * drained_bytes > change_bytes
     }
 
     pub(super) fn write_interval(&self) -> Duration {
@@ -345,6 +349,14 @@ mod tests {
         {
             assert_eq!(catch_up.record_backlog(backlog_bytes, 400), is_draining, "{backlog_bytes} bytes");
         }
+    }
+
+    #[test]
+    fn a_new_pace_is_not_judged_by_the_changes_that_were_written_before_it() {
+        let mut catch_up = CatchUp::default();
+        catch_up.count(Setback::Outrun);
+        assert!(catch_up.record_backlog(1_000, 400));
+        assert!(!catch_up.record_backlog(2_000, 400));
     }
 
     #[test]
