@@ -339,6 +339,22 @@ async fn a_resize_that_would_take_the_space_of_clients_is_refused_or_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_resize_ends_before_it_adds_a_group_if_the_slots_that_would_move_are_larger_than_average() {
+    let cluster = planned(1, 1, |builder| builder).await;
+    for number in (0..).filter(|number| slot_of(key(*number).as_bytes()) < SLOTS / 2).take(100) {
+        put(&cluster, number, 30_000).await.unwrap();
+    }
+    sleep(150 * SECOND).await;
+    // Half of the rows would need 11 MiB.
+    let disk = cluster.look(1, |node| node.raft_node().resources().disk).unwrap().unwrap();
+    leave_free(&cluster, 1, disk.free_bytes - disk.for_background_bytes + 13 * MIB);
+    order(&cluster, 2).await.unwrap();
+    let reason = at_rest(&cluster).await.obstacle.unwrap();
+    assert!(reason.contains("needs about 15 MiB on node 1"), "{reason}");
+    assert_eq!(settled(&cluster, |_| true).await.groups.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_full_group_is_split_onto_new_nodes() {
     let cluster = planned(3, 1, |builder| builder).await;
     load(&cluster).await;

@@ -3,8 +3,8 @@
 //! Only the nodes that will receive something are checked. A source needs no space apart from its journal, so a split onto
 //! new machines relieves full ones.
 //!
-//! This is an estimate: the plan may still place a group elsewhere, and all slots are assumed to have the same size unless a
-//! split has measured them. A node that does not answer, or runs release 0.4.0, is assumed to have enough.
+//! This is an estimate: the plan may still place a group elsewhere, and slots are assumed to have the same size unless they
+//! were measured. A node that does not answer, or runs release 0.4.0, is assumed to have enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +13,8 @@ use futures::future::join_all;
 use openraft_client::SLOTS;
 
 use super::catch_up::max_frozen_bytes;
+use super::error::StepError;
+use super::measuring::measure;
 use crate::budget::disk::Purpose;
 use crate::budget::files::too_many_replicas;
 use crate::cluster::inventory::{INVENTORY_TIMEOUT, Inventory};
@@ -53,30 +55,100 @@ pub(crate) async fn check_fit(
     inventory: &Inventory,
     goal: Goal,
 ) -> Result<(), String> {
-    // Growing into the empty groups that a merge has left needs no more files, but it does need space. So only groups with slots
-    // count here.
-    let is_merge = matches!(goal, Goal::Groups(groups) if groups <= view.layout.groups_with_slots());
-    let Some(planning) = Planning::on(&node.host) else { return Ok(()) };
-    if is_merge {
-        return Ok(());
+    match Fit::of(node, view, inventory, goal).await {
+        Some(fit) => fit.check(&bytes_by_target(view, inventory, goal)),
+        None => Ok(()),
     }
-    let settings = planning.settings.plan();
-    let reports = collect_reports(node, view, inventory).await;
-    let answering = inventory.answers.keys().copied().collect();
-    let full = reports.iter().filter(|(_, report)| report.is_full()).map(|(id, _)| *id).collect();
-    let new_groups = placing::preview(view, &answering, full, goal.groups());
+}
 
-    for (id, arrivals) in arrivals_by_node(view, inventory, goal, &new_groups, &settings) {
-        let Some(report) = reports.get(&id) else { continue };
-        let replicas = inventory.replicas_on(id) + arrivals.new_replicas;
+/// Like [`check_fit`], but if space would be short for slots of uneven size, this measures those that the first `groups` would
+/// receive. That can take minutes. Returns the reason if they do not fit.
+pub(super) async fn measured_obstacle(
+    node: &Replica,
+    view: &PlanView,
+    inventory: &Inventory,
+    goal: Goal,
+    groups: u16,
+) -> Result<Option<String>, StepError> {
+    let Some(fit) = Fit::of(node, view, inventory, goal).await else { return Ok(None) };
+    let mut by_target = bytes_by_target(view, inventory, goal);
+    if let Err(reason) = fit.check(&by_target) {
+        return Ok(Some(reason));
+    }
+    // A split has measured its slots already, and release 0.4.0 cannot.
+    if goal.split_group().is_some() || !view.copies_early() || fit.has_space_for_all_rows(&by_target) {
+        return Ok(None);
+    }
+
+    by_target.clear();
+    let mut layout = view.layout.with_groups(groups);
+    let staying = layout.moves.as_ref().map(|moves| moves.too_large.clone()).unwrap_or_default();
+    while let Some(next) = goal.next(&layout.slots, &staying) {
+        let bytes: u64 = measure(node, view, next.from, &next.slots()).await?.values().sum();
+        *by_target.entry(next.to).or_default() += bytes;
+        layout = layout.with_owner(&next);
+    }
+    Ok(fit.check(&by_target).err())
+}
+
+/// What the nodes have, and where the new groups of a goal would go.
+struct Fit<'a> {
+    view: &'a PlanView,
+    inventory: &'a Inventory,
+    settings: GroupPlan,
+    reports: BTreeMap<u64, Report>,
+    /// The nodes of each group that does not exist yet.
+    new_groups: BTreeMap<u64, Vec<u64>>,
+}
+
+impl<'a> Fit<'a> {
+    /// `None` if there is nothing to check.
+    async fn of(node: &Replica, view: &'a PlanView, inventory: &'a Inventory, goal: Goal) -> Option<Self> {
+        // Growing into the empty groups that a merge has left needs no more files, but it does need space. So only groups with
+        // slots count here.
+        let is_merge = matches!(goal, Goal::Groups(groups) if groups <= view.layout.groups_with_slots());
+        if is_merge {
+            return None;
+        }
+        let settings = Planning::on(&node.host)?.settings.plan();
+        let reports = collect_reports(node, view, inventory).await;
+        let answering = inventory.answers.keys().copied().collect();
+        let full = reports.iter().filter(|(_, report)| report.is_full()).map(|(id, _)| *id).collect();
+        let new_groups = placing::preview(view, &answering, full, goal.groups());
+        Some(Self { view, inventory, settings, reports, new_groups })
+    }
+
+    fn check(&self, bytes_by_target: &BTreeMap<u64, u64>) -> Result<(), String> {
+        for (id, arrivals) in self.arrivals_by_node(bytes_by_target) {
+            self.check_node(id, &arrivals)?;
+        }
+        Ok(())
+    }
+
+    /// Whether each node that receives anything could take the rows of all groups.
+    fn has_space_for_all_rows(&self, bytes_by_target: &BTreeMap<u64, u64>) -> bool {
+        let mut receiving = bytes_by_target.clone();
+        receiving.retain(|_, bytes| *bytes > 0);
+        let loads = self.inventory.loads();
+        let all_rows = Arrivals {
+            new_replicas: 0,
+            row_bytes: loads.values().filter_map(|load| load.bytes).sum(),
+            headroom_bytes: self.settings.move_bytes,
+        };
+        self.arrivals_by_node(&receiving).into_keys().all(|id| self.check_node(id, &all_rows).is_ok())
+    }
+
+    fn check_node(&self, id: u64, arrivals: &Arrivals) -> Result<(), String> {
+        let Some(report) = self.reports.get(&id) else { return Ok(()) };
+        let replicas = self.inventory.replicas_on(id) + arrivals.new_replicas;
         if let Some(limit) = report.replica_limit
             && arrivals.new_replicas > 0
             && replicas > limit
         {
             return Err(too_many_replicas(id, replicas, limit));
         }
-        let Some(space) = &report.space else { continue };
-        let needed_bytes = disk_bytes(arrivals.row_bytes + arrivals.headroom_bytes, &settings);
+        let Some(space) = &report.space else { return Ok(()) };
+        let needed_bytes = disk_bytes(arrivals.row_bytes + arrivals.headroom_bytes, &self.settings);
         let available_bytes = space.allowance(Purpose::Move, None);
         if needed_bytes > available_bytes {
             return Err(format!(
@@ -86,8 +158,29 @@ pub(crate) async fn check_fit(
                 available_bytes / MIB
             ));
         }
+        Ok(())
     }
-    Ok(())
+
+    fn arrivals_by_node(&self, bytes_by_target: &BTreeMap<u64, u64>) -> BTreeMap<u64, Arrivals> {
+        let mut by_node = BTreeMap::<u64, Arrivals>::new();
+        for id in self.new_groups.values().flatten() {
+            by_node.entry(*id).or_default().new_replicas += 1;
+        }
+        for (&group, &bytes) in bytes_by_target {
+            let nodes = match self.new_groups.get(&group) {
+                Some(nodes) => nodes.clone(),
+                None => self.view.group(group).unwrap_or_default().wanted,
+            };
+            for id in nodes {
+                let arrivals = by_node.entry(id).or_default();
+                arrivals.row_bytes += bytes;
+                if bytes > max_frozen_bytes(&self.settings) {
+                    arrivals.headroom_bytes = self.settings.move_bytes;
+                }
+            }
+        }
+        by_node
+    }
 }
 
 async fn collect_reports(node: &Replica, view: &PlanView, inventory: &Inventory) -> BTreeMap<u64, Report> {
@@ -96,32 +189,6 @@ async fn collect_reports(node: &Replica, view: &PlanView, inventory: &Inventory)
         ids.iter().map(|id| report_from(node, view, *id, INVENTORY_TIMEOUT).boxed()).collect();
     let reports = join_all(queries).await;
     ids.into_iter().zip(reports).filter_map(|(id, report)| Some((id, report?))).collect()
-}
-
-/// `new_groups` has the nodes of each group that does not exist yet.
-fn arrivals_by_node(
-    view: &PlanView,
-    inventory: &Inventory,
-    goal: Goal,
-    new_groups: &BTreeMap<u64, Vec<u64>>,
-    settings: &GroupPlan,
-) -> BTreeMap<u64, Arrivals> {
-    let mut by_node = BTreeMap::<u64, Arrivals>::new();
-    for id in new_groups.values().flatten() {
-        by_node.entry(*id).or_default().new_replicas += 1;
-    }
-    for (group, bytes) in bytes_by_target(view, inventory, goal) {
-        let nodes =
-            new_groups.get(&group).cloned().unwrap_or_else(|| view.group(group).unwrap_or_default().wanted);
-        for id in nodes {
-            let arrivals = by_node.entry(id).or_default();
-            arrivals.row_bytes += bytes;
-            if bytes > max_frozen_bytes(settings) {
-                arrivals.headroom_bytes = settings.move_bytes;
-            }
-        }
-    }
-    by_node
 }
 
 /// About how many bytes each group receives.

@@ -16,13 +16,12 @@ use openraft_engine::{ClusterId, Timestamp};
 
 use super::deletion::{self, Progress};
 use super::error::{GiveUp, Retry, StepError, Wait};
-use super::fit::check_fit;
 use super::hold::{HoldState, HoldWatch};
 use super::mover::{Mover, Stalled};
 use super::schedule::{Schedule, Task};
 use super::sides::owned_slots_as_of;
 use super::splitter::{Finding, Splitter};
-use super::{RETRY_AFTER, ReportTimer, report_obstacle, requests};
+use super::{RETRY_AFTER, ReportTimer, fit, report_obstacle, requests};
 use crate::base::sets::named;
 use crate::cluster::inventory::{self, INVENTORY_TIMEOUT, Inventory};
 use crate::host::replica::Replica;
@@ -311,17 +310,18 @@ impl<'a> Resizer<'a> {
             tracing::info!(groups, "adding groups to the plan");
             return self.set_group_count(view, groups).await;
         }
-        match self.reason_not_to_add_groups(view, goal).await? {
+        match self.reason_not_to_add_groups(view, goal, groups).await? {
             Some(reason) => self.give_up(view, reason).await,
             None => requests::edit_plan(self.node, missing_rows).await,
         }
     }
 
-    /// Why `goal` must be abandoned before any more groups are created for it, if there is a reason.
+    /// Why `goal` must be abandoned before the plan grows to this many `groups` for it, if there is a reason.
     async fn reason_not_to_add_groups(
         &self,
         view: &PlanView,
         goal: Goal,
+        groups: u16,
     ) -> Result<Option<String>, StepError> {
         let node = self.node;
         // The admin request asks this too, but is accepted even if no group answers.
@@ -337,7 +337,7 @@ impl<'a> Resizer<'a> {
         if let Err(reason) = check_numbers(view, &inventory, goal.groups()) {
             return Ok(Some(reason));
         }
-        Ok(check_fit(node, view, &inventory, goal).await.err())
+        fit::measured_obstacle(node, view, &inventory, goal, groups).await
     }
 
     /// Takes the next step of removing the last group, which has no slots. One round closes it, and a later one removes it
