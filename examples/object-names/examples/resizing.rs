@@ -3,7 +3,7 @@
 //!
 //! `resizing [KEYS]` fails if any check does, and prints the longest wait for a key. The default is a million
 //! keys. `resizing bucket [KEYS]` instead moves one bucket with about that many objects of 1 KiB, while it is
-//! written and read.
+//! written and read. `resizing hot` moves a small bucket whose 64 writers never pause.
 //!
 //! Each key has a single writer, which stores a counter of its puts in the location. So the key's history is
 //! linearizable if and only if every read returns a put that has begun, and that is no older than the last one
@@ -32,6 +32,10 @@ const OBJECTS_PER_BUCKET: usize = 100;
 /// How many keys are written concurrently: during the initial fill, and during a resize.
 const FILLERS: usize = 256;
 const WRITERS: usize = 32;
+/// The writers of the hot bucket, and how many objects each overwrites in turn.
+const HOT_WRITERS: usize = 64;
+const KEYS_PER_HOT_WRITER: usize = 24;
+const HOT_KEYS: usize = HOT_WRITERS * KEYS_PER_HOT_WRITER;
 /// How long one request may take, with all its attempts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const PHASE_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -106,13 +110,25 @@ struct Load {
     writer: Client<Names>,
     reader: Client<Names>,
     rounds: Cell<u64>,
-    /// Whether most objects are in [`LARGE_BUCKET`], and have long locations. The remaining objects show how
-    /// long other buckets have to wait.
-    has_large_bucket: bool,
+    buckets: Buckets,
+}
+
+/// How the keys are spread over buckets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Buckets {
+    Small,
+    /// Most objects are in [`LARGE_BUCKET`], and have long locations. The remaining objects show how long other
+    /// buckets have to wait.
+    OneLarge,
+    /// The first [`HOT_KEYS`] are in [`HOT_BUCKET`], and one more is in [`QUIET_BUCKET`]. All have long locations.
+    OneHot,
 }
 
 /// Its slot has to move when four groups merge into one.
 const LARGE_BUCKET: &str = "large";
+/// When one group is split in two, the first of these moves, and the second stays.
+const HOT_BUCKET: &str = "hot";
+const QUIET_BUCKET: &str = "quiet";
 
 fn number_in(location: &str) -> u32 {
     location.trim_end().parse().unwrap()
@@ -120,11 +136,13 @@ fn number_in(location: &str) -> u32 {
 
 impl Load {
     fn bucket_and_name(&self, key: usize) -> (String, String) {
-        if self.has_large_bucket && !key.is_multiple_of(WRITERS) {
-            (LARGE_BUCKET.to_owned(), key.to_string())
-        } else {
-            (format!("bucket-{}", key / OBJECTS_PER_BUCKET), key.to_string())
-        }
+        let bucket = match self.buckets {
+            Buckets::OneLarge if !key.is_multiple_of(WRITERS) => LARGE_BUCKET.to_owned(),
+            Buckets::OneLarge | Buckets::Small => format!("bucket-{}", key / OBJECTS_PER_BUCKET),
+            Buckets::OneHot if key < HOT_KEYS => HOT_BUCKET.to_owned(),
+            Buckets::OneHot => QUIET_BUCKET.to_owned(),
+        };
+        (bucket, key.to_string())
     }
 
     /// Returns how long it took, as `get` does.
@@ -136,7 +154,7 @@ impl Load {
         let before = history.version.get();
         history.begun.set(number);
         let expect = if number == 1 { Expect::Absent } else { Expect::Version(before) };
-        let location = format!("{number:<0$}", if self.has_large_bucket { LONGEST } else { 0 });
+        let location = format!("{number:<0$}", if self.buckets == Buckets::Small { 0 } else { LONGEST });
         match self.writer.write(Command::Put { bucket, name, location, expect }).await {
             Ok(Reply::Put(version)) if version > before => history.version.set(version),
             other => panic!("the put {number} of the key {key}, which had the version {before}: {other:?}"),
@@ -184,11 +202,7 @@ impl Load {
         let is_over = Cell::new(false);
         let started = Instant::now();
         let rounds = self.rounds.get();
-        let phase = async {
-            let result = timeout(PHASE_TIMEOUT, phase).await;
-            is_over.set(true);
-            result.unwrap_or_else(|_| panic!("{what}: it does not end"))
-        };
+        let phase = run_phase(what, phase, &is_over);
         let (result, waits) =
             tokio::join!(phase, join_all((0..WRITERS).map(|writer| self.work(writer, &is_over))));
         println!(
@@ -197,6 +211,35 @@ impl Load {
             self.rounds.get() - rounds,
             waits.into_iter().max().unwrap().as_secs_f64()
         );
+        result
+    }
+
+    /// Overwrites the hot keys of `writer` in turn, without a pause.
+    async fn write_hot_keys(&self, writer: usize, is_over: &Cell<bool>) -> Waits {
+        let mut waits = Waits::default();
+        while !is_over.get() {
+            let key = writer * KEYS_PER_HOT_WRITER + waits.count % KEYS_PER_HOT_WRITER;
+            waits.add(self.put(key).await);
+        }
+        waits
+    }
+
+    /// Like [`during`](Self::during), for [`Buckets::OneHot`]. Reads are never slowed, so the longest read of the hot bucket
+    /// shows how long it was frozen.
+    async fn during_hot_writes<T>(&self, what: &str, phase: impl Future<Output = T>) -> T {
+        let is_over = Cell::new(false);
+        let started = Instant::now();
+        let hot_writers = join_all((0..HOT_WRITERS).map(|writer| self.write_hot_keys(writer, &is_over)));
+        let hot_reader = Waits::of(&is_over, async || self.get(0).await);
+        let quiet_writer = Waits::of(&is_over, async || self.put(HOT_KEYS).await);
+        let (result, hot_puts, hot_gets, quiet_puts) =
+            tokio::join!(run_phase(what, phase, &is_over), hot_writers, hot_reader, quiet_writer);
+
+        let elapsed = started.elapsed();
+        println!("{what}: {:.1} s", elapsed.as_secs_f64());
+        Waits::sum(hot_puts).print("puts to the hot bucket", elapsed);
+        hot_gets.print("gets from the hot bucket", elapsed);
+        quiet_puts.print("puts to another bucket of its group", elapsed);
         result
     }
 
@@ -229,6 +272,50 @@ impl Load {
     }
 }
 
+/// Sets `is_over` once `phase` has ended.
+async fn run_phase<T>(what: &str, phase: impl Future<Output = T>, is_over: &Cell<bool>) -> T {
+    let result = timeout(PHASE_TIMEOUT, phase).await;
+    is_over.set(true);
+    result.unwrap_or_else(|_| panic!("{what}: it does not end"))
+}
+
+/// How long some requests have taken.
+#[derive(Default)]
+struct Waits {
+    count: usize,
+    longest: Duration,
+}
+
+impl Waits {
+    /// Repeats `request`, which returns its duration.
+    async fn of(is_over: &Cell<bool>, request: impl AsyncFn() -> Duration) -> Self {
+        let mut waits = Self::default();
+        while !is_over.get() {
+            waits.add(request().await);
+        }
+        waits
+    }
+
+    fn add(&mut self, wait: Duration) {
+        self.count += 1;
+        self.longest = self.longest.max(wait);
+    }
+
+    fn sum(parts: Vec<Self>) -> Self {
+        let count = parts.iter().map(|part| part.count).sum();
+        let longest = parts.iter().map(|part| part.longest).max().unwrap_or_default();
+        Self { count, longest }
+    }
+
+    fn print(&self, requests: &str, elapsed: Duration) {
+        let per_second = self.count as f64 / elapsed.as_secs_f64();
+        println!(
+            "  {requests}: {per_second:.0} per second; the longest took {:.2} s",
+            self.longest.as_secs_f64()
+        );
+    }
+}
+
 /// Restores `backup` on the address of a stopped node. It must contain every put `seen` before it began.
 async fn check_backup(
     nodes: &mut NodeProcesses,
@@ -245,7 +332,7 @@ async fn check_backup(
 }
 
 /// Starts the nodes, and writes every key once.
-async fn start(keys: usize, has_large_bucket: bool) -> (NodeProcesses, Vec<String>, Load) {
+async fn start(keys: usize, buckets: Buckets) -> (NodeProcesses, Vec<String>, Load) {
     assert!(keys >= WRITERS, "give at least {WRITERS} keys");
     let mut nodes = NodeProcesses::default();
     let cluster: Vec<String> = addresses(NODES as u64).into_iter().map(|(_, address)| address).collect();
@@ -256,7 +343,7 @@ async fn start(keys: usize, has_large_bucket: bool) -> (NodeProcesses, Vec<Strin
         writer: connect(&cluster),
         reader: connect(&cluster),
         rounds: Cell::new(0),
-        has_large_bucket,
+        buckets,
     };
     let started = Instant::now();
     join_all((0..FILLERS).map(|filler| load.fill(filler))).await;
@@ -280,7 +367,7 @@ fn memory_kib(nodes: &NodeProcesses, id: usize) -> Option<u64> {
 
 async fn move_one_bucket(keys: usize) {
     assert!(slot_of(LARGE_BUCKET.as_bytes()) >= SLOTS / 4);
-    let (nodes, cluster, load) = start(keys, true).await;
+    let (nodes, cluster, load) = start(keys, Buckets::OneLarge).await;
     load.during("no slot moves", sleep(Duration::from_secs(10))).await;
     let before = max_memory_mib(&nodes);
     let mut peak = 0;
@@ -301,8 +388,30 @@ async fn move_one_bucket(keys: usize) {
     println!("every history is linearizable, and no acknowledged put is missing");
 }
 
+/// Returns when the resize has ended. Every slot that it needed must have moved.
+async fn resize(cluster: &[String], groups: u16) {
+    ask(cluster, "POST", &format!("{RESIZE_PATH}?groups={groups}")).await;
+    loop {
+        if let end @ Resize { goal: None, moving: None, .. } = progress(cluster).await {
+            assert!(end.groups == groups && end.too_large.is_empty(), "{end:?}");
+            return;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn move_a_hot_bucket() {
+    assert!(slot_of(HOT_BUCKET.as_bytes()) < SLOTS / 2 && slot_of(QUIET_BUCKET.as_bytes()) >= SLOTS / 2);
+    let (_nodes, cluster, load) = start(HOT_KEYS + 1, Buckets::OneHot).await;
+    resize(&cluster, 1).await;
+    load.during_hot_writes("no slot moves", sleep(Duration::from_secs(10))).await;
+    load.during_hot_writes("the hot bucket moves", resize(&cluster, 2)).await;
+    load.check_listing(&load.reader, load.seen()).await;
+    println!("every history is linearizable, and no acknowledged put is missing");
+}
+
 async fn run(keys: usize) {
-    let (mut nodes, cluster, load) = start(keys, false).await;
+    let (mut nodes, cluster, load) = start(keys, Buckets::Small).await;
     let backup = nodes.dir().join("backup");
     let mut seen_before_backup = Vec::new();
     let mut kills = 0;
@@ -352,6 +461,7 @@ async fn main() {
             serve(&arguments[1..]).await;
         }
         Some("bucket") => move_one_bucket(key_count(arguments.get(1).map(String::as_str), 1_100_000)).await,
+        Some("hot") => move_a_hot_bucket().await,
         argument => run(key_count(argument, 1_000_000)).await,
     }
 }
