@@ -173,7 +173,9 @@ async fn a_slot_whose_writers_never_pause_moves_and_other_keys_are_not_slowed() 
     let overwrite = async |row| {
         let client = cluster.client();
         while !has_moved.get() {
-            client.write(put_rows(row, 1)).await.unwrap();
+            // These small rounds need a pace at which the last of 64 writers waits for about four seconds. That is too long.
+            let written = client.write(put_rows(row, 1)).await;
+            assert!(matches!(written, Ok(_) | Err(WriteError::Overloaded { .. })), "{written:?}");
         }
     };
     let resizing = async {
