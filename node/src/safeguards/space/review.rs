@@ -218,6 +218,11 @@ impl Review<'_> {
                 self.resume(metrics.last_log);
                 bytes
             }
+            // It would not install a snapshot that is no newer than its state.
+            CatchUp::BySnapshot { .. } if applied >= metrics.applied => {
+                self.update(|straggler| straggler.phase = Phase::Withheld);
+                0
+            }
             CatchUp::BySnapshot { bytes } => {
                 self.update(|straggler| straggler.phase = Phase::Withheld);
                 self.offer_snapshot(&straggler, &metrics).await;

@@ -110,6 +110,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let results = applied?;
         self.state.gauges.traffic.record_commands(results.len());
         self.state.discard_received_before(entries.end_index().unwrap_or(0));
+        self.state.discard_received_soon_if_unused();
         Ok(results)
     }
 

@@ -117,6 +117,7 @@ impl SnapshotSink for Sink {
         // If the thread has already stopped, its result says why.
         let _ = self.message_tx.send(Message::End).await;
         self.wait_for_result().await?;
+        self.state.discard_received_soon_if_unused();
         // A database may write most of its data at the end. Failing here, and not in the installation, delays the next attempt.
         self.check_space()
     }

@@ -7,6 +7,7 @@
 
 use std::mem::replace;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use openraft_adapters::{DurableState, StateFault, StorageError};
@@ -21,6 +22,9 @@ use super::site::{Disposal, OpenDatabase, Site, StagedState};
 use crate::budget::SpaceClaim;
 use crate::budget::disk::Purpose;
 use crate::state::{Gauges, Pages};
+
+/// How long the core may take to install a received snapshot that is no newer than the state.
+const UNUSED_SNAPSHOT_LIFETIME: Duration = Duration::from_secs(5);
 
 /// The node's handles may keep this after the replica has stopped. It has no open files then.
 pub(super) struct DiskState {
@@ -269,6 +273,33 @@ impl DiskState {
         let obsolete =
             self.inner.lock().received.take_if(|received| received.meta.last_log_id.next_index() < end);
         drop(obsolete);
+    }
+
+    /// Deletes the received snapshot after a while, if the state has caught up with it. No later entry may come to overtake
+    /// it: a full node gets none, and needs the space that the snapshot takes before it can catch up.
+    pub(super) fn discard_received_soon_if_unused(self: &Arc<Self>) {
+        let Some(meta) = self.unused_received() else { return };
+        let Ok(site) = self.site() else { return };
+        let env = site.env.clone();
+        let state = Arc::downgrade(self);
+        site.env.spawn("unused-snapshot", async move {
+            env.sleep(UNUSED_SNAPSHOT_LIFETIME).await;
+            if let Some(state) = state.upgrade()
+                && state.unused_received().as_ref() == Some(&meta)
+            {
+                drop(state.take_received(&meta));
+            }
+        });
+    }
+
+    /// The received snapshot, if the state works and has applied its last entry.
+    fn unused_received(&self) -> Option<Meta> {
+        let inner = self.inner.lock();
+        let meta = &inner.received.as_ref()?.meta;
+        let is_working =
+            inner.current.is_some() && inner.fault.is_none() && self.gauges.raised_fence().is_none();
+        let has_applied = self.gauges.applied() >= meta.last_log_id.map(|log_id| log_id.index);
+        if is_working && has_applied { Some(meta.clone()) } else { None }
     }
 
     /// Deletes the received snapshot, if there is one.

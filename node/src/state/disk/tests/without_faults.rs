@@ -51,6 +51,33 @@ async fn the_core_gets_replies_sessions_and_a_fence() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_received_snapshot_is_deleted_once_the_state_has_caught_up_with_it_even_if_no_entry_follows() {
+    let world = new_world(0);
+    let history = History::<Tables>::generate();
+    let (meta, content) = snapshot_after(&world, history.range(0, 20)).await;
+    on_new_machine(&world, async move {
+        let mut replica = start().await;
+        let env = replica.env.clone();
+        let is_kept = async || {
+            env.sleep(Duration::from_secs(10)).await;
+            fs::list(&place().dir())
+                .unwrap()
+                .iter()
+                .any(|path| path.extension().is_some_and(|end| end == "part"))
+        };
+        replica.machine.apply_in_sessions(history.range(0, 10)).await.unwrap();
+        replica.receive(&meta, &content).await.unwrap();
+        assert!(is_kept().await);
+
+        replica.machine.apply_in_sessions(history.range(10, 20)).await.unwrap();
+        assert!(!is_kept().await);
+        replica.receive(&meta, &content).await.unwrap();
+        assert!(!is_kept().await);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_replaces_a_readable_state_without_setting_it_aside() {
     let world = new_world(0);
     let history = History::<Tables>::generate();
