@@ -175,7 +175,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         C::R: Serialize + DeserializeOwned,
     {
         Self::with(ReplyCodec {
-            encode: |reply| postcard::to_stdvec(reply).ok().map(Bytes::from),
+            encode: |reply| postcard::to_vec(reply).ok().map(Bytes::from),
             decode: |bytes| codec::decode_value(bytes).ok(),
         })
     }
@@ -444,7 +444,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
     }
 
     fn decode(version: ClusterVersion, table: &[u8]) -> Result<(Stored<C>, PlanTable), String> {
-        match postcard::take_from_bytes(table).map_err(|error| error.to_string())? {
+        match postcard::take_from_bytes(table).map_err(codec::decode_error_text)? {
             (stored, []) => Ok((stored, PlanTable::default())),
             (stored, rows) if version >= ClusterVersion::PLAN => {
                 Ok((stored, PlanTable::of(codec::decode_value(rows)?)?))

@@ -4,7 +4,7 @@
 use std::fmt::Debug;
 use std::io::{self, Read, Write};
 
-use openraft_adapters::HistoryCut;
+use openraft_adapters::{HistoryCut, codec};
 use openraft_engine::LogId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -96,7 +96,7 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// # Errors
     /// Return an error if the state cannot be written. The node then keeps its previous snapshot.
     fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-        postcard::to_io(self, out).map(|_| ()).map_err(io::Error::other)
+        codec::write_value(self, out)
     }
 
     /// Checks that [`restore`](App::restore) can read what [`snapshot`](App::snapshot) wrote. The node calls

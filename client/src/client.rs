@@ -10,6 +10,7 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Method};
 use openraft_adapters::Env;
+use openraft_adapters::codec::try_encode_value;
 use openraft_engine::{HumanTime, Timestamp};
 use openraft_network_http::{Dialer, Tls};
 use serde::Serialize;
@@ -263,7 +264,7 @@ impl<A: Protocol> Client<A> {
     /// # Cancellation
     /// The future can safely be dropped at any time.
     pub async fn list(&self, listing: &Listing) -> Result<Page, ReadError> {
-        let body = postcard::to_stdvec(listing).unwrap_or_default().into();
+        let body = postcard::to_vec(listing).unwrap_or_default().into();
         let answer =
             self.group(0).read_with_retries(crate::listing::first_slot(listing), "list", body).await?;
         values::decode(&answer).map_err(|reason| ReadError::Refused { reason })
@@ -301,7 +302,7 @@ impl<A: Protocol> Client<A> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        let encoded = postcard::to_stdvec(&command).map_err(|error| WriteError::Refused {
+        let encoded = try_encode_value(&command).map_err(|error| WriteError::Refused {
             reason: format!("the command cannot be encoded: {error}"),
         })?;
         let body = Bytes::from(encoded);
@@ -413,7 +414,7 @@ impl<A: Protocol> Client<A> {
         A::Query: Serialize,
         A::Answer: DeserializeOwned,
     {
-        let encoded = postcard::to_stdvec(&query).map_err(|error| ReadError::Refused {
+        let encoded = try_encode_value(&query).map_err(|error| ReadError::Refused {
             reason: format!("the query cannot be encoded: {error}"),
         })?;
         let path = match consistency {

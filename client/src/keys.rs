@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use openraft_adapters::codec::try_encode_value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -62,10 +63,7 @@ pub struct Codec<T> {
 
 impl<T: Serialize + DeserializeOwned> Codec<T> {
     fn new() -> Self {
-        Self {
-            encode: |value| postcard::to_stdvec(value).map_err(|error| error.to_string()),
-            decode: values::decode,
-        }
+        Self { encode: |value| try_encode_value(value), decode: values::decode }
     }
 }
 

@@ -172,7 +172,7 @@ fn parameter(uri: &Uri, name: &str) -> Option<u64> {
 }
 
 fn success(value: &impl Serialize) -> HttpResponse {
-    HttpResponse::new(postcard::to_stdvec(value).unwrap().into())
+    HttpResponse::new(postcard::to_vec(value).unwrap().into())
 }
 
 fn failure(code: Code) -> HttpResponse {

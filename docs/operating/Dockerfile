@@ -1,6 +1,6 @@
 # An image of raft-kv. In the root of the repository:
 #   docker build -f docs/operating/Dockerfile -t registry.example/raft-kv:0.5.0 .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked --package raft-kv

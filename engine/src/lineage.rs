@@ -104,7 +104,7 @@ impl<NID: NodeId> Lineage<NID> {
             }
             packed.step_back(&later, earlier);
             later = *earlier;
-            let Ok(bytes) = postcard::to_stdvec(&packed) else { break };
+            let Ok(bytes) = postcard::to_vec(&packed) else { break };
             let longer = format!("{last}{SEPARATOR}{}", URL_SAFE_NO_PAD.encode(bytes));
             if longer.len() > SNAPSHOT_ID_BYTES_MAX {
                 break;

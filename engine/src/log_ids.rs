@@ -11,7 +11,7 @@ use crate::{LogId, LogIdOptionExt, NodeId};
 pub struct LogIds<NID> {
     purged: Option<LogId<NID>>,
     /// The first log id of each leader after `purged`, ascending in leader id and index.
-    starts: SmallVec<[LogId<NID>; 2]>,
+    starts: SmallVec<LogId<NID>, 2>,
     last: Option<LogId<NID>>,
 }
 

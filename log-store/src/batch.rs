@@ -18,9 +18,9 @@ pub(crate) trait Batch<C: RaftTypeConfig>: Debug + Send + Sync {
 
     fn log_ids(&self) -> Vec<LogIdOf<C>>;
 
-    fn runs(&self) -> SmallVec<[Run<C>; 1]>;
+    fn runs(&self) -> SmallVec<Run<C>, 1>;
 
-    fn encoded(&self) -> SmallVec<[&[u8]; 1]>;
+    fn encoded(&self) -> SmallVec<&[u8], 1>;
 }
 
 impl<C: RaftTypeConfig> Batch<IdsOf<C>> for EntryRange<C> {
@@ -40,7 +40,7 @@ impl<C: RaftTypeConfig> Batch<IdsOf<C>> for EntryRange<C> {
         log_ids
     }
 
-    fn runs(&self) -> SmallVec<[Run<IdsOf<C>>; 1]> {
+    fn runs(&self) -> SmallVec<Run<IdsOf<C>>, 1> {
         let mut runs = SmallVec::new();
         for run in EntryRange::runs(self) {
             let log_id = run.log_id();
@@ -50,7 +50,7 @@ impl<C: RaftTypeConfig> Batch<IdsOf<C>> for EntryRange<C> {
         runs
     }
 
-    fn encoded(&self) -> SmallVec<[&[u8]; 1]> {
+    fn encoded(&self) -> SmallVec<&[u8], 1> {
         self.encoded_slices().collect()
     }
 }

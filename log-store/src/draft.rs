@@ -7,11 +7,12 @@ use crate::outline::ITEM;
 use crate::record::{HEAD, Kind};
 
 /// A few bytes, such as a vote or a log id. They usually need no allocation.
-pub(crate) type SmallBytes = SmallVec<[u8; 32]>;
+pub(crate) type SmallBytes = SmallVec<u8, 32>;
 
 /// Appends the encoding of `value` to `out`.
-pub(crate) fn encode_to<W: Extend<u8>>(out: W, value: &impl Serialize) -> W {
-    postcard::to_extend(value, out).expect("writing to memory does not fail for a type that serialises")
+pub(crate) fn encode_to<W: Extend<u8>>(mut out: W, value: &impl Serialize) -> W {
+    postcard::to_extend(value, &mut out).expect("writing to memory does not fail for a type that serialises");
+    out
 }
 
 /// A record that has no position in a segment yet.
@@ -21,7 +22,7 @@ pub(crate) struct Draft<B> {
     pub(crate) first: u64,
     pub(crate) count: u32,
     /// The parts of the body. If there are none, `repeated` is the body.
-    pub(crate) parts: SmallVec<[B; 1]>,
+    pub(crate) parts: SmallVec<B, 1>,
     /// The part of the body that recovery needs. The round's outline holds a second copy of it.
     pub(crate) repeated: SmallBytes,
 }

@@ -140,7 +140,8 @@ pub(crate) fn stamps(
         let count = SECTORS_PER_READ.min(end - sector);
         bytes.resize(count as usize * SECTOR, 0);
         let unreadable = read(&mut bytes, sector * SECTOR as u64)?;
-        for (bytes, sector) in bytes.chunks_exact(SECTOR).zip(sector..) {
+        let (sectors, _) = bytes.as_chunks::<SECTOR>();
+        for (bytes, sector) in sectors.iter().zip(sector..) {
             let is_unreadable = unreadable.contains(&(sector / (BLOCK / SECTOR) as u64));
             each(if is_unreadable { Stamp::Unknown } else { stamp_of(tag, sector, bytes) });
         }

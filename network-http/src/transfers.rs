@@ -176,7 +176,7 @@ impl SnapshotTransfers {
     pub(crate) fn keep(&self, bytes: u64) -> Option<KeptBytes> {
         self.0
             .kept_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |kept| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |kept| {
                 kept.checked_add(bytes).filter(|sum| *sum <= self.0.limits.max_kept_bytes)
             })
             .ok()?;

@@ -1,6 +1,6 @@
 # The raft-meta image. Build it from the repository root:
 #   docker build -f raft-meta/deploy/Dockerfile -t registry.example/raft-meta:0.5.0 .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked --package raft-meta --bin raft-meta

@@ -7,6 +7,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::entry::{ENTRY_OVERHEAD_BYTES, KNOWN_FLAGS};
+use super::postcard_support::DecodeFailure;
+#[doc(hidden)]
+pub use super::postcard_support::{decode_error_text, try_encode_value, write_value};
 use crate::{ClientSession, Entry, LogIdOf, MembershipOf, RaftTypeConfig};
 
 /// Why bytes are not valid entries.
@@ -61,7 +64,7 @@ pub enum CodecError {
 
 /// The size of a value in postcard, in bytes.
 pub(crate) fn encoded_size<T: Serialize>(value: &T) -> u64 {
-    postcard::experimental::serialized_size(value).map_or(0, |n| n as u64)
+    postcard::serialized_size(value).map_or(0, |n| n as u64)
 }
 
 /// Encodes a value in postcard. Frames, stored values and requests between nodes use this form.
@@ -69,7 +72,7 @@ pub(crate) fn encoded_size<T: Serialize>(value: &T) -> u64 {
 /// # Panics
 /// If the type cannot be serialised.
 pub fn encode_value<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("writing to memory does not fail for a type that serialises")
+    postcard::to_vec(value).expect("writing to memory does not fail for a type that serialises")
 }
 
 /// For error messages: the types that postcard cannot decode, although serde can derive their implementations.
@@ -85,18 +88,13 @@ pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
         Ok((_, left)) => Err(left_over(left)),
-        Err(error) => Err(error_text(error)),
+        Err(error) => Err(decode_error_text(error)),
     }
 }
 
-// These two are not generic, so they are compiled once and not for each type that is decoded.
-
+// Not generic, so it is compiled once and not for each type that is decoded.
 fn left_over(bytes: &[u8]) -> String {
     format!("{} bytes are left over", bytes.len())
-}
-
-fn error_text(error: postcard::Error) -> String {
-    error.to_string()
 }
 
 /// The encoded entries, the offset at which each begins, and the offset at which the last one ends. This is
@@ -164,8 +162,8 @@ fn split_entry(bytes: &[u8]) -> Result<(&[u8], &[u8]), CodecError> {
     Ok((body, next))
 }
 
-fn malformed(error: postcard::Error) -> CodecError {
-    CodecError::Malformed(error.to_string())
+fn malformed(error: DecodeFailure) -> CodecError {
+    CodecError::Malformed(decode_error_text(error))
 }
 
 /// An encoded entry without its proposal: what a log store must know of it.

@@ -4,6 +4,7 @@ mod batch;
 pub mod codec;
 mod entry;
 mod few;
+mod postcard_support;
 mod range;
 mod serialization;
 

@@ -286,9 +286,9 @@ struct Builder<C: RaftTypeConfig, A> {
 impl<C: RaftTypeConfig, A: MemApp<C>> SnapshotBuilder<C> for Builder<C, A> {
     async fn build(self: Box<Self>) -> Result<SnapshotMetaOf<C>, StorageError> {
         let mut content = self.view.sessions.encode(self.membership.membership.version());
-        content.extend(postcard::to_stdvec(&self.view.app).map_err(|e| {
-            StorageError::new(format!("encoding the state at {:?}", self.view.last_applied), &e)
-        })?);
+        crate::codec::write_value(&self.view.app, &mut content).map_err(|error| {
+            StorageError::new(format!("encoding the state at {:?}", self.view.last_applied), &error)
+        })?;
         Ok(self.snapshots.built(self.view.last_applied, self.membership, content))
     }
 }

@@ -241,7 +241,7 @@ pub struct EncodedLogId(Vec<u8>);
 impl EncodedLogId {
     /// Encodes `log_id`. `None` if its node id cannot be serialized.
     pub fn new<NID: NodeId>(log_id: &LogId<NID>) -> Option<Self> {
-        postcard::to_stdvec(log_id).ok().map(Self)
+        postcard::to_vec(log_id).ok().map(Self)
     }
 
     /// `None` if the bytes are not a log id with such node ids.

@@ -54,7 +54,8 @@ pub(crate) fn measure(cell: &Cell) -> Measured {
     let outcome = runtime.block_on(async {
         let disk = cell.disk.as_deref().expect("a node has a directory");
         let nodes = start(cell.nodes, disk).await.expect("the directory is empty");
-        let led_by = nodes[0].raft().wait(None).leader().await.expect("nothing stops the node").current_leader;
+        let led_by =
+            nodes[0].raft().wait(None).leader().await.expect("nothing stops the node").current_leader;
         let (leader, payload) = (&nodes[led_by.expect("just waited for") as usize - 1], cell.payload);
         closed_loop(cell.load(), |_| {
             let node = leader.clone();

@@ -126,7 +126,7 @@ mod tests {
     use crate::values;
 
     fn stored<T: Serialize>(value: T) -> Vec<u8> {
-        postcard::to_stdvec(&Json(value)).unwrap()
+        postcard::to_vec(&Json(value)).unwrap()
     }
 
     fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {

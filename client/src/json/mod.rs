@@ -143,10 +143,10 @@ mod tests {
     fn the_stored_text_never_changes_and_decodes_to_the_same_value() {
         let value = Json(json!({ "b": [1, -2, 1.0, 0.1, 1e300, -0.0, u64::MAX, null], "a": "é\n\"" }));
         let (stored, text) = (
-            postcard::to_stdvec(&value).unwrap(),
+            postcard::to_vec(&value).unwrap(),
             r#"{"a":"é\n\"","b":[1,-2,1e0,1e-1,1e300,-0e0,18446744073709551615,null]}"#,
         );
-        assert_eq!(stored, postcard::to_stdvec(text).unwrap());
+        assert_eq!(stored, postcard::to_vec(text).unwrap());
         assert_eq!(decode(&stored), Ok(value));
     }
 
@@ -158,7 +158,7 @@ mod tests {
             (r#"{"a":{"j":41,"\u006a":3}}"#, "appears twice"),
         ] {
             assert!(text.parse::<Json>().unwrap_err().to_string().contains(cause), "{text}");
-            assert!(decode_request::<Json>(&postcard::to_stdvec(text).unwrap()).is_err(), "{text}");
+            assert!(decode_request::<Json>(&postcard::to_vec(text).unwrap()).is_err(), "{text}");
         }
         let text = r#"{"$ref":["$serde_json::private::RawValue",true,-1,2.5,null]}"#;
         assert_eq!(format!("\u{feff}{text}").parse::<Json>().unwrap().to_string(), text);
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn equal_hash_maps_have_equal_bytes() {
         let stored =
-            || postcard::to_stdvec(&Json((0..50).map(|key| (key, ())).collect::<HashMap<u8, ()>>())).unwrap();
+            || postcard::to_vec(&Json((0..50).map(|key| (key, ())).collect::<HashMap<u8, ()>>())).unwrap();
         assert_eq!(stored(), stored());
     }
 
@@ -179,9 +179,9 @@ mod tests {
             Number(u16),
             Name(String),
         }
-        assert!(decode::<Port>(&postcard::to_stdvec(&Port::Number(80)).unwrap()).is_err());
+        assert!(decode::<Port>(&postcard::to_vec(&Port::Number(80)).unwrap()).is_err());
         let ports = [Json(Port::Number(80)), Json(Port::Name("http".to_owned()))];
-        assert_eq!(decode(&postcard::to_stdvec(&ports).unwrap()).as_ref(), Ok(&ports));
+        assert_eq!(decode(&postcard::to_vec(&ports).unwrap()).as_ref(), Ok(&ports));
         assert_eq!(serde_json::to_string(&ports).unwrap(), r#"[80,"http"]"#);
         assert_eq!(serde_json::from_str::<[Json<Port>; 2]>(r#"[80,"http"]"#).unwrap(), ports);
     }

@@ -26,7 +26,7 @@ const FULL_APPEND_BYTES: u64 = 128 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct SpareFollowers<NID> {
     /// The followers that are a quorum together with the leader. While this is empty, no follower is spare.
-    needed: SmallVec<[NID; 2]>,
+    needed: SmallVec<NID, 2>,
     /// When a batch last went to all followers. `None` if the next one must.
     broadcast_at: Option<Timestamp>,
     /// The size of the proposals since then.

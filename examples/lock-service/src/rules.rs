@@ -163,7 +163,7 @@ fn put(
     value: Option<&impl Serialize>,
 ) -> Result<(), StateError> {
     match value {
-        Some(value) => tables.put(DATA, key(kind, name), postcard::to_stdvec(value)?),
+        Some(value) => tables.put(DATA, key(kind, name), postcard::to_vec(value)?),
         None => tables.delete(DATA, key(kind, name)),
     }
     Ok(())

@@ -117,7 +117,7 @@ impl TableApp for Namespace {
             }
             Command::Put { location, .. } => {
                 let object = Object { version: tables.version(), location: location.clone() };
-                tables.put(OBJECTS.of(bucket), name, postcard::to_stdvec(&object)?);
+                tables.put(OBJECTS.of(bucket), name, postcard::to_vec(&object)?);
                 Reply::Put(object.version)
             }
             Command::Delete { .. } => {

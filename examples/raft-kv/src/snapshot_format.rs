@@ -75,7 +75,7 @@ impl Iterator for Chunks {
             let start = out.len();
             out.extend_from_slice(&[0; 4]);
             let record = Record { key, version: versioned.version, value: &versioned.value };
-            out = postcard::to_extend(&record, out).expect("a record serialises into memory");
+            postcard::to_extend(&record, &mut out).expect("a record serialises into memory");
             let length = u32::try_from(out.len() - start - 4).expect("key and value are limited");
             out[start..start + 4].copy_from_slice(&length.to_le_bytes());
             last = Some(key.clone());
@@ -133,9 +133,8 @@ impl Restorer {
             if version != VERSION {
                 return Err(FormatError::Version(version));
             }
-            let mut numbers = header[1..].chunks_exact(8).map(|bytes| {
-                u64::from_le_bytes(bytes.try_into().expect("chunks of eight bytes are eight bytes"))
-            });
+            let (words, _) = header[1..].as_chunks::<8>();
+            let mut numbers = words.iter().copied().map(u64::from_le_bytes);
             if let Some(index) = numbers.next().filter(|index| *index != NOTHING_APPLIED) {
                 self.state.advance(index);
             }
@@ -154,7 +153,7 @@ impl Restorer {
                 Ok((_, left)) => {
                     return Err(FormatError::Record(format!("{} bytes are left over", left.len())));
                 }
-                Err(error) => return Err(FormatError::Record(error.to_string())),
+                Err(error) => return Err(FormatError::Record(format!("{error:?}"))),
             };
             if self.only_counts {
                 self.counted += 1;

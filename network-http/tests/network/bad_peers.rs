@@ -19,12 +19,12 @@ use crate::fake::{self, LONG, TestNode, heartbeat, replica};
 /// The hello as a peer of this version writes it.
 pub(crate) fn hello(version: u16, from: Replica<u64>) -> Bytes {
     let mut payload = version.to_le_bytes().to_vec();
-    payload.extend(postcard::to_allocvec(&("test", Some(ClusterId(42)), from, 2u64)).unwrap());
+    payload.extend(postcard::to_vec(&("test", Some(ClusterId(42)), from, 2u64)).unwrap());
     encode_small(0, Kind::Hello, 0, &payload)
 }
 
 pub(crate) fn frame<V: Serialize>(kind: Kind, value: &V) -> Bytes {
-    encode_small(0, kind, 1, &postcard::to_allocvec(value).unwrap())
+    encode_small(0, kind, 1, &postcard::to_vec(value).unwrap())
 }
 
 /// The body of a message, and the way to send its pieces.
@@ -138,7 +138,7 @@ async fn a_message_in_anothers_name_ends_the_stream() {
 #[tokio::test]
 async fn a_message_of_the_wrong_lane_ends_the_stream() {
     let node = fake::node(2).await;
-    let payload = postcard::to_allocvec(&heartbeat(1)).unwrap();
+    let payload = postcard::to_vec(&heartbeat(1)).unwrap();
     for path in ["/raft/append", "/raft/snapshot"] {
         let stream = connect(&node, path).await;
         stream.send(hello(WIRE_VERSION, replica(1)));

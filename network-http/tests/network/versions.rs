@@ -146,7 +146,7 @@ async fn receive_as_release_0_1_0(listener: TcpListener) -> Vec<Kind> {
 
 /// The answer to the hello: variant 1 of its type.
 fn accepted() -> bytes::Bytes {
-    let reply = postcard::to_allocvec(&(1u8, replica(2))).unwrap();
+    let reply = postcard::to_vec(&(1u8, replica(2))).unwrap();
     encode_small(0, Kind::HelloReply, 0, &[&WIRE_VERSION.to_le_bytes(), &reply[..]].concat())
 }
 

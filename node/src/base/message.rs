@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 
-use openraft_adapters::{ClientSession, PlanEdit, SessionError};
+use openraft_adapters::{ClientSession, PlanEdit, SessionError, codec};
 use openraft_client::WriteError;
 use openraft_client::api::Effect;
 use openraft_core::Config;
@@ -50,7 +50,7 @@ impl Address {
     /// # Errors
     /// Fails with the decoder's error message.
     pub(crate) fn split(body: &[u8]) -> Result<(Self, &[u8]), String> {
-        postcard::take_from_bytes(body).map_err(|error| error.to_string())
+        postcard::take_from_bytes(body).map_err(codec::decode_error_text)
     }
 }
 
@@ -200,7 +200,7 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     pub(crate) fn done(answer: &impl Serialize) -> Self {
-        match postcard::to_stdvec(answer) {
+        match postcard::to_vec(answer) {
             Ok(answer) => Self::Done(answer),
             Err(error) => {
                 Self::Unknown(format!("it took effect, but its reply could not be encoded: {error}"))
@@ -246,6 +246,6 @@ mod tests {
     #[test]
     fn an_address_never_takes_more_than_the_room_it_is_given() {
         let largest = Address { to: u64::MAX, cluster_id: ClusterId(u128::MAX), within_ms: u64::MAX };
-        assert!(postcard::to_stdvec(&largest).unwrap().len() <= MAX_ADDRESS_BYTES);
+        assert!(postcard::to_vec(&largest).unwrap().len() <= MAX_ADDRESS_BYTES);
     }
 }

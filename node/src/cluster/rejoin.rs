@@ -107,8 +107,7 @@ async fn rejoin(node: &Replica, request: RejoinRequest) -> Result<ReplacedNode, 
 /// of the request, because this node may not know a leader, and the leader may run an earlier release.
 async fn is_removed(node: &Replica, request: &RejoinRequest) -> Result<bool, String> {
     let target = request.members.get(&request.sender).ok_or("the sender of the request is not a member")?;
-    let question =
-        postcard::to_stdvec(&LeaderRequest::<()>::IsRemoved(node.raft.replica())).unwrap_or_default();
+    let question = postcard::to_vec(&LeaderRequest::<()>::IsRemoved(node.raft.replica())).unwrap_or_default();
     let address = Address {
         to: request.sender,
         cluster_id: request.cluster_id,

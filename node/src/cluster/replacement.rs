@@ -407,7 +407,7 @@ async fn request_removal(
         Some(membership) => LeaderRequest::ChangeIf { change: removal(id), force: false, membership },
         None => LeaderRequest::Change(removal(id)),
     };
-    let encoded = postcard::to_stdvec(&request).unwrap_or_default();
+    let encoded = postcard::to_vec(&request).unwrap_or_default();
     let address =
         Address { to: leader, cluster_id: replica.group_id, within_ms: node.host.config.write_timeout_ms };
     match node.host.forwarder.send(target, Some(replica.group), address, &encoded).await {

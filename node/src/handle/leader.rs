@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
+use openraft_adapters::codec::try_encode_value;
 use openraft_adapters::{Env, TaskHandle, panic_text};
 use openraft_client::shared::values;
 use openraft_client::{Consistency, Key, Protocol, ReadError, SlotSet, WriteError};
@@ -104,7 +105,7 @@ impl<A: Protocol> Leader<A> {
     /// If the future is dropped, the write may still take effect, but not after any write from a later term.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         // The leader must apply the command as its followers decode it.
-        let encoded = postcard::to_stdvec(&command).map_err(|error| error.to_string());
+        let encoded = try_encode_value(&command);
         let command = encoded.and_then(|encoded| values::decode_request::<A::Command>(&encoded));
         let command = command
             .map_err(|cause| WriteError::Refused { reason: values::unreadable::<A::Command>(&cause) })?;

@@ -168,7 +168,7 @@ impl Forwarder {
                  again later, or raise memory_budget_bytes"
             ));
         };
-        let mut body = postcard::to_stdvec(&address).unwrap_or_default();
+        let mut body = postcard::to_vec(&address).unwrap_or_default();
         body.extend_from_slice(encoded);
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
         let request = peer_request(Method::POST, format!("{REQUEST_PATH}{query}")).body(body);

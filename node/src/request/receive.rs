@@ -44,7 +44,7 @@ pub(crate) async fn handle_request(
         },
         None => Outcome::NotTaken("the node has stopped".to_owned()),
     };
-    let mut answer = Response::new(postcard::to_stdvec(&outcome).unwrap_or_default().into());
+    let mut answer = Response::new(postcard::to_vec(&outcome).unwrap_or_default().into());
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(POSTCARD));
     answer
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft_adapters::ClientSession;
+use openraft_adapters::codec::try_encode_value;
 use openraft_client::WriteError;
 use openraft_client::shared::attempts::Attempts;
 use openraft_client::shared::values;
@@ -197,7 +198,7 @@ async fn is_replaced(node: &Replica, leader: u64) {
 }
 
 fn encode(leader_request: &impl Serialize) -> Result<Vec<u8>, WriteError> {
-    postcard::to_stdvec(leader_request)
+    try_encode_value(leader_request)
         .map_err(|error| WriteError::Refused { reason: format!("the request cannot be encoded: {error}") })
 }
 

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
 use openraft_adapters::ClientSession;
+use openraft_adapters::codec::try_encode_value;
 use openraft_client::shared::{one_slot, values};
 use openraft_client::{Consistency, Key, Keys, Protocol, ReadError, WriteError};
 use openraft_core::WriteReply;
@@ -100,7 +101,7 @@ fn slot_of_command<A: Protocol>(named: Option<u16>, command: &A::Command) -> Res
 }
 
 fn encode_command<A: Protocol>(command: A::Command) -> Result<Bytes, WriteError> {
-    postcard::to_stdvec(&command)
+    postcard::to_vec(&command)
         .map(Bytes::from)
         .map_err(|error| WriteError::Refused { reason: format!("the command cannot be encoded: {error}") })
 }
@@ -151,7 +152,7 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         let command = values::decode(command)
             .map_err(|cause| WriteError::Refused { reason: values::foreign_command::<A::Command>(&cause) })?;
         let written = write_in::<A>(replica, session, command).await?;
-        postcard::to_stdvec(&written.reply).map_err(|error| WriteError::OutcomeUnknown {
+        try_encode_value(&written.reply).map_err(|error| WriteError::OutcomeUnknown {
             reason: format!("it took effect, but the reply cannot be encoded: {error}"),
         })
     }

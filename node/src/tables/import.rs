@@ -227,7 +227,7 @@ impl Scratch {
         out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
         check_is_new(&self.file)?;
         fs::rename(&unfinished, &self.file)?;
-        Ok(fs::sync_dir(self.file.parent().filter(|dir| *dir != "").unwrap_or(Path::new(".")))?)
+        Ok(fs::sync_dir(self.file.parent().filter(|dir| !dir.is_empty()).unwrap_or(Path::new(".")))?)
     }
 }
 

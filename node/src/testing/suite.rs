@@ -299,12 +299,9 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         ensure(batches.is_some_and(|batches| batches >= synced), "synced batches were lost")?;
         let batches = batches.expect("just checked");
         ensure(seen == reference.states[batches], "the state does not match its records")?;
-        for number in batches..reference.replies.len() {
+        for (number, expected) in reference.replies.iter().enumerate().skip(batches) {
             let replies = trial.ledger.apply(trial.database.typed(), &self.batch(number as u64))?;
-            ensure(
-                format!("{replies:?}") == reference.replies[number],
-                "the same commands produce different replies",
-            )?;
+            ensure(format!("{replies:?}") == *expected, "the same commands produce different replies")?;
         }
         ensure(
             Some(&self.observe(&*trial.database)?) == reference.states.last(),

@@ -246,8 +246,8 @@ async fn an_order_for_another_node_or_another_cluster_is_not_carried_out() {
     for (to, cluster_id, kind, written) in
         [(2_u64, own, 1, 0), (1, ClusterId(own.0 + 1), 1, 0), (1, own, 0, 1)]
     {
-        let address = postcard::to_stdvec(&(to, cluster_id, 5_000_u64)).unwrap();
-        let order = postcard::to_stdvec(&(0_u8, "word")).unwrap();
+        let address = postcard::to_vec(&(to, cluster_id, 5_000_u64)).unwrap();
+        let order = postcard::to_vec(&(0_u8, "word")).unwrap();
         let answer = request(node.address(), "POST", "/node/v1/order", &[address, order].concat()).await;
         let words = String::from_utf8_lossy(&answer.body);
         assert_eq!((answer.status, answer.body[0]), (200, kind), "to {to} of {cluster_id}: {words}");

@@ -97,9 +97,9 @@ async fn a_client_writes_without_its_session_when_the_cluster_at_its_addresses_h
         let answer = if (opens || uri.query().is_some()) && without_sessions.load(Ordering::Relaxed) {
             (StatusCode::CONFLICT, br#"{"code":"no_sessions","message":"an old cluster"}"#.to_vec())
         } else if opens {
-            (StatusCode::OK, postcard::to_stdvec("5").unwrap())
+            (StatusCode::OK, postcard::to_vec("5").unwrap())
         } else {
-            (StatusCode::OK, postcard::to_stdvec(&7_usize).unwrap())
+            (StatusCode::OK, postcard::to_vec(&7_usize).unwrap())
         };
         async move { answer }
     });

@@ -448,8 +448,7 @@ impl<C: RaftTypeConfig> Applier<C> {
                 }
                 EntryPayload::Blank => None,
             };
-            if pending.front().is_some_and(|write| write.log_id.index == index) {
-                let write = pending.pop_front().expect("just seen");
+            if let Some(write) = pending.pop_front_if(|write| write.log_id.index == index) {
                 match result {
                     // This node lost its leadership, and a later leader has committed another entry at this
                     // index.

@@ -21,7 +21,7 @@ const STORES_DOMAIN: &[u8] = b"openraft cluster id, version 2";
 const OF_THE_LIST: u128 = (1 << 48) - 1;
 
 fn hash(domain: &[u8], value: &impl Serialize) -> u128 {
-    let encoded = postcard::to_stdvec(value).expect("serde can write names, nodes and stores");
+    let encoded = postcard::to_vec(value).expect("serde can write names, nodes and stores");
     let hash = Sha256::new().chain_update(domain).chain_update(encoded).finalize();
     let (first, _) = hash.split_first_chunk::<16>().expect("SHA-256 has 32 bytes");
     u128::from_be_bytes(*first)

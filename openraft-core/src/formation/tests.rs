@@ -71,7 +71,7 @@ impl Wires {
     /// A number below `bound`.
     fn draw(&self, bound: u64) -> u64 {
         let step = |x: u64| x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let before = self.chance.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |x| Some(step(x))).unwrap();
+        let before = self.chance.try_update(Ordering::SeqCst, Ordering::SeqCst, |x| Some(step(x))).unwrap();
         (before >> 33) % bound
     }
 

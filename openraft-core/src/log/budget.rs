@@ -88,7 +88,7 @@ impl Budget {
     /// Reserves `bytes` if the limits allow it. If nothing else is in use, any number is allowed. Zero bytes
     /// are always allowed.
     pub(crate) fn try_hold(&self, bytes: u64) -> Result<(), OverBudget> {
-        let before = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
+        let before = self.held.try_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
             (bytes == 0 || held == 0 || held.saturating_add(bytes) <= self.limit)
                 .then(|| held.saturating_add(bytes))
         });

@@ -64,7 +64,7 @@ impl Server {
         let claimed = &self.shared.claimed_quota;
         let used_bytes = self.shared.state().head.used_bytes;
         claimed
-            .fetch_update(Relaxed, Relaxed, |others| {
+            .try_update(Relaxed, Relaxed, |others| {
                 fits(bytes, used_bytes + others, quota).then_some(others + bytes)
             })
             .ok()?;

@@ -3,7 +3,7 @@
 use std::any::type_name;
 use std::marker::PhantomData;
 
-use openraft_adapters::codec::{NOT_SELF_DESCRIBING, decode_value};
+use openraft_adapters::codec::{NOT_SELF_DESCRIBING, decode_value, try_encode_value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -163,8 +163,8 @@ pub(super) fn encode<V: Serialize + DeserializeOwned>(
     table: Table<'_>,
     value: &V,
 ) -> Result<Vec<u8>, Error> {
-    let bytes = postcard::to_stdvec(value)
-        .map_err(|cause| unsuitable(table, "encoded", type_name::<V>(), &cause.to_string()))?;
+    let bytes =
+        try_encode_value(value).map_err(|cause| unsuitable(table, "encoded", type_name::<V>(), &cause))?;
     if tables.verifies_encodings() {
         decode::<V>(table, &bytes)?;
     }

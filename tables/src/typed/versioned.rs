@@ -18,7 +18,7 @@
 use std::any::type_name;
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_adapters::codec::decode_value;
+use openraft_adapters::codec::{decode_error_text, decode_value, try_encode_value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -149,8 +149,8 @@ impl FieldWriter<'_> {
         if since > self.app_version {
             return Ok(());
         }
-        let bytes = postcard::to_stdvec(field)
-            .map_err(|cause| unsuitable(self.table, "encoded", type_name::<T>(), &cause.to_string()))?;
+        let bytes = try_encode_value(field)
+            .map_err(|cause| unsuitable(self.table, "encoded", type_name::<T>(), &cause))?;
         self.encoded.insert(since, bytes);
         Ok(())
     }
@@ -172,7 +172,7 @@ impl FieldWriter<'_> {
 
     fn append_to(self, mut bytes: Vec<u8>) -> Vec<u8> {
         for (version, fields) in self.encoded {
-            bytes = postcard::to_extend(&(version, fields.len()), bytes).expect("a vector takes any integer");
+            postcard::to_extend(&(version, fields.len()), &mut bytes).expect("a vector takes any integer");
             bytes.extend(fields);
         }
         bytes
@@ -184,14 +184,15 @@ pub(super) fn encode<V: Versioned>(table: Table<'_>, value: &V, app_version: u16
     let mut added =
         FieldWriter { table, app_version, seen_versions: BTreeSet::new(), encoded: BTreeMap::new() };
     let first = value.write(&mut added)?;
-    let bytes = postcard::to_stdvec(&first)
-        .map_err(|cause| unsuitable(table, "encoded", type_name::<V::First>(), &cause.to_string()))?;
+    let bytes = try_encode_value(&first)
+        .map_err(|cause| unsuitable(table, "encoded", type_name::<V::First>(), &cause))?;
     Ok(added.append_to(bytes))
 }
 
 pub(super) fn decode<V: Versioned>(table: Table<'_>, bytes: &[u8]) -> Result<V, Error> {
     let undecodable = |cause: &str| unsuitable(table, "decoded", type_name::<V::First>(), cause);
-    let (first, rest) = postcard::take_from_bytes(bytes).map_err(|cause| undecodable(&cause.to_string()))?;
+    let (first, rest) =
+        postcard::take_from_bytes(bytes).map_err(|cause| undecodable(&decode_error_text(cause)))?;
     let mut added = AddedFields::parse(table, rest)
         .ok_or_else(|| undecodable("the bytes after it are not added fields"))?;
     let value = V::read(first, &mut added)?;

@@ -193,7 +193,7 @@ fn the_stored_progress_and_the_step_never_change() {
     const PROGRESS: &str = "openraft: progress of backfills";
     let group = Group::with_blobs(600, 0);
     let step = group.next_step(SCAN).unwrap();
-    assert_eq!(postcard::to_stdvec(&step).unwrap(), b"\x04scan\x01\x00\xff\x7f\x80\x04\x80\x80\x40");
+    assert_eq!(postcard::to_vec(&step).unwrap(), b"\x04scan\x01\x00\xff\x7f\x80\x04\x80\x80\x40");
     let stored = || group.store.view().get(Table::new(PROGRESS), "scan").unwrap().unwrap();
     group.scan(&step);
     assert_eq!(stored(), b"\x01\x05\x00\x00\x01\xfe\x00\x05\x00\x00\x02\x57\x00");

@@ -149,7 +149,7 @@ fn the_stored_forms_of_feeds_deadlines_and_ticks_never_change() {
     replica.emit(&["a"]);
     replica.run(|tables| deadlines.set(tables, "k", Duration::from_nanos(4_001)));
     let tick = replica.next(&mut Ticker::default(), 0, 8).unwrap();
-    assert_eq!(postcard::to_stdvec(&tick).unwrap(), b"\x09\x80\x04\x01\x09deadlines\0\0\0\x01\x02");
+    assert_eq!(postcard::to_vec(&tick).unwrap(), b"\x09\x80\x04\x01\x09deadlines\0\0\0\x01\x02");
     replica.run(|tables| deadlines.expire(tables, &tick, |_, key| panic!("{key} is not due")));
     replica.run(|tables| deadlines.set(tables, "w", Duration::from_micros(7)));
     let view = replica.0.view();

@@ -41,13 +41,14 @@ pub fn list(json: &Path) -> Result<BTreeSet<String>, String> {
 }
 
 fn lines(package: &Crate, all: &[&PublicItem], public: &PublicItem) -> Vec<String> {
-    let item = &package.index[&public.id()];
+    // public-api has its own version of rustdoc-types, so ids are converted by their numbers.
+    let item = &package.index[&Id(public.id().0)];
     let text = public.to_string().replace("#[non_exhaustive] ", "");
-    let parent = public.parent_id().map(|id| &package.index[&id]);
+    let parent = public.parent_id().map(|id| &package.index[&Id(id.0)]);
     let mut lines = match (&item.inner, parent) {
         (ItemEnum::Impl(block), _) => implementation(block, &text).into_iter().collect(),
         (_, Some(Item { id, inner: ItemEnum::Impl(block), .. })) => {
-            let head = all.iter().find(|other| other.id() == *id).expect("a parent is listed").to_string();
+            let head = all.iter().find(|other| other.id().0 == id.0).expect("a parent is listed").to_string();
             member(block, &head, item, &text).into_iter().collect()
         }
         _ => declaration(package, item, &text),

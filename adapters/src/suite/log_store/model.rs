@@ -17,7 +17,7 @@ pub(super) struct ModelEntry<C: RaftTypeConfig> {
 }
 
 pub(super) fn encode<C: RaftTypeConfig>(entry: &Entry<C>) -> Vec<u8> {
-    postcard::to_stdvec(entry).expect("an entry serialises")
+    postcard::to_vec(entry).expect("an entry serialises")
 }
 
 /// The correct result of a read.

@@ -15,6 +15,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use openraft::raft::WriteOption;
 use openraft::storage::RaftLogStorage;
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 use openraft_bench::cell::{Cell, Measured};
@@ -162,7 +163,10 @@ pub(crate) fn measure(cell: &Cell) -> Measured {
                         return 1;
                     }
                     let proposals = (0..batch).map(|_| Proposal::new(payload));
-                    let mut written = raft.client_write_many(proposals).await.expect("the node runs on");
+                    let mut written = raft
+                        .client_write_many(proposals, WriteOption::default())
+                        .await
+                        .expect("the node runs on");
                     while let Some(answer) = written.try_next().await.expect("the node runs on") {
                         answer.expect("the leader leads on");
                     }

@@ -84,10 +84,10 @@ impl DiskApp for Sums {
         });
         match self.mistake {
             Mistake::CommitsAfterError if ran.is_err() => {
-                std::fs::write(&self.file, postcard::to_stdvec(&content)?)?
+                std::fs::write(&self.file, postcard::to_vec(&content)?)?
             }
             Mistake::SwallowsError if ran.is_err() => return Ok(()),
-            Mistake::DataReachesDiskFirst => std::fs::write(&self.file, postcard::to_stdvec(&content)?)?,
+            Mistake::DataReachesDiskFirst => std::fs::write(&self.file, postcard::to_vec(&content)?)?,
             Mistake::CommitsRecordsLater if has_commands => {
                 *self.content.lock() = content.clone();
                 // The suite's reader comes by in between.
@@ -112,7 +112,7 @@ impl DiskApp for Sums {
 
     fn sync(&self) -> Result<(), StateError> {
         if self.mistake != Mistake::NoSync || !self.file.exists() {
-            std::fs::write(&self.file, postcard::to_stdvec(&*self.content.lock())?)?;
+            std::fs::write(&self.file, postcard::to_vec(&*self.content.lock())?)?;
         }
         Ok(())
     }
@@ -137,7 +137,7 @@ impl DiskApp for Sums {
         if view.mistake == Mistake::IncompleteSnapshot {
             sums.pop_last();
         }
-        let written = out.write_all(&postcard::to_stdvec(&sums)?);
+        let written = out.write_all(&postcard::to_vec(&sums)?);
         Ok(if view.mistake == Mistake::IgnoresOutputError { Ok(()) } else { written }?)
     }
 

@@ -92,7 +92,7 @@ fn is_blank(line: &[u8]) -> bool {
 
 /// Splits a line into its escaped key and value: at the first tab, or if there is none, at the first space.
 pub(super) fn split(line: &[u8]) -> Option<(&[u8], &[u8])> {
-    let end = [b'\t', b' '].iter().find_map(|wanted| line.iter().position(|byte| byte == wanted))?;
+    let end = b"\t ".iter().find_map(|wanted| line.iter().position(|byte| byte == wanted))?;
     Some((&line[..end], &line[end + 1..]))
 }
 

@@ -17,6 +17,7 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
+use openraft_adapters::codec::try_encode_value;
 use openraft_adapters::{ClientSession, HistoryCut};
 use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, HISTORY_CUT_HEADER, LEADER_HEADER, POSTCARD};
 use openraft_client::shared::{one_slot, values};
@@ -275,7 +276,7 @@ impl Encoding {
     fn encode(self, value: &impl Serialize) -> Result<Vec<u8>, String> {
         match self {
             Self::Json => serde_json::to_vec(value).map_err(|error| error.to_string()),
-            Self::Postcard => postcard::to_stdvec(value).map_err(|error| error.to_string()),
+            Self::Postcard => try_encode_value(value),
         }
     }
 

@@ -312,7 +312,7 @@ async fn inventory_of(node: &Replica, view: &PlanView, id: u64) -> Option<NodeIn
 pub(super) async fn is_unreachable_for_quorum(node: &Replica, view: &PlanView, suspect: u64) -> bool {
     let Some((store_id, cluster_id)) = view.store_of(suspect).zip(node.cluster_id()) else { return false };
     let question = LeaderRequest::<()>::Hears(Store { node_id: suspect, store_id });
-    let question = postcard::to_stdvec(&question).unwrap_or_default();
+    let question = postcard::to_vec(&question).unwrap_or_default();
 
     let leader = node.raft.replica().node_id;
     let membership = &view.members.membership;

@@ -175,7 +175,7 @@ impl RunningReplica<'_> {
             Some(member) => member.node.addr.as_str(),
             None => self.view.address_of(leader).ok_or(StepError::UnknownLeader)?,
         };
-        let encoded = postcard::to_stdvec(&request).unwrap_or_default();
+        let encoded = postcard::to_vec(&request).unwrap_or_default();
         let address = Address {
             to: leader,
             cluster_id: self.held.group_id.unwrap_or_default(),

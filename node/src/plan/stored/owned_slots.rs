@@ -180,7 +180,7 @@ impl RowChange {
     #[cfg_attr(not(feature = "sled"), allow(dead_code))]
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let (mut change, rest) =
-            postcard::take_from_bytes::<Self>(bytes).map_err(|error| error.to_string())?;
+            postcard::take_from_bytes::<Self>(bytes).map_err(codec::decode_error_text)?;
         if !rest.is_empty() {
             change.copy_step = Some(codec::decode_value(rest)?);
         }

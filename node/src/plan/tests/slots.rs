@@ -375,7 +375,7 @@ fn a_group_neither_serves_nor_hands_over_slots_of_which_only_a_part_has_arrived(
     let (leftovers, emptied) = recovered::sort_out(copies, &mut new);
     let shown =
         [SlotCopy::partial(&leftovers), emptied, new.served].map(|slots| slots.ranges().collect::<Vec<_>>());
-    assert_eq!(shown, [vec![0..=4, 7..=9], [5..=6].into(), [10..=20].into()]);
+    assert_eq!(shown, [&[0..=4, 7..=9], std::slice::from_ref(&(5..=6)), std::slice::from_ref(&(10..=20))]);
     // Once they have arrived whole, the old record no longer counts.
     let later = OwnedSlots { served: (0..=9).into(), ..OwnedSlots::default() };
     assert!(SlotCopy::partial(&SlotCopy::all(&later, leftovers)).is_empty());

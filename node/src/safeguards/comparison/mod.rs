@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use openraft_adapters::codec;
 use openraft_engine::{StateHash, StoreId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -44,7 +45,8 @@ pub(crate) const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 /// # Panics
 /// If `value` cannot be serialized with postcard.
 pub fn hash_of(value: &impl Serialize) -> u64 {
-    let writer = postcard::to_io(value, HashWriter(Sha256::new())).expect("a state can be serialized");
+    let mut writer = HashWriter(Sha256::new());
+    codec::write_value(value, &mut writer).expect("a state can be serialized");
     let digest = writer.0.finalize();
     // The first eight bytes, in big-endian order.
     digest[..8].iter().fold(0, |hash, byte| hash << 8 | u64::from(*byte))

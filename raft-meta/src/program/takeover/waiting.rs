@@ -125,7 +125,7 @@ impl<'a> Waiting<'a> {
     /// Two restores of one snapshot produce different files, so this hashes their logical content. A sole member
     /// only compares with its own earlier start, so it hashes the file, which is faster.
     fn digest(&self) -> Result<String, StateError> {
-        let mut hash = Sha256::new();
+        let mut hash = HashWriter(Sha256::new());
         let mut database = &self.restored.database;
         hash.write_all(&serde_json::to_vec(&self.restored.members)?)?;
         if self.listed.is_empty() {
@@ -135,7 +135,8 @@ impl<'a> Waiting<'a> {
             tracing::info!("reading the restored data, to compare it with that of the other members");
             Import::open(database, database.metadata()?.len())?.write(Vec::new().into(), &mut hash)?;
         }
-        Ok(format!("{:x}", hash.finalize()))
+        let digest = hash.0.finalize();
+        Ok(digest.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
     fn routes(&self) -> Router {
@@ -340,4 +341,18 @@ impl<'a> Waiting<'a> {
 
 fn random_failed(error: getrandom::Error) -> Failure {
     Failure::error(format!("cannot generate random numbers: {error}"))
+}
+
+/// Hashes what is written to it.
+struct HashWriter(Sha256);
+
+impl Write for HashWriter {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
 }

@@ -26,7 +26,7 @@ use super::trace::Event;
 
 /// A hash of the encoded value. It is the same in every run.
 pub(super) fn hash_of(value: &impl Serialize) -> u64 {
-    let bytes = postcard::to_stdvec(value).expect("what is proposed can be encoded");
+    let bytes = postcard::to_vec(value).expect("what is proposed can be encoded");
     bytes
         .iter()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))

@@ -175,13 +175,14 @@ fn segments(data: &Path) -> io::Result<Vec<PathBuf>> {
 /// no longer follow each other.
 fn written_in_segment(content: &[u8]) -> usize {
     let mut before = 0;
-    let follows = |sector: &&[u8]| {
+    let follows = |sector: &&[u8; SECTOR]| {
         let stamp = &sector[SECTOR - 8..];
         let round = u32::from_le_bytes(std::array::from_fn(|i| stamp[i]));
         let step = round.checked_sub(std::mem::replace(&mut before, round));
         stamp != [0; 8] && step.is_some_and(|step| step <= ROUNDS_IN_A_SECTOR)
     };
-    content.chunks_exact(SECTOR).take_while(follows).count() * SECTOR
+    let (sectors, _) = content.as_chunks::<SECTOR>();
+    sectors.iter().take_while(follows).count() * SECTOR
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ impl Pace {
     /// Returns the permit of a finished write. If the cluster reported overload, the permit is dropped. If it
     /// accepted the write immediately, one is added.
     pub(super) fn release(&self, permit: SemaphorePermit<'_>, waited: bool) {
-        let changed = self.limit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |limit| {
+        let changed = self.limit.try_update(Ordering::Relaxed, Ordering::Relaxed, |limit| {
             if waited { (limit > 1).then(|| limit - 1) } else { (limit < self.max_limit).then(|| limit + 1) }
         });
         match (changed, waited) {
