@@ -1,5 +1,6 @@
 //! A group in the store: its state, and the locations of its entries.
 
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -26,6 +27,9 @@ pub(crate) struct Group<C: RaftTypeConfig> {
     /// Why this log accepts no more writes: one was refused, and later ones may depend on it.
     refused: Mutex<Option<StorageError>>,
 }
+
+// Programs of 0.2.0 may pass a `GroupLog` to `catch_unwind`.
+impl<C: RaftTypeConfig> RefUnwindSafe for Group<C> {}
 
 /// The readers' view of a group. It is updated after the state, once a write can be read.
 pub(crate) struct Index<C: RaftTypeConfig> {

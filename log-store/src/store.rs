@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::panic::RefUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
@@ -134,6 +135,9 @@ pub(crate) struct OpenStore<C: RaftTypeConfig> {
     pub(crate) read_only: Option<ReadOnly>,
     has_evidence: bool,
 }
+
+// Programs of 0.2.0 may pass a `LogStore` to `catch_unwind`.
+impl<C: RaftTypeConfig> RefUnwindSafe for OpenStore<C> {}
 
 impl<C: RaftTypeConfig> Drop for OpenStore<C> {
     fn drop(&mut self) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -71,6 +72,9 @@ struct SharedTransfers {
     kept_bytes: AtomicU64,
     state: Mutex<TransfersState>,
 }
+
+// Programs of 0.2.0 may pass `SnapshotTransfers` to `catch_unwind`.
+impl RefUnwindSafe for SharedTransfers {}
 
 #[derive(Debug, Default)]
 struct TransfersState {
