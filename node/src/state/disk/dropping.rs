@@ -55,7 +55,7 @@ pub(super) enum Kept {
         "the state of node {0} differs from another replica's, and could replace it: see `raftctl health --cluster`"
     )]
     OtherDiverged(u64),
-    #[error("{} must respond first, because any member may supply the copy", named("node", .0))]
+    #[error("{} must be running and upgraded first, because any member may supply the copy", named("node", .0))]
     SilentMembers(BTreeSet<u64>),
     #[error("the members of the group are changing")]
     MembersChange,
@@ -256,7 +256,8 @@ impl Checks<'_> {
             }
             let has_quorum = is_quorum(target.membership.voters(), |id| id != me && !missing.contains(&id));
             if has_quorum && let Some(smallest) = states.into_iter().min_by_key(|state| state.used_bytes) {
-                // A snapshot comes from the leader, and a member that is down must not keep this one from catching up.
+                // A member that is down must not keep this one from catching up. The leader sends the snapshot, and another
+                // member supplies a copy only if that transfer breaks.
                 if self.snapshot.is_none() && !silent.is_empty() {
                     return Err(Kept::SilentMembers(silent));
                 }

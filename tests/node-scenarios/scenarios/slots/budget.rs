@@ -355,6 +355,24 @@ async fn a_resize_ends_before_it_adds_a_group_if_the_slots_that_would_move_are_l
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_resize_does_not_take_the_number_of_a_group_that_is_created_while_it_measures() {
+    let cluster = planned(1, 1, |builder| builder).await;
+    load(&cluster).await;
+    sleep(150 * SECOND).await;
+    // Half of the rows fit, but not all, so the resize has to measure them.
+    let disk = cluster.look(1, |node| node.raft_node().resources().disk).unwrap().unwrap();
+    leave_free(&cluster, 1, disk.free_bytes - disk.for_background_bytes + 13 * MIB);
+    cluster.machine(1).disk().slow_down_reads(SECOND / 20);
+    order(&cluster, 2).await.unwrap();
+    sleep(SECOND).await;
+
+    cluster.on(1, async |node| node.groups().lead(2).await.map(drop)).await.unwrap().unwrap();
+    let reason = at_rest(&cluster).await.obstacle.unwrap();
+    assert!(reason.contains("the application created group 2 itself"), "{reason}");
+    assert_eq!(settled(&cluster, |_| true).await.groups.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_full_group_is_split_onto_new_nodes() {
     let cluster = planned(3, 1, |builder| builder).await;
     load(&cluster).await;

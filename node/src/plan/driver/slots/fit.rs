@@ -61,23 +61,31 @@ pub(crate) async fn check_fit(
     }
 }
 
+/// The result of [`check_fit_by_measuring`].
+pub(super) enum Verdict {
+    Fits,
+    /// Finding that out may have taken minutes, so the inventory is out of date.
+    FitsAsMeasured,
+    DoesNotFit(String),
+}
+
 /// Like [`check_fit`], but if space would be short for slots of uneven size, this measures those that the first `groups` would
-/// receive. That can take minutes. Returns the reason if they do not fit.
-pub(super) async fn measured_obstacle(
+/// receive.
+pub(super) async fn check_fit_by_measuring(
     node: &Replica,
     view: &PlanView,
     inventory: &Inventory,
     goal: Goal,
     groups: u16,
-) -> Result<Option<String>, StepError> {
-    let Some(fit) = Fit::of(node, view, inventory, goal).await else { return Ok(None) };
+) -> Result<Verdict, StepError> {
+    let Some(fit) = Fit::of(node, view, inventory, goal).await else { return Ok(Verdict::Fits) };
     let mut by_target = bytes_by_target(view, inventory, goal);
     if let Err(reason) = fit.check(&by_target) {
-        return Ok(Some(reason));
+        return Ok(Verdict::DoesNotFit(reason));
     }
     // A split has measured its slots already, and release 0.4.0 cannot.
     if goal.split_group().is_some() || !view.copies_early() || fit.has_space_for_all_rows(&by_target) {
-        return Ok(None);
+        return Ok(Verdict::Fits);
     }
 
     by_target.clear();
@@ -88,7 +96,10 @@ pub(super) async fn measured_obstacle(
         *by_target.entry(next.to).or_default() += bytes;
         layout = layout.with_owner(&next);
     }
-    Ok(fit.check(&by_target).err())
+    match fit.check(&by_target) {
+        Ok(()) => Ok(Verdict::FitsAsMeasured),
+        Err(reason) => Ok(Verdict::DoesNotFit(reason)),
+    }
 }
 
 /// What the nodes have, and where the new groups of a goal would go.

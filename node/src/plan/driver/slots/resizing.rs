@@ -16,6 +16,7 @@ use openraft_engine::{ClusterId, Timestamp};
 
 use super::deletion::{self, Progress};
 use super::error::{GiveUp, Retry, StepError, Wait};
+use super::fit::Verdict;
 use super::hold::{HoldState, HoldWatch};
 use super::mover::{Mover, Stalled};
 use super::schedule::{Schedule, Task};
@@ -329,15 +330,29 @@ impl<'a> Resizer<'a> {
         if let Some(reason) = requests::obstacle(node, view, source).await? {
             return Ok(Some(reason));
         }
-        let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
-        let silent = inventory.unavailable();
-        if !silent.is_empty() && may_have_own_groups(node) {
-            return Err(Wait::SilentNodesMayHaveGroups { nodes: silent }.into());
-        }
+        let inventory = self.inventory_of_own_groups().await?;
         if let Err(reason) = check_numbers(view, &inventory, goal.groups()) {
             return Ok(Some(reason));
         }
-        fit::measured_obstacle(node, view, &inventory, goal, groups).await
+        match fit::check_fit_by_measuring(node, view, &inventory, goal, groups).await? {
+            Verdict::Fits => Ok(None),
+            Verdict::FitsAsMeasured => {
+                // The application may have created a group meanwhile.
+                let inventory = self.inventory_of_own_groups().await?;
+                Ok(check_numbers(view, &inventory, goal.groups()).err())
+            }
+            Verdict::DoesNotFit(reason) => Ok(Some(reason)),
+        }
+    }
+
+    /// An inventory that misses none of the groups that the application has created itself.
+    async fn inventory_of_own_groups(&self) -> Result<Inventory, StepError> {
+        let inventory = inventory::take(self.node, None, INVENTORY_TIMEOUT).await;
+        let silent = inventory.unavailable();
+        if !silent.is_empty() && may_have_own_groups(self.node) {
+            return Err(Wait::SilentNodesMayHaveGroups { nodes: silent }.into());
+        }
+        Ok(inventory)
     }
 
     /// Takes the next step of removing the last group, which has no slots. One round closes it, and a later one removes it
