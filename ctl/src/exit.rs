@@ -2,7 +2,7 @@
 //! it is only a broken pipe on standard output.
 
 use std::fmt;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -50,8 +50,7 @@ impl Failure {
             } else {
                 self.text(program, io::stderr().is_terminal())
             };
-            // The terminal may be gone.
-            let _ = io::stderr().write_all(text.as_bytes());
+            openraft_logs::write_last_words(&text);
         }
         if matches!(self, Self::Interrupted(_)) {
             // A shell only aborts a script if the command was terminated by the signal. If raising it fails,

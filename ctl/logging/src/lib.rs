@@ -1,15 +1,20 @@
 //! Logging for the programs in this workspace. Logs go to standard error, filtered by `RUST_LOG`, and are
 //! coloured on a terminal unless `NO_COLOR` is set.
 //!
+//! Logging does not block. A thread writes the lines, and up to 1 MiB of them wait if the reader stalls. Further lines are
+//! dropped, errors last, and a warning gives their number once the reader is back.
+//!
 //! `RUST_LOG` accepts levels and targets, such as `warn,openraft_core=debug`, but not spans or fields. Those
 //! need the `env-filter` feature of `tracing-subscriber`, whose regular expressions would make a first build
 //! a tenth longer.
 
 mod names;
+mod output;
+mod queue;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::sync::{PoisonError, RwLock};
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -18,6 +23,8 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
 pub use self::names::{Names, printable};
+use self::output::Output;
+pub use self::output::{dropped_lines, flush, write_last_words};
 
 const VARIABLE: &str = "RUST_LOG";
 
@@ -29,30 +36,31 @@ pub fn set_names(names: BTreeMap<u64, String>) {
     *NAMES.write().unwrap_or_else(PoisonError::into_inner) = Names::new(names);
 }
 
-/// A writer that adds the member names. It relies on the formatter writing each event in one piece.
-struct WithNames<W>(W);
-
-impl<W: Write> Write for WithNames<W> {
-    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let names = NAMES.read().unwrap_or_else(PoisonError::into_inner);
-        let named = (!names.is_empty()).then(|| names.annotate(&String::from_utf8_lossy(event)));
-        // The log's reader may be slow, and must not block `set_names`.
-        drop(names);
-        self.0.write_all(named.as_ref().map_or(event, String::as_bytes)).map(|()| event.len())
+fn with_names(event: &[u8]) -> Vec<u8> {
+    let names = NAMES.read().unwrap_or_else(PoisonError::into_inner);
+    if names.is_empty() {
+        return event.to_vec();
     }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
+    names.annotate(&String::from_utf8_lossy(event)).into_bytes()
 }
 
 /// Starts logging to standard error, with the filter in `RUST_LOG`. If that is unset or invalid, the filter
 /// is `otherwise`.
 ///
+/// Call this on the main thread, so that the last lines are [flushed](flush) when the process ends.
+///
 /// # Panics
 /// Panics if logging has already been started, or if `otherwise` is invalid.
 pub fn start(otherwise: &str) {
     start_as(Format::Text, otherwise);
+}
+
+/// Like [`start`], but logging waits for the reader and never drops a line. This suits tools, but not servers.
+///
+/// # Panics
+/// Like [`start`].
+pub fn start_blocking(otherwise: &str) {
+    subscribe(Format::Text, otherwise);
 }
 
 /// The format of log lines.
@@ -88,16 +96,19 @@ impl Levels {
 /// # Panics
 /// Like [`start`].
 pub fn start_as(format: Format, otherwise: &str) -> Levels {
+    let levels = subscribe(format, otherwise);
+    output::start_writer();
+    levels
+}
+
+fn subscribe(format: Format, otherwise: &str) -> Levels {
     let at_start = initial_targets(otherwise);
     let colourless = declines_colours(std::env::var_os("NO_COLOR").as_deref());
     let (chosen, filter) = reload::Layer::new(at_start.clone());
     let subscriber = tracing_subscriber::registry().with(chosen);
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let lines = tracing_subscriber::fmt::layer().with_writer(Output(format));
     match format {
-        Format::Text => {
-            let lines = lines.with_writer(|| WithNames(io::stderr()));
-            subscriber.with(lines.with_ansi(std::io::stderr().is_terminal() && !colourless)).init()
-        }
+        Format::Text => subscriber.with(lines.with_ansi(io::stderr().is_terminal() && !colourless)).init(),
         Format::Json => subscriber.with(lines.json().flatten_event(true).with_span_list(false)).init(),
     }
     Levels { filter, at_start }
@@ -161,16 +172,16 @@ fn targets(words: &str) -> Result<Targets, String> {
 mod tests {
     use tracing_subscriber::filter::LevelFilter;
 
-    use super::{WithNames, Write, declines_colours, set_names, targets};
+    use super::{declines_colours, set_names, targets, with_names};
 
     #[test]
     fn the_log_shows_the_names_that_were_set_last() {
-        let mut log = WithNames(Vec::new());
+        let mut log = Vec::new();
         for names in [vec![], vec![(1, "a".to_owned())], vec![(2, "b".to_owned())]] {
             set_names(names.into_iter().collect());
-            log.write_all(b"id=1 leader=2;").unwrap();
+            log.extend(with_names(b"id=1 leader=2;"));
         }
-        assert_eq!(log.0, b"id=1 leader=2;id=1 (a) leader=2;id=1 leader=2 (b);");
+        assert_eq!(log, b"id=1 leader=2;id=1 (a) leader=2;id=1 leader=2 (b);");
     }
 
     #[test]

@@ -60,7 +60,7 @@ enum RaftctlCommand {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    openraft_logs::start("warn");
+    openraft_logs::start_blocking("warn");
     let command = RAFTCTL.prepare(Cli::command());
     let matches = match with_ids(&command, std::env::args_os().collect()).await {
         Ok(arguments) => command.get_matches_from(arguments),

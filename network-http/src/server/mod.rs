@@ -58,6 +58,7 @@ use application::Routes;
 pub use cores::RaftSlot;
 pub use joining::{HeldSocket, JoinedAnswers, OpenRequests};
 pub use listeners::Listeners;
+pub use refusal_log::RepeatedWarnings;
 use typed::TypedService;
 pub use visitor::Visitor;
 

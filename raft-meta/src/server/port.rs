@@ -198,11 +198,18 @@ async fn serve_connection(
     match env.timeout(SILENT_FOR, tls.accept(Box::new(socket))).await {
         Ok(Ok((stream, common_name))) => serve_http(&server, stream, common_name, routes).await,
         Ok(Err(Some(reason))) => {
-            tracing::warn!(?client, reason, "TLS handshake with a client failed");
+            if let Some(suppressed) = server.shared.connection_warnings.admit(&host_of(client), &reason) {
+                tracing::warn!(?client, reason, suppressed, "TLS handshake with a client failed");
+            }
         }
         // A probe that only opens a connection is not worth a warning.
         _ => {}
     }
+}
+
+/// Identifies a client across its connections. All clients of a Unix socket count as one.
+fn host_of(client: Option<SocketAddr>) -> String {
+    client.map(|address| address.ip().to_string()).unwrap_or_default()
 }
 
 /// Erases the stream's type, so that hyper's server is compiled only once.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use openraft_node::adapters::Durations;
 use openraft_node::api::Effect;
+use openraft_node::network_http::RepeatedWarnings;
 use openraft_node::{Config, Env, Node, NodeBuilder, NodeTypes, OfApp, Opening, WriteError};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
@@ -75,6 +76,8 @@ pub struct Shared {
     pub(super) writing_permits: Semaphore,
     pub(super) permits: ReadPermits,
     pub(super) calls: Calls,
+    /// Limits the warnings about clients' connections.
+    pub(super) connection_warnings: RepeatedWarnings,
     pub(super) failed_proposals: AtomicU64,
     pub(super) flush_times: OnceLock<Arc<Durations>>,
     /// The names of current and former members, by id.
@@ -175,6 +178,7 @@ impl Shared {
             answer_bytes,
             permits: ReadPermits::new(answer_bytes),
             calls: Calls::new(),
+            connection_warnings: RepeatedWarnings::default(),
             failed_proposals: AtomicU64::new(0),
             flush_times: OnceLock::new(),
             names: watch::Sender::default(),

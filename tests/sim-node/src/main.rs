@@ -112,7 +112,7 @@ fn main() -> ExitCode {
 fn run_random(arguments: &Arguments) -> bool {
     let fallbacks = arguments.coverage.then(Fallbacks::record);
     if fallbacks.is_none() {
-        openraft_logs::start("off");
+        openraft_logs::start_blocking("off");
     }
     let mode = arguments.mode();
     let run_seed = |seed| arguments.run_seed(seed, |options| mode.run(options));

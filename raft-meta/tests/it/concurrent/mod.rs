@@ -53,7 +53,7 @@ async fn simulated(seed: u64) -> History {
 #[ignore = "a long simulation: `.ci/run simulated` runs it"]
 fn simulated_clients_see_one_order_of_revisions() {
     if std::env::var_os("RUST_LOG").is_some() {
-        openraft_logs::start("off");
+        openraft_logs::start_blocking("off");
     }
     for seed in seeds(0..3) {
         let verdict = judge::judge(&simulate(simulated(seed)), LEAST_SIMULATED);

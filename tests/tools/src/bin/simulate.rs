@@ -46,7 +46,7 @@ const DEMANDING_STEPS: u64 = 2_000_000;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    openraft_logs::start("off");
+    openraft_logs::start_blocking("off");
     let only = arguments.only.as_deref().map(|words| from_ranges(words).map(Chosen::Only));
     let faults = match only.unwrap_or(Ok(Chosen::All)) {
         Ok(faults) => faults,

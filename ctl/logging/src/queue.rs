@@ -1,0 +1,213 @@
+//! A bounded queue between the threads that log and the one that writes, so that a stalled reader blocks nobody.
+
+use std::collections::VecDeque;
+use std::io::Write;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How many bytes may wait. That is several thousand lines.
+const MAX_BYTES: usize = 1 << 20;
+/// Errors may exceed that by this much, so that a flood of other lines cannot hide why a process ends.
+const RESERVED_FOR_ERRORS_BYTES: usize = 256 << 10;
+
+/// Decides which lines are dropped first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Importance {
+    Ordinary,
+    Error,
+}
+
+pub(crate) struct Queue {
+    state: Mutex<State>,
+    line_queued: Condvar,
+    line_written: Condvar,
+}
+
+struct State {
+    lines: VecDeque<Vec<u8>>,
+    /// The size of `lines`, plus that of the line that is being written.
+    bytes: usize,
+    queued_count: u64,
+    written_count: u64,
+    dropped_count: u64,
+    /// The value of `dropped_count` when drops were last reported.
+    reported_count: u64,
+    /// Whether a flush has timed out, and no line has been written since.
+    is_stalled: bool,
+}
+
+impl Queue {
+    pub(crate) const fn new() -> Self {
+        let state = State {
+            lines: VecDeque::new(),
+            bytes: 0,
+            queued_count: 0,
+            written_count: 0,
+            dropped_count: 0,
+            reported_count: 0,
+            is_stalled: false,
+        };
+        Self { state: Mutex::new(state), line_queued: Condvar::new(), line_written: Condvar::new() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queues `line`, or counts it as dropped if the queue is full. This never waits for the writer.
+    pub(crate) fn push(&self, line: Vec<u8>, importance: Importance) {
+        let max_bytes = match importance {
+            Importance::Ordinary => MAX_BYTES,
+            Importance::Error => MAX_BYTES + RESERVED_FOR_ERRORS_BYTES,
+        };
+        let mut state = self.lock();
+        // An empty queue takes a line of any length, which could otherwise never be logged.
+        if state.bytes > 0 && state.bytes + line.len() > max_bytes {
+            state.dropped_count += 1;
+            return;
+        }
+        state.bytes += line.len();
+        state.queued_count += 1;
+        state.lines.push_back(line);
+        drop(state);
+        self.line_queued.notify_one();
+    }
+
+    pub(crate) fn dropped_count(&self) -> u64 {
+        self.lock().dropped_count
+    }
+
+    /// Waits for a line and writes it to `out`. Once there is space for a report of dropped lines, this calls
+    /// `report` with their number.
+    pub(crate) fn write_next(&self, out: &mut dyn Write, report: &dyn Fn(u64)) {
+        let line = self.next_line();
+        // If the reader is gone, there is nowhere to say so.
+        let _ = out.write_all(&line);
+
+        // The report is queued before this line counts as written, so that a flush waits for it too.
+        let unreported_count = self.release(line.len());
+        if unreported_count > 0 {
+            report(unreported_count);
+        }
+        let mut state = self.lock();
+        state.written_count += 1;
+        state.is_stalled = false;
+        drop(state);
+        self.line_written.notify_all();
+    }
+
+    fn next_line(&self) -> Vec<u8> {
+        let mut state = self.lock();
+        loop {
+            if let Some(line) = state.lines.pop_front() {
+                return line;
+            }
+            state = self.line_queued.wait(state).unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+
+    /// Frees the space of a written line. Returns how many dropped lines should be reported now.
+    fn release(&self, bytes: usize) -> u64 {
+        let mut state = self.lock();
+        state.bytes -= bytes;
+        // Waiting for half of the space keeps a reader that is always too slow from getting mostly reports.
+        if state.bytes > MAX_BYTES / 2 {
+            return 0;
+        }
+        let unreported_count = state.dropped_count - state.reported_count;
+        state.reported_count = state.dropped_count;
+        unreported_count
+    }
+
+    /// Waits until the lines that are queued now have been written, and any report of drops among them. Returns
+    /// `false` if no line is written for `patience`, and from then on immediately, until another is written.
+    pub(crate) fn flush(&self, patience: Duration) -> bool {
+        let has_unreported_drops = {
+            let state = self.lock();
+            state.dropped_count > state.reported_count
+        };
+        if has_unreported_drops && !self.wait_for_queued_lines(patience) {
+            return false;
+        }
+        self.wait_for_queued_lines(patience)
+    }
+
+    fn wait_for_queued_lines(&self, patience: Duration) -> bool {
+        let mut state = self.lock();
+        let target_count = state.queued_count;
+        while state.written_count < target_count && !state.is_stalled {
+            let written_before = state.written_count;
+            let waited = self
+                .line_written
+                .wait_timeout_while(state, patience, |state| state.written_count == written_before);
+            let (woken, outcome) = waited.unwrap_or_else(PoisonError::into_inner);
+            state = woken;
+            if outcome.timed_out() {
+                state.is_stalled = true;
+            }
+        }
+        state.written_count >= target_count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LINE_BYTES: usize = 1 << 10;
+    const FITTING_LINES: usize = MAX_BYTES / LINE_BYTES;
+    const FOREVER: Duration = Duration::from_secs(3_600);
+
+    fn overfilled(extra_lines: usize) -> Queue {
+        let queue = Queue::new();
+        for _ in 0..FITTING_LINES + extra_lines {
+            queue.push(vec![b'.'; LINE_BYTES], Importance::Ordinary);
+        }
+        queue
+    }
+
+    /// Writes `count` lines, and returns what was written without the filler.
+    fn write_lines(queue: &Queue, count: usize) -> String {
+        let mut out = Vec::new();
+        let report = |dropped| queue.push(format!("dropped {dropped};").into_bytes(), Importance::Ordinary);
+        for _ in 0..count {
+            queue.write_next(&mut out, &report);
+        }
+        String::from_utf8(out).unwrap().replace('.', "")
+    }
+
+    #[test]
+    fn a_full_queue_drops_ordinary_lines_but_keeps_errors_and_reports_the_drops_once() {
+        let queue = overfilled(7);
+        queue.push(b"fatal;".to_vec(), Importance::Error);
+        assert_eq!(queue.dropped_count(), 7);
+        assert_eq!(write_lines(&queue, FITTING_LINES + 2), "fatal;dropped 7;");
+        assert!(queue.flush(Duration::ZERO), "nothing else is queued");
+    }
+
+    #[test]
+    fn a_line_that_is_larger_than_the_queue_is_written_if_nothing_waits() {
+        let queue = Queue::new();
+        queue.push(vec![b'x'; 2 * MAX_BYTES], Importance::Ordinary);
+        assert_eq!(write_lines(&queue, 1).len(), 2 * MAX_BYTES);
+    }
+
+    #[test]
+    fn a_flush_waits_for_the_queued_lines_and_the_report() {
+        let queue = overfilled(1);
+        std::thread::scope(|scope| {
+            scope.spawn(|| write_lines(&queue, FITTING_LINES + 1));
+            assert!(queue.flush(FOREVER));
+        });
+    }
+
+    #[test]
+    fn only_the_first_flush_waits_for_a_stalled_reader() {
+        let queue = Queue::new();
+        queue.push(b"last;".to_vec(), Importance::Error);
+        assert!(!queue.flush(Duration::ZERO));
+        assert!(!queue.flush(FOREVER));
+        assert_eq!(write_lines(&queue, 1), "last;");
+        assert!(queue.flush(FOREVER));
+    }
+}
