@@ -87,7 +87,9 @@ pub use client::{Dialer, Dns, HttpNetwork, PeerAddress, Resolver, Troubles, inne
 pub use options::{HttpOptions, ServerLimits};
 pub use role::Role;
 #[doc(hidden)]
-pub use server::{HeldSocket, JoinedAnswers, OpenRequests, RepeatedWarnings};
+pub use server::{
+    AnnouncedLimits, HeldSocket, JoinedAnswers, OpenRequests, RepeatedWarnings, RewritingStream,
+};
 pub use server::{Listeners, RaftSlot, ServerParts, Visitor, serve, serve_on, serve_with_tls};
 #[doc(hidden)]
 pub use small_file::read_small_file;

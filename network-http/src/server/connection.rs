@@ -20,6 +20,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::answer::{Answered, HandlerError};
 use super::application::Application;
+use super::authority::{AnnouncedLimits, RewritingStream};
 use super::joining::JoinedAnswers;
 use super::limiter::ConnectionTicket;
 use super::origin::Origin;
@@ -41,6 +42,9 @@ const RESET_STREAMS_FACTOR: usize = 8;
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBES: u32 = 3;
+
+const HTTP2_LIMITS: AnnouncedLimits =
+    AnnouncedLimits { head_bytes: 16 << 10, frame_bytes: HTTP2_FRAME_BYTES };
 
 /// Answers the requests of one connection.
 type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Answered> + Send>;
@@ -90,6 +94,7 @@ pub(super) async fn run(
         Some(server) => routing::handle(request, &server, &*app, &request_origin),
         None => future::ready(Err(HandlerError::of("the server has stopped"))).boxed(),
     };
+    let stream = RewritingStream::new(stream, HTTP2_LIMITS);
     serve(stream, Box::new(handler), builder, first_request_within, phase, origin).await;
 }
 
@@ -112,7 +117,7 @@ fn prepare(socket: &Socket) -> std::io::Result<()> {
 }
 
 async fn serve(
-    stream: Connection,
+    stream: RewritingStream<Connection>,
     handler: Handler,
     builder: auto::Builder<RequestTasks>,
     first_request_within: Duration,
@@ -227,7 +232,8 @@ fn builder(limits: &ServerLimits, max_streams: u32) -> auto::Builder<RequestTask
         .keep_alive_timeout(limits.keep_alive_timeout)
         .initial_stream_window_size(limits.stream_window)
         .initial_connection_window_size(limits.connection_window)
-        .max_frame_size(HTTP2_FRAME_BYTES)
+        .max_header_list_size(HTTP2_LIMITS.head_bytes)
+        .max_frame_size(HTTP2_LIMITS.frame_bytes)
         .max_pending_accept_reset_streams(RESET_STREAMS_FACTOR.saturating_mul(max_streams as usize))
         .max_concurrent_streams(max_streams);
     builder

@@ -7,7 +7,8 @@
 //!   connections share.
 //! - `limiter`: how many connections there may be, and how many of them are reserved for peers.
 //! - `connection`: one connection. `origin`: what its requests know about it. `visitor`: who is at its other
-//!   end. `joining`: how its responses share a write.
+//!   end. `joining`: how its responses share a write. `authority`: how gRPC clients with a list of addresses
+//!   are served.
 //! - `routing`: where each request goes. `answer`: the types of the answers. `application`: the application's
 //!   routes.
 //! - `refusal`: the answer to a request that is not served. `refusal_log`: what is logged of it.
@@ -20,6 +21,7 @@
 mod accept;
 mod answer;
 mod application;
+mod authority;
 mod connection;
 mod cores;
 mod guard;
@@ -55,6 +57,7 @@ use crate::options::ServerLimits;
 use crate::tls::Tls;
 use accept::Server;
 use application::Routes;
+pub use authority::{AnnouncedLimits, RewritingStream};
 pub use cores::RaftSlot;
 pub use joining::{HeldSocket, JoinedAnswers, OpenRequests};
 pub use listeners::Listeners;

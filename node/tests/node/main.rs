@@ -20,6 +20,8 @@ mod crowded;
 mod group_troubles;
 #[cfg(feature = "sled")]
 mod groups;
+#[cfg(feature = "sled")]
+mod grpc_clients;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod handles;
 #[cfg(all(feature = "sled", feature = "routes"))]

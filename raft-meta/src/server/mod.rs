@@ -15,12 +15,11 @@
 //! - `version`: the etcd release that a member reports.
 //! - `quota`: which writes fit. `space`: deletions on a full disk. `memory`: the shares of the memory limit.
 //! - `methods`: the table of all calls. `answers`: their responses. `grpc`, `gateway`: the two protocols.
-//!   `probes`: health checks. `metrics`, `calls`: metrics. `port`, `tls`, `authority`: connections.
+//!   `probes`: health checks. `metrics`, `calls`: metrics. `port`, `tls`: connections.
 //!   `filler`: how an error in the middle of a gRPC message reaches its client.
 
 mod answers;
 mod auth;
-mod authority;
 mod bundles;
 mod calls;
 mod deadlines;

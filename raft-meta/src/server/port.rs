@@ -14,7 +14,7 @@ use openraft_node::axum::http::StatusCode;
 use openraft_node::axum::http::header::CONTENT_TYPE;
 use openraft_node::axum::response::{IntoResponse, Response};
 use openraft_node::axum::routing::post;
-use openraft_node::network_http::JoinedAnswers;
+use openraft_node::network_http::{AnnouncedLimits, JoinedAnswers, RewritingStream};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, UnixListener};
@@ -23,7 +23,6 @@ use tokio::task::JoinSet;
 use tonic::Code;
 use tower_service::Service;
 
-use super::authority::{HEAD_BYTES, RewritingStream};
 use super::{ClientTls, Credentials, METHODS, Server, gateway, grpc, probes};
 use crate::api::Error;
 
@@ -37,6 +36,7 @@ const PINGED_AFTER: Duration = Duration::from_secs(60);
 const PROBED_EVERY: Duration = Duration::from_secs(15);
 /// The first byte of a connection with TLS.
 const HANDSHAKE: u8 = 0x16;
+const HTTP2_LIMITS: AnnouncedLimits = AnnouncedLimits { head_bytes: 256 << 10, frame_bytes: 16 << 10 };
 const MAX_STREAMS_PER_CONNECTION: u32 = 16_384;
 /// How long calls in flight may take to finish when the member shuts down.
 const FINISHED_WITHIN: Duration = Duration::from_secs(3);
@@ -223,7 +223,7 @@ async fn serve_http(
     common_name: Option<Arc<str>>,
     routes: Router,
 ) {
-    let mut answers = JoinedAnswers::new(RewritingStream::new(connection));
+    let mut answers = JoinedAnswers::new(RewritingStream::new(connection, HTTP2_LIMITS));
     let requests = answers.requests();
     let service = service_fn(move |mut request: Request<Incoming>| {
         if common_name.is_some() {
@@ -237,7 +237,8 @@ async fn serve_http(
         .timer(TokioTimer::new())
         .keep_alive_interval(PINGED_AFTER)
         .keep_alive_timeout(PINGED_AFTER)
-        .max_header_list_size(HEAD_BYTES as u32)
+        .max_header_list_size(HTTP2_LIMITS.head_bytes)
+        .max_frame_size(HTTP2_LIMITS.frame_bytes)
         .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
         // When its deadline passes, a client may reset all its calls at the same time.
         .max_pending_accept_reset_streams(MAX_STREAMS_PER_CONNECTION as usize)

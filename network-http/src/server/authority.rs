@@ -10,17 +10,24 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, BytesMut};
+use http::uri::Authority;
 use loona_hpack::Decoder;
 use loona_hpack::encoder::encode_integer;
-use openraft_node::axum::http::uri::Authority;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The maximum size of a request's headers.
-pub(super) const HEAD_BYTES: usize = 256 << 10;
+/// The limits that the server announces to its HTTP/2 clients.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct AnnouncedLimits {
+    /// The maximum size of a request's headers.
+    pub head_bytes: u32,
+    /// The maximum size of a frame.
+    pub frame_bytes: u32,
+}
 
-/// Up to this size, oversized headers only fail their own call. Beyond it, the client is treated as hostile, as
-/// h2 does.
-const MAX_HELD_BYTES: usize = 4 * HEAD_BYTES;
+/// Up to this multiple of their limit, oversized headers only fail their own call. Beyond it, the client is treated as
+/// hostile, as h2 does.
+const HELD_HEAD_FACTOR: usize = 4;
 /// HTTP/2 counts this for each field, besides its name and value.
 const BYTES_PER_FIELD: usize = 32;
 /// The byte that encodes `accept-encoding: gzip, deflate`, and the size that HTTP/2 counts for that field.
@@ -29,8 +36,9 @@ const FILLER: (u8, usize) = (0x90, 60);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// A frame begins with its length in three bytes, its kind, its flags, and its stream in four bytes.
 const FRAME_HEAD_BYTES: usize = 9;
-/// The server announces these two, which are the defaults of HTTP/2.
+/// The size of rewritten frames, which every server accepts.
 const FRAME_BYTES: usize = 16 << 10;
+/// The size of HPACK's table, which is the default of HTTP/2.
 const TABLE_BYTES: usize = 4 << 10;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
@@ -49,6 +57,7 @@ enum Mode {
 
 /// Transforms the client's bytes into those that the server reads. It does no I/O.
 struct Rewriter {
+    limits: AnnouncedLimits,
     mode: Mode,
     input: BytesMut,
     /// How many bytes of `input` are frames of an incomplete header block. `block` holds their payload.
@@ -58,10 +67,17 @@ struct Rewriter {
 }
 
 impl Rewriter {
-    fn new() -> Self {
+    fn new(limits: AnnouncedLimits) -> Self {
         let mut decoder = Decoder::new();
         decoder.set_max_allowed_table_size(TABLE_BYTES);
-        Self { mode: Mode::BeforePreface, input: BytesMut::new(), held: 0, block: Vec::new(), decoder }
+        Self {
+            limits,
+            mode: Mode::BeforePreface,
+            input: BytesMut::new(),
+            held: 0,
+            block: Vec::new(),
+            decoder,
+        }
     }
 
     fn push(&mut self, bytes: &[u8]) {
@@ -98,7 +114,8 @@ impl Rewriter {
             self.input[self.held..].split_first_chunk::<FRAME_HEAD_BYTES>()
         {
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
-            if length > FRAME_BYTES || self.held > MAX_HELD_BYTES {
+            let max_held_bytes = HELD_HEAD_FACTOR * self.limits.head_bytes as usize;
+            if length > self.limits.frame_bytes as usize || self.held > max_held_bytes {
                 return None;
             }
             let Some(payload) = rest.get(..length) else { break };
@@ -117,6 +134,7 @@ impl Rewriter {
     }
 
     fn finish_head(&mut self) -> Option<BytesMut> {
+        let head_bytes = self.limits.head_bytes as usize;
         let mut rewritten = Vec::new();
         let mut is_changed = false;
         let mut counted = 0;
@@ -127,7 +145,7 @@ impl Rewriter {
             is_changed |= is_wrong;
             counted += name.len() + value.len() + BYTES_PER_FIELD;
             // Bound the output, because each input byte can expand to a long field.
-            if counted < HEAD_BYTES {
+            if counted < head_bytes {
                 rewritten.push(0);
                 for text in [&name[..], value] {
                     rewritten.extend(encode_integer(text.len(), 7));
@@ -141,10 +159,10 @@ impl Rewriter {
         if decoded.is_err() || self.mode == Mode::BeforeFirstHead && !is_changed {
             return None;
         }
-        if counted >= HEAD_BYTES {
+        if counted >= head_bytes {
             // Send a short block that the server counts as too large, so that it answers this call with 431.
             rewritten.truncate(pseudo_bytes);
-            rewritten.resize(pseudo_bytes + HEAD_BYTES.div_ceil(FILLER.1), FILLER.0);
+            rewritten.resize(pseudo_bytes + head_bytes.div_ceil(FILLER.1), FILLER.0);
         }
         self.mode = Mode::Rewriting;
         let old = self.input.split_to(std::mem::take(&mut self.held));
@@ -171,16 +189,19 @@ fn fragment_of(mut payload: &[u8], flags: u8) -> Option<&[u8]> {
     payload.get(if flags & PRIORITY == 0 { 0 } else { 5 }..payload.len().checked_sub(padding)?)
 }
 
-/// A connection whose input goes through a [`Rewriter`], for as long as that is needed.
-pub(super) struct RewritingStream<S> {
+/// A connection whose invalid authorities are rewritten.
+#[doc(hidden)]
+pub struct RewritingStream<S> {
     stream: S,
+    /// `None` once it is known that the client needs no rewriting.
     rewriter: Option<Rewriter>,
     unread: BytesMut,
 }
 
 impl<S> RewritingStream<S> {
-    pub(super) fn new(stream: S) -> Self {
-        Self { stream, rewriter: Some(Rewriter::new()), unread: BytesMut::new() }
+    /// Wraps a connection that has not been read yet.
+    pub fn new(stream: S, limits: AnnouncedLimits) -> Self {
+        Self { stream, rewriter: Some(Rewriter::new(limits)), unread: BytesMut::new() }
     }
 }
 
@@ -247,6 +268,10 @@ mod tests {
 
     use super::*;
 
+    const HEAD_BYTES: usize = 256 << 10;
+    const LIMITS: AnnouncedLimits =
+        AnnouncedLimits { head_bytes: HEAD_BYTES as u32, frame_bytes: FRAME_BYTES as u32 };
+
     fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
@@ -270,9 +295,9 @@ mod tests {
         .concat()
     }
 
-    /// Gives `input` to a mender in pieces of any length.
-    fn mended(mut input: &[u8], random: &mut SmallRng) -> io::Result<Vec<u8>> {
-        let (mut rewriter, mut out) = (Rewriter::new(), Vec::new());
+    /// Gives `input` to a rewriter in pieces of any length.
+    fn rewritten(mut input: &[u8], random: &mut SmallRng) -> io::Result<Vec<u8>> {
+        let (mut rewriter, mut out) = (Rewriter::new(LIMITS), Vec::new());
         while let Some(piece) =
             input.split_off(..input.len().min(random.random_range(1..40))).filter(|it| !it.is_empty())
         {
@@ -287,14 +312,14 @@ mod tests {
     #[test]
     fn only_a_connection_with_a_wrong_authority_is_changed_and_keeps_all_else() {
         let random = &mut SmallRng::seed_from_u64(1);
-        for sound in [calls(b"host:1", b"t"), b"POST /v3/kv/put HTTP/1.1\r\n".to_vec()] {
-            assert_eq!(mended(&sound, random).unwrap(), sound);
+        for valid in [calls(b"host:1", b"t"), b"POST /v3/kv/put HTTP/1.1\r\n".to_vec()] {
+            assert_eq!(rewritten(&valid, random).unwrap(), valid);
         }
         let head = b"\0\x0a:authority\x09localhost\0\x05token\x01t";
         let (first, second) =
             (frame(HEADERS, END_HEADERS, head), frame(HEADERS, END_HEADERS | END_STREAM, head));
         let expected = [PREFACE.to_vec(), frame(4, 0, &[]), first, frame(0, 0, b"data"), second].concat();
-        assert_eq!(mended(&calls(b"#initially=[a:1;b:2]", b"t"), random).unwrap(), expected);
+        assert_eq!(rewritten(&calls(b"#initially=[a:1;b:2]", b"t"), random).unwrap(), expected);
     }
 
     #[test]
@@ -309,7 +334,7 @@ mod tests {
             )
         });
         let input = [PREFACE.to_vec(), frames.collect(), frame(0, 0, b"data")].concat();
-        let out = mended(&input, &mut SmallRng::seed_from_u64(1)).unwrap();
+        let out = rewritten(&input, &mut SmallRng::seed_from_u64(1)).unwrap();
         let head = out[PREFACE.len() + FRAME_HEAD_BYTES..].strip_suffix(&frame(0, 0, b"data")[..]).unwrap();
         let fields = Decoder::new().decode(head).unwrap();
         assert_eq!(fields[0].1, b"localhost");
@@ -327,7 +352,7 @@ mod tests {
                 let at = random.random_range(PREFACE.len()..input.len());
                 input[at] = random.random();
             }
-            assert_eq!(mended(&input, random).ok(), mended(&input, random).ok(), "seed {seed}");
+            assert_eq!(rewritten(&input, random).ok(), rewritten(&input, random).ok(), "seed {seed}");
         }
     }
 }

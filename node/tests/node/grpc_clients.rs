@@ -1,0 +1,76 @@
+//! Clients that connect as gRPC's libraries do, played frame by frame.
+
+use openraft_node::Node;
+use openraft_test_support::ports::addresses;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::shared::{Words, end};
+
+const HEADERS: u8 = 1;
+const RESET: u8 = 3;
+const SETTINGS: u8 = 4;
+const END_STREAM_AND_HEADERS: u8 = 5;
+/// `:status: 200` in HPACK's static table.
+const STATUS_OK: u8 = 0x88;
+
+struct Frame {
+    kind: u8,
+    payload: Vec<u8>,
+}
+
+struct Http2Client(TcpStream);
+
+impl Http2Client {
+    async fn connect(address: &str) -> Self {
+        let mut client = Self(TcpStream::connect(address).await.unwrap());
+        client.0.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        client.send(SETTINGS, 0, 0, &[]).await;
+        client
+    }
+
+    async fn send(&mut self, kind: u8, flags: u8, stream: u8, payload: &[u8]) {
+        let length = u8::try_from(payload.len()).unwrap();
+        let head = [0, 0, length, kind, flags, 0, 0, 0, stream];
+        self.0.write_all(&[&head, payload].concat()).await.unwrap();
+    }
+
+    async fn receive(&mut self) -> Frame {
+        let mut head = [0; 9];
+        self.0.read_exact(&mut head).await.unwrap();
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        self.0.read_exact(&mut payload).await.unwrap();
+        Frame { kind: head[3], payload }
+    }
+
+    /// Requests the liveness probe, and asserts that it succeeds.
+    async fn probe(&mut self, stream: u8, authority: &str) {
+        // In HPACK's static table, 2 is GET, 6 is the scheme http, 4 is the path and 1 is the authority.
+        let mut headers = vec![0x82, 0x86];
+        for (name, value) in [(4, "/node/v1/health"), (1, authority)] {
+            headers.extend([name, u8::try_from(value.len()).unwrap()]);
+            headers.extend(value.bytes());
+        }
+        self.send(HEADERS, END_STREAM_AND_HEADERS, stream, &headers).await;
+        loop {
+            let frame = self.receive().await;
+            assert_ne!(frame.kind, RESET, "the request was reset");
+            if frame.kind == HEADERS {
+                assert_eq!(frame.payload[0], STATUS_OK);
+                return;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_whose_authority_is_a_list_of_addresses_is_served() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Words>::builder(1, dir.path()).cluster(addresses(1)).start().await.unwrap();
+    let mut client = Http2Client::connect(node.address()).await;
+    for stream in [1, 3] {
+        client.probe(stream, "10.0.0.1:7001,10.0.0.2:7001").await;
+    }
+    drop(client);
+    end([node]).await;
+}
