@@ -25,7 +25,7 @@ async fn three(dir: &Path) -> Vec<Node<Words>> {
 
 /// Opens connections of clients until `node` turns one away.
 async fn fill(node: &Node<Words>) -> Vec<TcpStream> {
-    let request = format!("GET /node/v1/status HTTP/1.1\r\nhost: {}\r\n\r\n", node.address());
+    let request = format!("GET /of-the-application HTTP/1.1\r\nhost: {}\r\n\r\n", node.address());
     let mut held = Vec::new();
     loop {
         let mut stream = TcpStream::connect(node.address()).await.unwrap();
