@@ -88,7 +88,8 @@ pub use options::{HttpOptions, ServerLimits};
 pub use role::Role;
 #[doc(hidden)]
 pub use server::{
-    AnnouncedLimits, HeldSocket, JoinedAnswers, OpenRequests, RepeatedWarnings, RewritingStream,
+    AnnouncedLimits, HeldSocket, JoinedAnswers, OpenRequests, OperatorPaths, RepeatedWarnings,
+    RewritingStream,
 };
 pub use server::{Listeners, RaftSlot, ServerParts, Visitor, serve, serve_on, serve_with_tls};
 #[doc(hidden)]

@@ -64,7 +64,8 @@ pub struct ServerLimits {
     /// How many connections of peers and clients may be open at the same time. Default 800, which fits the
     /// usual limit of 1,024 open files.
     ///
-    /// A quarter of them, but at most 96, are reserved for peers. A client over the limit gets status 503.
+    /// A quarter of them, but at most 96, are reserved for peers. A sixteenth, but at most 16, are reserved for probes
+    /// and admin requests. A client over the limit gets status 503.
     pub max_connections: usize,
     /// How long a client may take to send a request's head, and how long a connection may stay idle in
     /// HTTP/1.1. Default 30 s.

@@ -59,6 +59,7 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
         intake,
         limits,
         max_streams: listeners.max_streams,
+        operator_paths: listeners.operator_paths.clone(),
         tls,
         phase: phase_seen,
         refusals: Arc::default(),

@@ -1,5 +1,5 @@
 //! Limits a server's connections. Some are reserved for peers, so that clients can never cut a node off from
-//! its cluster.
+//! its cluster, and some for probes and operators, so that a full node does not look dead.
 //!
 //! Only the first request shows whether a connection belongs to a client or a peer. Until then it is a
 //! *newcomer*. If all connections are in use, the oldest newcomer is evicted for the next one. Newcomers at
@@ -20,6 +20,9 @@ use crate::role::Role;
 /// two of them for its dials, and one more during a snapshot.
 const KEPT_FOR_PEERS_MAX: usize = 96;
 
+/// The most connections that are reserved for probes and operators. Each serves one request.
+const KEPT_FOR_OPERATORS_MAX: usize = 16;
+
 /// How long an evicted newcomer may take to close.
 const CLOSING: Duration = Duration::from_secs(1);
 
@@ -30,6 +33,7 @@ pub(super) struct ConnectionLimiter {
     kept: usize,
     all: Arc<Semaphore>,
     for_clients: Arc<Semaphore>,
+    for_operators: Arc<Semaphore>,
     newcomers: Mutex<Newcomers>,
     /// Whether reaching the limit has already been logged.
     has_warned: AtomicBool,
@@ -56,18 +60,22 @@ pub(super) struct ConnectionTicket {
 enum Holder {
     Newcomer,
     Client(#[allow(dead_code, reason = "held until the connection ends")] OwnedSemaphorePermit),
+    Operator(#[allow(dead_code, reason = "held until the connection ends")] OwnedSemaphorePermit),
     Peer,
 }
 
 impl ConnectionLimiter {
-    /// Allows `max` connections. A quarter of them, up to [`KEPT_FOR_PEERS_MAX`], are reserved for peers.
+    /// Allows `max` connections. A quarter of them, up to [`KEPT_FOR_PEERS_MAX`], are reserved for peers. A sixteenth, up
+    /// to [`KEPT_FOR_OPERATORS_MAX`], are reserved for probes and operators.
     pub(super) fn new(max: usize) -> Arc<Self> {
         let kept = (max / 4).min(KEPT_FOR_PEERS_MAX);
+        let kept_for_operators = (max / 16).min(KEPT_FOR_OPERATORS_MAX);
         Arc::new(Self {
             max,
             kept,
             all: Arc::new(Semaphore::new(max)),
-            for_clients: Arc::new(Semaphore::new(max - kept)),
+            for_clients: Arc::new(Semaphore::new(max - kept - kept_for_operators)),
+            for_operators: Arc::new(Semaphore::new(kept_for_operators)),
             newcomers: Mutex::default(),
             has_warned: AtomicBool::new(false),
         })
@@ -143,7 +151,7 @@ impl ConnectionTicket {
     /// Counts the connection as a client's. Returns `false` if clients are at their limit.
     pub(super) fn claim_for_client(&self) -> bool {
         let mut holder = self.holder.lock();
-        if let Holder::Newcomer = *holder {
+        if let Holder::Newcomer | Holder::Operator(_) = *holder {
             let Ok(permit) = self.limiter.for_clients.clone().try_acquire_owned() else {
                 self.limiter.warn_once(
                     "clients are using all connections that are not reserved for nodes (max_connections)",
@@ -155,6 +163,17 @@ impl ConnectionTicket {
             self.forget_newcomer();
         }
         true
+    }
+
+    /// Takes one of the connections for probes and operators, if one is free. The connection is then safe from eviction.
+    pub(super) fn try_claim_for_operator(&self) {
+        let mut holder = self.holder.lock();
+        if let Holder::Newcomer = *holder
+            && let Ok(permit) = self.limiter.for_operators.clone().try_acquire_owned()
+        {
+            *holder = Holder::Operator(permit);
+            self.forget_newcomer();
+        }
     }
 
     /// Counts the connection as a peer's, so it is never evicted and does not count against the clients'
@@ -218,7 +237,18 @@ mod tests {
     }
 
     #[test]
-    fn clients_leave_six_connections_for_each_of_sixteen_peers() {
-        assert_eq!(ConnectionLimiter::new(800).for_clients.available_permits(), 800 - 6 * 16);
+    fn clients_leave_six_connections_for_each_of_sixteen_peers_and_sixteen_for_operators() {
+        assert_eq!(ConnectionLimiter::new(800).for_clients.available_permits(), 800 - 6 * 16 - 16);
+    }
+
+    #[test]
+    fn an_operator_is_not_evicted_but_cannot_take_more_than_the_reserve() {
+        let limiter = ConnectionLimiter::new(16);
+        let tickets = [Role::Node; 2].map(|serves| limiter.newcomer(serves));
+        for ticket in &tickets {
+            ticket.try_claim_for_operator();
+        }
+        assert!(limiter.close_oldest_newcomer(Role::Node));
+        assert_eq!(tickets.map(|ticket| ticket.evicted().now_or_never().is_some()), [false, true]);
     }
 }

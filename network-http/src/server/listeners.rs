@@ -14,6 +14,23 @@ use crate::socket::{Listener, Socket};
 pub struct Listeners {
     sockets: Vec<(Listener, Role)>,
     pub(super) max_streams: u32,
+    pub(super) operator_paths: OperatorPaths,
+}
+
+/// The paths of probes and admin requests, which are served even if clients hold all their connections.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct OperatorPaths {
+    /// Whole paths.
+    pub listed: Vec<String>,
+    /// Recognizes further ones.
+    pub rule: Option<fn(&str) -> bool>,
+}
+
+impl OperatorPaths {
+    pub(super) fn contains(&self, path: &str) -> bool {
+        self.listed.iter().any(|listed| listed == path) || self.rule.is_some_and(|rule| rule(path))
+    }
 }
 
 impl Listeners {
@@ -28,7 +45,18 @@ impl Listeners {
     /// Addresses with the highest role that each serves. The one for peers comes first.
     #[doc(hidden)]
     pub fn of(listeners: Vec<(Listener, Role)>) -> Self {
-        Self { sockets: listeners, max_streams: Self::DEFAULT_MAX_STREAMS }
+        Self {
+            sockets: listeners,
+            max_streams: Self::DEFAULT_MAX_STREAMS,
+            operator_paths: OperatorPaths::default(),
+        }
+    }
+
+    /// Sets the paths that may use the connections reserved for probes and operators.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn operator_paths(self, operator_paths: OperatorPaths) -> Self {
+        Self { operator_paths, ..self }
     }
 
     /// Raises the number of requests that may be in progress on one HTTP/2 connection. Peers rely on the
@@ -59,7 +87,8 @@ impl Listeners {
             first.push((for_first, highest));
             second.push((for_second, highest));
         }
-        Ok((Self { sockets: first, ..self }, Self { sockets: second, ..self }))
+        let copy = Self { sockets: second, operator_paths: self.operator_paths.clone(), ..self };
+        Ok((Self { sockets: first, ..self }, copy))
     }
 
     /// The next connection, and the highest role that its address serves. Those at the address for peers come

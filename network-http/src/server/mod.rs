@@ -5,7 +5,7 @@
 //! - this file: the parts of a server. `cores`: the core of each group.
 //! - `accept`: how it accepts connections, and how it stops. `listeners`: its addresses. `shared`: what its
 //!   connections share.
-//! - `limiter`: how many connections there may be, and how many of them are reserved for peers.
+//! - `limiter`: how many connections there may be, and how many of them are reserved for peers and operators.
 //! - `connection`: one connection. `origin`: what its requests know about it. `visitor`: who is at its other
 //!   end. `joining`: how its responses share a write. `authority`: how gRPC clients with a list of addresses
 //!   are served.
@@ -60,7 +60,7 @@ use application::Routes;
 pub use authority::{AnnouncedLimits, RewritingStream};
 pub use cores::RaftSlot;
 pub use joining::{HeldSocket, JoinedAnswers, OpenRequests};
-pub use listeners::Listeners;
+pub use listeners::{Listeners, OperatorPaths};
 pub use refusal_log::RepeatedWarnings;
 use typed::TypedService;
 pub use visitor::Visitor;

@@ -63,11 +63,17 @@ pub(super) fn handle(
     }
     // A connection without a role stays a newcomer: it closes after this request, or earlier if it is evicted.
     let role = visitor.role_with_token(server.guard.tokens.get(), request.headers());
-    let stays = role.is_some();
+    let mut stays = role.is_some();
     if role == Some(Role::Node) && request.headers().contains_key(KNOWN_VERSION_HEADER) {
         origin.ticket.claim_for_peer();
     } else if stays && !origin.ticket.claim_for_client() {
-        return refusal::too_many_connections(request, server.clone(), origin.clone()).boxed();
+        if !server.operator_paths.contains(path) {
+            return refusal::too_many_connections(request, server.clone(), origin.clone()).boxed();
+        }
+        // It gets one request, so that idle operators cannot use up the reserve. Without a place there, it is served as a
+        // newcomer.
+        origin.ticket.try_claim_for_operator();
+        stays = false;
     }
     let version = request.version();
     request.extensions_mut().insert(visitor.clone());

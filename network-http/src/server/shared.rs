@@ -6,6 +6,7 @@ use tokio::sync::watch;
 
 use super::guard::Guard;
 use super::intake::Intake;
+use super::listeners::OperatorPaths;
 use super::refusal_log::RefusalLog;
 use super::service::PeerService;
 use crate::options::ServerLimits;
@@ -34,6 +35,7 @@ pub(super) struct SharedServer {
     pub(super) intake: Arc<Intake>,
     pub(super) limits: ServerLimits,
     pub(super) max_streams: u32,
+    pub(super) operator_paths: OperatorPaths,
     pub(super) tls: Option<Tls>,
     pub(super) phase: watch::Receiver<Phase>,
     pub(super) refusals: Arc<RefusalLog>,

@@ -66,7 +66,9 @@ impl Settings {
                 listeners.push((listener, highest));
             }
             Ok((
-                Listeners::of(listeners).max_streams(self.max_streams),
+                Listeners::of(listeners)
+                    .max_streams(self.max_streams)
+                    .operator_paths(self.probes.for_operators()),
                 Addresses { listens_at, advertised, list },
             ))
         })

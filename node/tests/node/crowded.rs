@@ -40,6 +40,25 @@ async fn fill(node: &Node<Words>) -> Vec<TcpStream> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_full_of_clients_answers_probes_and_operators_one_request_at_a_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = three(dir.path()).await;
+    let held = fill(&nodes[0]).await;
+    let address = nodes[0].address();
+    for (path, status) in [("health", "200"), ("status", "200"), ("metrics", "200"), ("app/read", "503")] {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let request = format!("GET /node/v1/{path} HTTP/1.1\r\nhost: {address}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {answer}");
+        assert!(answer.contains("connection: close"), "{path}: {answer}");
+    }
+    drop(held);
+    end(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_full_of_clients_is_not_removed_with_the_only_replica_of_a_group() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = three(dir.path()).await;

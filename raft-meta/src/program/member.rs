@@ -23,7 +23,9 @@ use super::origin::OriginFile;
 use super::place::{is_awaited, is_expected, place_to_take, until_awaited};
 use super::takeover::{Takeover, call_expected_members};
 use super::{Options, directory, listen, member_id, split_brain, token_uses};
-use crate::server::{ClientTls, Endpoint, Server, Shared, Socket, Url, peer_routes, serve_endpoint};
+use crate::server::{
+    ClientTls, Endpoint, SPARE_CONNECTIONS, Server, Shared, Socket, Url, peer_routes, serve_endpoint,
+};
 use crate::store::Store;
 
 /// How many connections are reserved for peers and operators, up to half of the process's limit.
@@ -81,7 +83,8 @@ pub(super) async fn run(mut options: Options, service: &Service) -> Result<(), F
     }
     let max_connections = make_room_for_connections();
     let peer_connections = PEER_CONNECTIONS.min(max_connections / 2);
-    let client_connections = Arc::new(Semaphore::new(max_connections - peer_connections));
+    let spare_connections = (SPARE_CONNECTIONS * options.ports.len()).min(max_connections / 4);
+    let client_connections = Arc::new(Semaphore::new(max_connections - peer_connections - spare_connections));
     let peers = Client::new(vec![options.peer_address.clone()], PEER_TIMEOUT)
         .with_access(Access { tls: peer_tls.clone(), token: None });
     if let Some(takeover) = &mut takeover {

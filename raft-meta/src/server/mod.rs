@@ -66,7 +66,7 @@ use prost::Message;
 pub use self::answers::{Answer, Pieces};
 pub use self::members::{EXPECTED_PATH, Expected, peer_routes};
 pub use self::methods::{Answers, Context, Credentials, Encoded, METHODS, Method, Requests};
-pub(crate) use self::port::{Connection, Endpoint, Socket, serve_endpoint};
+pub(crate) use self::port::{Connection, Endpoint, SPARE_CONNECTIONS, Socket, serve_endpoint};
 pub use self::port::{Offer, Port, serve};
 pub(crate) use self::saving::APP_VERSION;
 pub(crate) use self::seal::content_bytes;

@@ -38,6 +38,10 @@ const PROBED_EVERY: Duration = Duration::from_secs(15);
 const HANDSHAKE: u8 = 0x16;
 const HTTP2_LIMITS: AnnouncedLimits = AnnouncedLimits { head_bytes: 256 << 10, frame_bytes: 16 << 10 };
 const MAX_STREAMS_PER_CONNECTION: u32 = 16_384;
+/// How many connections a port accepts for probes alone, once clients hold all others.
+pub(crate) const SPARE_CONNECTIONS: usize = 8;
+/// How long such a connection may stay open.
+const SPARE_FOR: Duration = Duration::from_secs(10);
 /// How long calls in flight may take to finish when the member shuts down.
 const FINISHED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -108,14 +112,22 @@ fn routes(offer: Offer) -> Router<Server> {
     routes.fallback(not_served)
 }
 
+/// The routes of a spare connection.
+fn spare_routes() -> Router<Server> {
+    probes::routes().fallback(async |request: Request| {
+        let error = Error::new(Code::Unavailable, "this member has too many connections: try another one");
+        if is_grpc(&request) { grpc::refusal(error) } else { gateway::refusal(error) }
+    })
+}
+
+fn is_grpc(request: &Request) -> bool {
+    request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
 async fn not_served(request: Request) -> Response {
     let path = request.uri().path();
     let message = format!("raft-meta does not serve {path}");
-    if request
-        .headers()
-        .get(CONTENT_TYPE)
-        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-    {
+    if is_grpc(&request) {
         grpc::refusal(Error::new(Code::Unimplemented, message))
     } else if path.ends_with("/maintenance/downgrade") {
         gateway::refusal(Error::new(Code::Unimplemented, message))
@@ -130,7 +142,7 @@ async fn not_served(request: Request) -> Response {
 }
 
 /// Serves a port until the member is closed. Each connection takes a permit from `connections`, which all ports
-/// of the member share.
+/// of the member share. If there is none, the port still accepts a few connections for probes.
 pub async fn serve(server: Server, Port { listener, offer, tls }: Port, connections: Arc<Semaphore>) {
     let plain = tls.is_none().then_some(offer);
     let encrypted = tls.map(|tls| (offer, tls));
@@ -142,6 +154,10 @@ pub(crate) async fn serve_endpoint(
     Endpoint { socket: listener, plain, encrypted }: Endpoint,
     connections: Arc<Semaphore>,
 ) {
+    let for_probes = spare_routes().with_state(server.clone());
+    let spare_routes: Routes =
+        (plain.map(|_| for_probes.clone()), encrypted.as_ref().map(|(_, tls)| (for_probes, tls.clone())));
+    let spare_connections = Arc::new(Semaphore::new(SPARE_CONNECTIONS));
     let routes: Routes = (
         plain.map(|offer| routes(offer).with_state(server.clone())),
         encrypted.map(|(offer, tls)| (routes(offer).with_state(server.clone()), tls)),
@@ -155,27 +171,53 @@ pub(crate) async fn serve_endpoint(
             Some(_) = tasks.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
-        match (accepted, connections.clone().try_acquire_owned()) {
-            (Ok((socket, client)), Ok(permit)) => {
-                let serving = serve_connection(server.clone(), socket, client, routes.clone());
-                tasks.spawn(async move {
-                    serving.await;
-                    drop(permit);
-                });
-            }
-            (accepted, _) => {
-                let reason =
-                    accepted.err().map_or("too many connections".to_owned(), |error| error.to_string());
-                tracing::warn!(
-                    reason,
-                    "refused a client connection: raise the open file limit, or close some connections"
-                );
+        let (socket, client) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                warn_of_refusal(&server, &error.to_string());
                 env.sleep(Duration::from_millis(100)).await;
+                continue;
             }
+        };
+        if let Ok(permit) = connections.clone().try_acquire_owned() {
+            let serving = serve_connection(server.clone(), socket, client, routes.clone(), Place::Regular);
+            tasks.spawn(async move {
+                serving.await;
+                drop(permit);
+            });
+            continue;
+        }
+        warn_of_refusal(&server, "too many connections");
+        if let Ok(permit) = spare_connections.clone().try_acquire_owned() {
+            let serving =
+                serve_connection(server.clone(), socket, client, spare_routes.clone(), Place::Spare);
+            let env = env.clone();
+            tasks.spawn(async move {
+                let _ = env.timeout(SPARE_FOR, serving).await;
+                drop(permit);
+            });
         }
     }
     drop(listener);
     drop(env.timeout(FINISHED_WITHIN, tasks.join_all()).await);
+}
+
+fn warn_of_refusal(server: &Server, reason: &str) {
+    if let Some(suppressed) = server.shared.connection_warnings.admit("", reason) {
+        tracing::warn!(
+            reason,
+            suppressed,
+            "refused a client connection: raise the open file limit, or close some connections"
+        );
+    }
+}
+
+/// Which of a port's connections a client has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Regular,
+    /// One of the [`SPARE_CONNECTIONS`].
+    Spare,
 }
 
 async fn serve_connection(
@@ -183,6 +225,7 @@ async fn serve_connection(
     socket: Box<dyn Connection>,
     client: Option<SocketAddr>,
     routes: Routes,
+    place: Place,
 ) {
     let env = &server.shared.env;
     // The buffer only serves to peek at the first byte. Longer reads bypass it.
@@ -190,13 +233,13 @@ async fn serve_connection(
     let Ok(Ok(&[first])) = env.timeout(SILENT_FOR, socket.fill_buf()).await else { return };
     let (routes, tls) = match routes {
         (Some(routes), encrypted) if encrypted.is_none() || first != HANDSHAKE => {
-            return serve_http(&server, Box::new(socket), None, routes).await;
+            return serve_http(&server, Box::new(socket), None, routes, place).await;
         }
         (_, Some(encrypted)) => encrypted,
         (_, None) => return,
     };
     match env.timeout(SILENT_FOR, tls.accept(Box::new(socket))).await {
-        Ok(Ok((stream, common_name))) => serve_http(&server, stream, common_name, routes).await,
+        Ok(Ok((stream, common_name))) => serve_http(&server, stream, common_name, routes, place).await,
         Ok(Err(Some(reason))) => {
             if let Some(suppressed) = server.shared.connection_warnings.admit(&host_of(client), &reason) {
                 tracing::warn!(?client, reason, suppressed, "TLS handshake with a client failed");
@@ -222,6 +265,7 @@ async fn serve_http(
     connection: Box<dyn Connection>,
     common_name: Option<Arc<str>>,
     routes: Router,
+    place: Place,
 ) {
     let mut answers = JoinedAnswers::new(RewritingStream::new(connection, HTTP2_LIMITS));
     let requests = answers.requests();
@@ -232,7 +276,7 @@ async fn serve_http(
         requests.count(request.version(), routes.clone().call(request))
     });
     let mut http = Builder::new(TokioExecutor::new());
-    http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_FOR);
+    http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_FOR).keep_alive(place == Place::Regular);
     http.http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(PINGED_AFTER)

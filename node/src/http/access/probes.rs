@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Method, Response};
-use openraft_client::api::{Code, HEALTH_PATH, READY_PATH, STATUS_PATH};
+use openraft_client::api::{APP_PATH, Code, HEALTH_PATH, READY_PATH, STATUS_PATH};
+use openraft_network_http::OperatorPaths;
 
 use crate::base::answers::{json, refusal};
 
@@ -49,11 +50,21 @@ impl ProbePaths {
         self.all().into_iter().map(|(path, _)| path).chain([PAGE_PATH]).map(str::to_owned).collect()
     }
 
+    /// The paths that a node serves even if its clients hold all their connections.
+    pub(crate) fn for_operators(&self) -> OperatorPaths {
+        let listed = vec![self.health.clone(), self.ready.clone(), self.status.clone()];
+        OperatorPaths { listed, rule: Some(is_admin_path) }
+    }
+
     /// Which probe a request is, if it is one.
     pub(crate) fn probe(&self, method: &Method, path: &str) -> Option<Probe> {
         let (_, probe) = self.all().into_iter().find(|(open, _)| *open == path)?;
         matches!(*method, Method::GET | Method::HEAD).then_some(probe)
     }
+}
+
+fn is_admin_path(path: &str) -> bool {
+    path.starts_with("/node/v1/") && !path.starts_with(APP_PATH)
 }
 
 impl Probe {
