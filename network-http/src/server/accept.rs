@@ -60,6 +60,7 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
         limits,
         max_streams: listeners.max_streams,
         operator_paths: listeners.operator_paths.clone(),
+        takes_clients: listeners.takes_clients(),
         tls,
         phase: phase_seen,
         refusals: Arc::default(),

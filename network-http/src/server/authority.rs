@@ -5,6 +5,7 @@
 //! If it is valid, all further bytes pass through untouched. Otherwise every header block is rewritten with a
 //! valid authority and without compression.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -28,6 +29,8 @@ pub struct AnnouncedLimits {
 /// Up to this multiple of their limit, oversized headers only fail their own call. Beyond it, the client is treated as
 /// hostile, as h2 does.
 const HELD_HEAD_FACTOR: usize = 4;
+/// A client that sends more than this before its first request is not waiting for the server.
+const MAX_BYTES_BEFORE_REQUEST: usize = 4 << 10;
 /// HTTP/2 counts this for each field, besides its name and value.
 const BYTES_PER_FIELD: usize = 32;
 /// The byte that encodes `accept-encoding: gzip, deflate`, and the size that HTTP/2 counts for that field.
@@ -82,6 +85,23 @@ impl Rewriter {
 
     fn push(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
+    }
+
+    fn awaits_first_request(&self) -> bool {
+        matches!(self.mode, Mode::BeforePreface | Mode::BeforeFirstHead)
+    }
+
+    /// Reads more input from `stream`. Returns `false` at its end.
+    fn poll_input<S: AsyncRead + Unpin>(
+        &mut self,
+        stream: &mut S,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<bool>> {
+        let mut buffer = [0; 4 << 10];
+        let mut arrived = ReadBuf::new(&mut buffer);
+        ready!(Pin::new(stream).poll_read(cx, &mut arrived))?;
+        self.push(arrived.filled());
+        Poll::Ready(Ok(!arrived.filled().is_empty()))
     }
 
     /// The next bytes for the server, if enough have arrived. An error ends the connection.
@@ -205,6 +225,31 @@ impl<S> RewritingStream<S> {
     }
 }
 
+impl<S: AsyncRead + Unpin> RewritingStream<S> {
+    /// Waits until the client has begun a request. Nothing is consumed, and this may be cancelled.
+    ///
+    /// This tells gRPC clients from probes. gRPC's libraries choose a connection only once the server has sent its HTTP/2
+    /// settings, whereas HTTP clients send their request immediately.
+    ///
+    /// # Errors
+    /// Fails if the connection ends first.
+    pub async fn until_first_request(&mut self) -> io::Result<()> {
+        poll_fn(|cx| self.poll_first_request(cx)).await
+    }
+
+    fn poll_first_request(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(rewriter) = &mut self.rewriter else { return Poll::Ready(Ok(())) };
+        while rewriter.awaits_first_request() && self.unread.len() < MAX_BYTES_BEFORE_REQUEST {
+            if let Some(bytes) = rewriter.take()? {
+                self.unread.extend_from_slice(&bytes);
+            } else if rewriter.awaits_first_request() && !ready!(rewriter.poll_input(&mut self.stream, cx))? {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for RewritingStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, rewriter: slot, unread } = self.get_mut();
@@ -217,13 +262,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for RewritingStream<S> {
                     *unread = BytesMut::new();
                 }
                 None => {
-                    let mut buffer = [0; 4 << 10];
-                    let mut arrived = ReadBuf::new(&mut buffer);
-                    ready!(Pin::new(&mut *stream).poll_read(cx, &mut arrived))?;
-                    if arrived.filled().is_empty() {
+                    if !ready!(rewriter.poll_input(stream, cx))? {
                         return Poll::Ready(Ok(()));
                     }
-                    rewriter.push(arrived.filled());
                 }
             }
         }
@@ -262,9 +303,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RewritingStream<S> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use loona_hpack::Encoder;
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
@@ -320,6 +363,29 @@ mod tests {
             (frame(HEADERS, END_HEADERS, head), frame(HEADERS, END_HEADERS | END_STREAM, head));
         let expected = [PREFACE.to_vec(), frame(4, 0, &[]), first, frame(0, 0, b"data"), second].concat();
         assert_eq!(rewritten(&calls(b"#initially=[a:1;b:2]", b"t"), random).unwrap(), expected);
+    }
+
+    #[tokio::test]
+    async fn waiting_for_the_first_request_ends_with_its_headers_and_loses_no_byte() {
+        let input = calls(b"host:1", b"t");
+        let greeting_bytes = PREFACE.len() + FRAME_HEAD_BYTES;
+        let (mut client, server) = tokio::io::duplex(1 << 10);
+        let mut server = RewritingStream::new(server, LIMITS);
+        client.write_all(&input[..greeting_bytes]).await.unwrap();
+        assert!(server.until_first_request().now_or_never().is_none());
+
+        client.write_all(&input[greeting_bytes..]).await.unwrap();
+        drop(client);
+        server.until_first_request().await.unwrap();
+        let mut received = Vec::new();
+        server.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, input);
+    }
+
+    #[tokio::test]
+    async fn waiting_for_the_first_request_fails_if_the_client_leaves() {
+        let error = RewritingStream::new(PREFACE, LIMITS).until_first_request().await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]

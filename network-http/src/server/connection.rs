@@ -82,6 +82,10 @@ pub(super) async fn run(
         visitor: Visitor::new(remote, address_serves, certified, only_tls),
         in_plain_text: OnceLock::new(),
     });
+    let mut stream = RewritingStream::new(stream, HTTP2_LIMITS);
+    if address_serves != Role::Node && !hold_back_grpc(&mut stream, &server, &origin.ticket).await {
+        return;
+    }
     let builder = builder(&server.limits, server.max_streams);
     let first_request_within = server.limits.header_timeout;
     let phase = server.phase.clone();
@@ -94,8 +98,25 @@ pub(super) async fn run(
         Some(server) => routing::handle(request, &server, &*app, &request_origin),
         None => future::ready(Err(HandlerError::of("the server has stopped"))).boxed(),
     };
-    let stream = RewritingStream::new(stream, HTTP2_LIMITS);
     serve(stream, Box::new(handler), builder, first_request_within, phase, origin).await;
+}
+
+/// Keeps a gRPC client waiting while the node takes no clients, so that it uses its other addresses. Returns `false` if the
+/// connection must close.
+async fn hold_back_grpc(
+    stream: &mut RewritingStream<Connection>,
+    server: &SharedServer,
+    ticket: &ConnectionTicket,
+) -> bool {
+    let Some(mut takes_clients) = server.takes_clients.clone() else { return true };
+    tokio::select! {
+        biased;
+        released = takes_clients.wait_for(|takes| *takes) => released.is_ok(),
+        requested = stream.until_first_request() => requested.is_ok(),
+        () = reached(server.phase.clone(), Phase::Draining) => false,
+        () = ticket.evicted() => false,
+        () = tokio::time::sleep(server.limits.header_timeout) => false,
+    }
 }
 
 /// Without probes, TCP never notices that the machine at the other end has gone.

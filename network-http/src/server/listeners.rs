@@ -2,9 +2,12 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::task::Poll;
 
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use crate::role::Role;
 use crate::socket::{Listener, Socket};
@@ -15,6 +18,8 @@ pub struct Listeners {
     sockets: Vec<(Listener, Role)>,
     pub(super) max_streams: u32,
     pub(super) operator_paths: OperatorPaths,
+    /// The channel holds only a `bool`, which a panic cannot leave half changed.
+    takes_clients: Option<Arc<AssertUnwindSafe<watch::Receiver<bool>>>>,
 }
 
 /// The paths of probes and admin requests, which are served even if clients hold all their connections.
@@ -49,7 +54,19 @@ impl Listeners {
             sockets: listeners,
             max_streams: Self::DEFAULT_MAX_STREAMS,
             operator_paths: OperatorPaths::default(),
+            takes_clients: None,
         }
+    }
+
+    /// Delays the HTTP/2 handshake of new gRPC connections while `takes_clients` is false, except at the addresses for peers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hold_back_grpc(self, takes_clients: watch::Receiver<bool>) -> Self {
+        Self { takes_clients: Some(Arc::new(AssertUnwindSafe(takes_clients))), ..self }
+    }
+
+    pub(super) fn takes_clients(&self) -> Option<watch::Receiver<bool>> {
+        self.takes_clients.as_ref().map(|receiver| receiver.0.clone())
     }
 
     /// Sets the paths that may use the connections reserved for probes and operators.
@@ -87,7 +104,12 @@ impl Listeners {
             first.push((for_first, highest));
             second.push((for_second, highest));
         }
-        let copy = Self { sockets: second, operator_paths: self.operator_paths.clone(), ..self };
+        let copy = Self {
+            sockets: second,
+            operator_paths: self.operator_paths.clone(),
+            takes_clients: self.takes_clients.clone(),
+            ..self
+        };
         Ok((Self { sockets: first, ..self }, copy))
     }
 

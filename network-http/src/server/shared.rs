@@ -36,6 +36,8 @@ pub(super) struct SharedServer {
     pub(super) limits: ServerLimits,
     pub(super) max_streams: u32,
     pub(super) operator_paths: OperatorPaths,
+    /// While this is false, new gRPC connections are held back.
+    pub(super) takes_clients: Option<watch::Receiver<bool>>,
     pub(super) tls: Option<Tls>,
     pub(super) phase: watch::Receiver<Phase>,
     pub(super) refusals: Arc<RefusalLog>,

@@ -65,12 +65,13 @@ impl Settings {
                 );
                 listeners.push((listener, highest));
             }
-            Ok((
-                Listeners::of(listeners)
-                    .max_streams(self.max_streams)
-                    .operator_paths(self.probes.for_operators()),
-                Addresses { listens_at, advertised, list },
-            ))
+            let mut listeners = Listeners::of(listeners)
+                .max_streams(self.max_streams)
+                .operator_paths(self.probes.for_operators());
+            if let Some(takes_clients) = &self.takes_clients {
+                listeners = listeners.hold_back_grpc(takes_clients.subscribe());
+            }
+            Ok((listeners, Addresses { listens_at, advertised, list }))
         })
     }
 
@@ -81,6 +82,11 @@ impl Settings {
             return Err(StartError::Incomplete(
                 "compare_states_every is zero: set an interval, such as one minute".to_owned(),
             ));
+        }
+        let has_client_address = self.listen_also.iter().any(|(_, highest)| *highest == Role::Operator);
+        if self.takes_clients.is_some() && !has_client_address {
+            let reason = "hold_back_grpc needs an address that peers do not use: call listen_clients too";
+            return Err(StartError::Incomplete(reason.to_owned()));
         }
         if let Some(role) =
             self.token.as_ref().map(|token| token.own_role()).filter(|role| *role != Role::Node)

@@ -169,6 +169,16 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
+    /// Keeps new gRPC connections to the [client address](Self::listen_clients) waiting until the node has caught up after
+    /// its start, and while it waits for a lost state. Clients that list all nodes then send their calls to the others.
+    ///
+    /// Probes and other HTTP requests are still answered, and open connections are not affected. The main address never
+    /// delays a connection, so without a client address the node refuses to start.
+    pub fn hold_back_grpc(mut self) -> Self {
+        self.settings.takes_clients = Some(tokio::sync::watch::Sender::new(false));
+        self
+    }
+
     /// Adds a `host:port` address that serves only what a [monitor](Role::Monitor) may access: metrics,
     /// status and probes. It requires the same credentials as the main address.
     pub fn listen_metrics(mut self, address: impl Into<String>) -> Self {

@@ -12,6 +12,7 @@ use openraft_network_http::{
 };
 use serde_json::Map;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use crate::base::status::Details;
 use crate::bootstrap::alone::DEFAULT_LISTEN_TIME;
@@ -51,6 +52,8 @@ pub(super) struct Settings {
     pub(super) options: HttpOptions,
     pub(super) limits: ServerLimits,
     pub(super) max_streams: u32,
+    /// Set if gRPC connections are held back until the node has caught up.
+    pub(super) takes_clients: Option<watch::Sender<bool>>,
     pub(super) resources: Limits,
     pub(super) rejoins_automatically: bool,
     pub(super) tls: Option<Tls>,
@@ -109,6 +112,7 @@ impl Settings {
             options: HttpOptions::default(),
             limits: ServerLimits::default(),
             max_streams: Listeners::DEFAULT_MAX_STREAMS,
+            takes_clients: None,
             resources: Limits::default(),
             rejoins_automatically: true,
             tls: None,

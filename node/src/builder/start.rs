@@ -28,6 +28,7 @@ use crate::erased::raft::AnyRaft;
 use crate::handle::raft_node::RaftNode;
 use crate::host::Phase;
 use crate::host::replica::Replica;
+use crate::observe::readiness;
 use crate::plan::local::Planning;
 use crate::safeguards::app_version::VersionCheckingJoinServer;
 use crate::safeguards::token::enforcement;
@@ -274,6 +275,9 @@ fn serve<C: NodeTypeConfig>(
         app,
         limits: ServerLimits { max_connections, ..starting.settings.limits.clone() },
     };
+    if let Some(takes_clients) = starting.settings.takes_clients.take() {
+        starting.env.spawn("client gate", readiness::gate_clients(Arc::downgrade(node), takes_clients));
+    }
     let stopped = node.host.reached(Phase::Draining).boxed();
     let serving = openraft_network_http::serve_on(listeners, parts, starting.server_tls(), stopped).boxed();
     starting.serve(node, Box::new(move |demanded| slot.demand_token(demanded)), serving);

@@ -1,11 +1,12 @@
 //! Whether a replica should be sent requests.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_core::{Fatal, ReadPolicy};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use crate::base::error::ReadyError;
 use crate::base::sets::named;
@@ -30,6 +31,9 @@ const GROUPS_TIMEOUT: Duration = Duration::from_millis(500);
 /// For how long after the start a leader that does not report in time keeps the node unready. This is limited,
 /// because the leader may always be that slow.
 const SILENT_LEADER_GRACE: Duration = Duration::from_secs(60);
+
+/// How often a node checks whether it should start or stop taking clients.
+const GATE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether [`ready`] can stop waiting.
 fn is_decided(metrics: &Metrics) -> bool {
@@ -114,6 +118,28 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
             })),
         }
     })
+}
+
+/// Keeps `takes_clients` up to date until the node shuts down. It becomes true once the node is ready, and false again only if
+/// the node loses its state or its membership. A node that is merely cut off can still serve stale reads.
+pub(crate) async fn gate_clients(node: Weak<Replica>, takes_clients: watch::Sender<bool>) {
+    while let Some(node) = node.upgrade() {
+        if *node.host.phase.borrow() >= Phase::Closing {
+            return;
+        }
+        let took_clients = *takes_clients.borrow();
+        let can_serve = if took_clients {
+            node.raft.state_loss().is_none() && node.why_no_member().is_none()
+        } else {
+            check_ready(&node).await.is_ok()
+        };
+        takes_clients.send_replace(can_serve);
+
+        let env = node.host.env.clone();
+        // Sleeping must not keep the node alive.
+        drop(node);
+        env.sleep(GATE_INTERVAL).await;
+    }
 }
 
 /// Whether this node's replicas of the other groups have caught up since it started. They are not checked

@@ -1,6 +1,8 @@
 //! Clients that connect as gRPC's libraries do, played frame by frame.
 
-use openraft_node::Node;
+use std::time::Duration;
+
+use openraft_node::{Node, StartError};
 use openraft_test_support::ports::addresses;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -73,4 +75,38 @@ async fn a_client_whose_authority_is_a_list_of_addresses_is_served() {
     }
     drop(client);
     end([node]).await;
+}
+
+#[tokio::test]
+async fn the_client_address_greets_grpc_clients_only_once_the_node_has_caught_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = addresses(3);
+    let (_, for_clients) = cluster.pop().unwrap();
+    let builder =
+        |id: u64| Node::<Words>::builder(id, dir.path().join(id.to_string())).cluster(cluster.clone());
+    let first = builder(1).listen_clients(&for_clients).hold_back_grpc().start().await.unwrap();
+
+    // Without its peer, the node cannot catch up.
+    let mut waiting = Http2Client::connect(&for_clients).await;
+    Http2Client::connect(&for_clients).await.probe(1, &for_clients).await;
+    assert_eq!(Http2Client::connect(first.address()).await.receive().await.kind, SETTINGS);
+    let early = tokio::time::timeout(Duration::from_millis(200), waiting.receive()).await;
+    assert!(early.is_err(), "the client was greeted");
+
+    let second = builder(2).start().await.unwrap();
+    assert_eq!(waiting.receive().await.kind, SETTINGS);
+    waiting.probe(1, &for_clients).await;
+    drop(waiting);
+
+    // A node that has served keeps taking clients when it is cut off.
+    end([second]).await;
+    assert_eq!(Http2Client::connect(&for_clients).await.receive().await.kind, SETTINGS);
+    end([first]).await;
+}
+
+#[tokio::test]
+async fn holding_back_grpc_needs_a_client_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let started = Node::<Words>::builder(1, dir.path()).cluster(addresses(1)).hold_back_grpc().start().await;
+    assert!(matches!(started, Err(StartError::Incomplete(reason)) if reason.contains("listen_clients")));
 }

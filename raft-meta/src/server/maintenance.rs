@@ -1,5 +1,6 @@
 //! The calls about one member: its health, its hash and its file.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use openraft_node::{Consistency, WriteError};
@@ -13,6 +14,8 @@ use crate::api::{
 use crate::store::{Action, Head};
 
 const ANNOUNCE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a member that has caught up waits for its announcement before it serves without one.
+const ANNOUNCE_GRACE: Duration = Duration::from_secs(2);
 
 impl Server {
     pub(super) fn announcement(&self) -> Member {
@@ -25,13 +28,37 @@ impl Server {
         }
     }
 
-    /// Writes this member's name and client URLs.
+    /// Writes this member's name and client URLs, and starts serving.
     pub(super) async fn announce(&self) {
+        let mut announcing = pin!(self.write_announcement());
+        tokio::select! {
+            biased;
+            () = &mut announcing => self.start_serving(),
+            () = self.catch_up_without_writing() => {
+                self.start_serving();
+                announcing.await;
+            }
+        }
+    }
+
+    async fn write_announcement(&self) {
         self.raise_new_cluster().await;
         while self.node.write_and_apply(Action::Announce(self.announcement()).into()).await.is_err() {
             self.shared.env.sleep(ANNOUNCE_RETRY_INTERVAL).await;
         }
-        self.shared.change(|state| state.is_announced = true);
+    }
+
+    /// Full disks can refuse the announcement, and only clients can free their space.
+    async fn catch_up_without_writing(&self) {
+        while self.read(Consistency::Linearizable, |_| Ok(())).await.is_err() {
+            self.shared.env.sleep(ANNOUNCE_RETRY_INTERVAL).await;
+        }
+        // Clients expect to find a serving member's URLs in the member list.
+        self.shared.env.sleep(ANNOUNCE_GRACE).await;
+    }
+
+    fn start_serving(&self) {
+        self.shared.change(|state| state.has_caught_up = true);
         tracing::info!(name = self.shared.settings.name, id = self.id(), "ready to serve client requests");
         if self.node.status().members.len() > 1 {
             // The script of Bitnami's chart waits for this exact line at each restart.

@@ -195,14 +195,14 @@ impl Server {
     /// leader wait until the member has caught up once.
     async fn caught_up(&self) -> Result<(), Error> {
         let waited =
-            self.shared.env.timeout(WAIT_TIMEOUT, self.shared.until(|state| state.is_announced)).await;
+            self.shared.env.timeout(WAIT_TIMEOUT, self.shared.until(|state| state.has_caught_up)).await;
         waited.map_err(|_| Error::NO_LEADER.because("this member has not caught up since it started"))
     }
 
     /// Like [`caught_up`](Self::caught_up), for calls that must also work without a leader. It only waits if the
     /// state may lack a change to the accounts.
     async fn knows_accounts(&self) -> Result<(), Error> {
-        if self.shared.state().is_announced
+        if self.shared.state().has_caught_up
             || self.node.raft().has_unapplied(changes_accounts).await == Some(false)
         {
             return Ok(());

@@ -42,6 +42,9 @@ const MAX_STREAMS_PER_CONNECTION: u32 = 16_384;
 pub(crate) const SPARE_CONNECTIONS: usize = 8;
 /// How long such a connection may stay open.
 const SPARE_FOR: Duration = Duration::from_secs(10);
+/// How long it may take to send its request. A gRPC client sends none, because it waits for the server.
+const PROBE_SENT_WITHIN: Duration = Duration::from_millis(500);
+const LOST_STATE_CHECKED_EVERY: Duration = Duration::from_millis(200);
 /// How long calls in flight may take to finish when the member shuts down.
 const FINISHED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -260,6 +263,33 @@ pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
+/// Keeps a gRPC client waiting while this member cannot serve it, so that it uses its other endpoints. Returns `false` if the
+/// connection must close.
+async fn hold_back_grpc(
+    server: &Server,
+    connection: &mut RewritingStream<Box<dyn Connection>>,
+    place: Place,
+) -> bool {
+    if place == Place::Spare {
+        let requested = server.shared.env.timeout(PROBE_SENT_WITHIN, connection.until_first_request()).await;
+        return matches!(requested, Ok(Ok(())));
+    }
+    tokio::select! {
+        biased;
+        () = until_clients_are_taken(server) => true,
+        requested = connection.until_first_request() => requested.is_ok(),
+        () = server.shared.closed() => false,
+    }
+}
+
+async fn until_clients_are_taken(server: &Server) {
+    server.shared.until(|state| state.has_caught_up).await;
+    // A member whose state is fenced takes clients, because it must show its alarm.
+    while server.node.raft().state_loss().is_some() && server.check_state().is_ok() {
+        server.shared.env.sleep(LOST_STATE_CHECKED_EVERY).await;
+    }
+}
+
 async fn serve_http(
     server: &Server,
     connection: Box<dyn Connection>,
@@ -267,7 +297,11 @@ async fn serve_http(
     routes: Router,
     place: Place,
 ) {
-    let mut answers = JoinedAnswers::new(RewritingStream::new(connection, HTTP2_LIMITS));
+    let mut connection = RewritingStream::new(connection, HTTP2_LIMITS);
+    if !hold_back_grpc(server, &mut connection, place).await {
+        return;
+    }
+    let mut answers = JoinedAnswers::new(connection);
     let requests = answers.requests();
     let service = service_fn(move |mut request: Request<Incoming>| {
         if common_name.is_some() {

@@ -46,7 +46,7 @@ async fn metrics(State(server): State<Server>) -> impl IntoResponse {
 }
 
 fn is_serving(state: &super::shared::State) -> bool {
-    state.is_announced && !state.is_stuck && state.deadlines.leaderless_since().is_none()
+    state.has_caught_up && !state.is_stuck && state.deadlines.leaderless_since().is_none()
 }
 
 fn is_served(service: &str) -> bool {
@@ -56,14 +56,14 @@ fn is_served(service: &str) -> bool {
 impl Server {
     /// Fails with etcd's wording for the problem. Alarms whose names are in `excused` are ignored.
     async fn check_health(&self, consistency: Consistency, excused: &[&str]) -> Result<(), String> {
-        let (head, is_announced) = {
+        let (head, has_caught_up) = {
             let state = self.shared.state();
-            (state.head.clone(), state.is_announced)
+            (state.head.clone(), state.has_caught_up)
         };
         if let Some(alarm) = self.alarms(&head).iter().find(|alarm| !excused.contains(&alarm.name())) {
             return Err(format!("ALARM {}", alarm.name()));
         }
-        if consistency != Consistency::Stale && (!is_announced || self.check_leader().is_err()) {
+        if consistency != Consistency::Stale && (!has_caught_up || self.check_leader().is_err()) {
             return Err("RAFT NO LEADER".to_owned());
         }
         self.read(consistency, |_| Ok(())).await.map_err(|error| format!("RANGE ERROR:{error}"))

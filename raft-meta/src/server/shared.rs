@@ -90,8 +90,8 @@ pub struct Shared {
 pub(super) struct State {
     pub(super) head: Head,
     pub(super) deadlines: Deadlines,
-    /// Whether this process has applied its own announcement, and thus everything committed before it started.
-    pub(super) is_announced: bool,
+    /// Whether this process has applied everything that was committed before it started.
+    pub(super) has_caught_up: bool,
     /// How often it has learned of a leader.
     pub(super) leaders: u64,
     /// How many events this process has applied.
@@ -188,7 +188,7 @@ impl Shared {
             state: Mutex::new(State {
                 head: Head::first(),
                 deadlines: Deadlines::new(env.now()),
-                is_announced: false,
+                has_caught_up: false,
                 leaders: 0,
                 written: 0,
                 is_stuck: false,

@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::Compression;
@@ -11,7 +12,7 @@ use hyper::Request;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use openraft_test_support::http::request;
-use openraft_test_support::wait::PATIENCE;
+use openraft_test_support::wait::{PATIENCE, eventually};
 
 use crate::processes::{Processes, RAFT_META};
 
@@ -111,13 +112,70 @@ fn a_client_whose_authority_is_no_host_is_served_and_its_connection_is_probed() 
     }
     // The kernel shows the timer of keep-alive as 02, once all is acknowledged.
     let client = format!(":{:04X} 01 ", socket.local_addr().unwrap().port());
-    openraft_test_support::wait::eventually("a timer", || {
+    eventually("a timer", || {
         let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
         sockets
             .lines()
             .any(|line| line.contains(&client) && line.split_whitespace().nth(5).unwrap().starts_with("02"))
             .then_some(())
     });
+}
+
+/// Opens a connection as gRPC's libraries do. They then wait for the server's settings.
+fn greet(address: &str) -> TcpStream {
+    let mut socket = TcpStream::connect(address).unwrap();
+    socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
+    socket
+}
+
+fn is_answered(socket: &mut TcpStream, within: Duration) -> bool {
+    socket.set_read_timeout(Some(within)).unwrap();
+    socket.read_exact(&mut [0; 9]).is_ok()
+}
+
+fn until_alive(address: &str) {
+    eventually("liveness", || {
+        request(address, "GET", "/livez", b"").ok().filter(|answer| answer.status == 200)
+    });
+}
+
+#[test]
+fn a_member_answers_probes_but_greets_no_grpc_client_until_it_has_caught_up() {
+    let mut processes = Processes::new(RAFT_META, 2);
+    let address = processes.addresses[0][0].clone();
+    processes.launch(0, &[]);
+    until_alive(&address);
+    let mut waiting = greet(&address);
+    assert!(!is_answered(&mut waiting, Duration::from_millis(200)));
+
+    processes.launch(1, &[]);
+    assert!(is_answered(&mut waiting, PATIENCE));
+}
+
+#[test]
+fn a_member_whose_clients_hold_all_connections_still_answers_probes() {
+    let mut processes = Processes::new("/bin/sh", 1);
+    let [address, peer] = processes.addresses[0].clone();
+    let mut command = processes.command();
+    command.args(["-c", r#"ulimit -n 400 && exec "$0" "$@""#, RAFT_META]).args([
+        format!("--listen-client-urls=http://{address}"),
+        format!("--advertise-client-urls=http://{address}"),
+        format!("--listen-peer-urls=http://{peer}"),
+        format!("--initial-advertise-peer-urls=http://{peer}"),
+    ]);
+    processes.nodes.start(0, &mut command);
+    processes.wait_for(0);
+
+    let mut held = Vec::new();
+    loop {
+        let mut client = greet(&address);
+        if !is_answered(&mut client, PATIENCE) {
+            break;
+        }
+        held.push(client);
+    }
+    assert!(held.len() > 50, "only {} clients were served", held.len());
+    until_alive(&address);
 }
 
 #[test]
