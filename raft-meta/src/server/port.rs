@@ -37,6 +37,12 @@ const PROBED_EVERY: Duration = Duration::from_secs(15);
 /// The first byte of a connection with TLS.
 const HANDSHAKE: u8 = 0x16;
 const HTTP2_LIMITS: AnnouncedLimits = AnnouncedLimits { head_bytes: 256 << 10, frame_bytes: 16 << 10 };
+/// How much a client may send on one stream before the member has read it.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// The same for all its streams. h2 counts each unread frame as at least 256 bytes, and closes the connection when that
+/// overhead reaches half of this window. A gRPC message can be as short as five bytes, and Go sends each in its own frame.
+/// So this must be over 100 times a stream's window, for flow control to stop such a client first.
+const CONNECTION_WINDOW_BYTES: u32 = 128 * STREAM_WINDOW_BYTES;
 const MAX_STREAMS_PER_CONNECTION: u32 = 16_384;
 /// How many connections a port accepts for probes alone, once clients hold all others.
 pub(crate) const SPARE_CONNECTIONS: usize = 8;
@@ -320,8 +326,8 @@ async fn serve_http(
         .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
         // When its deadline passes, a client may reset all its calls at the same time.
         .max_pending_accept_reset_streams(MAX_STREAMS_PER_CONNECTION as usize)
-        // A stream that is not being read must not use up the window of the others.
-        .initial_connection_window_size(8 << 20);
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(answers.socket()), service));
     let ended = tokio::select! {
         biased;

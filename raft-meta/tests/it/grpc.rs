@@ -24,6 +24,18 @@ fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
     [&[flag], &(message.len() as u32).to_be_bytes()[..], message].concat()
 }
 
+fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
+}
+
+/// Reads a frame, and returns its header.
+fn skip_frame(socket: &mut TcpStream) -> [u8; 9] {
+    let mut head = [0; 9];
+    socket.read_exact(&mut head).unwrap();
+    socket.read_exact(&mut vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize]).unwrap();
+    head
+}
+
 fn zipped(message: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(message).unwrap();
@@ -80,9 +92,6 @@ async fn deadlines_compression_metadata_and_health_are_as_specified() {
 #[test]
 fn a_client_whose_authority_is_no_host_is_served_and_its_connection_is_probed() {
     let processes = Processes::start(RAFT_META, 1, &[]);
-    let frame = |kind, flags, stream, payload: &[u8]| {
-        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
-    };
     let (mut encoder, mut socket) =
         (loona_hpack::Encoder::new(), TcpStream::connect(&processes.addresses[0][0]).unwrap());
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -99,11 +108,7 @@ fn a_client_whose_authority_is_no_host_is_served_and_its_connection_is_probed() 
             .write_all(&[frame(1, 4, stream, &head), frame(0, 1, stream, &framed(0, OF_KEY))].concat())
             .unwrap();
         loop {
-            let mut head = [0; 9];
-            socket.read_exact(&mut head).unwrap();
-            socket
-                .read_exact(&mut vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize])
-                .unwrap();
+            let head = skip_frame(&mut socket);
             assert_ne!(head[3], 3, "the call is reset");
             if head[3] == 0 && head[8] == stream {
                 break;
@@ -176,6 +181,39 @@ fn a_member_whose_clients_hold_all_connections_still_answers_probes() {
     }
     assert!(held.len() > 50, "only {} clients were served", held.len());
     until_alive(&address);
+}
+
+#[test]
+fn a_client_that_sends_more_renewals_than_the_member_reads_keeps_its_connection() {
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const GO_AWAY: u8 = 7;
+    const ACKNOWLEDGED: u8 = 1;
+    const END_HEADERS: u8 = 4;
+    let processes = Processes::start(RAFT_META, 1, &[]);
+    let mut socket = greet(&processes.addresses[0][0]);
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    assert_eq!(skip_frame(&mut socket)[3], SETTINGS);
+    let fields = [(":method", "POST"), (":scheme", "http"), (":path", "/etcdserverpb.Lease/LeaseKeepAlive")];
+    let head =
+        loona_hpack::Encoder::new().encode(fields.map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+
+    // This client never opens its window for the answers, so the member soon stops reading.
+    let requests = [
+        frame(SETTINGS, ACKNOWLEDGED, 0, &[]),
+        frame(HEADERS, END_HEADERS, 1, &head),
+        frame(DATA, 0, 1, &framed(0, b"\x08\x01")).repeat(36_000),
+        frame(PING, 0, 0, &[0; 8]),
+    ];
+    socket.write_all(&requests.concat()).unwrap();
+    loop {
+        match skip_frame(&mut socket)[3] {
+            PING => break,
+            kind => assert_ne!(kind, GO_AWAY),
+        }
+    }
 }
 
 #[test]
