@@ -12,7 +12,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use crate::Format;
 use crate::queue::{Importance, Queue};
 
-/// How long an exit waits for a reader that takes no line.
+/// How long an exit waits for the reader.
 const EXIT_PATIENCE: Duration = Duration::from_secs(5);
 /// The same for a panic, which the process may survive.
 const PANIC_PATIENCE: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ fn report_panic(panic: &PanicHookInfo<'_>, usual_hook: &dyn Fn(&PanicHookInfo<'_
     }
 }
 
-/// Waits until everything that was logged has been written, unless the reader takes nothing for five seconds.
+/// Waits until everything that was logged has been written, but gives up on a reader that needs more than five seconds.
 ///
 /// This happens automatically when the thread that started logging ends or calls [`std::process::exit`]. Call it before
 /// you end the process in any other way.

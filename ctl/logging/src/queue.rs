@@ -32,8 +32,8 @@ struct State {
     dropped_count: u64,
     /// The value of `dropped_count` when drops were last reported.
     reported_count: u64,
-    /// Whether a flush has timed out, and no line has been written since.
-    is_stalled: bool,
+    /// The longest wait that has timed out since a line was last written.
+    waited_in_vain: Option<Duration>,
 }
 
 impl Queue {
@@ -45,7 +45,7 @@ impl Queue {
             written_count: 0,
             dropped_count: 0,
             reported_count: 0,
-            is_stalled: false,
+            waited_in_vain: None,
         };
         Self { state: Mutex::new(state), line_queued: Condvar::new(), line_written: Condvar::new() }
     }
@@ -91,7 +91,7 @@ impl Queue {
         }
         let mut state = self.lock();
         state.written_count += 1;
-        state.is_stalled = false;
+        state.waited_in_vain = None;
         drop(state);
         self.line_written.notify_all();
     }
@@ -120,7 +120,8 @@ impl Queue {
     }
 
     /// Waits until the lines that are queued now have been written, and any report of drops among them. Returns
-    /// `false` if no line is written for `patience`, and from then on immediately, until another is written.
+    /// `false` if either takes longer than `patience`. A reader that has already been waited for that long, and has taken
+    /// nothing since, is not waited for again.
     pub(crate) fn flush(&self, patience: Duration) -> bool {
         let has_unreported_drops = {
             let state = self.lock();
@@ -133,20 +134,18 @@ impl Queue {
     }
 
     fn wait_for_queued_lines(&self, patience: Duration) -> bool {
-        let mut state = self.lock();
+        let state = self.lock();
         let target_count = state.queued_count;
-        while state.written_count < target_count && !state.is_stalled {
-            let written_before = state.written_count;
-            let waited = self
-                .line_written
-                .wait_timeout_while(state, patience, |state| state.written_count == written_before);
-            let (woken, outcome) = waited.unwrap_or_else(PoisonError::into_inner);
-            state = woken;
-            if outcome.timed_out() {
-                state.is_stalled = true;
-            }
+        if state.waited_in_vain >= Some(patience) {
+            return false;
         }
-        state.written_count >= target_count
+        let waited =
+            self.line_written.wait_timeout_while(state, patience, |state| state.written_count < target_count);
+        let (mut state, outcome) = waited.unwrap_or_else(PoisonError::into_inner);
+        if outcome.timed_out() {
+            state.waited_in_vain = state.waited_in_vain.max(Some(patience));
+        }
+        !outcome.timed_out()
     }
 }
 
@@ -202,12 +201,22 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_flush_waits_for_a_stalled_reader() {
+    fn a_stalled_reader_is_not_waited_for_twice() {
         let queue = Queue::new();
         queue.push(b"last;".to_vec(), Importance::Error);
-        assert!(!queue.flush(Duration::ZERO));
+        queue.lock().waited_in_vain = Some(FOREVER);
         assert!(!queue.flush(FOREVER));
         assert_eq!(write_lines(&queue, 1), "last;");
         assert!(queue.flush(FOREVER));
+    }
+
+    #[test]
+    fn a_short_wait_that_failed_does_not_cancel_a_longer_one() {
+        let queue = Queue::new();
+        queue.push(b"last;".to_vec(), Importance::Error);
+        assert!(!queue.flush(Duration::ZERO));
+        let longer = Duration::from_millis(1);
+        assert!(!queue.flush(longer));
+        assert_eq!(queue.lock().waited_in_vain, Some(longer));
     }
 }

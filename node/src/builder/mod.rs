@@ -174,6 +174,9 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     ///
     /// Probes and other HTTP requests are still answered, and open connections are not affected. The main address never
     /// delays a connection, so without a client address the node refuses to start.
+    ///
+    /// This works for clients that wait for the server's HTTP/2 settings, as gRPC's own libraries do. A tonic client sends its
+    /// calls immediately, and is served as without this setting.
     pub fn hold_back_grpc(mut self) -> Self {
         self.settings.takes_clients = Some(tokio::sync::watch::Sender::new(false));
         self

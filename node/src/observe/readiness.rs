@@ -123,7 +123,8 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
 /// Keeps `takes_clients` up to date until the node shuts down. It becomes true once the node is ready, and false again only if
 /// the node loses its state or its membership. A node that is merely cut off can still serve stale reads.
 pub(crate) async fn gate_clients(node: Weak<Replica>, takes_clients: watch::Sender<bool>) {
-    while let Some(node) = node.upgrade() {
+    // Only a borrowed handle is kept, so that dropping the node stops it immediately.
+    while let Some(node) = node.upgrade().map(|node| node.borrowed()) {
         if *node.host.phase.borrow() >= Phase::Closing {
             return;
         }
@@ -136,7 +137,6 @@ pub(crate) async fn gate_clients(node: Weak<Replica>, takes_clients: watch::Send
         takes_clients.send_replace(can_serve);
 
         let env = node.host.env.clone();
-        // Sleeping must not keep the node alive.
         drop(node);
         env.sleep(GATE_INTERVAL).await;
     }

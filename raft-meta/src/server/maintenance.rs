@@ -30,6 +30,7 @@ impl Server {
 
     /// Writes this member's name and client URLs, and starts serving.
     pub(super) async fn announce(&self) {
+        self.raise_new_cluster().await;
         let mut announcing = pin!(self.write_announcement());
         tokio::select! {
             biased;
@@ -42,7 +43,6 @@ impl Server {
     }
 
     async fn write_announcement(&self) {
-        self.raise_new_cluster().await;
         while self.node.write_and_apply(Action::Announce(self.announcement()).into()).await.is_err() {
             self.shared.env.sleep(ANNOUNCE_RETRY_INTERVAL).await;
         }

@@ -1,5 +1,6 @@
 //! A port for clients: HTTP/1.1 and HTTP/2, in plain text or TLS, with gRPC, the gateway and the probes.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use openraft_node::network_http::{AnnouncedLimits, JoinedAnswers, RewritingStrea
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tonic::Code;
 use tower_service::Service;
@@ -50,7 +51,8 @@ pub(crate) const SPARE_CONNECTIONS: usize = 8;
 const SPARE_FOR: Duration = Duration::from_secs(10);
 /// How long it may take to send its request. A gRPC client sends none, because it waits for the server.
 const PROBE_SENT_WITHIN: Duration = Duration::from_millis(500);
-const LOST_STATE_CHECKED_EVERY: Duration = Duration::from_millis(200);
+/// How often a connection that is held back checks whether the member can serve it.
+const HELD_BACK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long calls in flight may take to finish when the member shuts down.
 const FINISHED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -166,7 +168,7 @@ pub(crate) async fn serve_endpoint(
     let for_probes = spare_routes().with_state(server.clone());
     let spare_routes: Routes =
         (plain.map(|_| for_probes.clone()), encrypted.as_ref().map(|(_, tls)| (for_probes, tls.clone())));
-    let spare_connections = Arc::new(Semaphore::new(SPARE_CONNECTIONS));
+    let mut spare_connections = SpareConnections::default();
     let routes: Routes = (
         plain.map(|offer| routes(offer).with_state(server.clone())),
         encrypted.map(|(offer, tls)| (routes(offer).with_state(server.clone()), tls)),
@@ -197,15 +199,16 @@ pub(crate) async fn serve_endpoint(
             continue;
         }
         warn_of_refusal(&server, "too many connections");
-        if let Ok(permit) = spare_connections.clone().try_acquire_owned() {
-            let serving =
-                serve_connection(server.clone(), socket, client, spare_routes.clone(), Place::Spare);
-            let env = env.clone();
-            tasks.spawn(async move {
-                let _ = env.timeout(SPARE_FOR, serving).await;
-                drop(permit);
-            });
-        }
+        let evicted = spare_connections.admit();
+        let serving = serve_connection(server.clone(), socket, client, spare_routes.clone(), Place::Spare);
+        let env = env.clone();
+        tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = evicted => {}
+                _ = env.timeout(SPARE_FOR, serving) => {}
+            }
+        });
     }
     drop(listener);
     drop(env.timeout(FINISHED_WITHIN, tasks.join_all()).await);
@@ -218,6 +221,24 @@ fn warn_of_refusal(server: &Server, reason: &str) {
             suppressed,
             "refused a client connection: raise the open file limit, or close some connections"
         );
+    }
+}
+
+/// A port's open spare connections, oldest first. Dropping a sender closes its connection.
+#[derive(Default)]
+struct SpareConnections(VecDeque<oneshot::Sender<()>>);
+
+impl SpareConnections {
+    /// Evicts the oldest connection if necessary, because a probe needs only a moment. The returned channel closes when the new
+    /// one is evicted in turn.
+    fn admit(&mut self) -> oneshot::Receiver<()> {
+        self.0.retain(|connection| !connection.is_closed());
+        if self.0.len() >= SPARE_CONNECTIONS {
+            self.0.pop_front();
+        }
+        let (keeps_open, evicted) = oneshot::channel();
+        self.0.push_back(keeps_open);
+        evicted
     }
 }
 
@@ -289,10 +310,15 @@ async fn hold_back_grpc(
 }
 
 async fn until_clients_are_taken(server: &Server) {
-    server.shared.until(|state| state.has_caught_up).await;
-    // A member whose state is fenced takes clients, because it must show its alarm.
-    while server.node.raft().state_loss().is_some() && server.check_state().is_ok() {
-        server.shared.env.sleep(LOST_STATE_CHECKED_EVERY).await;
+    loop {
+        let has_caught_up = server.shared.state().has_caught_up;
+        let has_state = server.node.raft().state_loss().is_none();
+        // A member whose state is fenced takes clients, because it must show its alarm.
+        let is_fenced = server.check_state().is_err();
+        if (has_caught_up && has_state) || is_fenced {
+            return;
+        }
+        server.shared.env.sleep(HELD_BACK_CHECK_INTERVAL).await;
     }
 }
 

@@ -180,7 +180,8 @@ fn a_member_whose_clients_hold_all_connections_still_answers_probes() {
         held.push(client);
     }
     assert!(held.len() > 50, "only {} clients were served", held.len());
-    until_alive(&address);
+    let _silent: Vec<_> = (0..20).map(|_| TcpStream::connect(&address).unwrap()).collect();
+    assert_eq!(request(&address, "GET", "/livez", b"").unwrap().status, 200);
 }
 
 #[test]
