@@ -124,7 +124,8 @@ fn the_checks_of_readiness_can_be_chosen_and_the_log_has_the_line_that_bitnami_w
         assert_eq!(get(&format!("/readyz/{check}?verbose")).text(), format!("[+]{check} ok\nok\n"));
     }
     assert_eq!(get("/readyz/other").status, 404);
-    assert!(processes.nodes.log(0).contains("established TCP streaming connection with remote peer"));
+    let awaited = "established TCP streaming connection with remote peer";
+    eventually(awaited, || processes.nodes.log(0).contains(awaited).then_some(()));
     processes.nodes.kill(&[1]);
     let unready = eventually("no leader", || Some(get("/readyz")).filter(|answer| answer.status == 503));
     assert!(unready.text().contains("[-]linearizable_read failed"));

@@ -187,7 +187,8 @@ fn a_new_node_catches_up_from_a_snapshot_where_the_log_no_longer_reaches_back() 
     for i in 0..100 {
         assert_eq!(cluster.get(2, &format!("/{i}")), Some(i.to_string()));
     }
-    assert!(cluster.log(2).contains("restored the state from a snapshot"), "{}", cluster.log(2));
+    let awaited = "restored the state from a snapshot";
+    eventually(awaited, || cluster.log(2).contains(awaited).then_some(()));
     cluster.put_until_done(2, "/key", "by the second");
     assert_eq!(cluster.get(1, "/key").as_deref(), Some("by the second"));
 }
