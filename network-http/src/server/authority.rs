@@ -4,6 +4,9 @@
 //! A client sends the same authority in every call, so only the first header block of a connection is decoded.
 //! If it is valid, all further bytes pass through untouched. Otherwise every header block is rewritten with a
 //! valid authority and without compression.
+//!
+//! The HTTP/2 preface is always passed on in one piece. Since 0.1.22, hyper-util takes a part of it for an invalid HTTP/1
+//! request, and closes the connection.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};

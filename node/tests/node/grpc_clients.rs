@@ -78,6 +78,20 @@ async fn a_client_whose_authority_is_a_list_of_addresses_is_served() {
 }
 
 #[tokio::test]
+async fn a_client_whose_preface_arrives_in_two_packets_is_served() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Words>::builder(1, dir.path()).cluster(addresses(1)).start().await.unwrap();
+    let mut client = Http2Client(TcpStream::connect(node.address()).await.unwrap());
+    client.0.write_all(b"PRI * HTTP/2.0\r\n").await.unwrap();
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    client.0.write_all(b"\r\nSM\r\n\r\n").await.unwrap();
+    client.send(SETTINGS, 0, 0, &[]).await;
+    client.probe(1, node.address()).await;
+    drop(client);
+    end([node]).await;
+}
+
+#[tokio::test]
 async fn the_client_address_greets_grpc_clients_only_once_the_node_has_caught_up() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = addresses(3);
