@@ -69,8 +69,8 @@ pub(super) async fn until_served(cluster: &Cluster, key: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn no_slot_moves_into_a_group_with_fewer_voters() {
+    // There are no rows yet, or the resize would be abandoned for lack of space.
     let cluster = start(3, GroupPlan::new(1, 3)).await;
-    fill(&cluster, 1).await;
     [2, 3].into_iter().for_each(|id| use_up_spare_room(&cluster, id));
     sleep(30 * SECOND).await;
     order(&cluster, 2).await.unwrap();
@@ -79,6 +79,7 @@ async fn no_slot_moves_into_a_group_with_fewer_voters() {
     assert_eq!((waiting.groups, waiting.moving), (1, None));
     assert!(waiting.obstacle.as_ref().unwrap().contains("only 1 of the 3 voters"), "{waiting:?}");
     [2, 3].into_iter().for_each(|id| cluster.machine(id).disk().tell_room(None));
+    fill(&cluster, 1).await;
     assert_eq!(at_rest(&cluster).await.groups, 2);
     check(&cluster, &[1]).await;
 }
