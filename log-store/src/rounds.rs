@@ -32,14 +32,37 @@ pub(crate) enum End {
     Corrupt(Damage),
 }
 
-/// Whether the `remainder` of round `ordinal`, after `record_count` intact records, is its corrupt outline. A
-/// single flipped bit changes either its length or its other fields, so one of the two still matches.
-fn is_outline(remainder: &[u8], ordinal: u32, record_count: usize) -> bool {
-    remainder.first_chunk::<HEAD>().is_some_and(|head| {
-        let expected =
-            Head { len: 0, kind: Kind::Outline, count: record_count as u32, first: ordinal.into(), group: 0 };
-        HEAD + Head::stated_len(head) == remainder.len()
-            || expected.seal(Seed::default(), 0, [])[8..] == head[8..]
+/// Whether the `remainder` of round `ordinal`, which begins at position `at` after `record_count` intact records, is its
+/// corrupt outline. A single flipped bit changes either its length or its other fields, so one of the two still matches.
+fn is_outline(seed: Seed, at: u64, remainder: &[u8], ordinal: u32, record_count: usize) -> bool {
+    let Some(head) = remainder.first_chunk::<HEAD>() else { return false };
+    let expected =
+        Head { len: 0, kind: Kind::Outline, count: record_count as u32, first: ordinal.into(), group: 0 };
+    if expected.seal(Seed::default(), 0, [])[8..] == head[8..] {
+        return true;
+    }
+    // Another record can reach to the end of the round too, if its length is corrupt. It must not be skipped.
+    HEAD + Head::stated_len(head) == remainder.len()
+        && !ends_with_intact_outline(seed, at, remainder)
+        && !is_one_bit_too_long(seed, at, remainder)
+}
+
+/// Whether the last record in `bytes`, which begin at position `at`, is an intact outline.
+fn ends_with_intact_outline(seed: Seed, at: u64, bytes: &[u8]) -> bool {
+    (0..bytes.len()).any(|offset| {
+        let head = Head::open(seed, at + offset as u64, &bytes[offset..]);
+        head.is_some_and(|head| head.kind == Kind::Outline)
+    })
+}
+
+/// Whether clearing one bit of its length would make the record in `bytes`, which is at position `at`, intact.
+fn is_one_bit_too_long(seed: Seed, at: u64, bytes: &[u8]) -> bool {
+    let Some((stored, body)) = bytes.split_first_chunk::<HEAD>() else { return false };
+    let Some(head) = Head::unchecked(stored) else { return false };
+    (0..u32::BITS).any(|bit| {
+        let shorter = Head { len: head.len & !(1 << bit), ..head };
+        let Some(shorter_body) = body.get(..shorter.len as usize) else { return false };
+        shorter.seal(seed, at, [shorter_body])[4..] == stored[4..]
     })
 }
 
@@ -93,7 +116,7 @@ impl<'a> Rounds<'a> {
         while !remainder.is_empty() {
             let at = start + (len - remainder.len()) as u64;
             let Some((record, following)) = split_record(seed, at, remainder) else {
-                if has_outlines && is_outline(remainder, ordinal, records.len()) {
+                if has_outlines && is_outline(seed, at, remainder, ordinal, records.len()) {
                     // Only the outline is corrupt, and the records do not need it.
                     break;
                 }
@@ -188,5 +211,49 @@ impl<'a> Rounds<'a> {
 
     fn corruption_at(&self, what: &str) -> Damage {
         self.window.segment.corruption_at(self.at, what)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEED: Seed = Seed { number: 1, tag: 7 };
+    const AT: u64 = 64;
+    const ORDINAL: u32 = 2;
+
+    fn record(kind: Kind, at: u64, body: &[u8]) -> Vec<u8> {
+        let head = Head { len: body.len() as u32, kind, count: 1, first: ORDINAL.into(), group: 0 };
+        [&head.seal(SEED, at, [body]), body].concat()
+    }
+
+    /// A record of entries whose corrupt length includes the outline after it.
+    fn overlong_record(outline_bytes: usize) -> Vec<u8> {
+        let mut bytes = record(Kind::Entries, AT, &[1; 8]);
+        bytes.extend(record(Kind::Outline, AT + bytes.len() as u64, &vec![2; outline_bytes - HEAD]));
+        bytes[0] += outline_bytes as u8;
+        bytes
+    }
+
+    #[test]
+    fn a_record_with_several_changed_bits_in_its_length_is_not_an_outline() {
+        assert!(!is_outline(SEED, AT, &overlong_record(50), ORDINAL, 1));
+    }
+
+    #[test]
+    fn a_record_with_one_changed_bit_in_its_length_is_not_an_outline_even_if_that_is_corrupt_too() {
+        let mut bytes = overlong_record(64);
+        *bytes.last_mut().unwrap() ^= 1;
+        assert!(!is_outline(SEED, AT, &bytes, ORDINAL, 1));
+    }
+
+    #[test]
+    fn an_outline_is_recognized_whichever_bit_has_changed() {
+        let outline = record(Kind::Outline, AT, &[2; 32]);
+        for bit in 0..8 * outline.len() {
+            let mut bytes = outline.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert!(is_outline(SEED, AT, &bytes, ORDINAL, 1), "bit {bit}");
+        }
     }
 }

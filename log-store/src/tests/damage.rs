@@ -85,6 +85,34 @@ fn a_changed_bit_in_the_newest_segment_costs_no_more_than_the_entries_of_one_rec
     assert!(damaged > 2_000, "{damaged}");
 }
 
+/// If the outline's size is a power of two, one bit makes the record before it reach exactly to the end of the round.
+#[test]
+fn a_changed_length_never_passes_a_vote_off_as_a_corrupt_outline() {
+    // Longer group ids make the outline grow byte by byte.
+    for (groups, term) in [(2, 5), (2, 1 << 21), (3, 5)] {
+        for id_bytes in 0..9 {
+            let disk = MemoryDisk::new(1);
+            let mut writer = start(&disk, 1).unwrap();
+            let mut ids: Vec<u64> = (2..=groups).collect();
+            ids.push(1 << (7 * id_bytes));
+            let votes: Vec<_> = ids.iter().map(|id| (super::group(&writer, *id), vote(term))).collect();
+            writer.round(&votes).unwrap();
+            let file = writer.journal.segments.values().next().unwrap().file.id();
+            drop((votes, writer));
+
+            for byte in 0..SECTOR {
+                let copy = disk.copy();
+                copy.change(file, |bytes| bytes[byte] ^= 64);
+                let writer = start(&copy, 2).unwrap();
+                for id in &ids {
+                    let found = Model::of(&super::group(&writer, *id)).term;
+                    assert_eq!(found, term, "group {id} of {ids:?}, byte {byte}");
+                }
+            }
+        }
+    }
+}
+
 #[test]
 fn a_lost_sector_costs_only_entries_if_the_outline_of_its_round_is_elsewhere() {
     let disk = MemoryDisk::new(2);
