@@ -13,6 +13,8 @@
 //! earlier use of the file is never mistaken for a new one.
 
 pub(crate) const HEAD: usize = 32;
+/// Where a head has its checksum.
+pub(crate) const CHECKSUM: std::ops::Range<usize> = 4..8;
 
 /// What a record holds. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +114,7 @@ impl Head {
         bytes[16..24].copy_from_slice(&self.first.to_le_bytes());
         bytes[24..].copy_from_slice(&self.group.to_le_bytes());
         let sum = checksum(seed, at, &bytes, body);
-        bytes[4..8].copy_from_slice(&sum.to_le_bytes());
+        bytes[CHECKSUM].copy_from_slice(&sum.to_le_bytes());
         bytes
     }
 

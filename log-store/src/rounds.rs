@@ -16,7 +16,7 @@ use openraft_adapters::codec::decode_value;
 
 use crate::error::{Damage, ReadFailure};
 use crate::outline::Item;
-use crate::record::{HEAD, Head, Kind, Seed};
+use crate::record::{CHECKSUM, HEAD, Head, Kind, Seed};
 use crate::sectors::{PAYLOAD, Stamp};
 use crate::segment::{OUTLINES, Segment, Window};
 
@@ -33,37 +33,27 @@ pub(crate) enum End {
 }
 
 /// Whether the `remainder` of round `ordinal`, which begins at position `at` after `record_count` intact records, is its
-/// corrupt outline. A single flipped bit changes either its length or its other fields, so one of the two still matches.
+/// corrupt outline.
+///
+/// The caller skips it, so another record must never pass for one. No single field proves that: a flipped bit can make a
+/// record's length reach to the end of the round, or turn its kind into that of an outline.
 fn is_outline(seed: Seed, at: u64, remainder: &[u8], ordinal: u32, record_count: usize) -> bool {
-    let Some(head) = remainder.first_chunk::<HEAD>() else { return false };
-    let expected =
-        Head { len: 0, kind: Kind::Outline, count: record_count as u32, first: ordinal.into(), group: 0 };
-    if expected.seal(Seed::default(), 0, [])[8..] == head[8..] {
+    let Some((stored, body)) = remainder.split_first_chunk::<HEAD>() else { return false };
+    let reaches_end = Head::stated_len(stored) == body.len();
+    let has_other_kind = Head::unchecked(stored).is_some_and(|head| head.kind != Kind::Outline);
+    if reaches_end && !has_other_kind {
         return true;
     }
-    // Another record can reach to the end of the round too, if its length is corrupt. It must not be skipped.
-    HEAD + Head::stated_len(head) == remainder.len()
-        && !ends_with_intact_outline(seed, at, remainder)
-        && !is_one_bit_too_long(seed, at, remainder)
-}
-
-/// Whether the last record in `bytes`, which begin at position `at`, is an intact outline.
-fn ends_with_intact_outline(seed: Seed, at: u64, bytes: &[u8]) -> bool {
-    (0..bytes.len()).any(|offset| {
-        let head = Head::open(seed, at + offset as u64, &bytes[offset..]);
-        head.is_some_and(|head| head.kind == Kind::Outline)
-    })
-}
-
-/// Whether clearing one bit of its length would make the record in `bytes`, which is at position `at`, intact.
-fn is_one_bit_too_long(seed: Seed, at: u64, bytes: &[u8]) -> bool {
-    let Some((stored, body)) = bytes.split_first_chunk::<HEAD>() else { return false };
-    let Some(head) = Head::unchecked(stored) else { return false };
-    (0..u32::BITS).any(|bit| {
-        let shorter = Head { len: head.len & !(1 << bit), ..head };
-        let Some(shorter_body) = body.get(..shorter.len as usize) else { return false };
-        shorter.seal(seed, at, [shorter_body])[4..] == stored[4..]
-    })
+    // If this is the outline, its length or kind is corrupt. The checksum then fits the head that it must have had.
+    let expected = Head {
+        len: body.len() as u32,
+        kind: Kind::Outline,
+        count: record_count as u32,
+        first: ordinal.into(),
+        group: 0,
+    };
+    let restored = expected.seal(seed, at, [body]);
+    restored[CHECKSUM] == stored[CHECKSUM]
 }
 
 /// Splits off the first record of `bytes`, which is at position `at`. `None` if it is not intact.
@@ -227,24 +217,25 @@ mod tests {
         [&head.seal(SEED, at, [body]), body].concat()
     }
 
-    /// A record of entries whose corrupt length includes the outline after it.
-    fn overlong_record(outline_bytes: usize) -> Vec<u8> {
+    /// A record of entries whose other fields equal those of an outline, followed by the real outline, which is corrupt.
+    fn record_before_corrupt_outline(outline_bytes: usize) -> Vec<u8> {
         let mut bytes = record(Kind::Entries, AT, &[1; 8]);
         bytes.extend(record(Kind::Outline, AT + bytes.len() as u64, &vec![2; outline_bytes - HEAD]));
-        bytes[0] += outline_bytes as u8;
+        *bytes.last_mut().unwrap() ^= 1;
         bytes
     }
 
     #[test]
-    fn a_record_with_several_changed_bits_in_its_length_is_not_an_outline() {
-        assert!(!is_outline(SEED, AT, &overlong_record(50), ORDINAL, 1));
-    }
-
-    #[test]
-    fn a_record_with_one_changed_bit_in_its_length_is_not_an_outline_even_if_that_is_corrupt_too() {
-        let mut bytes = overlong_record(64);
-        *bytes.last_mut().unwrap() ^= 1;
-        assert!(!is_outline(SEED, AT, &bytes, ORDINAL, 1));
+    fn no_change_to_one_byte_of_its_head_makes_another_record_an_outline() {
+        for outline_bytes in [50, 64] {
+            for byte in 0..HEAD {
+                for change in 1..=u8::MAX {
+                    let mut bytes = record_before_corrupt_outline(outline_bytes);
+                    bytes[byte] ^= change;
+                    assert!(!is_outline(SEED, AT, &bytes, ORDINAL, 1), "byte {byte}, changed by {change}");
+                }
+            }
+        }
     }
 
     #[test]

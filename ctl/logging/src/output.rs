@@ -66,7 +66,7 @@ fn report_panic(panic: &PanicHookInfo<'_>, usual_hook: &dyn Fn(&PanicHookInfo<'_
     }
 }
 
-/// Waits until everything that was logged has been written, but gives up on a reader that needs more than five seconds.
+/// Waits until everything that was logged has been written, but gives up on a slow reader after five to ten seconds.
 ///
 /// This happens automatically when the thread that started logging ends or calls [`std::process::exit`]. Call it before
 /// you end the process in any other way.
