@@ -42,7 +42,8 @@ fn is_outline(seed: Seed, at: u64, remainder: &[u8], ordinal: u32, record_count:
     let reaches_end = Head::stated_len(stored) == body.len();
     let has_other_kind = Head::unchecked(stored).is_some_and(|head| head.kind != Kind::Outline);
     if reaches_end && !has_other_kind {
-        return true;
+        // A sector that has gone back to a recycled file's old bytes can look like this too.
+        return !ends_with_intact_outline(seed, at, remainder);
     }
     // If this is the outline, its length or kind is corrupt. The checksum then fits the head that it must have had.
     let expected = Head {
@@ -54,6 +55,14 @@ fn is_outline(seed: Seed, at: u64, remainder: &[u8], ordinal: u32, record_count:
     };
     let restored = expected.seal(seed, at, [body]);
     restored[CHECKSUM] == stored[CHECKSUM]
+}
+
+/// Whether the last record in `bytes`, which begin at position `at`, is an intact outline.
+fn ends_with_intact_outline(seed: Seed, at: u64, bytes: &[u8]) -> bool {
+    (0..bytes.len()).any(|offset| {
+        let head = Head::open(seed, at + offset as u64, &bytes[offset..]);
+        head.is_some_and(|head| head.kind == Kind::Outline)
+    })
 }
 
 /// Splits off the first record of `bytes`, which is at position `at`. `None` if it is not intact.
@@ -236,6 +245,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn old_bytes_before_an_intact_outline_are_not_an_outline() {
+        let mut bytes = record(Kind::Outline, 0, &[1; 100]);
+        let intact = record(Kind::Outline, AT + 80, &[2; 20]);
+        bytes[80..].copy_from_slice(&intact);
+        assert!(!is_outline(SEED, AT, &bytes, ORDINAL, 1));
     }
 
     #[test]
