@@ -23,6 +23,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -78,6 +79,21 @@ class Cluster:
         endpoints = ",".join(f"127.0.0.1:{port}" for port in self.ports.values())
         environment = {**os.environ, "OBJECTS_ENDPOINTS": endpoints}
         return subprocess.run([self.program, *words], env=environment, capture_output=True, text=True, timeout=2 * PATIENCE_SECONDS)
+
+    def is_back(self, node: int) -> bool:
+        """Whether all nodes are ready after a restart of `node`. If that one is left behind, it cannot be until it has space."""
+        health = self.command("health")
+        if health.returncode == 0:
+            return True
+        unready = [line for line in health.stdout.splitlines() if not line.endswith(" is ready")]
+        is_catching_up = len(unready) == 1 and f":{self.ports[node]}" in unready[0] and "is catching up in" in unready[0]
+        if not (self.is_uneven and is_catching_up):
+            return False
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[node]}/node/v1/status", timeout=30) as status:
+            is_left_behind = any("to catch up in" in awaited for awaited in json.load(status)["waiting_for"])
+        if is_left_behind:
+            print(f"  node {node} is left behind, and so is not ready after its restart", flush=True)
+        return is_left_behind
 
     def succeeds_or_follow_advice(self, *words: str) -> bool:
         if self.command(*words).returncode == 0:
@@ -181,7 +197,7 @@ def one_round(cluster: Cluster, objects: Objects, number: int) -> None:
         print(f"round {number}: full with {len(objects.stored)} objects and {cluster.least_free_mib()} MiB free", flush=True)
         cluster.kill(killed)
         cluster.start(killed)
-        until("all nodes after a restart", lambda: cluster.command("health").returncode == 0)
+        until("all nodes after a restart", lambda: cluster.is_back(killed))
         # With unequal disks, other nodes may still have space for a split.
         if groups == 8 and not cluster.is_uneven and "MiB" not in (said := cluster.command("groups", "resize", "8")).stderr:
             raise SystemExit(f"a split of full disks was not refused: {said}")
