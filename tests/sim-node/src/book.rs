@@ -22,6 +22,8 @@ pub(crate) struct Book {
     pub(crate) held: BTreeSet<u64>,
     /// Those that run, and that the supervisor is not about to restart.
     pub(crate) settled: BTreeSet<u64>,
+    /// By node, the groups whose states it has dropped to make space, until they have been replaced.
+    pub(crate) dropped_states: BTreeMap<u64, BTreeSet<u64>>,
     /// The node that misses the operator's task.
     pub(crate) away: Option<(u64, Absence)>,
     /// The nodes whose disks may have lost data. Before the ending of a run, there is never more than one, and

@@ -17,6 +17,9 @@ use crate::database;
 use crate::ledger::Ledger;
 use crate::scene::directory;
 
+/// How an examination reports a state that is gone. That is correct for one that was dropped to make space.
+const MISSING_STATE: &str = "the state on disk cannot be used: it is missing";
+
 /// What a start would find of one replica.
 pub(crate) struct Found {
     pub(crate) group_id: Option<ClusterId>,
@@ -98,9 +101,12 @@ impl Reader {
     }
 
     /// The first damage that `doctor` finds in the durable part of a directory, if that has a store.
-    pub(crate) fn damage(&self, disk: &Disk) -> Option<String> {
+    pub(crate) fn damage(&self, disk: &Disk, dropped_groups: &BTreeSet<u64>) -> Option<String> {
         let found = self.examine(disk.durable_copy(directory()))?;
-        let of_group = found.groups.iter().find(|group| !group.damage.is_empty());
+        let of_group = found.groups.iter().find(|group| {
+            let was_dropped = dropped_groups.contains(&group.group);
+            group.damage.iter().any(|damage| !(was_dropped && damage.contains(MISSING_STATE)))
+        });
         found.damage.first().cloned().or(of_group.map(|group| format!("{group:?}")))
     }
 

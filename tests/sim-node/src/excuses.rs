@@ -119,6 +119,8 @@ pub(crate) enum Waiver {
     DeadlineExtended,
     /// An examination changes a directory whose disk has failed before.
     ExaminationChangedFiles,
+    /// A state may be missing after a crash, because the node had dropped it to make space.
+    DroppedStateMissing,
 
     // Checks that judge less for a while.
     /// Rows are deleted with one copy fewer, or slots move to a group with one voter fewer, while some node is lost or corrupt.

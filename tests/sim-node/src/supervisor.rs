@@ -183,7 +183,14 @@ fn check_directory<A: Application>(scene: &Scene<A>, id: u64) {
     }
     // A state that is fenced counts as damaged.
     let is_sound = !{ scene.book().has_spoilt_state } && !scene.is_harmed(id);
-    if let Some(damage) = is_sound.then(|| scene.reader.damage(machine.disk())).flatten() {
+    if !is_sound {
+        return;
+    }
+    let dropped_groups = scene.book().dropped_states.get(&id).cloned().unwrap_or_default();
+    if !dropped_groups.is_empty() {
+        scene.waive(Waiver::DroppedStateMissing);
+    }
+    if let Some(damage) = scene.reader.damage(machine.disk(), &dropped_groups) {
         scene.fail(format!("a power failure leaves damage on the sound disk of node {id}: {damage}"));
     }
 }

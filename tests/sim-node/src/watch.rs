@@ -151,6 +151,7 @@ fn check_loss<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>
     match (&loss, seen.has_lost_state) {
         (Some(_), false) if has_dropped_state(scene, id, group) => {
             scene.tell(format_args!("node {id} has dropped its state of the group {group}"));
+            scene.book().dropped_states.entry(id).or_default().insert(group);
             check_drops_are_a_minority(scene, group, metrics);
         }
         (Some(_), true) if has_dropped_state(scene, id, group) => {}
@@ -161,7 +162,12 @@ fn check_loss<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>
             scene.waive(Waiver::CorruptNodeNotJudged);
             scene.tell(format_args!("node {id} has lost its state of the group {group}: {cause}"))
         }
-        _ => {}
+        (Some(_), true) => {}
+        (None, _) => {
+            if let Some(groups) = scene.book().dropped_states.get_mut(&id) {
+                groups.remove(&group);
+            }
+        }
     }
     seen.has_lost_state = loss.is_some();
     if let Some(mismatch) = &metrics.state_hash_mismatch {
@@ -173,7 +179,9 @@ fn check_loss<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>
 
 fn has_dropped_state<A: Application>(scene: &Scene<A>, id: u64, group: u64) -> bool {
     let loss = scene.cluster.look(id, |node| node.group(group)?.raft().state_loss()).ok().flatten();
-    loss.is_some_and(|cause| cause.to_string().contains("dropped to make space"))
+    // After a restart, the node knows only that the state is missing.
+    let was_dropped = scene.book().dropped_states.get(&id).is_some_and(|groups| groups.contains(&group));
+    loss.is_some_and(|cause| was_dropped || cause.to_string().contains("dropped to make space"))
 }
 
 fn check_drops_are_a_minority<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>) {
