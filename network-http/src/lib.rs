@@ -88,8 +88,9 @@ pub use options::{HttpOptions, ServerLimits};
 pub use role::Role;
 #[doc(hidden)]
 pub use server::{
-    AnnouncedLimits, HeldSocket, JoinedAnswers, OpenRequests, OperatorPaths, RepeatedWarnings,
-    RewritingStream,
+    AnnouncedLimits, HeldSocket, JoinedAnswers, MergingStream, OnDrop, OpenRequests, OperatorPaths,
+    RepeatedWarnings, ResponseBudget, ResponseReservation, RewritingStream, TrackedBody,
+    small_frames_warning,
 };
 pub use server::{Listeners, RaftSlot, ServerParts, Visitor, serve, serve_on, serve_with_tls};
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 //! How a server accepts connections, and how it stops.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use super::limiter::ConnectionLimiter;
 use super::listeners::Listeners;
 use super::service::PeerService;
 use super::shared::{Phase, SharedServer};
+use super::unsent::ResponseBudget;
 use crate::options::ServerLimits;
 use crate::task;
 use crate::tls::Tls;
@@ -52,6 +54,9 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
     let drain_timeout = limits.drain_timeout;
     let _keeps_loaded = tls.clone().map(|tls| task::spawn_owned(tls.keep_loaded()));
     let _keeps_tokens = guard.tokens.get().map(|tokens| task::spawn_owned(tokens.clone().keep_loaded()));
+    let responses = ResponseBudget::new(listeners.unsent_bytes);
+    let enforced = responses.clone();
+    let mut enforcing = pin!(enforced.enforce());
     let server = Arc::new(SharedServer {
         peers,
         guard,
@@ -61,6 +66,7 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
         max_streams: listeners.max_streams,
         operator_paths: listeners.operator_paths.clone(),
         takes_clients: listeners.takes_clients(),
+        responses,
         tls,
         phase: phase_seen,
         refusals: Arc::default(),
@@ -73,6 +79,7 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
         let (stream, serves) = tokio::select! {
             biased;
             () = &mut shutdown => break,
+            () = &mut enforcing => unreachable!("it never returns"),
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
             accepted = listeners.accept() => match accepted {
                 Ok(accepted) => accepted,

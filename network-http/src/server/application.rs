@@ -7,18 +7,25 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either};
 use hyper::body::{Body, Incoming};
 use tower_service::Service;
 
-use super::answer::{Answered, BoxError, HandlerError};
+use super::answer::{Answered, AnyBody, BoxError, HandlerError};
+use super::unsent::{CHUNK_BYTES, OnDrop, ResponseBudget};
 
 /// Answers the requests that are not for peers.
 pub(super) trait Application: Send {
     /// The same routes, for another connection.
     fn duplicate(&self) -> Box<dyn Application>;
 
-    fn call(&self, request: Request<Incoming>) -> BoxFuture<'static, Answered>;
+    /// The response counts against `budget`, if there is one.
+    fn call(
+        &self,
+        request: Request<Incoming>,
+        budget: Option<ResponseBudget>,
+    ) -> BoxFuture<'static, Answered>;
 }
 
 /// A service of `tower` as an [`Application`].
@@ -36,12 +43,16 @@ where
         Box::new(Self(self.0.clone()))
     }
 
-    fn call(&self, request: Request<Incoming>) -> BoxFuture<'static, Answered> {
-        call(self.0.clone(), request).boxed()
+    fn call(
+        &self,
+        request: Request<Incoming>,
+        budget: Option<ResponseBudget>,
+    ) -> BoxFuture<'static, Answered> {
+        call(self.0.clone(), request, budget).boxed()
     }
 }
 
-async fn call<S, B>(mut app: S, request: Request<Incoming>) -> Answered
+async fn call<S, B>(mut app: S, request: Request<Incoming>, budget: Option<ResponseBudget>) -> Answered
 where
     S: Service<Request<Incoming>, Response = Response<B>>,
     S::Error: Into<BoxError>,
@@ -50,5 +61,15 @@ where
 {
     poll_fn(|cx| app.poll_ready(cx)).await.map_err(HandlerError::of)?;
     let response = app.call(request).await.map_err(HandlerError::of)?;
-    Ok(response.map(|body| Either::Right(body.map_err(HandlerError::of).boxed_unsync())))
+    Ok(response.map(|body| tracked(body.map_err(HandlerError::of).boxed_unsync(), budget)))
+}
+
+fn tracked(body: UnsyncBoxBody<Bytes, HandlerError>, budget: Option<ResponseBudget>) -> AnyBody {
+    let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= CHUNK_BYTES as u64);
+    match budget {
+        Some(budget) if !is_small => {
+            Either::Right(budget.track(body, OnDrop::Refuse).map_err(HandlerError::of).boxed_unsync())
+        }
+        _ => Either::Right(body),
+    }
 }

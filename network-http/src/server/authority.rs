@@ -39,11 +39,11 @@ const BYTES_PER_FIELD: usize = 32;
 /// The byte that encodes `accept-encoding: gzip, deflate`, and the size that HTTP/2 counts for that field.
 const FILLER: (u8, usize) = (0x90, 60);
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// A frame begins with its length in three bytes, its kind, its flags, and its stream in four bytes.
-const FRAME_HEAD_BYTES: usize = 9;
+pub(super) const FRAME_HEAD_BYTES: usize = 9;
 /// The size of rewritten frames, which every server accepts.
-const FRAME_BYTES: usize = 16 << 10;
+pub(super) const FRAME_BYTES: usize = 16 << 10;
 /// The size of HPACK's table, which is the default of HTTP/2.
 const TABLE_BYTES: usize = 4 << 10;
 const HEADERS: u8 = 1;

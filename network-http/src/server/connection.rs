@@ -23,6 +23,7 @@ use super::application::Application;
 use super::authority::{AnnouncedLimits, RewritingStream};
 use super::joining::JoinedAnswers;
 use super::limiter::ConnectionTicket;
+use super::merging::{MergingStream, small_frames_warning};
 use super::origin::Origin;
 use super::routing;
 use super::shared::{Phase, SharedServer, reached};
@@ -147,7 +148,7 @@ async fn serve(
 ) {
     let remote = origin.remote;
     let used = &AtomicBool::new(false);
-    let mut answers = JoinedAnswers::new(stream);
+    let mut answers = JoinedAnswers::new(MergingStream::new(stream));
     let requests = answers.requests();
     let service = service_fn(move |request: Request<Incoming>| {
         used.store(true, Ordering::Relaxed);
@@ -167,7 +168,10 @@ async fn serve(
             () = &mut cut => return,
             result = answers.drive(connection.as_mut()) => {
                 if let Err(error) = result {
-                    tracing::debug!(%remote, error, "a connection ended");
+                    match small_frames_warning(&*error) {
+                        Some(reason) => tracing::warn!(%remote, reason, "closed a connection"),
+                        None => tracing::debug!(%remote, error, "a connection ended"),
+                    }
                 }
                 return;
             }

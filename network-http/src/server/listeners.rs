@@ -18,6 +18,7 @@ pub struct Listeners {
     sockets: Vec<(Listener, Role)>,
     pub(super) max_streams: u32,
     pub(super) operator_paths: OperatorPaths,
+    pub(super) unsent_bytes: u64,
     /// The channel holds only a `bool`, which a panic cannot leave half changed.
     takes_clients: Option<Arc<AssertUnwindSafe<watch::Receiver<bool>>>>,
 }
@@ -42,6 +43,10 @@ impl Listeners {
     /// The default of [`max_streams`](Self::max_streams), and its lower limit.
     pub const DEFAULT_MAX_STREAMS: u32 = 256;
 
+    /// The default of [`unsent_bytes`](Self::unsent_bytes).
+    #[doc(hidden)]
+    pub const DEFAULT_UNSENT_BYTES: u64 = 512 << 20;
+
     /// The address for peers. It serves every role.
     pub fn new(for_peers: TcpListener) -> Self {
         Self::of(vec![(for_peers.into(), Role::Node)])
@@ -55,7 +60,15 @@ impl Listeners {
             max_streams: Self::DEFAULT_MAX_STREAMS,
             operator_paths: OperatorPaths::default(),
             takes_clients: None,
+            unsent_bytes: Self::DEFAULT_UNSENT_BYTES,
         }
+    }
+
+    /// Sets how much memory the responses that wait for clients may take.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unsent_bytes(self, unsent_bytes: u64) -> Self {
+        Self { unsent_bytes, ..self }
     }
 
     /// Delays the HTTP/2 handshake of new gRPC connections while `takes_clients` is false, except at the addresses for peers.

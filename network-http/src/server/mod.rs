@@ -8,7 +8,7 @@
 //! - `limiter`: how many connections there may be, and how many of them are reserved for peers and operators.
 //! - `connection`: one connection. `origin`: what its requests know about it. `visitor`: who is at its other
 //!   end. `joining`: how its responses share a write. `authority`: how gRPC clients with a list of addresses
-//!   are served.
+//!   are served. `merging`: how its small frames are joined. `unsent`: the memory of responses that wait.
 //! - `routing`: where each request goes. `answer`: the types of the answers. `application`: the application's
 //!   routes.
 //! - `refusal`: the answer to a request that is not served. `refusal_log`: what is logged of it.
@@ -29,6 +29,7 @@ mod intake;
 mod joining;
 mod limiter;
 mod listeners;
+mod merging;
 mod origin;
 mod peer_requests;
 mod refusal;
@@ -40,6 +41,7 @@ mod snapshot_offer;
 mod space;
 mod stream;
 mod typed;
+mod unsent;
 mod visitor;
 
 use std::error::Error;
@@ -61,8 +63,10 @@ pub use authority::{AnnouncedLimits, RewritingStream};
 pub use cores::RaftSlot;
 pub use joining::{HeldSocket, JoinedAnswers, OpenRequests};
 pub use listeners::{Listeners, OperatorPaths};
+pub use merging::{MergingStream, small_frames_warning};
 pub use refusal_log::RepeatedWarnings;
 use typed::TypedService;
+pub use unsent::{OnDrop, ResponseBudget, ResponseReservation, TrackedBody};
 pub use visitor::Visitor;
 
 /// The parts that a server needs.

@@ -64,7 +64,8 @@ pub(super) fn handle(
     // A connection without a role stays a newcomer: it closes after this request, or earlier if it is evicted.
     let role = visitor.role_with_token(server.guard.tokens.get(), request.headers());
     let mut stays = role.is_some();
-    if role == Some(Role::Node) && request.headers().contains_key(KNOWN_VERSION_HEADER) {
+    let is_peer = role == Some(Role::Node) && request.headers().contains_key(KNOWN_VERSION_HEADER);
+    if is_peer {
         origin.ticket.claim_for_peer();
     } else if stays && !origin.ticket.claim_for_client() {
         if !server.operator_paths.contains(path) {
@@ -77,7 +78,9 @@ pub(super) fn handle(
     }
     let version = request.version();
     request.extensions_mut().insert(visitor.clone());
-    let answer = app.call(request);
+    // Clients must not be able to displace what peers need.
+    let budget = if is_peer { None } else { Some(server.responses.clone()) };
+    let answer = app.call(request, budget);
     if stays {
         return answer;
     }

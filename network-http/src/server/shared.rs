@@ -9,6 +9,7 @@ use super::intake::Intake;
 use super::listeners::OperatorPaths;
 use super::refusal_log::RefusalLog;
 use super::service::PeerService;
+use super::unsent::ResponseBudget;
 use crate::options::ServerLimits;
 use crate::tls::Tls;
 
@@ -38,6 +39,7 @@ pub(super) struct SharedServer {
     pub(super) operator_paths: OperatorPaths,
     /// While this is false, new gRPC connections are held back.
     pub(super) takes_clients: Option<watch::Receiver<bool>>,
+    pub(super) responses: ResponseBudget,
     pub(super) tls: Option<Tls>,
     pub(super) phase: watch::Receiver<Phase>,
     pub(super) refusals: Arc<RefusalLog>,

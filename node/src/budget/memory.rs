@@ -1,5 +1,7 @@
 //! Divides a node's memory limit among its queues and caches.
 
+use openraft_network_http::Listeners;
+
 /// The smallest page cache of a group.
 const GROUP_CACHE_BYTES_MIN: u64 = 16 << 10;
 
@@ -22,6 +24,8 @@ pub(crate) struct Memory {
     pub(crate) store_cache: u64,
     /// The cost that one command may state. All its changes are in memory at once, where they take several times as much.
     pub(crate) command_cost: u64,
+    /// Responses that wait for their clients.
+    pub(crate) responses: u64,
 }
 
 impl Memory {
@@ -36,6 +40,7 @@ impl Memory {
             group_caches: share(limit, 8, 1 << 20),
             store_cache: share(limit, 32, 1 << 20),
             command_cost: share(limit, 4, 4 << 20),
+            responses: share(limit, 8, 4 << 20).min(Listeners::DEFAULT_UNSENT_BYTES),
         }
     }
 

@@ -44,6 +44,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
 ) -> Result<RaftNode<C>, StartError> {
     let (listeners, addresses) = settings.bind(id).await?;
     let budget = settings.divide_resources();
+    let listeners = listeners.unsent_bytes(budget.memory.responses);
     let OfParts { identity, log, state_machine, groups, on_start, disk, dir } =
         open(machine, budget.clone()).await?;
     budget.attach(disk);

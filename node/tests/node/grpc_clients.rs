@@ -9,35 +9,68 @@ use tokio::net::TcpStream;
 
 use crate::shared::{Words, end};
 
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
+pub(crate) const PING: u8 = 6;
+pub(crate) const GO_AWAY: u8 = 7;
+const ACKNOWLEDGED: u8 = 1;
+const END_HEADERS: u8 = 4;
 const END_STREAM_AND_HEADERS: u8 = 5;
 /// `:status: 200` in HPACK's static table.
 const STATUS_OK: u8 = 0x88;
 
-struct Frame {
-    kind: u8,
+pub(crate) struct Frame {
+    pub(crate) kind: u8,
     payload: Vec<u8>,
 }
 
-struct Http2Client(TcpStream);
+fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+    let length = u8::try_from(payload.len()).unwrap();
+    [&[0, 0, length, kind, flags, 0, 0, 0, stream], payload].concat()
+}
+
+fn headers(path: &str, authority: &str) -> Vec<u8> {
+    // In HPACK's static table, 2 is GET, 6 is the scheme http, 4 is the path and 1 is the authority.
+    let mut headers = vec![0x82, 0x86];
+    for (name, value) in [(4, path), (1, authority)] {
+        headers.extend([name, u8::try_from(value.len()).unwrap()]);
+        headers.extend(value.bytes());
+    }
+    headers
+}
+
+pub(crate) struct Http2Client(TcpStream);
 
 impl Http2Client {
-    async fn connect(address: &str) -> Self {
+    pub(crate) async fn connect(address: &str) -> Self {
         let mut client = Self(TcpStream::connect(address).await.unwrap());
         client.0.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         client.send(SETTINGS, 0, 0, &[]).await;
         client
     }
 
-    async fn send(&mut self, kind: u8, flags: u8, stream: u8, payload: &[u8]) {
-        let length = u8::try_from(payload.len()).unwrap();
-        let head = [0, 0, length, kind, flags, 0, 0, 0, stream];
-        self.0.write_all(&[&head, payload].concat()).await.unwrap();
+    pub(crate) async fn send(&mut self, kind: u8, flags: u8, stream: u8, payload: &[u8]) {
+        self.0.write_all(&frame(kind, flags, stream, payload)).await.unwrap();
     }
 
-    async fn receive(&mut self) -> Frame {
+    /// Waits for the server's settings, after which its windows apply.
+    pub(crate) async fn accept_settings(&mut self) {
+        assert_eq!(self.receive().await.kind, SETTINGS);
+        self.send(SETTINGS, ACKNOWLEDGED, 0, &[]).await;
+    }
+
+    pub(crate) async fn open_stream(&mut self, stream: u8, path: &str, authority: &str) {
+        self.send(HEADERS, END_HEADERS, stream, &headers(path, authority)).await;
+    }
+
+    /// Sends `message` `count` times, each in its own frame, as gRPC for Go does.
+    pub(crate) async fn send_messages(&mut self, stream: u8, message: &[u8], count: usize) {
+        self.0.write_all(&frame(DATA, 0, stream, message).repeat(count)).await.unwrap();
+    }
+
+    pub(crate) async fn receive(&mut self) -> Frame {
         let mut head = [0; 9];
         self.0.read_exact(&mut head).await.unwrap();
         let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
@@ -47,13 +80,7 @@ impl Http2Client {
 
     /// Requests the liveness probe, and asserts that it succeeds.
     async fn probe(&mut self, stream: u8, authority: &str) {
-        // In HPACK's static table, 2 is GET, 6 is the scheme http, 4 is the path and 1 is the authority.
-        let mut headers = vec![0x82, 0x86];
-        for (name, value) in [(4, "/node/v1/health"), (1, authority)] {
-            headers.extend([name, u8::try_from(value.len()).unwrap()]);
-            headers.extend(value.bytes());
-        }
-        self.send(HEADERS, END_STREAM_AND_HEADERS, stream, &headers).await;
+        self.send(HEADERS, END_STREAM_AND_HEADERS, stream, &headers("/node/v1/health", authority)).await;
         loop {
             let frame = self.receive().await;
             assert_ne!(frame.kind, RESET, "the request was reset");

@@ -17,10 +17,12 @@ mod clusters;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod crowded;
 #[cfg(all(feature = "sled", feature = "routes"))]
+mod greedy_clients;
+#[cfg(all(feature = "sled", feature = "routes"))]
 mod group_troubles;
 #[cfg(feature = "sled")]
 mod groups;
-#[cfg(feature = "sled")]
+#[cfg(all(feature = "sled", feature = "routes"))]
 mod grpc_clients;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod handles;
