@@ -52,6 +52,8 @@ async fn tick_or_wait<A: TableApp>(
         Next::Write(tick) => {
             leader.write(command(tick.clone())).await.map_err(|error| error.to_string())?;
             ticker.note_applied(tick);
+            let applied_now = leader.state.gauges().applied().unwrap_or(0);
+            ticker.note_concurrent_writes(applied_now.saturating_sub(applied + 1));
         }
         Next::Wait { at_least, at_most } => {
             env.sleep(at_least).await;

@@ -15,7 +15,16 @@ const SAVED_EVERY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(
 /// How long a clock gets no ticks after `apply` has ignored one.
 const IGNORED_FOR: Duration = Duration::from_secs(10);
 const MAX_STEPS: usize = 128;
-const MAX_ROWS: usize = 512;
+/// How many deadlines a tick may handle, unless expiry is falling behind.
+const USUAL_ROWS: usize = 512;
+/// How far ticks grow for a backlog alone. Applying one must not hold up the group for long.
+const BACKLOG_ROWS: usize = 4_096;
+/// One tick is in flight at a time, so it must be able to handle as many deadlines as the writes beside it can set. Ticks grow by
+/// this much more for each of those, up to [`MAX_ROWS`].
+const ROWS_PER_WRITE: usize = 4;
+const MAX_ROWS: usize = 1 << 16;
+/// Ticks grow once they have left work undone for this long. A short burst is spread over small ones, which delay writes less.
+const GROW_AFTER: Duration = Duration::from_millis(500);
 
 /// Measures the time that passes during one leader's term.
 #[doc(hidden)]
@@ -29,6 +38,12 @@ pub struct Ticker {
     applied: Vec<Step>,
     /// By table and slot: until when the clock gets no ticks.
     ignored: BTreeMap<(String, Option<u16>), Duration>,
+    /// Since when every tick has left work undone.
+    behind_since: Option<Duration>,
+    /// How many deadlines the last tick could handle.
+    rows: usize,
+    /// How many other entries were applied while that tick was in flight.
+    concurrent_writes: usize,
 }
 
 #[doc(hidden)]
@@ -46,6 +61,11 @@ impl Ticker {
     /// Call this when a tick has been applied.
     pub fn note_applied(&mut self, tick: Tick) {
         self.applied = tick.steps;
+    }
+
+    /// Call this with the number of other entries that were applied while a tick was in flight.
+    pub fn note_concurrent_writes(&mut self, count: u64) {
+        self.concurrent_writes = usize::try_from(count).unwrap_or(usize::MAX);
     }
 
     /// Suspends the clocks that the last tick should have advanced but did not, so that they neither fill the
@@ -87,12 +107,28 @@ impl Ticker {
         }
         clocks.sort_by_key(|clock| self.since[&clock.reading.mark]);
         let steps: Vec<_> = clocks.iter().take(MAX_STEPS).map(|clock| self.step_for(clock, now)).collect();
-        let tick = Tick { mark: random | 1, most_rows: (MAX_ROWS / steps.len()) as u32, steps };
+        self.resize_ticks(clocks.iter().any(|clock| clock.reading.is_behind), now);
+        let tick = Tick { mark: random | 1, most_rows: (self.rows / steps.len()) as u32, steps };
         self.since.insert(tick.mark, now);
         if clocks.len() <= MAX_STEPS && now >= self.paused_until {
             self.paused_until = now + pause;
         }
         Next::Write(tick)
+    }
+
+    fn resize_ticks(&mut self, is_behind: bool, now: Duration) {
+        if is_behind {
+            let since = *self.behind_since.get_or_insert(now);
+            if now.saturating_sub(since) >= GROW_AFTER {
+                self.rows *= 2;
+            }
+        } else {
+            self.behind_since = None;
+            self.rows /= 2;
+        }
+        let for_writers = self.concurrent_writes.saturating_mul(ROWS_PER_WRITE);
+        let max_rows = BACKLOG_ROWS.saturating_add(for_writers).min(MAX_ROWS);
+        self.rows = self.rows.clamp(USUAL_ROWS, max_rows);
     }
 
     fn time_since_tick(&self, clock: &Clock, now: Duration) -> Duration {

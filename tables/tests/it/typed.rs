@@ -237,6 +237,48 @@ fn a_tick_does_bounded_work_and_the_next_follows_at_once() {
 }
 
 #[test]
+fn ticks_grow_until_they_keep_up_with_the_writers_and_then_shrink_again() {
+    const SET_PER_TICK: u64 = 1_500;
+    let mut replica = Replica::new();
+    let mut ticker = Ticker::default();
+    let mut expired = 0;
+    for round in 0..12 {
+        let mut keys = round * SET_PER_TICK..(round + 1) * SET_PER_TICK;
+        replica
+            .run(|tables| keys.try_for_each(|key| LEASES.of(&[1]).set(tables, key as u32, Duration::ZERO)));
+        let tick = replica.next(&mut ticker, 200 * round, 2 * replica.1).unwrap();
+        expired += replica.apply(None, &tick).len() as u64;
+    }
+    assert!(expired >= 9 * SET_PER_TICK, "only {expired} have expired");
+
+    let mut last_batch = 0;
+    for round in 12..24 {
+        let mut keys = 0..if round < 23 { 1 } else { 600 };
+        replica.run(|tables| keys.try_for_each(|key| LEASES.of(&[1]).set(tables, key, Duration::ZERO)));
+        let tick = replica.next(&mut ticker, 200 * round, 2 * replica.1).unwrap();
+        last_batch = replica.apply(None, &tick).len();
+    }
+    assert_eq!(last_batch, 512);
+}
+
+#[test]
+fn a_backlog_gets_large_ticks_only_beside_many_writes() {
+    for (concurrent_writes, expected_largest) in [(0, 4_096), (500, 6_096)] {
+        let mut replica = Replica::new();
+        let mut ticker = Ticker::default();
+        replica
+            .run(|tables| (0..20_000).try_for_each(|key| LEASES.of(&[1]).set(tables, key, Duration::ZERO)));
+        let mut largest = 0;
+        for round in 0..7 {
+            let tick = replica.next(&mut ticker, 1_000 * round, 2 * replica.1).unwrap();
+            largest = largest.max(replica.apply(None, &tick).len());
+            ticker.note_concurrent_writes(concurrent_writes);
+        }
+        assert_eq!(largest, expected_largest);
+    }
+}
+
+#[test]
 fn a_long_deadline_takes_few_ticks_and_a_new_leader_continues_from_the_last() {
     let (mut replica, mut ticker, mut ticks) = (Replica::new(), Ticker::default(), 0);
     replica.run(|tables| LEASES.of(&[1]).set(tables, 1, Duration::from_secs(600)));
