@@ -20,7 +20,14 @@ fn with_status(status: StatusCode, mut answer: Response<Full<Bytes>>) -> Respons
 }
 
 pub(crate) fn json(value: &impl Serialize) -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::from(serde_json::to_vec(value).unwrap_or_default()));
+    padded_json(value, 0)
+}
+
+/// Like [`json`], but spaces follow the value until the body has `min_bytes`.
+pub(crate) fn padded_json(value: &impl Serialize, min_bytes: usize) -> Response<Full<Bytes>> {
+    let mut body = serde_json::to_vec(value).unwrap_or_default();
+    body.resize(body.len().max(min_bytes), b' ');
+    let mut answer = Response::new(Full::from(body));
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     answer
 }

@@ -21,6 +21,7 @@ pub(crate) mod pipe;
 pub(crate) mod process;
 pub(crate) mod requirements;
 pub(crate) mod sets;
+pub(crate) mod standstill;
 pub(crate) mod status;
 pub(crate) mod threads;
 pub(crate) mod types;

@@ -157,8 +157,9 @@ impl<A: Protocol> Group<A> {
     /// not suitable for this: it gets purged, and it contains duplicate and refused commands.
     ///
     /// # Errors
-    /// Fails if the node is shutting down or finds no leader within the read timeout; send the watcher to
-    /// another node in that case. Returns [`ReadError::HistoryCut`] if a restore or a recovery may have lost
+    /// Fails if the node is shutting down, finds no leader or cannot connect to it within the read timeout, or
+    /// has stopped applying committed entries; send the watcher to another node in those cases. An idle group
+    /// is no reason to fail. Returns [`ReadError::HistoryCut`] if a restore or a recovery may have lost
     /// the entry at `index`. Start over from 0 then, rather than from a version stored in the state, which may
     /// be in the same gap.
     ///

@@ -16,7 +16,7 @@ use tower_service::Service;
 
 use super::access::probes::Probe;
 use super::access::{Admitted, Denied, Gate};
-use crate::base::answers::{json, only_for_nodes, refusal, unreadable_body};
+use crate::base::answers::{json, only_for_nodes, padded_json, refusal, unreadable_body};
 use crate::base::at_address::{AtAddress, at_address};
 use crate::base::deadline::{Deadline, WithDeadline, with_deadline};
 use crate::base::message::{MAX_CHANGE_BYTES, REQUEST_PATH};
@@ -25,7 +25,7 @@ use crate::cluster::rejoin::{REJOIN_PATH, handle_rejoin_request};
 use crate::cluster::skip::report::{self, SKIP_PATH};
 use crate::host::replica::Replica;
 use crate::observe::readiness::check_ready;
-use crate::peers::report::DIALS_PATH;
+use crate::peers::report::{DIALS_PATH, PADDING_BYTES, PADDING_HEADERS};
 use crate::plan::local::checks::{check_replicas, groups_to_check};
 use crate::plan::local::replaced::{REPLACED_PATH, replaced_ids};
 use crate::request::receive::handle_request;
@@ -179,7 +179,8 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
     }
     let Some(node) = node.upgrade() else { return refusal(Code::Stopped, "the node has stopped") };
     if path == DIALS_PATH {
-        return json(&dial_report(&node));
+        let is_padded = request.headers().contains_key(PADDING_HEADERS[0]);
+        return padded_json(&dial_report(&node), if is_padded { PADDING_BYTES } else { 0 });
     }
     if path == REPLACED_PATH {
         return json(&*replaced_ids(&node));

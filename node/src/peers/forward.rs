@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Incoming;
+use hyper::header::HeaderValue;
 use hyper::{Method, Response, StatusCode};
 use openraft_adapters::Env;
 use openraft_client::Token;
@@ -19,7 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::budget::RequestBudget;
-use super::report::DIALS_PATH;
+use super::report::{DIALS_PATH, PADDING_BYTES, PADDING_HEADERS};
 use super::stores::NoDuplicates;
 use super::whois::{self, Found};
 use crate::base::deadline;
@@ -131,8 +132,23 @@ impl Forwarder {
         self.regular.ask_once_connected(address, peer_request(Method::GET, DIALS_PATH), within).await
     }
 
-    /// The same on a new connection, to find out whether one can be made.
+    /// The same on a new connection, to find out whether one can be made and carries large packets.
     pub(crate) async fn dial(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
+        static PADDING: [u8; PADDING_BYTES / PADDING_HEADERS.len()] = [b'X'; _];
+        let padding = HeaderValue::from_bytes(&PADDING).expect("letters are valid in a header");
+        let mut request = peer_request(Method::GET, DIALS_PATH);
+        for name in PADDING_HEADERS {
+            request = request.header(name, padding.clone());
+        }
+        self.queries.ask_once_connected(address, request, within).await
+    }
+
+    /// Like [`dial`](Self::dial), but in small packets.
+    pub(crate) async fn dial_without_padding(
+        &self,
+        address: &str,
+        within: Duration,
+    ) -> Result<Answer, NoAnswer> {
         self.queries.ask_once_connected(address, peer_request(Method::GET, DIALS_PATH), within).await
     }
 
@@ -151,6 +167,18 @@ impl Forwarder {
     ) -> Found<T> {
         let request = peer_request(Method::POST, path).body(serde_json::to_vec(message).unwrap_or_default());
         self.queries.ask_once_connected(address, request, within).await.into()
+    }
+
+    /// Like [`post_json`](Self::post_json), but on the connection of forwarded requests.
+    pub(crate) async fn forward_json<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        path: &str,
+        message: &(impl Serialize + Sync),
+        within: Duration,
+    ) -> Found<T> {
+        let request = peer_request(Method::POST, path).body(serde_json::to_vec(message).unwrap_or_default());
+        self.requests.ask(address, request, within).await.into()
     }
 
     /// Sends an encoded request to the node that listens at `target`. `group` is set for a group other than 0.

@@ -11,6 +11,12 @@ use crate::budget::disk::Space;
 /// The path at which a node serves its [`Report`]. A dial requests it too, and so learns who is listening.
 pub(crate) const DIALS_PATH: &str = "/node/v1/dials";
 
+/// A dial carries this much padding, which is more than a jumbo frame, and so does its answer. Otherwise it would pass a link
+/// that loses only large packets.
+pub(crate) const PADDING_BYTES: usize = 10_000;
+/// The padding is split between these headers, because proxies limit each to 8 KiB.
+pub(crate) const PADDING_HEADERS: [&str; 2] = ["x-raft-padding-1", "x-raft-padding-2"];
+
 /// A node's report about itself and its last dials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {

@@ -1,14 +1,21 @@
 //! Waits until a replica has applied an entry.
 
+use std::time::Duration;
+
 use openraft_client::{Consistency, ReadError};
 
 use super::Gauges;
+use crate::base::standstill::{ReplicaProgress, Standstill};
 use crate::host::reads::shutting_down;
 use crate::host::replica::Replica;
 #[cfg(feature = "routes")]
 use crate::plan::local::keyed::moved;
 #[cfg(feature = "routes")]
 use crate::plan::stored::owned_slots::Gate;
+use crate::safeguards::dials::report::has_lost_leader;
+
+/// How often a wait checks whether its replica still follows the group.
+const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Waits until the state with these gauges has applied the entry at `index`, and returns the last applied index.
 ///
@@ -24,6 +31,7 @@ pub(crate) async fn await_applied(node: &Replica, gauges: &Gauges, index: u64) -
         }
         () = node.closing() => Err(shutting_down()),
         error = until_cut_off(node) => Err(error),
+        error = until_behind(node) => Err(error),
     }
 }
 
@@ -34,6 +42,33 @@ async fn until_cut_off(node: &Replica) -> ReadError {
             return node.host.why_stopped(fatal).into();
         }
         if let Err(error) = node.confirmed(Consistency::Linearizable).await {
+            return error;
+        }
+    }
+}
+
+/// Returns when the replica is behind a leader that it knows, and does not catch up.
+async fn until_behind(node: &Replica) -> ReadError {
+    let env = &node.host.env;
+    let mut standstill = Standstill::default();
+    loop {
+        env.sleep(PROGRESS_CHECK_INTERVAL).await;
+        let metrics = node.raft.metrics();
+        let progress = ReplicaProgress {
+            applied: metrics.applied,
+            flushed: metrics.flushed,
+            committed: metrics.committed,
+        };
+        // No other replica can be ahead of the leader.
+        if standstill.is_stuck(env.now(), progress) && !metrics.leads() {
+            let reason = format!("node {} is not applying committed entries: use another node", metrics.id);
+            return ReadError::Unavailable { reason };
+        }
+        // A replica that gets no entries does not learn that they are committed, so it has to ask. That would wake an idle
+        // group, so it asks only if it has a reason.
+        let may_miss_entries =
+            node.raft.withheld_members().contains(&metrics.id) || has_lost_leader(node, &metrics);
+        if may_miss_entries && let Err(error) = node.confirmed(Consistency::Linearizable).await {
             return error;
         }
     }

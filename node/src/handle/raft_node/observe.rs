@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_network_http::{SnapshotTransfers, Traffic};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::RaftNode;
 use crate::base::requirements::NodeTypeConfig;
@@ -12,6 +14,7 @@ use crate::cluster::inventory::health::{self, GroupsHealth};
 use crate::host::group_info::GroupInfo;
 use crate::observe::resources::{Resources, resources};
 use crate::observe::{metrics, readiness, status};
+use crate::peers::whois::Found;
 use crate::safeguards::dials::report;
 use crate::safeguards::space::permit::{self, DeletionsAnswer};
 use crate::safeguards::space::rebuild;
@@ -44,6 +47,24 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// content type is [`PROMETHEUS`](crate::PROMETHEUS).
     pub fn prometheus(&self) -> String {
         metrics::prometheus(&self.replica)
+    }
+
+    /// Sends `message` as JSON to a route of the application on the leader, with this node's credentials. Returns `None` if
+    /// this node leads or knows no leader, or if no valid response arrives in time. Another process may be listening at the
+    /// leader's address, so the message must name its cluster.
+    #[doc(hidden)]
+    pub async fn post_to_leader<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        message: &(impl Serialize + Sync),
+        within: Duration,
+    ) -> Option<T> {
+        let metrics = self.replica.raft.metrics();
+        let address = metrics.leader_address().filter(|_| metrics.follows())?;
+        match self.replica.host.forwarder.forward_json(address, path, message, within).await {
+            Found::Node(response) => Some(*response),
+            _ => None,
+        }
     }
 
     /// Explains why this node should not receive requests, or returns `None` if it is ready.

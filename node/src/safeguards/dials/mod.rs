@@ -2,11 +2,11 @@
 //!
 //! Heartbeats and their responses travel on connections that the leader opened. So if a firewall, a certificate or a name
 //! keeps all other nodes from connecting to it, it stays the leader, but no forwarded write reaches it. Raft itself notices
-//! nothing.
+//! nothing. The same goes for a link that loses only large packets.
 //!
-//! Each node therefore regularly *dials* the nodes that lead its groups: it opens a new connection to them. If that fails,
-//! it also dials the other voters. It reports the results to anyone who asks. A leader asks over its own connections, and
-//! decides alone. All this happens once per pair of nodes, however many groups they share, and wakes no quiescent group.
+//! Each node therefore regularly *dials* the nodes that lead its groups: it sends a padded request on a new connection. If
+//! that fails, it also dials the other voters. It reports the results to anyone who asks. A leader asks over its own connections,
+//! and decides alone. All this happens once per pair of nodes, however many groups they share, and wakes no quiescent group.
 //! The reports also carry each node's free disk space, so a leader with a full disk transfers its leadership here too.
 //!
 //! | module | purpose |

@@ -24,6 +24,13 @@ pub(crate) fn why_cut_off(node: &Replica, metrics: &Metrics) -> Option<String> {
     Dials::on(&node.host).lock().why_cut_off(leader)
 }
 
+/// Whether this node keeps failing to dial the leader of this replica.
+pub(crate) fn has_lost_leader(node: &Replica, metrics: &Metrics) -> bool {
+    metrics
+        .current_leader
+        .is_some_and(|leader| Dials::on(&node.host).lock().lost_leaders().contains_key(&leader))
+}
+
 /// See [`RaftNode::state_limit_of`](crate::RaftNode::state_limit_of).
 pub(crate) fn state_limit_of(node: &Replica, id: u64) -> Option<u64> {
     if id == node.raft.replica().node_id {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use futures::{FutureExt, StreamExt, stream};
 use hyper::StatusCode;
 use openraft_adapters::Env;
@@ -174,8 +174,8 @@ impl DialTask {
     /// Opens a new connection to peer `id`, and records the result. Logs when this node can no longer connect to a
     /// peer that leads one of its groups, and when it can again.
     async fn dial(&self, cluster_id: ClusterId, id: u64, address: &str) {
-        let answer = self.forwarder.dial(address, self.answer_timeout).await;
-        let failure = check_answer(id, cluster_id, answer).err().map(|error| format!("{address} {error}"));
+        let failure =
+            self.try_dial(cluster_id, id, address).await.err().map(|error| format!("{address} {error}"));
         let has_connected = failure.is_none();
 
         let mut results = self.dials.lock();
@@ -187,6 +187,24 @@ impl DialTask {
                 tracing::info!(id = self.me, "can connect to node {id} again")
             }
             _ => {}
+        }
+    }
+
+    /// After a failure, this also dials in small packets, to tell a wrong MTU from a peer that hangs.
+    async fn try_dial(&self, cluster_id: ClusterId, id: u64, address: &str) -> Result<(), DialError> {
+        let has_failed_before = self.dials.lock().has_failed(id);
+        let padded = self.forwarder.dial(address, self.answer_timeout);
+        if !has_failed_before {
+            return check_answer(id, cluster_id, padded.await).map(drop);
+        }
+        let small = self.forwarder.dial_without_padding(address, self.answer_timeout);
+        let (padded_answer, small_answer) = join(padded, small).await;
+        match check_answer(id, cluster_id, padded_answer) {
+            Ok(_) => Ok(()),
+            Err(DialError::NoAnswer(NoAnswer::Silent(_))) if small_answer.is_ok() => {
+                Err(DialError::LosesLargePackets)
+            }
+            Err(error) => Err(error),
         }
     }
 
@@ -440,6 +458,8 @@ struct PeerDials {
 enum DialError {
     #[error(transparent)]
     NoAnswer(#[from] NoAnswer),
+    #[error("answers small requests but not large ones: check the MTU of the network")]
+    LosesLargePackets,
     #[error("is the address of node {0}")]
     OtherNode(u64),
     #[error("is the address of a node that is not in this cluster")]
