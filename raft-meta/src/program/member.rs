@@ -14,7 +14,7 @@ use openraft_ctl::serve::{
 };
 use openraft_node::adapters::system::limits;
 use openraft_node::storage_sled::owner_of;
-use openraft_node::{Config, Node, NodeBuilder, NodeTypes, OfApp, Tls};
+use openraft_node::{Config, Node, NodeBuilder, NodeTypes, OfApp, Role, Tls};
 use tokio::sync::Semaphore;
 
 use super::certificates::Certificates;
@@ -24,7 +24,8 @@ use super::place::{is_awaited, is_expected, place_to_take, until_awaited};
 use super::takeover::{Takeover, call_expected_members};
 use super::{Options, directory, listen, member_id, split_brain, token_uses};
 use crate::server::{
-    ClientTls, Endpoint, SPARE_CONNECTIONS, Server, Shared, Socket, Url, peer_routes, serve_endpoint,
+    ClientTls, Endpoint, SPARE_CONNECTIONS, Server, Shared, Socket, Url, peer_routes, renewal_routes,
+    serve_endpoint,
 };
 use crate::store::Store;
 
@@ -249,6 +250,8 @@ impl Process {
         let takeover = self.takeover.as_ref().map(Takeover::route).unwrap_or_default();
         let builder =
             builder.routes(move |node| peer_routes(node.clone()).merge(origin.route(node)).merge(takeover));
+        let for_renewals = shared.clone();
+        let builder = builder.routes_for(Role::Node, move |node| renewal_routes(node, for_renewals));
         let builder = builder.rejoin_only_by_order().admit_expected(is_expected);
         let mut builder = options.trusted_origins.iter().fold(builder, NodeBuilder::trust_origin);
         if let Some(tls) = &self.peer_tls {

@@ -6,6 +6,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 
+use super::ranges::Reserved;
 use crate::api::{Error, Json, KeyValue, RangeResponse};
 
 /// What follows the first piece of an answer. After an error, the answer is incomplete.
@@ -43,6 +44,35 @@ impl<M: Message + Json> Answer for M {
 
     fn put_json(&self, out: &mut String) {
         self.write_json(out);
+    }
+}
+
+impl Reserved<Box<dyn Answer>> {
+    /// An answer that keeps its reservation until it has been encoded.
+    pub(super) fn into_answer(self) -> Box<dyn Answer> {
+        if self.reservation.is_some() { Box::new(self) } else { self.value }
+    }
+}
+
+impl Answer for Reserved<Box<dyn Answer>> {
+    fn put_protobuf(&self, out: &mut Vec<u8>) {
+        self.value.put_protobuf(out);
+    }
+
+    fn protobuf_bytes(&self) -> u64 {
+        self.value.protobuf_bytes()
+    }
+
+    fn put_json(&self, out: &mut String) {
+        self.value.put_json(out);
+    }
+
+    fn more_protobuf(self: Box<Self>) -> Option<Pieces> {
+        self.value.more_protobuf()
+    }
+
+    fn more_json(self: Box<Self>) -> Option<Pieces> {
+        self.value.more_json()
     }
 }
 

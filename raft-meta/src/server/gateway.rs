@@ -10,6 +10,7 @@ use openraft_node::axum::extract::Request;
 use openraft_node::axum::http::StatusCode;
 use openraft_node::axum::http::header::{CONTENT_TYPE, ORIGIN};
 use openraft_node::axum::response::{IntoResponse, Response};
+use openraft_node::network_http::OnDrop;
 use serde_json::json;
 use tonic::Code;
 
@@ -17,10 +18,16 @@ use super::methods::{Context, Encoded, Method, reason_of, timeout_of, too_large}
 use super::{Answer, Server};
 use crate::api::Error;
 
-pub(super) async fn call(server: Server, method: &'static Method, request: Request) -> Response {
-    answer(server, method, request)
-        .await
-        .map_or_else(refusal, |body| ([(CONTENT_TYPE, "application/json")], body).into_response())
+pub(super) async fn call(server: Server, method: &'static Method, mut request: Request) -> Response {
+    let server = server.on_connection_of(&mut request);
+    let responses = server.shared.responses.clone();
+    match answer(server, method, request).await {
+        Ok(body) => {
+            let body = Body::new(responses.track(body, OnDrop::Refuse));
+            ([(CONTENT_TYPE, "application/json")], body).into_response()
+        }
+        Err(error) => refusal(error),
+    }
 }
 
 async fn answer(server: Server, method: &'static Method, request: Request) -> Result<Body, Error> {

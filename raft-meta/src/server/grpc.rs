@@ -19,6 +19,7 @@ use openraft_node::axum::extract::Request;
 use openraft_node::axum::http::header::CONTENT_TYPE;
 use openraft_node::axum::http::{HeaderMap, HeaderName, HeaderValue};
 use openraft_node::axum::response::Response;
+use openraft_node::network_http::OnDrop;
 use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
 use tonic::server::{Grpc, StreamingService};
@@ -33,8 +34,12 @@ use crate::api::Error;
 const PREFIX_BYTES: usize = 5;
 /// The most that is preallocated for the first piece of an answer.
 const RESERVED_BYTES: usize = 512 << 10;
+/// An answer up to this size does not count against the budget for responses.
+const UNTRACKED_BYTES: usize = 32 << 10;
+const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
-pub(super) async fn call(server: Server, method: &'static Method, request: Request) -> Response {
+pub(super) async fn call(server: Server, method: &'static Method, mut request: Request) -> Response {
+    let server = server.on_connection_of(&mut request);
     let mut response = answer(server, method, request).await.unwrap_or_else(refusal);
     response
         .headers_mut()
@@ -48,8 +53,14 @@ async fn answer(server: Server, method: &'static Method, request: Request) -> Re
         return unary(server, method, timeout, request).await;
     }
     let grpc = Grpc::new(Opaque).max_decoding_message_size(server.shared.settings.max_message_bytes());
+    let responses = server.shared.responses.clone();
     let call = Call { context: Context::of(&request), server, method, timeout };
-    Ok(grpc.accept_compressed(CompressionEncoding::Gzip).streaming(call, request).await.map(Body::new))
+    let response = grpc.accept_compressed(CompressionEncoding::Gzip).streaming(call, request).await;
+    // A backup holds one message at a time, and cannot be resumed.
+    if method.grpc == SNAPSHOT {
+        return Ok(response.map(Body::new));
+    }
+    Ok(response.map(|body| Body::new(responses.track(body, OnDrop::InviteRetry))))
 }
 
 async fn unary(
@@ -82,6 +93,7 @@ async fn unary(
             ));
         }
     };
+    let shared = server.shared.clone();
     let answer = method.ask_until(server, context, deadline, Encoded::Protobuf(message)).await?;
     let length = u32::try_from(answer.protobuf_bytes()).map_err(|_| {
         Error::new(
@@ -95,8 +107,18 @@ async fn unary(
     answer.put_protobuf(&mut first);
     let left = u64::from(length).saturating_sub((first.len() - PREFIX_BYTES) as u64);
     let more = answer.more_protobuf().map(|pieces| completed(pieces, left));
-    let frames = stream::iter([Frame::data(first.into())]).chain(stream::unfold(Some(more), next_frame));
-    let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
+    let is_small = more.is_none() && first.len() <= UNTRACKED_BYTES;
+    let later_frames = stream::unfold(Some(more), next_frame);
+    let body = if is_small {
+        let frames = stream::iter([Frame::data(first.into())]).chain(later_frames);
+        Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
+    } else {
+        // Unused capacity would not be counted.
+        first.shrink_to_fit();
+        let later = StreamBody::new(later_frames.map(Ok::<_, Infallible>).boxed());
+        Body::new(shared.responses.track(later, OnDrop::Refuse).starting_with(first.into()))
+    };
+    let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     Ok(response)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::join3;
+use futures::future::{join_all, join3};
 use openraft_node::Leader;
 
 use super::retention::step_of;
@@ -16,7 +16,14 @@ use crate::store::{Action, Expiry, Store, longest_step_for, sweep_step};
 const GRACE: Duration = Duration::from_secs(3);
 /// How often the leader checks the deadlines, and how long it waits after a failed write.
 const PAUSE: Duration = Duration::from_millis(100);
-const EXPIRY_BATCH_LEASES: usize = 256;
+/// How many leases one round expires, unless expiry is falling behind.
+const USUAL_EXPIRY_LEASES: usize = 256;
+/// A round takes as long as a write, so it must be able to expire more leases than all members can be granting.
+const MAX_EXPIRY_LEASES: usize = 1 << 15;
+/// A larger round is several commands, so that each fits the smallest limit on a proposal.
+const LEASES_PER_COMMAND: usize = 4_096;
+/// Rounds grow once they have been full for this long. A short burst is spread over small ones, which delay writes less.
+const GROW_AFTER: Duration = Duration::from_millis(500);
 /// How often revision-based retention compacts.
 const COMPACTS_EVERY: Duration = Duration::from_secs(300);
 
@@ -26,10 +33,24 @@ pub(super) async fn lead(shared: Arc<Shared>, leader: Leader<Store>) {
 
 async fn expire(shared: &Shared, leader: &Leader<Store>) {
     shared.env.sleep(GRACE).await;
+    let mut round_leases = USUAL_EXPIRY_LEASES;
+    let mut full_since = None;
     loop {
-        let leases: Vec<_> =
-            shared.state().deadlines.over(shared.env.now()).take(EXPIRY_BATCH_LEASES).collect();
-        if leases.is_empty() || leader.write(Action::Expire(Expiry { leases }).into()).await.is_err() {
+        let now = shared.env.now();
+        let leases: Vec<_> = shared.state().deadlines.over(now).take(round_leases).collect();
+        if leases.len() < round_leases {
+            full_since = None;
+            round_leases = (round_leases / 2).max(USUAL_EXPIRY_LEASES);
+        } else if now.since(*full_since.get_or_insert(now)) >= GROW_AFTER {
+            round_leases = (round_leases * 2).min(MAX_EXPIRY_LEASES);
+        }
+
+        let mut writes = Vec::new();
+        for leases in leases.chunks(LEASES_PER_COMMAND) {
+            writes.push(leader.write(Action::Expire(Expiry { leases: leases.to_vec() }).into()));
+        }
+        let has_failed = join_all(writes).await.iter().any(Result::is_err);
+        if leases.is_empty() || has_failed {
             shared.env.sleep(PAUSE).await;
         }
     }

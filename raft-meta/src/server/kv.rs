@@ -10,6 +10,7 @@ use tonic::Code;
 
 use super::answers::LongRange;
 use super::permits::max_answered_keys;
+use super::ranges::Reserved;
 use super::{Answer, Server};
 use crate::api::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Error, HeaderOnly, KeyValue, Op, PutRequest,
@@ -30,6 +31,13 @@ type ListView = Result<Arc<HeldView<Store>>, Option<ReadError>>;
 /// The later pieces of a long list, each with whether it is the last. None is empty.
 type LaterKeys = BoxStream<'static, Result<(Vec<KeyValue>, bool), Error>>;
 
+/// A list whose first piece has been read.
+struct BegunList {
+    answer: RangeResponse,
+    rest: Option<Rest>,
+    held: Option<Arc<HeldView<Store>>>,
+}
+
 fn compares_ranges(request: &RequestOp) -> bool {
     request.request_txn.as_ref().is_some_and(|txn| {
         txn.compare.iter().any(|condition| !condition.range_end.is_empty())
@@ -41,7 +49,7 @@ macro_rules! calls {
     ($($(#[$about:meta])* $name:ident($request:ty) -> $response:ty, in $field:ident;)*) => {$(
         $(#[$about])*
         pub async fn $name(&self, request: $request) -> Result<$response, Error> {
-            let mut response = *self.operate(request.into()).await?.$field.expect("an answer has the kind of its request");
+            let mut response = *self.operate(request.into()).await?.value.$field.expect("an answer has the kind of its request");
             response.header = self.header(response.header.unwrap_or_default().revision);
             Ok(response)
         }
@@ -60,24 +68,35 @@ impl Server {
         txn(TxnRequest) -> TxnResponse, in response_txn;
     }
 
-    async fn operate(&self, request: RequestOp) -> Result<ResponseOp, Error> {
+    /// Like [`txn`](Self::txn), but the answer keeps the memory that was reserved for it.
+    pub(super) async fn txn_answer(&self, request: TxnRequest) -> Result<Box<dyn Answer>, Error> {
+        let Reserved { value, reservation } = self.operate(request.into()).await?;
+        let mut response = value.response_txn.expect("an answer has the kind of its request");
+        response.header = self.header(response.header.unwrap_or_default().revision);
+        let value: Box<dyn Answer> = response;
+        Ok(Reserved { value, reservation }.into_answer())
+    }
+
+    async fn operate(&self, request: RequestOp) -> Result<Reserved<ResponseOp>, Error> {
         check(&request, self.shared.settings.max_txn_ops)?;
         self.check_state()?;
         if request.has(|op| !matches!(op, Op::Range(_))) {
             self.check_size(&request)?;
             let _reservation = Box::pin(self.reserve_answer(&request)).await?;
-            return Ok(self.write(Action::Keys(request)).await?.response);
+            return Ok(Reserved::unreserved(self.write(Action::Keys(request)).await?.response));
         }
         let consistency = self.consistency_of(&request).await?;
-        let budget = self.answer_budget();
         let is_short = max_answered_keys(&request).is_some_and(|keys| keys <= SHORT_READ_KEYS)
             && !compares_ranges(&request);
-        let query = move |view: &View, rights: &Rights| view.answer_within(&request, rights, budget);
         if is_short {
-            self.read_as_caller(consistency, query).await
-        } else {
-            self.scan_as_caller(consistency, query).await
+            let budget = self.answer_budget();
+            let query = move |view: &View, rights: &Rights| view.answer_within(&request, rights, budget);
+            return self.read_as_caller(consistency, query).await.map(Reserved::unreserved);
         }
+        let request = Arc::new(request);
+        let answered = request.clone();
+        let query = move |view: &View, rights: &Rights, budget| view.answer_within(&answered, rights, budget);
+        Box::pin(self.read_ranges(request, consistency, query)).await
     }
 
     async fn consistency_of(&self, read: &RequestOp) -> Result<Consistency, Error> {
@@ -92,12 +111,14 @@ impl Server {
 
     /// Reads keys. A long answer is read from the store as fast as the client takes it.
     pub async fn list(&self, request: RangeRequest) -> Result<Box<dyn Answer>, Error> {
-        Ok(match self.open_list(request).await? {
-            (answer, None) => Box::new(answer),
-            (answer, Some((pieces, bytes))) => {
+        let Reserved { value: (answer, later), reservation } = self.open_list(request).await?;
+        let value: Box<dyn Answer> = match later {
+            None => Box::new(answer),
+            Some((pieces, bytes)) => {
                 Box::new(LongRange::new(answer, pieces.map_ok(|(kvs, _)| kvs).boxed(), bytes))
             }
-        })
+        };
+        Ok(Reserved { value, reservation }.into_answer())
     }
 
     /// Reads keys at one revision, in several messages. Merging them gives the answer of [`list`](Self::list).
@@ -119,7 +140,9 @@ impl Server {
                 return Err(Error::new(Code::Unimplemented, format!("RangeStream does not support {what}")));
             }
         }
-        let (mut summary, later) = self.open_list(request).await?;
+        let server = self.clone();
+        let opening = async move { Ok(server.open_list(request).await?.value) };
+        let (mut summary, later) = self.detached(opening).await?;
         let first = stream::iter([Ok((std::mem::take(&mut summary.kvs), later.is_none()))]);
         // kube-apiserver fails on a message without keys, unless it is the only one. So the header goes with
         // the last keys.
@@ -135,21 +158,22 @@ impl Server {
     async fn open_list(
         &self,
         request: RangeRequest,
-    ) -> Result<(RangeResponse, Option<(LaterKeys, u64)>), Error> {
+    ) -> Result<Reserved<(RangeResponse, Option<(LaterKeys, u64)>)>, Error> {
         let request = RequestOp::from(request);
         check(&request, self.shared.settings.max_txn_ops)?;
         self.check_state()?;
         let consistency = self.consistency_of(&request).await?;
         let request = request.request_range.unwrap_or_default();
-        let (mut answer, rest, held) = if request.range_end.is_empty() {
+        let begun = if request.range_end.is_empty() {
             let reading =
                 self.read_as_caller(consistency, move |view, rights| Ok(view.range(&request, rights)?.0));
-            (reading.await?, None, None)
+            Reserved::unreserved(BegunList { answer: reading.await?, rest: None, held: None })
         } else {
             Box::pin(self.begin_list(request.into(), consistency)).await?
         };
+        let Reserved { value: BegunList { mut answer, rest, held }, reservation } = begun;
         answer.header = self.header(answer.header.unwrap_or_default().revision);
-        let Some(rest) = rest else { return Ok((answer, None)) };
+        let Some(rest) = rest else { return Ok(Reserved { value: (answer, None), reservation }) };
         let bytes = rest.bytes;
         let start: (Self, Option<Rest>, ListView) = (self.clone(), Some(rest), held.ok_or(None));
         let pieces = stream::try_unfold(start, async |(server, rest, mut held)| {
@@ -157,7 +181,7 @@ impl Server {
             let (kvs, rest) = server.list_on(rest, &mut held).await?;
             Ok(Some(((kvs, rest.is_none()), (server, rest, held))))
         });
-        Ok((answer, Some((pieces.boxed(), bytes))))
+        Ok(Reserved { value: (answer, Some((pieces.boxed(), bytes))), reservation })
     }
 
     /// Reads the first piece of a list. If more follow, also tries to hold a view in which they are not
@@ -166,28 +190,27 @@ impl Server {
         &self,
         request: Arc<RangeRequest>,
         consistency: Consistency,
-    ) -> Result<(RangeResponse, Option<Rest>, Option<Arc<HeldView<Store>>>), Error> {
-        let first_piece = || {
-            let request = request.clone();
-            let budget = self.answer_budget();
-            move |view: &View, rights: &Rights| view.range_within(&request, rights, budget)
-        };
-        let (answer, rest) = self.scan_as_caller(consistency, first_piece()).await?;
-        let Some(revision) = rest.as_ref().map(Rest::revision) else { return Ok((answer, None, None)) };
-        let Ok(held) = self
-            .node
-            .hold_view(Consistency::Stale, LIST_IDLE_TIMEOUT, Some(LIST_MAX_DURATION))
-            .await
-            .map(Arc::new)
-        else {
-            return Ok((answer, rest, None));
-        };
-        let (answer, rest) = match held.look(|view| Ok(view.head().compacted)).await? <= revision {
-            true => (answer, rest),
-            // Nothing has been sent yet, so the list can restart in the held view.
-            false => self.scan_held(&held, self.as_caller(first_piece())).await??,
-        };
-        Ok((answer, rest, Some(held)))
+    ) -> Result<Reserved<BegunList>, Error> {
+        let operation = Arc::new(RequestOp::from(RangeRequest::clone(&request)));
+        let first_piece =
+            move |view: &View, rights: &Rights, budget| view.range_within(&request, rights, budget);
+        let Reserved { value: (answer, rest), reservation } =
+            self.read_ranges(operation, consistency, first_piece.clone()).await?;
+        let mut list = BegunList { answer, rest, held: None };
+        if let Some(revision) = list.rest.as_ref().map(Rest::revision)
+            && let Ok(held) =
+                self.node.hold_view(Consistency::Stale, LIST_IDLE_TIMEOUT, Some(LIST_MAX_DURATION)).await
+        {
+            let held = Arc::new(held);
+            if held.look(|view| Ok(view.head().compacted)).await? > revision {
+                // Nothing has been sent yet, so the list can restart in the held view.
+                let budget = self.answer_budget();
+                let restart = self.as_caller(move |view, rights| first_piece(view, rights, budget));
+                (list.answer, list.rest) = self.scan_held(&held, restart).await??;
+            }
+            list.held = Some(held);
+        }
+        Ok(Reserved { value: list, reservation })
     }
 
     /// Reads the next piece. A list that has lost its view continues in the current state, as long as that still

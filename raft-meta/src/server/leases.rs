@@ -141,15 +141,21 @@ impl Server {
         }
     }
 
+    /// Writes `renewal`, and returns its outcome once this member has applied it.
+    pub(super) async fn renew_here(&self, renewal: Renewal) -> Result<Outcome, Error> {
+        let (command, awaited) = self.shared.command(Action::Renew(renewal).into());
+        awaited.answer(self.node.write_and_apply(command).await)
+    }
+
     /// A renewal can be retried without a session, because a duplicate only extends the lease.
     async fn write_renewal(&self, renewal: Renewal) -> Result<Outcome, Error> {
         let end = self.shared.env.now() + WAIT_TIMEOUT;
         loop {
             let leaders = self.shared.state().leaders;
-            let (command, awaited) = self.shared.command(Action::Renew(renewal.clone()).into());
             let outcome = tokio::select! {
                 biased;
-                written = self.node.write_and_apply(command) => awaited.answer(written),
+                outcome = self.renew_here(renewal.clone()) => outcome,
+                outcome = self.renew_through_leader(&renewal) => Ok(outcome),
                 // A call to the old leader may hang for longer than the new leader waits before expiring leases.
                 () = self.shared.until(|state| state.leaders != leaders) => Err(Error::TIMED_OUT.because("the leader has changed")),
             };

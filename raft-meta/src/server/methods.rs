@@ -16,12 +16,14 @@ use prost::Message;
 use tonic::Code;
 
 use super::calls::Call;
-use super::{Answer, Server, Shared};
+use super::{Answer, Server, Shared, stuck};
 use crate::api::{Error, Json, PartLimit};
 
 /// A stream that requires a leader ends after this long without one, or after three election timeouts if that
 /// is longer. So clients leave a partitioned member, but stay through an election.
 const LEADERLESS_FOR: Duration = Duration::from_secs(3);
+
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// Some clients send the maximum timeout to mean no timeout.
 const LONGEST_TIMEOUT: Duration = Duration::from_hours(24 * 365);
@@ -209,7 +211,7 @@ methods! {
     "/etcdserverpb.KV/RangeStream" [] feed range_stream,
     "/etcdserverpb.KV/Put" ["kv/put"] unary put,
     "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] unary delete_range,
-    "/etcdserverpb.KV/Txn" ["kv/txn"] unary txn,
+    "/etcdserverpb.KV/Txn" ["kv/txn"] pieces txn_answer,
     "/etcdserverpb.KV/Compact" ["kv/compaction"] unary compact,
     "/etcdserverpb.Watch/Watch" ["watch"] stream notify,
     "/etcdserverpb.Lease/LeaseGrant" ["lease/grant"] unary lease_grant,
@@ -272,7 +274,7 @@ impl Method {
     pub(super) fn kind(&self) -> &'static str {
         match (self.is_stream(), self.grpc) {
             (false, _) => "unary",
-            (true, "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive") => "bidi_stream",
+            (true, "/etcdserverpb.Watch/Watch" | KEEP_ALIVE) => "bidi_stream",
             (true, _) => "server_stream",
         }
     }
@@ -352,7 +354,10 @@ impl Method {
             return Ok(answer.into_stream().boxed());
         };
         let call = Call::begin(&shared, self);
-        if needs_leader && let Err(error) = server.check_is_led() {
+        // A stuck member can still have the leader renew leases.
+        let is_renewal = self.grpc == KEEP_ALIVE;
+        let led = if is_renewal { Server::check_can_renew } else { Server::check_is_led };
+        if needs_leader && let Err(error) = led(&server) {
             return Err(call.fail(error));
         }
         let requests = requests.inspect_ok(move |request| shared.calls.record_request(self, request)).boxed();
@@ -362,7 +367,8 @@ impl Method {
             tokio::select! {
                 biased;
                 error = server.shared.overdue(deadline) => error,
-                error = server.interruption(needs_leader) => error,
+                error = server.interruption(needs_leader && !is_renewal) => error,
+                error = server.left_without_renewals(), if needs_leader && is_renewal => error,
             }
         };
         let streaming = StreamingCall {
@@ -428,18 +434,22 @@ impl Server {
 
     /// Completes when this member is stuck, or has known no leader for longer than an election takes.
     pub(super) async fn left_without_leader(&self) -> Error {
+        tokio::select! {
+            biased;
+            () = self.shared.until(|state| state.is_stuck) => stuck(),
+            error = self.without_leader_for_long() => error,
+        }
+    }
+
+    pub(super) async fn without_leader_for_long(&self) -> Error {
         let shared = &self.shared;
         let election_ms = self.node.config().election_timeout_min_ms;
+        let patience = LEADERLESS_FOR.max(3 * Duration::from_millis(election_ms));
         loop {
-            shared.until(|state| state.is_stuck || state.deadlines.leaderless_since().is_some()).await;
-            let is_decided =
-                shared.until(|state| state.is_stuck || state.deadlines.leaderless_since().is_none());
-            let waited = shared
-                .env
-                .timeout(LEADERLESS_FOR.max(3 * Duration::from_millis(election_ms)), is_decided)
-                .await;
-            if (waited.is_err() || shared.state().is_stuck)
-                && let Err(error) = self.check_is_led()
+            shared.until(|state| state.deadlines.leaderless_since().is_some()).await;
+            let has_leader = shared.until(|state| state.deadlines.leaderless_since().is_none());
+            if shared.env.timeout(patience, has_leader).await.is_err()
+                && let Err(error) = self.check_leader()
             {
                 return error;
             }

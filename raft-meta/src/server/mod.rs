@@ -11,6 +11,7 @@
 //! - `hub`: recent events and the watchers that they concern. `deadlines`: when leases expire. `retention`:
 //!   which history is old enough to compact. These three do no I/O.
 //! - `scans`: finds the events of lagging watchers. `permits`: keeps long reads from delaying short ones.
+//!   `ranges`: when a read of ranges takes a permit, and memory. `relay`: renewals on a stuck member.
 //! - `jobs`: the leader's background jobs. `upkeep`: those of every member.
 //! - `version`: the etcd release that a member reports.
 //! - `quota`: which writes fit. `space`: deletions on a full disk. `memory`: the shares of the memory limit.
@@ -41,6 +42,8 @@ mod permits;
 mod port;
 mod probes;
 mod quota;
+mod ranges;
+mod relay;
 mod retention;
 mod saving;
 mod scans;
@@ -68,6 +71,7 @@ pub use self::members::{EXPECTED_PATH, Expected, peer_routes};
 pub use self::methods::{Answers, Context, Credentials, Encoded, METHODS, Method, Requests};
 pub(crate) use self::port::{Connection, Endpoint, SPARE_CONNECTIONS, Socket, serve_endpoint};
 pub use self::port::{Offer, Port, serve};
+pub use self::relay::renewal_routes;
 pub(crate) use self::saving::APP_VERSION;
 pub(crate) use self::seal::content_bytes;
 pub use self::seal::{BLOCK_BYTES, sealed_bytes};
@@ -96,12 +100,14 @@ pub struct Server {
     caller: Option<Arc<Caller>>,
     /// The valid token that identified that client.
     token: Option<tokens::TokenName>,
+    /// The share of the read permits that its connection may use.
+    connection: Option<permits::ConnectionPermits>,
 }
 
 impl Server {
     /// `node` must come from the [builder](Shared::builder) of `shared`.
     pub fn new(node: Node<Store>, shared: Arc<Shared>) -> Self {
-        Self { node, shared, caller: None, token: None }
+        Self { node, shared, caller: None, token: None, connection: None }
     }
 
     /// Runs the member's background work until it is [closed](Shared::close). No call succeeds without this.
@@ -237,12 +243,7 @@ impl Server {
     /// Checks on behalf of a client that requires a leader. A stuck member counts as having none.
     fn check_is_led(&self) -> Result<(), Error> {
         self.check_leader()?;
-        match self.shared.state().is_stuck {
-            true => {
-                Err(Error::NO_LEADER.because("this member is stuck: it is not applying committed entries"))
-            }
-            false => Ok(()),
-        }
+        if self.shared.state().is_stuck { Err(stuck()) } else { Ok(()) }
     }
 
     /// Refuses a write that is larger than the settings allow.
@@ -258,6 +259,10 @@ impl Server {
             Ok(())
         }
     }
+}
+
+fn stuck() -> Error {
+    Error::NO_LEADER.because("this member is stuck: it is not applying committed entries")
 }
 
 fn too_many_writes() -> Error {

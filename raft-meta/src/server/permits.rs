@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use openraft_node::axum::extract::Request;
 use openraft_node::{Consistency, HeldView, ReadError, StateError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot};
 
@@ -36,6 +37,17 @@ impl ReadPermits {
     }
 }
 
+/// Limits how many scans one connection has running or queued. It can keep the member busy alone, but another connection then
+/// waits only for the first of them to end.
+#[derive(Clone)]
+pub(super) struct ConnectionPermits(Arc<Semaphore>);
+
+impl ConnectionPermits {
+    pub(super) fn new() -> Self {
+        Self(Semaphore::new(MAX_CONCURRENT_LISTS).into())
+    }
+}
+
 /// The maximum number of keys in the answer to `request`, if that is known without reading the store.
 pub(super) fn max_answered_keys(request: &RequestOp) -> Option<usize> {
     match request.op()? {
@@ -63,6 +75,32 @@ fn holding_permit<T>(
 }
 
 impl Server {
+    /// This handle, for the connection on which `request` has arrived.
+    pub(super) fn on_connection_of(self, request: &mut Request) -> Self {
+        Self { connection: request.extensions_mut().remove(), ..self }
+    }
+
+    pub(super) async fn connection_permit(&self) -> Option<SemaphorePermit<'_>> {
+        self.connection.as_ref()?.0.acquire().await.ok()
+    }
+
+    /// Runs `work` in a separate task, which ends if the returned future is dropped. A stream whose client stops reading is not
+    /// polled, and must not keep what `work` holds.
+    pub(super) async fn detached<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (mut tx, rx) = oneshot::channel();
+        self.shared.env.spawn("read", async move {
+            tokio::select! {
+                biased;
+                () = tx.closed() => {}
+                result = work => drop(tx.send(result)),
+            }
+        });
+        rx.await.map_err(|_| Error::STOPPED)?
+    }
+
     pub(super) fn answer_budget(&self) -> AnswerBudget {
         AnswerBudget::of(self.shared.answer_bytes)
     }
@@ -148,6 +186,31 @@ impl Server {
         })
     }
 
+    /// Estimates the size of the answer to a write. The inner error means that it is too large.
+    async fn weigh_answer(&self, request: Arc<RequestOp>) -> Result<Result<u64, Error>, Error> {
+        let budget = self.answer_budget();
+        let caller = self.caller.clone();
+        let weighed_request = request.clone();
+        // Any other problem with the request is left for `apply` to report.
+        let weigh = move |view: &View| {
+            let weighed = view
+                .rights(caller.as_deref())
+                .and_then(|rights| view.weigh_answer(&weighed_request, &rights, budget));
+            Ok(split_fault(weighed)?.unwrap_or(Ok(0)))
+        };
+
+        let weigh_small = weigh.clone();
+        let if_small = move |view: &View| match view.covers_few_keys(&request)? {
+            true => weigh_small(view).map(Some),
+            false => Ok(None),
+        };
+        if let Some(weighed) = self.read(Consistency::Linearizable, if_small).await? {
+            return Ok(weighed);
+        }
+        let _turn = self.connection_permit().await;
+        self.read_with_permit(&self.shared.permits.lists, Consistency::Stale, weigh).await
+    }
+
     /// Refuses a write whose answer would be too large before it is proposed. Otherwise, waits until memory for
     /// the answer can be reserved.
     pub(super) async fn reserve_answer(
@@ -157,18 +220,7 @@ impl Server {
         if max_answered_keys(request).is_some_and(|keys| keys <= UNWEIGHED_KEYS) {
             return Ok(None);
         }
-        let request = request.clone();
-        let budget = self.answer_budget();
-        let caller = self.caller.clone();
-        // Any other problem with the request is left for `apply` to report.
-        let query = move |view: &View| {
-            let weighed = view
-                .rights(caller.as_deref())
-                .and_then(|rights| view.weigh_answer(&request, &rights, budget));
-            Ok(split_fault(weighed)?.unwrap_or(Ok(0)))
-        };
-        let weighed =
-            self.read_with_permit(&self.shared.permits.lists, Consistency::Linearizable, query).await;
+        let weighed = self.weigh_answer(Arc::new(request.clone())).await;
         let bytes =
             weighed.map_err(|error| Error::NO_LEADER.because(format!("nothing was written: {error}")))??;
         let units = u32::try_from(bytes / ANSWER_UNIT_BYTES).unwrap_or(u32::MAX);

@@ -15,7 +15,9 @@ use openraft_node::axum::http::StatusCode;
 use openraft_node::axum::http::header::CONTENT_TYPE;
 use openraft_node::axum::response::{IntoResponse, Response};
 use openraft_node::axum::routing::post;
-use openraft_node::network_http::{AnnouncedLimits, JoinedAnswers, RewritingStream};
+use openraft_node::network_http::{
+    AnnouncedLimits, JoinedAnswers, MergingStream, RewritingStream, small_frames_warning,
+};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, UnixListener};
@@ -24,6 +26,7 @@ use tokio::task::JoinSet;
 use tonic::Code;
 use tower_service::Service;
 
+use super::permits::ConnectionPermits;
 use super::{ClientTls, Credentials, METHODS, Server, gateway, grpc, probes};
 use crate::api::Error;
 
@@ -333,12 +336,14 @@ async fn serve_http(
     if !hold_back_grpc(server, &mut connection, place).await {
         return;
     }
-    let mut answers = JoinedAnswers::new(connection);
+    let mut answers = JoinedAnswers::new(MergingStream::new(connection));
+    let permits = ConnectionPermits::new();
     let requests = answers.requests();
     let service = service_fn(move |mut request: Request<Incoming>| {
         if common_name.is_some() {
             request.extensions_mut().insert(Credentials { token: None, common_name: common_name.clone() });
         }
+        request.extensions_mut().insert(permits.clone());
         requests.count(request.version(), routes.clone().call(request))
     });
     let mut http = Builder::new(TokioExecutor::new());
@@ -363,5 +368,10 @@ async fn serve_http(
             answers.drive(connection).await
         }
     };
-    ended.unwrap_or_else(|error| tracing::debug!(error, "a client's connection has broken"));
+    if let Err(error) = ended {
+        match small_frames_warning(&*error) {
+            Some(reason) => tracing::warn!(reason, "closed a connection"),
+            None => tracing::debug!(error, "a client's connection has broken"),
+        }
+    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use openraft_node::adapters::Durations;
 use openraft_node::api::Effect;
-use openraft_node::network_http::RepeatedWarnings;
+use openraft_node::network_http::{RepeatedWarnings, ResponseBudget};
 use openraft_node::{Config, Env, Node, NodeBuilder, NodeTypes, OfApp, Opening, WriteError};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
@@ -22,6 +22,7 @@ use super::hub::Hub;
 use super::leases::Renewals;
 use super::memory::{Memory, WRITING_BYTES_MAX};
 use super::permits::ReadPermits;
+use super::ranges::response_budget_bytes;
 use super::retention::Revisions;
 use super::sessions::Sessions;
 use super::tokens::Uses;
@@ -75,6 +76,8 @@ pub struct Shared {
     pub(super) waiting_permits: Semaphore,
     pub(super) writing_permits: Semaphore,
     pub(super) permits: ReadPermits,
+    /// The memory for large responses, from before they are read until they are sent.
+    pub(super) responses: ResponseBudget,
     pub(super) calls: Calls,
     /// Limits the warnings about clients' connections.
     pub(super) connection_warnings: RepeatedWarnings,
@@ -98,7 +101,15 @@ pub(super) struct State {
     pub(super) written: u64,
     /// Whether the cluster is making progress while this member applies nothing.
     pub(super) is_stuck: bool,
+    /// Whether the last attempt to have the leader renew leases has failed, since this member became stuck and that one leads.
+    pub(super) has_relay_failed: bool,
     pub(super) revisions: Revisions,
+}
+
+impl State {
+    pub(super) fn cannot_renew(&self) -> bool {
+        self.is_stuck && self.has_relay_failed
+    }
 }
 
 /// Holds the slot for the answer to one command.
@@ -177,6 +188,7 @@ impl Shared {
             version: OnceLock::new(),
             answer_bytes,
             permits: ReadPermits::new(answer_bytes),
+            responses: ResponseBudget::new(response_budget_bytes(answer_bytes)),
             calls: Calls::new(),
             connection_warnings: RepeatedWarnings::default(),
             failed_proposals: AtomicU64::new(0),
@@ -192,6 +204,7 @@ impl Shared {
                 leaders: 0,
                 written: 0,
                 is_stuck: false,
+                has_relay_failed: false,
                 revisions: Revisions::default(),
             }),
             changed: Notify::new(),
@@ -323,6 +336,7 @@ impl Shared {
             state.deadlines.record_leader(is_known, self.env.now());
             if is_known {
                 state.leaders += 1;
+                state.has_relay_failed = false;
             }
         });
     }

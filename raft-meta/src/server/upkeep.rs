@@ -1,20 +1,16 @@
-//! The background jobs of every member: sampling revisions, detecting that it is stuck, and logging a full
-//! quota.
+//! The background jobs of every member: sampling revisions, detecting that it is stuck, logging a full
+//! quota, and dropping slow readers.
 
 use std::time::Duration;
 
-use futures::future::join;
+use futures::future::join3;
 use openraft_node::engine::{LogIdOptionExt, Timestamp};
+use openraft_node::{ReplicaProgress, Standstill};
 
 use super::retention::step_of;
 use super::{Retention, Server};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A member is stuck when it has applied nothing for this long although more is committed, and its log has
-/// nothing left to apply.
-const LOG_STUCK_AFTER: Duration = Duration::from_secs(3);
-/// The timeout if its log does have more. One large deletion may take long, and on all members at the same time.
-const STATE_STUCK_AFTER: Duration = Duration::from_secs(20);
 const QUOTA_LOGGED_EVERY: Duration = Duration::from_secs(60);
 pub(super) const QUOTA_ADVICE: &str = "the quota is used up, so puts and lease grants are refused. Run \
     `etcdctl compact REVISION`, deleting keys first if necessary, or raise --quota-backend-bytes on all \
@@ -22,7 +18,7 @@ pub(super) const QUOTA_ADVICE: &str = "the quota is used up, so puts and lease g
 
 impl Server {
     pub(super) async fn run_upkeep(&self) {
-        join(self.record_revisions(), self.check_periodically()).await;
+        join3(self.record_revisions(), self.check_periodically(), self.shared.responses.enforce()).await;
     }
 
     async fn record_revisions(&self) {
@@ -38,7 +34,7 @@ impl Server {
     }
 
     async fn check_periodically(&self) {
-        let mut standstill = None;
+        let mut standstill = Standstill::default();
         let mut quota_logged = None;
         loop {
             self.shared.env.sleep(CHECK_INTERVAL).await;
@@ -47,28 +43,27 @@ impl Server {
         }
     }
 
-    /// `standstill` holds the next index to apply, and since when committed entries have been waiting there.
-    fn check_if_stuck(&self, standstill: &mut Option<(u64, Timestamp)>) {
-        let [applied, flushed, committed] = {
+    fn check_if_stuck(&self, standstill: &mut Standstill) {
+        let progress = {
             let metrics = self.node.raft().metrics();
             let metrics = metrics.borrow();
-            [metrics.applied, metrics.flushed, metrics.committed].map(|last| last.next_index())
+            ReplicaProgress {
+                applied: metrics.applied,
+                flushed: metrics.flushed,
+                committed: metrics.committed,
+            }
         };
-        let now = self.shared.env.now();
-        if applied >= committed {
-            *standstill = None;
-        } else if standstill.is_none_or(|(index, _)| index != applied) {
-            *standstill = Some((applied, now));
-        }
-        let timeout = if flushed == applied { LOG_STUCK_AFTER } else { STATE_STUCK_AFTER };
-        let is_stuck = standstill.is_some_and(|(_, since)| now.since(since) >= timeout);
+        let is_stuck = standstill.is_stuck(self.shared.env.now(), progress);
         if is_stuck != self.shared.state().is_stuck {
-            self.shared.change(|state| state.is_stuck = is_stuck);
+            self.shared.change(|state| {
+                state.is_stuck = is_stuck;
+                state.has_relay_failed = false;
+            });
             match is_stuck {
                 true => tracing::warn!(
-                    applied,
-                    flushed,
-                    committed,
+                    applied = progress.applied.next_index(),
+                    flushed = progress.flushed.next_index(),
+                    committed = progress.committed.next_index(),
                     "this member is stuck: closing the streams that require a leader"
                 ),
                 false => tracing::info!("this member is applying entries again"),

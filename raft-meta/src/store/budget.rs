@@ -28,14 +28,16 @@ impl AnswerBudget {
 
     /// Returns the size of the answer, or an error if it exceeds the limit.
     pub(super) fn check(&self) -> Result<u64, Error> {
-        if !self.is_exceeded() {
-            return Ok(self.bytes);
-        }
+        if self.is_exceeded() { Err(self.refusal()) } else { Ok(self.bytes) }
+    }
+
+    /// The error for an answer that exceeds the limit.
+    pub(crate) fn refusal(&self) -> Error {
         let message = format!(
             "the answer would take more than {} bytes of the member's memory, and nothing was written: give a limit, leave out \
              prev_kv, read the range in the order of its keys and outside a transaction, or raise --max-answer-bytes",
             self.max_bytes
         );
-        Err(Error::new(Code::FailedPrecondition, message))
+        Error::new(Code::FailedPrecondition, message)
     }
 }

@@ -14,6 +14,7 @@
 //!   takes.
 //! - `accounts`: users and roles. `rights`: permission checks.
 //! - `view`: reads. `list`: long answers. `history`: events for watchers. `budget`: the size limit of an answer.
+//!   `extent`: whether a read is certainly quick.
 //! - `snapshot`: the whole state as a stream. `import`: converts an etcd snapshot, which `bolt` reads.
 //!   `legacy`: converts the database of release 0.3.0.
 //! - `export`: saves the state as an etcd snapshot, which `bolt_writer` writes.
@@ -27,6 +28,7 @@ mod bump;
 mod command;
 mod cost;
 mod export;
+mod extent;
 mod head;
 mod history;
 mod import;

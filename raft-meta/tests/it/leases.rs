@@ -154,3 +154,42 @@ async fn leases_are_listed_in_the_order_in_which_they_end() {
         json!([{"ID": 3}, {"ID": 1}, {"ID": 2}])
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_disk_hangs_has_the_leader_renew_its_clients_leases() {
+    let members = Members::start(20).await;
+    let [leader, stuck, _] = members.roles().await;
+    hold(&members.client(leader), 10).await;
+    let mut stream = members.client(stuck).needing_a_leader().open("lease/keepalive");
+    members.cluster.machine(stuck).disk().stall(Duration::from_secs(600));
+    for _ in 0..10 {
+        stream.send(json!({"ID": 1}));
+        assert_eq!(number(&stream.next().await.unwrap()["TTL"]), 10);
+        seconds(3).await;
+    }
+    assert!(is_held(&members.client(leader)).await);
+
+    // The stuck member still has the lease, so only the leader can know this.
+    members.client(leader).ok("lease/revoke", json!({"ID": 1})).await;
+    assert_eq!(renew(&members.client(stuck).needing_a_leader()).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rounds_of_expiry_grow_if_slow_commits_let_them_fall_behind() {
+    let members = Members::start_configured(21, Default::default(), |config| {
+        config.snapshot_every_entries = None;
+        config.state_hash_every = None;
+    })
+    .await;
+    let [leader, one, other] = members.roles().await;
+    let client = members.client(leader);
+    let grants = (1..=5_000).map(|id| client.ok("lease/grant", json!({"ID": id, "TTL": 10})));
+    futures::future::join_all(grants).await;
+    let ip = |id| members.cluster.address(id).ip();
+    for follower in [one, other] {
+        members.cluster.world().lines().slow_down(ip(leader), ip(follower), Duration::from_millis(150));
+    }
+    // Twenty rounds of the usual size would take six seconds.
+    seconds(10 + 3).await;
+    assert_eq!(client.ok("lease/leases", json!({})).await["leases"], json!(null));
+}

@@ -151,3 +151,26 @@ async fn each_page_counts_the_keys_that_its_revision_has_left() {
     }
     assert_eq!(counts, [(40, 15), (25, 15), (10, 10)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_small_list_and_a_lock_do_not_wait_behind_scans() {
+    let (members, client) = filled(30).await;
+    client.put("small/a", "").await;
+    sleep(Duration::from_secs(10)).await;
+    members.cluster.machine(members.cluster.leader().await).disk().slow_down_reads(Duration::from_millis(5));
+    let finished_scans = std::cell::Cell::new(0);
+    let scan = async || {
+        client.ok("kv/range", all(json!({"sort_order": 2, "sort_target": 4, "limit": 1}))).await;
+        finished_scans.set(finished_scans.get() + 1);
+    };
+    let small = async {
+        sleep(Duration::from_millis(100)).await;
+        let prefix = json!({"key": "small/", "range_end": "small0"});
+        assert_eq!(list(&client.ok("kv/range", prefix.clone()).await["kvs"]).len(), 1);
+        let lock = json!({"success": [{"request_put": {"key": "small/b"}}, {"request_range": prefix}]});
+        client.ok("kv/txn", lock).await;
+        finished_scans.get()
+    };
+    let (_, finished_before) = tokio::join!(futures::future::join_all((0..36).map(|_| scan())), small);
+    assert!(finished_before <= 12, "they waited for {finished_before} scans");
+}

@@ -8,10 +8,12 @@ use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
 use futures::{SinkExt, StreamExt, TryStreamExt, stream};
 use openraft_node::adapters::simulation::{Conditions, World};
-use openraft_node::{Config, Consistency, Env, Node, TestCluster};
+use openraft_node::{Config, Consistency, Env, Node, Role, TestCluster};
 use parking_lot::Mutex;
 use raft_meta::api::Error;
-use raft_meta::server::{Answer, Context, Credentials, Encoded, Method, Server, Settings, Shared};
+use raft_meta::server::{
+    Answer, Context, Credentials, Encoded, Method, Server, Settings, Shared, renewal_routes,
+};
 use raft_meta::store::{Head, Store};
 
 use crate::client::{Client, Messages, Place, broken};
@@ -78,7 +80,8 @@ impl Members {
             let shared =
                 Shared::with_answer_limit(settings, starts.fetch_add(1, Ordering::Relaxed), answer_bytes);
             of_starts.lock().insert(id, shared.clone());
-            shared.builder(id, TestCluster::<Store>::DIRECTORY)
+            let builder = shared.builder(id, TestCluster::<Store>::DIRECTORY);
+            builder.routes_for(Role::Node, move |node| renewal_routes(node, shared))
         };
         let cluster = TestCluster::of_builders(
             World::new(seed, Conditions::default()),
