@@ -44,6 +44,8 @@ struct State {
     cut: BTreeSet<(IpAddr, IpAddr)>,
     /// Pairs in which the first machine cannot connect to the second.
     firewalls: BTreeSet<(IpAddr, IpAddr)>,
+    /// Pairs that lose large packets. The lower address comes first.
+    narrow: BTreeSet<(IpAddr, IpAddr)>,
     /// By sender and receiver.
     slow: BTreeMap<(IpAddr, IpAddr), Duration>,
     /// Where a machine's connections to an address are redirected.
@@ -55,6 +57,9 @@ struct State {
     listeners: BTreeMap<SocketAddr, Weak<Listener>>,
     last_port: u16,
 }
+
+/// The largest packet that passes a line which loses large ones.
+const NARROW_BYTES: usize = 1_400;
 
 fn pair(one: IpAddr, other: IpAddr) -> (IpAddr, IpAddr) {
     (one.min(other), one.max(other))
@@ -112,6 +117,12 @@ impl Lines {
         self.change(|state| state.firewalls.extend([(from, to)]));
     }
 
+    /// Drops the packets of more than 1,400 bytes between two machines, like a wrong MTU. As in TCP, nothing that follows one
+    /// on its connection arrives either.
+    pub fn lose_large_packets(&self, one: IpAddr, other: IpAddr) {
+        self.change(|state| state.narrow.extend([pair(one, other)]));
+    }
+
     /// Delays all packets between two machines by `more`.
     pub fn slow_down(&self, one: IpAddr, other: IpAddr, more: Duration) {
         self.change(|state| state.slow.extend([((one, other), more), ((other, one), more)]));
@@ -133,21 +144,23 @@ impl Lines {
         self.change(|state| state.redirected.extend([((from, address), instead)]));
     }
 
-    /// Ends all cuts, firewalls, delays and redirections.
+    /// Ends all cuts, firewalls, losses, delays and redirections.
     pub fn heal(&self) {
         self.change(|state| {
             state.cut.clear();
             state.firewalls.clear();
+            state.narrow.clear();
             state.slow.clear();
             state.redirected.clear();
         });
     }
 
-    /// Whether a cut, a firewall or a redirection stands between two machines.
+    /// Whether a cut, a firewall, a loss of large packets or a redirection stands between two machines.
     pub fn is_obstructed(&self, one: IpAddr, other: IpAddr) -> bool {
         let state = self.0.state.lock();
         let redirected = state.redirected.keys().map(|(from, to)| (*from, to.ip()));
-        let mut ends = state.cut.iter().chain(&state.firewalls).copied().chain(redirected);
+        let mut ends =
+            state.cut.iter().chain(&state.firewalls).chain(&state.narrow).copied().chain(redirected);
         ends.any(|(from, to)| pair(from, to) == pair(one, other))
     }
 
@@ -209,6 +222,21 @@ impl Lines {
             let route_state = self.route_state(route);
             if route_state != unwanted {
                 return route_state;
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until a packet of this size can pass `route`.
+    pub(super) async fn until_it_fits(&self, route: Route, bytes: usize) {
+        if bytes <= NARROW_BYTES {
+            return;
+        }
+        loop {
+            let changed = self.0.changed.notified();
+            let is_narrow = self.0.state.lock().narrow.contains(&pair(route.from.0, route.to.0));
+            if !is_narrow || self.route_state(route) != RouteState::Open {
+                return;
             }
             changed.await;
         }

@@ -131,6 +131,9 @@ async fn deliver_packets(
         if due > virtual_now() {
             sleep_until(due).await;
         }
+        if let Packet::Data(bytes) = &packet {
+            lines.until_it_fits(route, bytes.len()).await;
+        }
         let was_delayed = lines.route_state(route) == RouteState::Silent;
         match lines.wait_while(RouteState::Silent, route).await {
             RouteState::Open => {}

@@ -24,6 +24,10 @@ pub(crate) enum Fault {
     Kill,
     Shutdown,
     Pause,
+    /// A node gets a tenth of the processor time, in short slices.
+    Starvation,
+    /// The lines of a node lose large packets, as with a wrong MTU.
+    NarrowLines,
     Partition,
     CutLine,
     /// Nobody can dial a node, or it can dial nobody.
@@ -50,13 +54,15 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// Besides the aimed ones, and those for tables.
-    pub(crate) const ALL: [Self; 19] = [
+    pub(crate) const ALL: [Self; 21] = [
         Self::PowerFailure,
         Self::PowerFailureAtDisk,
         Self::PowerFailureEverywhere,
         Self::Kill,
         Self::Shutdown,
         Self::Pause,
+        Self::Starvation,
+        Self::NarrowLines,
         Self::Partition,
         Self::CutLine,
         Self::Firewall,
@@ -149,6 +155,17 @@ pub(crate) async fn cause_on<A: Application>(scene: Scene<A>, number: u64, fault
             sleep(long).await;
             return resume(&scene, id);
         }
+        Fault::Starvation => {
+            tell(format!("node {id} is starved for {long:?}"));
+            return starve(&scene, id, long).await;
+        }
+        Fault::NarrowLines => {
+            tell(format!("the lines of node {id} lose large packets for {long:?}"));
+            scene.note_fault_until(id, scene.now() + long);
+            for other in others {
+                lines.lose_large_packets(address(id), address(other));
+            }
+        }
         Fault::ResetConnections => {
             tell(format!("the connections between the nodes {id} and {other} are reset"));
             scene.note_fault(id);
@@ -211,6 +228,19 @@ pub(crate) async fn cause_on<A: Application>(scene: Scene<A>, number: u64, fault
     }
     sleep(long).await;
     heal_lines(&scene);
+}
+
+async fn starve<A: Application>(scene: &Scene<A>, id: u64, duration: Duration) {
+    let Some(program) = scene.cluster.machine(id).program() else { return };
+    let end = scene.now() + duration;
+    scene.note_fault_until(id, end);
+    while scene.now() < end && !program.has_ended() {
+        let slice = scene.millis(5, 80);
+        program.pause();
+        sleep(9 * slice).await;
+        resume(scene, id);
+        sleep(slice).await;
+    }
 }
 
 /// Notes that the disk of node `id` lacks space for `duration`.

@@ -6,6 +6,7 @@ mod budget;
 mod bulk;
 mod feeds;
 mod files;
+mod half_working;
 mod handlers;
 mod imports;
 mod large;
