@@ -276,7 +276,11 @@ impl Observer {
     async fn next(&mut self) -> Result<Option<LeaderResponse>, Error> {
         while let Some(written) = self.events.try_next().await? {
             if self.leader.as_ref().is_none_or(|leader| leader.key == written.key) {
-                let answer = self.server.leader_at(&self.name, written.mod_revision).await?;
+                let server = self.server.clone();
+                let name = self.name.clone();
+                let revision = written.mod_revision;
+                let reading = async move { server.leader_at(&name, revision).await };
+                let answer = self.server.detached(reading).await?;
                 let previous = std::mem::replace(&mut self.leader, answer.kv.clone());
                 if previous != answer.kv && answer.kv.is_some() {
                     return Ok(Some(answer));

@@ -77,15 +77,16 @@ impl Server {
             };
             let budget = AnswerBudget::of(allowance);
             let query = query.clone();
+            // The scan keeps the reservation, because it runs on if this call is cancelled.
+            let scan = move |view: &View, rights: &Rights| {
+                query(view, rights, budget).map(|value| Reserved { value, reservation })
+            };
             // The first attempt has waited for the state to be recent enough.
-            match self
-                .scan_as_caller(Consistency::Stale, move |view, rights| query(view, rights, budget))
-                .await
-            {
+            match self.scan_as_caller(Consistency::Stale, scan).await {
                 Err(error) if error == budget.refusal() && allowance < max_bytes => {
                     allowance = allowance.saturating_mul(ALLOWANCE_GROWTH).min(max_bytes);
                 }
-                result => return Ok(Reserved { value: result?, reservation }),
+                result => return result,
             }
         }
     }

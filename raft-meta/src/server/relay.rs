@@ -5,6 +5,7 @@
 //! returns the outcome.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_node::Node;
@@ -23,6 +24,8 @@ use crate::store::{Action, Command, Outcome, Renewal, Store};
 const RENEW_PATH: &str = "/raft-meta/v1/renew";
 /// Enough for a full batch of renewals whose callers have long names.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
+/// How long a stuck member refuses renewals after the leader has failed to write one.
+const REFUSE_FOR: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
 struct RelayedRenewal {
@@ -92,7 +95,8 @@ impl Server {
         loop {
             self.shared.until(|state| state.is_stuck).await;
             let outcome = self.relay(renewal).await;
-            self.shared.change(|state| state.has_relay_failed = outcome.is_none());
+            let failed_at = if outcome.is_some() { None } else { Some(self.shared.env.now()) };
+            self.shared.change(|state| state.relay_failed_at = failed_at);
             if let Some(outcome) = outcome {
                 return outcome;
             }
@@ -110,6 +114,14 @@ impl Server {
         }
         let ttls = ttls.into_iter().map(|ttl| ttl.map_err(Error::from)).collect();
         Some(Outcome { revision, ttls, ..Outcome::default() })
+    }
+
+    /// Lets clients try again some time after a failure. Nothing else would find out that the leader can be reached again.
+    pub(super) fn forget_old_relay_failure(&self) {
+        let failed_at = self.shared.state().relay_failed_at;
+        if failed_at.is_some_and(|failed_at| self.shared.env.now().since(failed_at) >= REFUSE_FOR) {
+            self.shared.change(|state| state.relay_failed_at = None);
+        }
     }
 
     /// Like [`check_is_led`](Self::check_is_led), but a stuck member passes until the leader has failed to renew for it.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use openraft_node::adapters::Durations;
 use openraft_node::api::Effect;
+use openraft_node::engine::Timestamp;
 use openraft_node::network_http::{RepeatedWarnings, ResponseBudget};
 use openraft_node::{Config, Env, Node, NodeBuilder, NodeTypes, OfApp, Opening, WriteError};
 use parking_lot::{Mutex, MutexGuard};
@@ -101,14 +102,14 @@ pub(super) struct State {
     pub(super) written: u64,
     /// Whether the cluster is making progress while this member applies nothing.
     pub(super) is_stuck: bool,
-    /// Whether the last attempt to have the leader renew leases has failed, since this member became stuck and that one leads.
-    pub(super) has_relay_failed: bool,
+    /// When an attempt to have the leader renew leases has failed. The next success clears it, and so does time.
+    pub(super) relay_failed_at: Option<Timestamp>,
     pub(super) revisions: Revisions,
 }
 
 impl State {
     pub(super) fn cannot_renew(&self) -> bool {
-        self.is_stuck && self.has_relay_failed
+        self.is_stuck && self.relay_failed_at.is_some()
     }
 }
 
@@ -204,7 +205,7 @@ impl Shared {
                 leaders: 0,
                 written: 0,
                 is_stuck: false,
-                has_relay_failed: false,
+                relay_failed_at: None,
                 revisions: Revisions::default(),
             }),
             changed: Notify::new(),
@@ -336,7 +337,6 @@ impl Shared {
             state.deadlines.record_leader(is_known, self.env.now());
             if is_known {
                 state.leaders += 1;
-                state.has_relay_failed = false;
             }
         });
     }

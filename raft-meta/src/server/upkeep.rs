@@ -39,6 +39,7 @@ impl Server {
         loop {
             self.shared.env.sleep(CHECK_INTERVAL).await;
             self.check_if_stuck(&mut standstill);
+            self.forget_old_relay_failure();
             self.log_quota(&mut quota_logged);
         }
     }
@@ -55,10 +56,7 @@ impl Server {
         };
         let is_stuck = standstill.is_stuck(self.shared.env.now(), progress);
         if is_stuck != self.shared.state().is_stuck {
-            self.shared.change(|state| {
-                state.is_stuck = is_stuck;
-                state.has_relay_failed = false;
-            });
+            self.shared.change(|state| state.is_stuck = is_stuck);
             match is_stuck {
                 true => tracing::warn!(
                     applied = progress.applied.next_index(),

@@ -175,6 +175,30 @@ async fn a_member_whose_disk_hangs_has_the_leader_renew_its_clients_leases() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stuck_member_refuses_renewals_only_while_it_cannot_pass_them_on() {
+    let members = Members::start(22).await;
+    let [leader, stuck, _] = members.roles().await;
+    hold(&members.client(leader), 600).await;
+    let client = members.client(stuck).needing_a_leader();
+    members.cluster.machine(stuck).disk().stall(Duration::from_secs(600));
+    assert_eq!(renew(&client).await, 600);
+
+    // The leader's heartbeats still arrive.
+    let lines = members.cluster.world().lines();
+    let ip = |id| members.cluster.address(id).ip();
+    lines.block_dials(ip(stuck), ip(leader));
+    lines.reset(ip(stuck), ip(leader));
+    let mut stream = client.open("lease/keepalive");
+    stream.send(json!({"ID": 1}));
+    assert!(stream.next().await.is_err());
+
+    seconds(20).await;
+    lines.heal();
+    seconds(5).await;
+    assert_eq!(renew(&client).await, 600);
+}
+
+#[tokio::test(start_paused = true)]
 async fn rounds_of_expiry_grow_if_slow_commits_let_them_fall_behind() {
     let members = Members::start_configured(21, Default::default(), |config| {
         config.snapshot_every_entries = None;
