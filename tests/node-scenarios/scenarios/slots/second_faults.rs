@@ -264,6 +264,8 @@ async fn a_write_in_doubt_is_not_repeated_at_the_target_after_its_source_is_reco
         if !is_recreated {
             // The survivor has the client's session, but not its second write.
             cluster.crash(3);
+            // A read that waits for a new leader would notice the write only after its reply has arrived.
+            sleep(5 * SECOND).await;
         }
         let (lines, own) = (cluster.world().lines(), cluster.address_of_clients());
         let nodes = [1, 2, 3, 4, 5].map(|id| cluster.address(id).ip());
