@@ -166,3 +166,20 @@ pub(super) fn interval(Reading { now_us, waiting, due_us, .. }: Reading) -> Dura
         _ => Duration::ZERO,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backlog_gets_large_ticks_only_beside_many_writes() {
+        for (concurrent_writes, expected_rows) in [(0, 4_096), (500, 6_096), (u64::MAX, 65_536)] {
+            let mut ticker = Ticker::default();
+            ticker.note_concurrent_writes(concurrent_writes);
+            for second in 0..20 {
+                ticker.resize_ticks(true, Duration::from_secs(second));
+            }
+            assert_eq!(ticker.rows, expected_rows);
+        }
+    }
+}

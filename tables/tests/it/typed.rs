@@ -262,23 +262,6 @@ fn ticks_grow_until_they_keep_up_with_the_writers_and_then_shrink_again() {
 }
 
 #[test]
-fn a_backlog_gets_large_ticks_only_beside_many_writes() {
-    for (concurrent_writes, expected_largest) in [(0, 4_096), (500, 6_096)] {
-        let mut replica = Replica::new();
-        let mut ticker = Ticker::default();
-        replica
-            .run(|tables| (0..20_000).try_for_each(|key| LEASES.of(&[1]).set(tables, key, Duration::ZERO)));
-        let mut largest = 0;
-        for round in 0..7 {
-            let tick = replica.next(&mut ticker, 1_000 * round, 2 * replica.1).unwrap();
-            largest = largest.max(replica.apply(None, &tick).len());
-            ticker.note_concurrent_writes(concurrent_writes);
-        }
-        assert_eq!(largest, expected_largest);
-    }
-}
-
-#[test]
 fn a_long_deadline_takes_few_ticks_and_a_new_leader_continues_from_the_last() {
     let (mut replica, mut ticker, mut ticks) = (Replica::new(), Ticker::default(), 0);
     replica.run(|tables| LEASES.of(&[1]).set(tables, 1, Duration::from_secs(600)));
