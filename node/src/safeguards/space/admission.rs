@@ -199,7 +199,7 @@ impl<'a> Request<'a> {
             Ok(()) => match env.timeout(timeout, self.find_space(timeout)).await {
                 Ok(Ok(admitted)) => return Ok(Some(admitted)),
                 Ok(Err(refusal)) => refusal,
-                Err(_) => Outcome::NotTaken("the voters did not report their free space in time".to_owned()),
+                Err(_) => self.refusal_without_new_reports(),
             },
             Err(refusal) => refusal,
         };
@@ -318,6 +318,17 @@ impl<'a> Request<'a> {
         self.try_reserve(Reports::Refreshed)
     }
 
+    /// The outcome if new reports have not arrived in time. If that happens on every attempt, a client must still learn that
+    /// its command does not fit, so the earlier reports may refuse it.
+    fn refusal_without_new_reports(&self) -> Outcome {
+        let metrics = self.raft.metrics();
+        let ledger = lock_ledger(self.host);
+        self.with_quorum_check(&metrics, &ledger, |check| match check.decide() {
+            Decision::Refuse => Outcome::Refused(self.describe_shortage(check)),
+            _ => Outcome::NotTaken("the voters did not report their free space in time".to_owned()),
+        })
+    }
+
     /// Measures this node's disk once it has applied all earlier commands, including those of a former leader.
     ///
     /// Their changes may still be in memory. If those might not fit together with this command, they are flushed first.
@@ -340,38 +351,57 @@ impl<'a> Request<'a> {
     fn try_reserve(&self, reports: Reports) -> Result<Admitted<'a>, NotReserved> {
         let metrics = self.raft.metrics();
         let mut ledger = lock_ledger(self.host);
-        let (withheld, protected) = self.withheld_and_protected(&metrics);
-        let check = QuorumCheck {
-            ledger: &ledger,
+        self.with_quorum_check(&metrics, &ledger, |check| self.make_room(check, reports, &metrics))?;
+        Ok(self.reserve(&mut ledger))
+    }
+
+    fn with_quorum_check<T>(
+        &self,
+        metrics: &Metrics,
+        ledger: &SpaceLedger,
+        decide: impl FnOnce(&QuorumCheck<'_>) -> T,
+    ) -> T {
+        let (withheld, protected) = self.withheld_and_protected(metrics);
+        decide(&QuorumCheck {
+            ledger,
             voter_sets: metrics.membership.membership.voters(),
-            is_reachable: &|id| is_reachable(&metrics, id),
+            is_reachable: &|id| is_reachable(metrics, id),
             need: self.need,
             is_wide: self.is_wide(),
             withheld: &withheld,
             protected: &protected,
             min_gain_bytes: self.host.budget.unit(),
-        };
+        })
+    }
+
+    /// Succeeds if the command fits, after leaving full members behind if necessary.
+    fn make_room(
+        &self,
+        check: &QuorumCheck<'_>,
+        reports: Reports,
+        metrics: &Metrics,
+    ) -> Result<(), NotReserved> {
         match check.decide() {
             Decision::Admit => {}
             Decision::AdmitWithout(_) if reports == Reports::Earlier => {
                 return Err(NotReserved::StaleReports);
             }
-            Decision::AdmitWithout(members) => self.leave_behind(members, &check, &metrics)?,
+            Decision::AdmitWithout(members) => self.leave_behind(members, check, metrics)?,
             Decision::Wait => {
                 let reason = "the disks are nearly full, and writes in flight may use up the remaining space";
                 return Err(NotReserved::Refused(Outcome::NotTaken(reason.to_owned())));
             }
             Decision::Refuse => {
-                return Err(NotReserved::Refused(Outcome::Refused(self.describe_shortage(&check))));
+                return Err(NotReserved::Refused(Outcome::Refused(self.describe_shortage(check))));
             }
         }
         if self.need.purpose == Purpose::NewData && self.raft.needs_withheld_members() {
             return Err(NotReserved::Refused(Outcome::NotTaken(format!(
                 "there is no space for more data on {}, and the other voters are not keeping up",
-                named("node", &withheld)
+                named("node", check.withheld)
             ))));
         }
-        Ok(self.reserve(&mut ledger))
+        Ok(())
     }
 
     /// The members that get no entries, and those that get new data only if they have space. A member that is catching up is

@@ -233,6 +233,31 @@ async fn a_wide_deletion_must_fit_on_every_voter() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wide_deletion_is_refused_by_earlier_reports_if_new_ones_come_too_late() {
+    let cost = |set: &Set| set.expect.flatten().map(|mib| move |_: &_| Ok(mib * MIB));
+    let cluster = start_with(3, move |builder| {
+        builder.command_cost(cost).config(|config| config.write_timeout_ms = 1_150)
+    })
+    .await;
+    load(&cluster).await;
+    leave_for_new_data(&cluster, -1).await;
+    let leader = cluster.leader().await;
+    let ip = |id| cluster.address(id).ip();
+    for follower in cluster.ids().into_iter().filter(|id| *id != leader) {
+        cluster.world().lines().slow_down(ip(leader), ip(follower), SECOND * 85 / 1_000);
+    }
+    let deletion = |mib| Set { expect: Some(mib), ..Set::of(&key(0), 1_000) };
+    let delete =
+        async |mib| cluster.on(leader, async move |node| node.write(deletion(mib)).await).await.unwrap();
+
+    // This gives the flush something to write.
+    cluster.on(leader, async |node| node.write(Set::of(&key(1), 1_001)).await).await.unwrap().unwrap();
+    cluster.machine(leader).disk().stall(2 * SECOND);
+    let reason = refusal_of(delete(Some(9)).await);
+    assert!(reason.contains("split it"), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_wide_deletion_must_fit_into_memory() {
     let cost = |set: &Set| set.expect.flatten().map(|mib| move |_: &_| Ok(mib * MIB));
     let cluster = start_with(1, move |builder| builder.command_cost(cost).memory_limit(32 * MIB)).await;
