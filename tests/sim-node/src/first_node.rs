@@ -207,6 +207,8 @@ async fn lose_and_replace(scene: &Scene, cluster: &Cluster, origin: Origin) -> R
     until_status(scene, cluster, FIRST, "a leader has told the first node to wait", is_confirmed).await?;
     scene.count(if is_cut_off { Event::StoppedTwin } else { Event::WaitingFirstNode }, 0);
 
+    // The leader logs its claim only once the answer has arrived.
+    sleep(SECOND / 2).await;
     scene.tell("the first node loses power, and starts where nobody reaches it");
     cluster.crash(FIRST);
     cluster.partition(&[FIRST]);
