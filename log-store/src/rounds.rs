@@ -16,7 +16,7 @@ use openraft_adapters::codec::decode_value;
 
 use crate::error::{Damage, ReadFailure};
 use crate::outline::Item;
-use crate::record::{CHECKSUM, HEAD, Head, Kind, Seed};
+use crate::record::{BYTES_THROUGH_KIND, CHECKSUM, HEAD, Head, Kind, Seed};
 use crate::sectors::{PAYLOAD, Stamp};
 use crate::segment::{OUTLINES, Segment, Window};
 
@@ -106,8 +106,9 @@ impl<'a> Rounds<'a> {
         mut each: impl FnMut(FoundRecord<'_>) -> Result<(), E>,
     ) -> Result<bool, E> {
         let Some(len) = self.round_len()? else { return Ok(false) };
-        let seed = self.window.segment.seed;
-        let has_outlines = self.window.segment.format >= OUTLINES;
+        let segment = self.window.segment;
+        let seed = segment.seed;
+        let has_outlines = segment.format >= OUTLINES;
         let start = self.at + HEAD as u64;
         let ordinal = self.ordinal + 1;
         let Some(mut remainder) = self.window.bytes(start, len)? else { return Ok(false) };
@@ -115,7 +116,11 @@ impl<'a> Rounds<'a> {
         while !remainder.is_empty() {
             let at = start + (len - remainder.len()) as u64;
             let Some((record, following)) = split_record(seed, at, remainder) else {
-                if has_outlines && is_outline(seed, at, remainder, ordinal, records.len()) {
+                // A sector that has gone back to a recycled file's old bytes may hold an old outline.
+                if has_outlines
+                    && is_outline(seed, at, remainder, ordinal, records.len())
+                    && segment.is_written_since(ordinal, at..at + BYTES_THROUGH_KIND)?
+                {
                     // Only the outline is corrupt, and the records do not need it.
                     break;
                 }

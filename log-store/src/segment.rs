@@ -1,6 +1,7 @@
 //! A segment: one use of a file. Its records can be read one after the other.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -128,6 +129,15 @@ impl Segment {
             each(Stamp::Unknown);
         }
         Ok(())
+    }
+
+    /// Whether the round `ordinal`, or a later one, has written all the sectors that hold these payload bytes.
+    pub(crate) fn is_written_since(&self, ordinal: u32, bytes: Range<u64>) -> Result<bool, ReadFailure> {
+        let mut is_written = true;
+        let check = |stamp| is_written &= matches!(stamp, Stamp::Round(writer) if writer >= ordinal);
+        sectors::stamps(self.seed.tag, bytes.start, bytes.end, |bytes, at| self.read(bytes, at), check)
+            .map_err(|error| self.failed(error))?;
+        Ok(is_written)
     }
 
     /// The offset of the header copy in a file of `bytes`, which is the last sector.

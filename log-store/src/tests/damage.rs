@@ -13,8 +13,8 @@ use super::model::{Model, T, entries, proposal, vote};
 use super::{open, start};
 use crate::group::{Group, Work};
 use crate::mark::Mark;
-use crate::record::HEAD;
-use crate::sectors::{BLOCK, SECTOR};
+use crate::record::{HEAD, Head, Kind, Seed};
+use crate::sectors::{BLOCK, PAYLOAD, SECTOR};
 use crate::writer::Writer;
 
 /// Writes a log of one group that ends in the middle of a segment. Returns what it holds, and the numbers of
@@ -111,6 +111,37 @@ fn a_changed_length_never_passes_a_vote_off_as_a_corrupt_outline() {
             }
         }
     }
+}
+
+/// A lost sector shows what the file held in its earlier use, which may be an outline that reaches to the end of the round.
+#[test]
+fn an_old_outline_in_a_lost_sector_never_stands_in_for_the_end_of_a_round() {
+    let head_at = |bytes: &[u8], at: usize| Head::unchecked(bytes[at..].first_chunk().unwrap());
+    let mut tried_count = 0;
+    for entry_bytes in PAYLOAD / 2..PAYLOAD {
+        let disk = MemoryDisk::new(1);
+        let mut writer = start(&disk, 1).unwrap();
+        let append = Work::Append(Box::new(entries(1, 0..1, entry_bytes)));
+        writer.round(&[(the_group(&writer), append), (the_group(&writer), vote(5))]).unwrap();
+        let file = writer.journal.segments.values().next().unwrap().file.id();
+        drop(writer);
+
+        let mut is_replaced = false;
+        disk.change(file, |bytes| {
+            let Some(vote) = head_at(bytes, SECTOR).filter(|head| head.kind == Kind::Vote) else { return };
+            let outline = head_at(bytes, SECTOR + HEAD + vote.len as usize).unwrap();
+            let old = Head { len: vote.len + HEAD as u32 + outline.len, ..outline };
+            bytes[SECTOR..2 * SECTOR].fill(0);
+            bytes[SECTOR..][..HEAD].copy_from_slice(&old.seal(Seed::default(), 0, []));
+            is_replaced = true;
+        });
+        if is_replaced {
+            tried_count += 1;
+            let writer = start(&disk, 2).unwrap();
+            assert!(Model::of(&the_group(&writer)).entries.is_empty(), "half of the round was accepted");
+        }
+    }
+    assert!(tried_count > 0);
 }
 
 #[test]
