@@ -15,8 +15,6 @@
 pub(crate) const HEAD: usize = 32;
 /// Where a head has its checksum.
 pub(crate) const CHECKSUM: std::ops::Range<usize> = 4..8;
-/// The first bytes of a head, which have its length, checksum and kind.
-pub(crate) const BYTES_THROUGH_KIND: u64 = 12;
 
 /// What a record holds. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use openraft_adapters::codec::decode_value;
 
 use crate::error::{Damage, ReadFailure};
 use crate::outline::Item;
-use crate::record::{BYTES_THROUGH_KIND, CHECKSUM, HEAD, Head, Kind, Seed};
+use crate::record::{CHECKSUM, HEAD, Head, Kind, Seed};
 use crate::sectors::{PAYLOAD, Stamp};
 use crate::segment::{OUTLINES, Segment, Window};
 
@@ -55,6 +55,34 @@ fn is_outline(seed: Seed, at: u64, remainder: &[u8], ordinal: u32, record_count:
     };
     let restored = expected.seal(seed, at, [body]);
     restored[CHECKSUM] == stored[CHECKSUM]
+}
+
+/// Whether a `remainder` that [looks like an outline](is_outline) may be an old one, which a lost sector of a recycled file shows
+/// in place of records. It is at position `at`, and the last intact record of round `ordinal` is at `last_intact_at`.
+///
+/// This suspects as little as possible, because the round is then dropped although its records may all be intact.
+fn may_be_old_outline(
+    segment: &Segment,
+    ordinal: u32,
+    last_intact_at: u64,
+    at: u64,
+    remainder: &[u8],
+) -> Result<bool, ReadFailure> {
+    let (head, body) = remainder.split_first_chunk::<HEAD>().expect("an outline has a head");
+    let is_proved_by_checksum = Head::stated_len(head) != body.len();
+    let has_room_for_a_record = body.len() >= HEAD;
+    if is_proved_by_checksum || !has_room_for_a_record {
+        return Ok(false);
+    }
+    // Only the length must be current. Its higher bytes are zero for every record that fits.
+    let significant_bytes = u64::from(body.len().ilog(256)) + 1;
+    let end = at + significant_bytes;
+    // A checksum of this round proves that its sector is current, even if the stamp is corrupt.
+    let checksum_sector = (last_intact_at + CHECKSUM.start as u64) / PAYLOAD as u64;
+    if checksum_sector == (end - 1) / PAYLOAD as u64 {
+        return Ok(false);
+    }
+    Ok(!segment.is_written_since(ordinal, at..end)?)
 }
 
 /// Whether the last record in `bytes`, which begin at position `at`, is an intact outline.
@@ -116,10 +144,10 @@ impl<'a> Rounds<'a> {
         while !remainder.is_empty() {
             let at = start + (len - remainder.len()) as u64;
             let Some((record, following)) = split_record(seed, at, remainder) else {
-                // A sector that has gone back to a recycled file's old bytes may hold an old outline.
+                let last_intact_at = records.last().map_or(self.at, |record: &FoundRecord<'_>| record.at);
                 if has_outlines
                     && is_outline(seed, at, remainder, ordinal, records.len())
-                    && segment.is_written_since(ordinal, at..at + BYTES_THROUGH_KIND)?
+                    && !may_be_old_outline(segment, ordinal, last_intact_at, at, remainder)?
                 {
                     // Only the outline is corrupt, and the records do not need it.
                     break;

@@ -145,6 +145,48 @@ fn an_old_outline_in_a_lost_sector_never_stands_in_for_the_end_of_a_round() {
 }
 
 #[test]
+fn a_round_survives_the_loss_of_the_sector_that_follows_the_length_of_its_outline() {
+    let mut tried_count = 0;
+    for entry_bytes in PAYLOAD / 2..PAYLOAD {
+        let disk = MemoryDisk::new(1);
+        let mut writer = start(&disk, 1).unwrap();
+        writer.round(&[(the_group(&writer), Work::Append(Box::new(entries(1, 0..1, entry_bytes))))]).unwrap();
+        let file = writer.journal.segments.values().next().unwrap().file.id();
+        drop(writer);
+
+        let mut is_lost = false;
+        disk.change(file, |bytes| {
+            // The length and the checksum are then at the end of the first sector.
+            if bytes[SECTOR..].starts_with(&(Kind::Outline as u32).to_le_bytes()) {
+                bytes[SECTOR..2 * SECTOR].fill(0);
+                is_lost = true;
+            }
+        });
+        if is_lost {
+            tried_count += 1;
+            let writer = start(&disk, 2).unwrap();
+            assert_eq!(Model::of(&the_group(&writer)).entries.len(), 1, "{entry_bytes} bytes");
+        }
+    }
+    assert!(tried_count > 0);
+}
+
+#[test]
+fn a_small_round_survives_damage_to_both_its_outline_and_its_stamp() {
+    let disk = MemoryDisk::new(1);
+    let mut writer = start(&disk, 1).unwrap();
+    writer.round(&[(the_group(&writer), vote(5))]).unwrap();
+    let file = writer.journal.segments.values().next().unwrap().file.id();
+    drop(writer);
+    disk.change(file, |bytes| {
+        let last_of_outline = bytes[..PAYLOAD].iter().rposition(|byte| *byte != 0).unwrap();
+        bytes[last_of_outline] ^= 1;
+        bytes[PAYLOAD] ^= 2;
+    });
+    assert_eq!(Model::of(&the_group(&start(&disk, 2).unwrap())).term, 5);
+}
+
+#[test]
 fn a_lost_sector_costs_only_entries_if_the_outline_of_its_round_is_elsewhere() {
     let disk = MemoryDisk::new(2);
     let (model, newest, _) = written(&disk);
