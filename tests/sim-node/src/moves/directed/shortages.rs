@@ -120,7 +120,8 @@ async fn run_short_during_backup(scene: &Scene) {
     // A smaller state would fit into the backup's buffers.
     stage::fill_bucket(scene, &bucket, 2 << 10).await;
     let running_short = async {
-        sleep(SECOND).await;
+        // The view must be open by then, which takes longer between distant nodes.
+        sleep(scene.millis(1_000, 4_000)).await;
         for id in scene.members() {
             let Ok(Some(disk)) = scene.cluster.look(id, |node| node.status().disk) else { continue };
             note_full(scene, id, 10 * SECOND);
