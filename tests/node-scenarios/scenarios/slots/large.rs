@@ -198,6 +198,35 @@ async fn a_slot_whose_writers_never_pause_moves_and_other_keys_are_not_slowed() 
     assert_eq!(at_rest(&cluster).await.obstacle, None);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_busy_slot_moves_between_distant_nodes_although_one_write_takes_longer_to_copy_than_a_pace_lasts() {
+    let cluster = start(3, in_rounds(1).move_at_once(2 << 10).move_rate(1 << 20)).await;
+    cluster.client().write(put_rows(0, 10)).await.unwrap();
+    for (one, other) in [(1, 2), (1, 3), (2, 3)] {
+        cluster.world().lines().slow_down(
+            cluster.address(one).ip(),
+            cluster.address(other).ip(),
+            SECOND / 20,
+        );
+    }
+    // Each write needs 40 chunks, and each chunk several round trips.
+    let overwrite = async {
+        let client = cluster.client();
+        loop {
+            let written = client.write(put_rows(0, 10)).await;
+            assert!(matches!(written, Ok(_) | Err(WriteError::Overloaded { .. })), "{written:?}");
+            sleep(2 * SECOND).await;
+        }
+    };
+    order(&cluster, 2).await.unwrap();
+    let ended = tokio::select! {
+        biased;
+        ended = at_rest(&cluster) => ended,
+        () = overwrite => unreachable!("the writer never stops"),
+    };
+    assert_eq!((ended.too_large, owner(&cluster).await), (SlotSet::default(), 2));
+}
+
 /// Until the goal has ended, writes commands of which a single one overflows the journal.
 async fn outrun_every_copy(cluster: &Cluster) -> Resize {
     while progress(cluster, |_| true).await.goal.is_some() {

@@ -12,15 +12,16 @@ use std::time::Duration;
 
 use super::copier::{Contents, Sent, page_bytes};
 use super::hold::HoldState;
+use super::throttle::Throttle;
 use crate::plan::local::settings::GroupPlan;
 
 /// The most that moves while slots are frozen, if the cluster can copy the rest early.
 const FROZEN_BYTES_MAX: u64 = 256 << 10;
 /// A copy is abandoned once its setbacks add up to this many points.
 const SETBACK_POINTS_MAX: u32 = 300;
-/// The bounds of the time between two writes to the slots, while their writers are slowed.
-const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(1);
-const WRITE_INTERVAL_MAX: Duration = Duration::from_secs(4);
+/// The bounds of the factor by which one setback lengthens the time between two writes.
+const SLOWDOWN_MIN: u32 = 2;
+const SLOWDOWN_MAX: u32 = 16;
 /// A copy's credit is at most this many times the size of a move.
 const CREDIT_FACTOR: u64 = 64;
 
@@ -140,14 +141,6 @@ pub(super) enum Setback {
 }
 
 impl Setback {
-    /// By how much it lengthens the time between two writes.
-    fn slowdown(self) -> u32 {
-        match self {
-            Self::Outrun | Self::FailedFreeze => 2,
-            Self::JournalLost => 16,
-        }
-    }
-
     fn points(self) -> u32 {
         match self {
             Self::Outrun => 1,
@@ -161,10 +154,11 @@ impl Setback {
 #[derive(Default)]
 pub(super) struct CatchUp {
     setback_points: u32,
-    /// The time between two writes to the slots. Zero unless their writers are slowed.
-    write_interval: Duration,
-    /// Whether `write_interval` has risen since the last round.
+    throttle: Throttle,
+    /// Whether the writers have been slowed since the last round.
     has_just_slowed: bool,
+    /// By what factor clients should have written less during the last round.
+    excess_factor: u32,
     /// The bytes of changes that were left in the journal after the last round.
     backlog_bytes: u64,
     /// How many bytes of rows are exempt from the rate limit, because as many bytes of changes were sent. Rows that clients
@@ -181,39 +175,67 @@ impl CatchUp {
             self.setback_points += setback.points();
         }
         self.has_just_slowed = !self.is_at_slowest_pace();
-        let interval = self.write_interval.max(WRITE_INTERVAL_MIN / 2) * setback.slowdown();
-        self.write_interval = interval.min(WRITE_INTERVAL_MAX);
+        let factor = match setback {
+            Setback::Outrun => self.excess_factor.clamp(SLOWDOWN_MIN, SLOWDOWN_MAX),
+            Setback::FailedFreeze => SLOWDOWN_MIN,
+            Setback::JournalLost => SLOWDOWN_MAX,
+        };
+        self.throttle.slow_down(factor);
     }
 
-    /// Lets the writers speed up after a `round` in which that could not have delayed the freeze.
-    pub(super) fn ease_pace(&mut self, round: &Round, gate: FreezeGate, max_frozen_bytes: u64) {
+    /// Lets the writers speed up after rounds in which that could not have delayed the freeze. `round` has taken `duration`.
+    pub(super) fn ease_pace(
+        &mut self,
+        round: &Round,
+        duration: Duration,
+        gate: FreezeGate,
+        max_frozen_bytes: u64,
+    ) {
         // Twice the changes would still be fewer than the rows.
         let is_well_ahead = 2 * round.change_bytes < round.row_bytes;
         let is_light = round.write_load(max_frozen_bytes) == WriteLoad::Light;
         let has_rows_left = round.remaining == Remaining::Rows;
         let can_ease =
             if gate == FreezeGate::Open { has_rows_left && (is_well_ahead || is_light) } else { is_light };
+        if !is_light {
+            self.throttle.record_busy_round(duration);
+        }
         if can_ease {
-            let interval = self.write_interval / 2;
-            self.write_interval = if interval < WRITE_INTERVAL_MIN { Duration::ZERO } else { interval };
+            self.throttle.record_easy_round(duration);
+        } else {
+            self.throttle.record_hard_round();
         }
     }
 
-    /// Records what a round with `change_bytes` has left in the journal. Returns whether the round says nothing against the
-    /// current pace: its changes were written before that was set, or an earlier backlog is shrinking quickly.
-    pub(super) fn record_backlog(&mut self, backlog_bytes: u64, change_bytes: u64) -> bool {
+    /// Records what `round` has left in the journal. Returns whether the round says nothing against the current pace: its
+    /// changes were written before that was set, or an earlier backlog is shrinking quickly.
+    pub(super) fn record_backlog(
+        &mut self,
+        round: &Round,
+        backlog_bytes: u64,
+        max_frozen_bytes: u64,
+    ) -> bool {
+        let written_bytes = (round.change_bytes + backlog_bytes).saturating_sub(self.backlog_bytes);
+        let tolerable_bytes = round.row_bytes.max(max_frozen_bytes / 2).max(1);
+        // Aim at half of what is tolerable, so that the backlog shrinks.
+        self.excess_factor = u32::try_from(2 * written_bytes / tolerable_bytes).unwrap_or(u32::MAX);
+
         let drained_bytes = self.backlog_bytes.saturating_sub(backlog_bytes);
         self.backlog_bytes = backlog_bytes;
         let predates_pace = std::mem::take(&mut self.has_just_slowed);
-        predates_pace || 4 * drained_bytes > change_bytes
+        predates_pace || 4 * drained_bytes > round.change_bytes
+    }
+
+    pub(super) fn record_pause(&mut self, duration: Duration) {
+        self.throttle.record_pause(duration);
     }
 
     pub(super) fn write_interval(&self) -> Duration {
-        self.write_interval
+        self.throttle.interval()
     }
 
     pub(super) fn is_at_slowest_pace(&self) -> bool {
-        self.write_interval == WRITE_INTERVAL_MAX
+        self.throttle.is_at_slowest_pace()
     }
 
     pub(super) fn should_give_up(&self) -> bool {
@@ -255,6 +277,10 @@ mod tests {
 
     /// Up to 50 bytes of changes are a light load.
     const FROZEN_BYTES: u64 = 100;
+
+    /// A round in the last phase of a copy.
+    const CHANGES: Round =
+        Round { requested: ChangesAndRows, change_bytes: 400, row_bytes: 0, remaining: Changes };
 
     /// The requested contents, the bytes of changes, the bytes of rows, what remains, the gate, and the expected step.
     type Case = (Contents, u64, u64, Remaining, FreezeGate, NextStep);
@@ -338,7 +364,21 @@ mod tests {
             assert_eq!((catch_up.write_interval().as_millis(), catch_up.setback_points), (expected_ms, 0));
         }
         catch_up.count(Setback::Outrun);
-        assert_eq!((catch_up.write_interval(), catch_up.setback_points), (WRITE_INTERVAL_MAX, 1));
+        assert_eq!((catch_up.write_interval(), catch_up.setback_points), (Duration::from_secs(4), 1));
+    }
+
+    #[test]
+    fn a_setback_slows_the_writers_by_as_much_as_they_have_written_too_much() {
+        // The bytes of changes, of rows and of the new backlog, and the interval after two setbacks.
+        let table = [(51, 0, 0, 2), (200, 0, 0, 8), (100, 0, 100, 8), (9_000, 0, 0, 16), (900, 600, 0, 3)];
+        for (change_bytes, row_bytes, backlog_bytes, expected_ms) in table {
+            let round = Round { change_bytes, row_bytes, ..CHANGES };
+            let mut catch_up = CatchUp::default();
+            catch_up.record_backlog(&round, backlog_bytes, FROZEN_BYTES);
+            catch_up.count(Setback::Outrun);
+            catch_up.count(Setback::Outrun);
+            assert_eq!(catch_up.write_interval().as_millis(), expected_ms, "{round:?}, {backlog_bytes}");
+        }
     }
 
     #[test]
@@ -347,7 +387,11 @@ mod tests {
         for (backlog_bytes, is_draining) in
             [(900, false), (1_000, false), (900, false), (799, true), (0, true), (0, false)]
         {
-            assert_eq!(catch_up.record_backlog(backlog_bytes, 400), is_draining, "{backlog_bytes} bytes");
+            assert_eq!(
+                catch_up.record_backlog(&CHANGES, backlog_bytes, FROZEN_BYTES),
+                is_draining,
+                "{backlog_bytes} bytes"
+            );
         }
     }
 
@@ -355,8 +399,8 @@ mod tests {
     fn a_new_pace_is_not_judged_by_the_changes_that_were_written_before_it() {
         let mut catch_up = CatchUp::default();
         catch_up.count(Setback::Outrun);
-        assert!(catch_up.record_backlog(1_000, 400));
-        assert!(!catch_up.record_backlog(2_000, 400));
+        assert!(catch_up.record_backlog(&CHANGES, 1_000, FROZEN_BYTES));
+        assert!(!catch_up.record_backlog(&CHANGES, 2_000, FROZEN_BYTES));
     }
 
     #[test]
@@ -373,8 +417,9 @@ mod tests {
         ];
         for (requested, change_bytes, row_bytes, remaining, gate, is_eased) in table {
             let round = Round { requested, change_bytes, row_bytes, remaining };
-            let mut catch_up = CatchUp { write_interval: WRITE_INTERVAL_MIN, ..CatchUp::default() };
-            catch_up.ease_pace(&round, gate, FROZEN_BYTES);
+            let mut catch_up = CatchUp::default();
+            catch_up.count(Setback::Outrun);
+            catch_up.ease_pace(&round, Duration::from_millis(10), gate, FROZEN_BYTES);
             assert_eq!(catch_up.write_interval().is_zero(), is_eased, "{round:?}, {gate:?}");
         }
     }
@@ -384,7 +429,10 @@ mod tests {
         for (setback, limit) in
             [(Setback::Outrun, 300), (Setback::FailedFreeze, 15), (Setback::JournalLost, 3)]
         {
-            let mut catch_up = CatchUp { write_interval: WRITE_INTERVAL_MAX, ..CatchUp::default() };
+            let mut catch_up = CatchUp::default();
+            while !catch_up.is_at_slowest_pace() {
+                catch_up.count(Setback::Outrun);
+            }
             for count in 1..=limit {
                 catch_up.count(setback);
                 assert_eq!(catch_up.should_give_up(), count == limit, "{count} times {setback:?}");

@@ -7,8 +7,8 @@
 //!
 //! - `fit` checks that the nodes can take more groups. `splitter` picks a group that is too large, after `measuring` it.
 //! - `mover` moves a range of slots between two `sides`, if it passes the `preflight` checks. `meter` records the progress.
-//! - `copier` copies a large range ahead of its move, until `catch_up` decides that it is time to freeze. `pacer` slows
-//!   its writers if necessary.
+//! - `copier` copies a large range ahead of its move, until `catch_up` decides that it is time to freeze. If necessary,
+//!   `throttle` decides how far to slow its writers, and `pacer` does that.
 //! - `app_versions` raises the target to the source's application version.
 //! - `hold` keeps all slots in place during a backup.
 //!
@@ -42,6 +42,7 @@ mod schedule;
 mod settling;
 mod sides;
 mod splitter;
+mod throttle;
 
 use std::time::Duration;
 

@@ -17,11 +17,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use openraft_adapters::PlanEdit;
 use openraft_engine::Timestamp;
 
 use super::catch_up::{self, CatchUp, NextStep, Round, Setback, max_frozen_bytes};
-use super::copier::{Contents, Copier, chunk_bytes, may_copy_early};
+use super::copier::{Contents, Copier, Sent, chunk_bytes, may_copy_early};
 use super::deletion::Progress;
 use super::error::{GiveUp, Retry, StepError, Wait};
 use super::hold::HoldState;
@@ -273,7 +274,8 @@ impl Mover<'_> {
         tracing::debug!(?round, is_excused, pace = ?self.catch_up.write_interval(), "a round of an early copy");
 
         let gate = self.catch_up.freeze_gate(hold);
-        self.catch_up.ease_pace(&round, gate, max_frozen_bytes(&self.settings));
+        let duration = self.now().since(started_at);
+        self.catch_up.ease_pace(&round, duration, gate, max_frozen_bytes(&self.settings));
         match catch_up::next_step(&round, gate, max_frozen_bytes(&self.settings)) {
             NextStep::Continue => {}
             NextStep::CountSetback if is_excused => {}
@@ -281,9 +283,9 @@ impl Mover<'_> {
             NextStep::AwaitRateLimit => {
                 // Changes are exempt from the limit, so come back for them even if it lasts longer.
                 let pause = self.throttled_until.since(self.now()).min(IDLE_PAUSE);
-                self.node.host.env.sleep(pause).await;
+                self.pause_copy(pause).await;
             }
-            NextStep::Idle => self.node.host.env.sleep(IDLE_PAUSE).await,
+            NextStep::Idle => self.pause_copy(IDLE_PAUSE).await,
             NextStep::RecheckVoters { is_setback } => {
                 self.check_voters_of_copy(view, moving).await?;
                 if is_setback {
@@ -299,6 +301,11 @@ impl Mover<'_> {
         }
         self.pace_writers(view, moving).await;
         Ok(())
+    }
+
+    async fn pause_copy(&mut self, duration: Duration) {
+        self.node.host.env.sleep(duration).await;
+        self.catch_up.record_pause(duration);
     }
 
     /// Only a round that has succeeded renews the pace, so an outage of the target does not keep slowing the source.
@@ -335,7 +342,7 @@ impl Mover<'_> {
             } else {
                 Contents::ChangesAndRows
             };
-        let Some(sent) = copier.send_part(&source, &target, contents).await? else {
+        let Some(sent) = self.send_paced_part(copier, &source, &target, contents).await? else {
             copier.start(&source, &target).await?;
             let is_restart = target.owned_slots.staged().is_some();
             if is_restart {
@@ -352,8 +359,21 @@ impl Mover<'_> {
         let exempt_bytes = self.catch_up.spend_credit(&round, &self.settings);
         self.meter.add(exempt_bytes);
         self.charge_rows(started_at, sent.row_bytes - exempt_bytes);
-        let is_excused = self.catch_up.record_backlog(sent.backlog_bytes, sent.change_bytes);
+        let is_excused =
+            self.catch_up.record_backlog(&round, sent.backlog_bytes, max_frozen_bytes(&self.settings));
         Ok(Some(SentRound { round, is_excused }))
+    }
+
+    /// Sends the next part, while the source still serves the slots.
+    async fn send_paced_part(
+        &self,
+        copier: Copier<'_>,
+        source: &Side,
+        target: &Side,
+        contents: Contents,
+    ) -> Result<Option<Sent>, StepError> {
+        let sending = copier.send_part(source, target, contents).boxed();
+        self.pacer.renew_during(self.node, copier.view, copier.moving, sending).await
     }
 
     /// Checks the target's voters, and remembers the outcome for the next rounds.
@@ -482,7 +502,7 @@ impl Mover<'_> {
         source: &Side,
         target: &Side,
     ) -> Option<CopyStep> {
-        match self.copier(view, moving).send_part(source, target, Contents::ChangesOnly).await {
+        match self.send_paced_part(self.copier(view, moving), source, target, Contents::ChangesOnly).await {
             Ok(Some(sent)) if sent.is_complete => {
                 let position = sent.position.changes + max_frozen_bytes(&self.settings);
                 Some(CopyStep::CheckJournal { id: sent.journal_id, position })
