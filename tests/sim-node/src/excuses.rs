@@ -117,6 +117,8 @@ pub(crate) enum Waiver {
     NoFence,
     /// The deadline of a phase starts again, because the simulation has interrupted a recovery.
     DeadlineExtended,
+    /// A phase takes longer than usual, because many ranges of slots have moved in it.
+    TimeForMoves,
     /// An examination changes a directory whose disk has failed before.
     ExaminationChangedFiles,
     /// A state may be missing after a crash, because the node had dropped it to make space.

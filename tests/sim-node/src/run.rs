@@ -29,6 +29,11 @@ use crate::{
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
 const PATIENCE: Duration = Duration::from_secs(600);
 
+/// A phase gets this much longer for each range of slots that moves in it, up to a limit. Some seeds need 50 moves for one merge,
+/// on disks that take a second for each of a move's entries.
+const TIME_PER_MOVE: Duration = Duration::from_secs(15);
+const TIME_FOR_MOVES_MAX: Duration = Duration::from_secs(900);
+
 /// How many with random damage follow each other at the end of a run.
 const BLACKOUTS: u64 = 3;
 
@@ -161,17 +166,23 @@ async fn outcome_of<A: Application>(
 
 /// Fails the run if `work` takes too long. The time begins again when the simulation interrupts a recovery.
 pub(crate) async fn in_time<A: Application>(scene: &Scene<A>, what: &str, work: impl Future<Output = ()>) {
-    let (mut work, mut left) = (pin!(work), PATIENCE);
+    let mut work = pin!(work);
+    let mut left = PATIENCE;
+    let started_at = scene.now();
+    let earlier_moves = scene.book().slot_moves;
     scene.obstacle.lock().clear();
     while Env::tokio().timeout(left, &mut work).await.is_err() {
-        left = ({ scene.book().recovery_struck_at } + PATIENCE).saturating_sub(scene.now());
+        let struck_at = scene.book().recovery_struck_at;
+        let moves = scene.book().slot_moves - earlier_moves;
+        let allowed = PATIENCE + (TIME_PER_MOVE * moves).min(TIME_FOR_MOVES_MAX);
+        left = (started_at.max(struck_at) + allowed).saturating_sub(scene.now());
         if left.is_zero() {
             return scene.fail(format!(
-                "{what} takes more than {PATIENCE:?} without faults; {}",
+                "{what} takes more than {allowed:?} without faults; {}",
                 scene.obstacle.lock()
             ));
         }
-        scene.waive(Waiver::DeadlineExtended);
+        scene.waive(if struck_at > started_at { Waiver::DeadlineExtended } else { Waiver::TimeForMoves });
     }
 }
 
