@@ -14,6 +14,7 @@ use crate::scene::SECOND;
 
 /// The certificate names the addresses of so many machines.
 const MACHINES: u8 = 200;
+const TOKEN: &str = "the-token-of-the-simulation";
 
 /// What nodes demand of each other and of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ impl Credentials {
         let credentials = Self { access, dir: tempfile::tempdir().expect("there is a directory for tests") };
         match access {
             Access::Open => {}
-            Access::Token => credentials.write("token", "the-token-of-the-simulation"),
+            Access::Token => credentials.write("token", TOKEN),
             Access::Tls => credentials.write_certificates().expect("the parameters are valid"),
         }
         credentials
@@ -66,9 +67,18 @@ impl Credentials {
 
     /// What an operator's command sends its requests with. Call it on the machine of the clients.
     pub(crate) fn exchange(&self) -> Exchange {
-        let dialer = Dialer::new((self.access == Access::Tls).then(|| self.tls()), SECOND);
-        let exchange = Exchange::new(env_of_caller(), Arc::new(dialer), Connections::Fresh);
+        let exchange = Exchange::new(env_of_caller(), Arc::new(self.dialer()), Connections::Fresh);
         exchange.with_token((self.access == Access::Token).then(|| self.token()))
+    }
+
+    /// Call it on the machine of the clients.
+    pub(crate) fn dialer(&self) -> Dialer {
+        Dialer::new((self.access == Access::Tls).then(|| self.tls()), SECOND)
+    }
+
+    /// The value of the header `Authorization`, if requests need one.
+    pub(crate) fn authorization(&self) -> Option<String> {
+        (self.access == Access::Token).then(|| format!("Bearer {TOKEN}"))
     }
 
     /// Keys and handshakes are random, but with Ed25519 and a fixed serial number their lengths are not. So

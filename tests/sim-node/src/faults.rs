@@ -13,7 +13,7 @@ use crate::application::Application;
 use crate::ask::ask_group;
 use crate::meetings::{During, Event};
 use crate::scene::{SECOND, Scene};
-use crate::{database, proxy, quota, replies, stranger};
+use crate::{database, proxy, quota, readers, replies, stranger};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
@@ -50,10 +50,12 @@ pub(crate) enum Fault {
     LostReplies,
     /// So does a node that passes their writes on.
     LostGateway,
+    /// Clients request responses from a node, and do not read them.
+    StalledReaders,
 }
 
 impl Fault {
-    /// Besides the aimed ones, and those for tables.
+    /// Besides the aimed ones, those for tables, and stalled readers.
     pub(crate) const ALL: [Self; 21] = [
         Self::PowerFailure,
         Self::PowerFailureAtDisk,
@@ -176,6 +178,7 @@ pub(crate) async fn cause_on<A: Application>(scene: Scene<A>, number: u64, fault
             scene.lasts(During::StalledDisk, long);
             return machine.disk().stall(long);
         }
+        Fault::StalledReaders => return readers::stall(&scene, number, id, long).await,
         Fault::Quota => return quota::impose(&scene, number, id, long).await,
         Fault::Shrinking => return shrink(&scene, number, id).await,
         Fault::FullDisk | Fault::NearlyFullDisk => {

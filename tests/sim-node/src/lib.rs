@@ -72,6 +72,7 @@ mod planned;
 mod promises;
 mod proxy;
 mod quota;
+mod readers;
 mod recovery;
 mod replies;
 mod run;

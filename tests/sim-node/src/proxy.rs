@@ -68,7 +68,7 @@ pub(crate) async fn stand_before<A: Application>(scene: &Scene<A>, number: u64, 
 }
 
 #[derive(Clone)]
-struct Tasks(Env);
+pub(crate) struct Tasks(pub(crate) Env);
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
     fn execute(&self, task: F) {

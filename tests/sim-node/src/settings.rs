@@ -216,6 +216,9 @@ impl Settings {
             tasks = vec![*tasks.choose_weighted(rng, |task| task.weight()).expect("there are such tasks")];
         }
         steps.push(Step::Fault(Fault::PowerFailure));
+        if seed % 7 == 3 {
+            steps.push(Step::Fault(Fault::StalledReaders));
+        }
         let nodes = match groups {
             _ if is_sparse || needs_groups => [4, 5, 5, 5],
             0 => [3, 3, 3, 5],

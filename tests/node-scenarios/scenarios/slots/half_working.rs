@@ -1,10 +1,18 @@
-//! One node half works, for good. The other two are healthy, so clients must get service again.
+//! One node half works for good, or some clients stop reading. A majority is healthy, so clients must get service again.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join_all;
+use hyper::Method;
+use hyper::body::Body;
+use openraft_node::Listing;
+use openraft_node::api::APP_PATH;
+use openraft_node::exchange::{Connections, Dialer, Exchange, Request, env_of_caller};
 
 use super::feeds::{follow, start_with, timed, write};
+use super::large::{listed, put_rows};
 use super::*;
 
 /// How long clients may be without service after a fault has begun.
@@ -103,6 +111,52 @@ async fn clients_get_service_beside_a_node_whose_disk_hangs() {
 #[tokio::test(start_paused = true)]
 async fn clients_get_service_beside_a_node_that_is_starved() {
     clients_get_service_again(Fault::Starved).await;
+}
+
+/// Requests a page of about 1 MB from node `id`, and reads none of it until `resume_at`. Returns whether it then gets the rest.
+async fn read_after_stall(cluster: &Cluster, id: u64, resume_at: Duration) -> bool {
+    let target = cluster.address(id).to_string();
+    let world = cluster.world().clone();
+    let reading = async move {
+        let exchange =
+            Exchange::new(env_of_caller(), Arc::new(Dialer::new(None, SECOND)), Connections::Fresh);
+        let listing = serde_json::to_vec(&Listing::of("bulk")).unwrap();
+        let request = Request::new(Method::POST, format!("{APP_PATH}list")).body(listing);
+        let response = exchange.open(&target, request).await.unwrap();
+        assert!(response.status().is_success(), "{response:?}");
+        sleep(resume_at.saturating_sub(world.age())).await;
+        let mut body = pin!(response.into_body());
+        while let Some(frame) = poll_fn(|context| body.as_mut().poll_frame(context)).await {
+            if frame.is_err() {
+                return false;
+            }
+        }
+        true
+    };
+    cluster.world().machine().start().run(reading).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_get_service_beside_readers_that_stall_and_those_beyond_the_budget_are_dropped() {
+    // Unsent responses may take 4 MiB.
+    let cluster = Cluster::start_on_disk(3, 1, Registers::open, |_, builder| {
+        builder.serve_clients().plan(GroupPlan::new(1, 3)).memory_limit(32 << 20)
+    })
+    .await;
+    until_keys_are_checked(&cluster).await;
+    cluster.client().write(put_rows(0, 1_000)).await.unwrap();
+    let leader = cluster.leader().await;
+    let resume_at = cluster.world().age() + RECOVERY + 20 * SECOND;
+
+    let readers = join_all((0..12).map(|_| read_after_stall(&cluster, leader, resume_at)));
+    let client = async {
+        demand_service(&cluster, key(1), "stalled readers").await;
+        listed(&cluster, "bulk").await.len()
+    };
+    let (are_complete, rows) = tokio::join!(biased; readers, client);
+    assert_eq!(rows, 1_000);
+    let kept = are_complete.iter().filter(|is_complete| **is_complete).count();
+    assert!((1..=4).contains(&kept), "{are_complete:?}");
 }
 
 #[tokio::test(start_paused = true)]
