@@ -161,6 +161,11 @@ impl Alarm {
         }
     }
 
+    /// When the timer fires, if it is set.
+    pub fn deadline(&self) -> Option<Timestamp> {
+        self.armed.as_ref().map(|(at, _)| *at)
+    }
+
     /// Reports that the task has checked its deadlines at `now`, which cancels a timer set to that time or
     /// earlier.
     pub fn checked(&mut self, now: Timestamp) {

@@ -399,6 +399,12 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         replicas.revision(&replicas.lock())
     }
 
+    /// Whether this node lacks processor time, so that its groups have extended their timeouts. If your application creates
+    /// many groups, it should slow down meanwhile.
+    pub fn is_starved(&self) -> bool {
+        !self.groups.replicas().min_timeout().is_zero()
+    }
+
     /// Rebalances leaders: transfers each group that this node leads but another node [should
     /// lead](crate::preferred_leader), if that node responds, has caught up and is not
     /// [undialled](MultiParts::undialled). Returns how many groups have a new leader. With

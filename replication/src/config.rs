@@ -174,6 +174,12 @@ impl<C: RaftTypeConfig> ReplicationHandle<C> {
         self.signals.ask_promise(promise);
     }
 
+    /// Makes the task wait at least this long for replies, even if its [`rpc_timeout`](ReplicationConfig::rpc_timeout) is
+    /// shorter: see `Engine::set_min_timeout`.
+    pub fn set_min_timeout(&self, min_timeout: Duration) {
+        self.signals.set_min_timeout(min_timeout);
+    }
+
     /// Makes the task send a snapshot after the next update, even though the follower has acknowledged the
     /// entries that it covers. The follower has lost one of them, and the leader has purged it.
     pub fn send_snapshot(&self) {

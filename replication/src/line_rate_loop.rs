@@ -309,8 +309,14 @@ impl<C: RaftTypeConfig> LineRate<C> {
         self.sender.update(LeaderNews { last, committed, position, heartbeat, state_hash, promise });
     }
 
+    /// How long a reply may take at present.
+    pub(crate) fn rpc_timeout(&self) -> Duration {
+        self.ctx.config.rpc_timeout.max(self.signals.min_timeout())
+    }
+
     /// Handles the deadlines that have passed.
     fn expire(&mut self, now: Timestamp) {
+        self.sender.set_timeout(self.rpc_timeout());
         let lost = self.sender.expire(now);
         if lost.heartbeats {
             self.heartbeats.clear();
@@ -325,7 +331,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
 
     fn on_timeout(&mut self, traffic: Traffic) {
         let target = self.ctx.target.to_string();
-        let after = self.ctx.config.rpc_timeout;
+        let after = self.rpc_timeout();
         self.on_unreachable(traffic, &NetworkError::Timeout { target, after });
     }
 

@@ -43,7 +43,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
 
     fn send_heartbeat(&mut self, request: HeartbeatRequest<C::NodeId>) {
         let network = self.ctx.network.clone();
-        let timeout = self.ctx.config.rpc_timeout;
+        let timeout = self.rpc_timeout();
         self.heartbeats.push_back(Box::pin(async move { network.heartbeat(request, timeout).await }));
     }
 
@@ -51,7 +51,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
         let last = load.last();
         let bytes = load.entries.weight();
         let header = self.sender.append(now, load.prev, last, bytes, transfer_time(bytes));
-        let timeout = self.ctx.config.rpc_timeout;
+        let timeout = self.rpc_timeout();
         let stream = self.stream.get_or_insert_with(|| self.ctx.network.clone().append_stream(timeout));
         if let Err(error) = stream.send(AppendEntriesRequest { header, entries: load.entries }) {
             self.on_broken(&error, now);

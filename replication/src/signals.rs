@@ -9,6 +9,8 @@ use std::time::Duration;
 pub(crate) struct Signals {
     /// The promise that heartbeats ask for, in nanoseconds.
     promise: AtomicU64,
+    /// The shortest timeout for replies, in nanoseconds.
+    min_timeout: AtomicU64,
     /// Whether to send a snapshot although the log has all entries that the follower needs.
     pub(crate) snapshot_wanted: AtomicBool,
     /// Whether the follower gets only heartbeats.
@@ -34,8 +36,22 @@ impl Signals {
 
     #[inline]
     pub(crate) fn ask_promise(&self, promise: Duration) {
-        self.promise.store(u64::try_from(promise.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        store_duration(&self.promise, promise);
     }
+
+    #[inline]
+    pub(crate) fn min_timeout(&self) -> Duration {
+        Duration::from_nanos(self.min_timeout.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_min_timeout(&self, min_timeout: Duration) {
+        store_duration(&self.min_timeout, min_timeout);
+    }
+}
+
+#[inline]
+fn store_duration(nanos: &AtomicU64, duration: Duration) {
+    nanos.store(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
 }
 
 /// Clears a flag, and returns whether it was set. It rarely is, and a load is much cheaper than a swap.

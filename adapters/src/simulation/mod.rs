@@ -15,6 +15,7 @@ mod clock;
 mod disk;
 mod lines;
 mod process;
+mod processor;
 mod program;
 mod socket;
 #[cfg(test)]

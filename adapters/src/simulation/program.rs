@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -24,6 +24,7 @@ use tokio::task::{JoinHandle, coop};
 use super::clock::{NodeClock, sleep};
 use super::disk::{Access, Disk};
 use super::process::{Process, Witness};
+use super::processor::Processor;
 use super::threads::{self, SimulatedThread};
 use super::wakes::Wakes;
 use super::world::{Record, Shown, World};
@@ -46,6 +47,7 @@ pub(super) struct Running {
     address: IpAddr,
     disk: Disk,
     process: Process<Record>,
+    processor: Processor,
     clock: NodeClock,
     wakes: Wakes,
     runtime: Handle,
@@ -73,6 +75,7 @@ impl Program {
             address,
             disk,
             process,
+            processor: Processor::default(),
             clock: NodeClock::new(offset, rate, || {}),
             wakes: Wakes::default(),
             runtime: Handle::current(),
@@ -113,6 +116,12 @@ impl Program {
     /// Lets it run again.
     pub fn resume(&self) {
         self.0.process.resume();
+    }
+
+    /// Starves it of processor time: from now on its tasks run one after the other, and each poll takes
+    /// `poll_time`. Zero ends that. Its threads are not slowed.
+    pub fn set_poll_time(&self, poll_time: Duration) {
+        self.0.processor.set_poll_time(poll_time);
     }
 
     /// Whether it is paused.
@@ -239,7 +248,7 @@ impl Spawn for Running {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) -> TaskHandle {
         // A thread or a `drop` may start a task, and be outside the runtime.
         let _entered = self.runtime.enter();
-        let task = Task { program: self.shared(), task: Some(task), waker: None };
+        let task = Task { program: self.shared(), task: Some(task), waker: None, turn: None };
         let handle = self.process.spawn(name, Box::pin(task));
         if self.process.is_dead() {
             handle.abort();
@@ -253,13 +262,22 @@ struct Task {
     program: Arc<Running>,
     task: Option<BoxFuture<'static, ()>>,
     waker: Option<Waker>,
+    /// Set while the task is queued for a slow processor.
+    turn: Option<BoxFuture<'static, ()>>,
 }
 
 impl Future for Task {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Self { program, task, waker } = self.get_mut();
+        let Self { program, task, waker, turn } = self.get_mut();
+        if turn.is_none() {
+            *turn = program.processor.enqueue();
+        }
+        if let Some(queued) = turn {
+            ready!(queued.poll_unpin(context));
+            *turn = None;
+        }
         let waker = waker.get_or_insert_with(|| program.wakes.waker(context.waker()));
         let task = task.as_mut().expect("only `drop` takes it");
         program.step(|| task.poll_unpin(&mut Context::from_waker(waker)))

@@ -25,6 +25,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if !matches!(self.state.role, Role::Follower) {
             return;
         }
+        self.timing.candidate_behind_at = Some(now);
         let Some(leader_contact) = self.timing.leader_contact else { return };
         let me = self.id();
         let delay = self.config.campaign_delay();

@@ -178,7 +178,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.quiescence_is_over(now);
         let quorum_contact = self.last_quorum_contact(now);
         self.update_watches(now);
-        if now.since(quorum_contact) > self.config.election_timeout_max {
+        if now.since(quorum_contact) > self.extended(self.config.election_timeout_max) {
             return self.step_down(now, StepDown::NoQuorum);
         }
         if let Some(stall) = self.stalled(now) {

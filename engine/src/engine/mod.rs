@@ -26,6 +26,7 @@ mod slow_disk;
 mod snapshot;
 mod space;
 mod spare_followers;
+mod starvation;
 mod state;
 mod timing;
 mod transfer;

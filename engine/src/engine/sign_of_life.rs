@@ -27,9 +27,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     ) {
         self.send_heartbeat(now);
         let position = self.state.position;
+        let deadline = now + self.extended(self.config.election_timeout_min);
         if let Role::Leader(leader) = &mut self.state.role {
             leader.asked = Some(AskedChange { position, voters, token, change, preconditions });
-            self.timing.leader.asked = Some(now + self.config.election_timeout_min);
+            self.timing.leader.asked = Some(deadline);
         }
     }
 
@@ -65,7 +66,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let Some(asked) = &leader.asked else { return };
         let current = self.membership().membership.voters();
         if !silent_voters(current, asked.position, leader, me).is_empty() {
-            self.timing.leader.asked = Some(now + self.config.election_timeout_min);
+            self.timing.leader.asked = Some(now + self.extended(self.config.election_timeout_min));
             return;
         }
         let token = asked.token;

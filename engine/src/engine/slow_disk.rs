@@ -24,7 +24,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// How long a write may take on a healthy disk.
     fn slow_disk_timeout(&self) -> Duration {
-        self.config.election_timeout_min.saturating_mul(2)
+        self.extended(self.config.election_timeout_min.saturating_mul(2))
     }
 
     fn mark_disk_slow(&mut self, now: Timestamp) {

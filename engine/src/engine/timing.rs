@@ -1,11 +1,14 @@
 //! `Timing`: the part of the engine's state that depends on the clock or on chance.
 
+use std::time::Duration;
+
 use litemap::LiteMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::draw_times::DrawTimes;
 use super::spare_followers::SpareFollowers;
+use super::starvation::Postponement;
 use super::watchdog::{StepDown, Watch};
 use crate::{EngineConfig, NodeId, Timestamp};
 
@@ -17,6 +20,10 @@ pub(crate) struct Timing<NID> {
     pub(crate) leader: LeaderTiming<NID>,
     /// When to campaign.
     pub(crate) election: Option<Timestamp>,
+    /// How long a round trip may take because this node is starved. Normally zero.
+    pub(crate) min_timeout: Duration,
+    /// The last campaign that was postponed for that reason.
+    pub(crate) postponement: Option<Postponement>,
     /// How many terms the next campaign skips.
     pub(crate) terms_to_skip: u64,
     /// When a snapshot is due because of `snapshot_interval`.
@@ -35,6 +42,8 @@ pub(crate) struct Timing<NID> {
     pub(crate) stepped_down: Option<StepDown>,
     /// When the last message from a leader arrived.
     pub(crate) leader_contact: Option<Timestamp>,
+    /// When a candidate whose log is behind this one last asked for a vote.
+    pub(crate) candidate_behind_at: Option<Timestamp>,
     /// A node of higher priority that could not be elected because its log was behind, and the deadline for
     /// transferring leadership to it.
     pub(crate) preferred: Option<(NID, Timestamp)>,
@@ -54,6 +63,8 @@ impl<NID: NodeId> Timing<NID> {
             rng: SmallRng::seed_from_u64(config.seed),
             leader: LeaderTiming::default(),
             election: None,
+            min_timeout: Duration::ZERO,
+            postponement: None,
             terms_to_skip: 0,
             snapshot: None,
             flush_watch: Watch::default(),
@@ -63,6 +74,7 @@ impl<NID: NodeId> Timing<NID> {
             commit_stalls: (0, 0),
             stepped_down: None,
             leader_contact: None,
+            candidate_behind_at: None,
             preferred: None,
             promise_end: None,
             quiescent_until: Timestamp::ZERO,

@@ -101,7 +101,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if lacks_uncommitted && commit_watch.is_stalled_for(now, self.config.election_timeout_max) {
             return Some(Stall::Commit);
         }
-        let timeout = self.config.stall_timeout?;
+        let timeout = self.extended(self.config.stall_timeout?);
         let commit_timeout = timeout.saturating_mul(1 << self.commit_stalls().min(COMMIT_DOUBLINGS_MAX));
         if self.timing.flush_watch.is_stalled_for(now, timeout) {
             Some(Stall::Flush)

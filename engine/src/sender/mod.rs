@@ -327,6 +327,11 @@ impl<NID: NodeId> Sender<NID> {
         }
     }
 
+    /// Replaces [`Pace::timeout`], also for the messages that are under way.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.config.pace.timeout = timeout;
+    }
+
     /// What to do next, or `None` until something happens. A heartbeat that the leader asked for comes first,
     /// then data. A heartbeat for a new position or commit comes last, because the data may carry both.
     pub fn next(&mut self, now: Timestamp) -> Option<Next<NID>> {

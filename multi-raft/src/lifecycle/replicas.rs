@@ -99,6 +99,11 @@ impl<C: RaftTypeConfig> Replicas<C> {
         Peers { parts: &self.parts }
     }
 
+    /// See [`Sleepers::min_timeout`].
+    pub(crate) fn min_timeout(&self) -> Duration {
+        self.sleepers.min_timeout(self.parts.env.now())
+    }
+
     /// See [`MultiRaft::revision`](crate::MultiRaft::revision).
     pub(crate) fn revision(&self, groups: &GroupTable<C>) -> u64 {
         self.sleepers.revision() + groups.revision()

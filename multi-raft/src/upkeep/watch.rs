@@ -18,8 +18,10 @@ use crate::upkeep::lost_groups::LostGroups;
 use crate::upkeep::round::UpkeepRound;
 use crate::upkeep::survey::{Neighbour, SurveyCache};
 
-/// How long a node may take to answer.
+/// How long a node may take to answer, unless this one is starved of processor time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it may take then. A round waits for all answers, so one silent node delays the probes of the others.
+const STARVED_ANSWER_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// After this many consecutive unanswered probes, a node counts as failed.
 const MISSES: u32 = 2;
 /// How many groups one probe names, and how many leaders its reply wakes. The next probe continues with the
@@ -78,7 +80,8 @@ impl<C: RaftTypeConfig> Watched<C> {
             ((Some(*id), neighbour.address.clone()), request)
         });
         let requests = requests.collect();
-        let answers = replicas.peers().ask_all(requests, ANSWER_TIMEOUT).await;
+        let timeout = replicas.min_timeout().clamp(ANSWER_TIMEOUT, STARVED_ANSWER_TIMEOUT_MAX);
+        let answers = replicas.peers().ask_all(requests, timeout).await;
         let mut doubted = Vec::new();
         let mut woken = Vec::new();
         for ((&id, Neighbour { leads: groups, absent, .. }), answer) in survey.neighbours.iter().zip(answers)

@@ -65,6 +65,7 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
     fn replica(&self, group: u64) -> Option<AnyGroupReplica>;
     fn groups(&self) -> Vec<(u64, AnyGroupStatus)>;
     fn revision(&self) -> u64;
+    fn is_starved(&self) -> bool;
     async fn announce_address(&self);
     async fn create_assigned(
         &self,
@@ -116,6 +117,10 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
 
     fn revision(&self) -> u64 {
         MultiRaft::revision(self)
+    }
+
+    fn is_starved(&self) -> bool {
+        MultiRaft::is_starved(self)
     }
 
     async fn announce_address(&self) {

@@ -33,8 +33,11 @@ impl Campaign {
 }
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Delays the campaign that is due if too many other groups of this node campaign.
+    /// Delays the campaign that is due if this node is starved, or if too many of its other groups campaign.
     pub(super) fn pace_campaign(&mut self, now: Timestamp) {
+        if self.is_starved() && !self.waits_to_campaign() {
+            self.engine.postpone_campaign(now);
+        }
         let Some(host) = &self.host else { return };
         if !self.engine.wants_to_campaign(now) {
             return;

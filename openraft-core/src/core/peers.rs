@@ -195,7 +195,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 let _ = inbox_of_core.send(RaftMsg::UpdateReplicationMatched { target: id, session });
             }),
         };
-        Replication { handle: start_replication(context, follower, self.group), outbox }
+        let handle = start_replication(context, follower, self.group);
+        handle.set_min_timeout(self.engine.min_timeout());
+        Replication { handle, outbox }
     }
 
     /// Limits the followers' windows so that together they use at most half of the memory budget.
@@ -262,7 +264,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let group = self.group;
         let inbox = self.inbox.clone();
         // The reply has to wait for the voter's disk, and is useful for as long as a campaign can last.
-        let timeout = Duration::from_millis(self.config.election_timeout_max_ms);
+        let timeout = self.request_timeout();
         self.env.spawn("vote", async move {
             match network.vote(request, timeout).await {
                 // Only an answer from the node that was asked counts.

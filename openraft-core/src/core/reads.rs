@@ -85,7 +85,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         } else if self.engine.is_apply_held() {
             call.answer(ReadIndexReply { from: self.me, result: Err(ReadRefused::Overloaded) });
         } else {
-            let deadline = now + self.config.election_timeout_max();
+            let deadline = now + self.request_timeout();
             let token = self.token(Responder::LearnerRead(call, deadline));
             self.awake.timers.set_if_earlier(Timer::Calls, deadline);
             self.engine.read_index(now, vec![token]);
@@ -149,7 +149,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let network = self.network(leader, node);
         let inbox = self.inbox.clone();
         let request = ReadIndexRequest { from: self.me };
-        let timeout = self.config.election_timeout_max();
+        let timeout = self.request_timeout();
         self.env.spawn("read-index", async move {
             let answer = network.read_index(request, timeout).await;
             // Sending fails only if the core has ended.

@@ -15,6 +15,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.gather_writes().await;
         // Read after the last message was taken, so that none of them arrived later than `now`.
         let now = self.env.now();
+        self.adapt_timeouts(now);
         let load = self.load(now);
         if self.log.is_set_back() {
             self.engine.handle_set_back(now);
@@ -44,7 +45,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// The load of this node. A core without a host, which shares the node with no other group, is never
     /// busy.
     pub(super) fn load(&self, now: Timestamp) -> Load {
-        self.host.as_ref().map_or(Load::Normal, |host| host.heartbeat_limit.load(now))
+        match &self.host {
+            Some(_) if self.is_starved() => Load::Busy,
+            Some(host) => host.heartbeat_limit.load(now),
+            None => Load::Normal,
+        }
     }
 
     /// Lets the engine do what is due. Its regular heartbeats count in the node's load; those for reads do

@@ -20,6 +20,7 @@ use tokio::task::coop;
 
 use super::{End, RaftCore};
 use crate::Fatal;
+use crate::host::starvation::Starvation;
 use crate::inbox::{Closed, Queues};
 
 /// If its next deadline is at least this far away, a core frees its empty buffers.
@@ -112,6 +113,10 @@ impl Timers {
 pub(super) struct Waiter {
     /// Wakes the task when the earliest timer is due.
     alarm: Alarm,
+    /// When the alarm should have begun this turn, unless something has arrived earlier.
+    pub(super) alarm_due: Option<Timestamp>,
+    /// Used only by a core without a host.
+    pub(super) starvation: Starvation,
     /// The time of the last turn.
     pub(super) turned_at: Timestamp,
     /// Whether in the last turn this node led a quiescent group, and a follower did not answer.
@@ -137,6 +142,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         let inbox = &self.inbox;
         let awake = &mut self.awake;
+        if let Some(deadline) = awake.waiter.alarm.deadline() {
+            // The deadline may have passed during a sleep or a long turn, which says nothing about the machine.
+            awake.waiter.alarm_due = Some(deadline.max(self.env.now()));
+        }
         let mut turned_at = Some(awake.waiter.turned_at);
         poll_fn(|context| {
             // The time of the last turn is exact only at the first poll.

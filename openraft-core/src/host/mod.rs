@@ -1,21 +1,25 @@
 //! `Host`: what the groups of one node share. Its public name is [`Sleepers`].
 //!
 //! `sleeping` keeps the cores of idle groups. `tickets` limits how many groups campaign at the same time, and
-//! `heartbeat_limit` how many heartbeats they send.
+//! `heartbeat_limit` how many heartbeats they send. `starvation` notices that the node lacks processor time.
 
 pub(crate) mod heartbeat_limit;
 pub(crate) mod sleeping;
+pub(crate) mod starvation;
 pub(crate) mod tickets;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use openraft_adapters::Env;
+use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
 use crate::Config;
 use heartbeat_limit::HeartbeatLimit;
 use sleeping::SleepingCores;
+use starvation::Starvation;
 use tickets::Tickets;
 
 /// What the groups of one node share.
@@ -23,6 +27,7 @@ pub(crate) struct Host {
     pub(crate) sleeping: SleepingCores,
     pub(crate) tickets: Tickets,
     pub(crate) heartbeat_limit: HeartbeatLimit,
+    pub(crate) starvation: Starvation,
     /// The configuration of the group that was started last.
     config: Mutex<Option<Arc<Config>>>,
     /// See [`Sleepers::revision`].
@@ -83,6 +88,7 @@ impl Sleepers {
             config: Mutex::default(),
             tickets: Tickets::new(campaigns_at_once),
             heartbeat_limit: HeartbeatLimit::new(heartbeats_per_second),
+            starvation: Starvation::default(),
             revision: AtomicU64::new(0),
         }))
     }
@@ -90,6 +96,12 @@ impl Sleepers {
     /// How many groups are currently sleeping.
     pub fn count(&self) -> usize {
         self.0.sleeping.count()
+    }
+
+    /// How long a round trip to a healthy peer may take at `now`, if this node is starved of processor time. Otherwise it
+    /// is zero. The groups extend their own timeouts to this, and other work should slow down while it is not zero.
+    pub fn min_timeout(&self, now: Timestamp) -> Duration {
+        self.0.starvation.round_trip(now)
     }
 
     /// A counter that increases after the [metrics](crate::RaftMetrics) of any of these groups show a new

@@ -28,6 +28,7 @@ mod returns;
 mod slow_disks;
 mod snapshots;
 mod spare_followers;
+mod starvation;
 mod token_required;
 mod transfers;
 mod versions;

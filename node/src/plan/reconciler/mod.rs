@@ -17,6 +17,7 @@ mod recovery;
 mod replicas;
 mod selection;
 mod tending;
+mod window;
 mod work;
 
 use futures::{FutureExt, StreamExt, stream};
@@ -24,6 +25,7 @@ use futures::{FutureExt, StreamExt, stream};
 use self::errors::RoundError;
 use self::replicas::{LocalReplicas, NonVoters};
 use self::selection::{Selection, Selector};
+use self::window::Processor;
 use self::work::{RoundContext, Work, action};
 use crate::erased::groups::AnyGroups;
 use crate::host::replica::Replica;
@@ -135,10 +137,12 @@ impl<'a> Reconciler<'a> {
         let env = &self.node.host.env;
         let replicas = LocalReplicas::read(self.planning, groups, &mut self.non_voters, env.now());
         let started_at = env.now();
-        self.selector.forget_old_steps(started_at);
+        let processor = if groups.is_starved() { Processor::Starved } else { Processor::Sufficient };
+        self.selector.begin_round(processor, started_at);
 
         let Some(me) = self.me(hint) else { return Ok(RoundOutcome::Idle) };
         let expected = self.select_steps(hint, me, &replicas);
+        self.selector.record_selection(&expected);
         if expected.due.is_empty() && self.updated_node_row(hint, me, &replicas).is_none() {
             return Ok(if expected.has_work { RoundOutcome::Pending } else { RoundOutcome::Idle });
         }
@@ -193,8 +197,8 @@ impl<'a> Reconciler<'a> {
 
     fn select_steps(&self, view: &PlanView, me: Me, replicas: &LocalReplicas) -> Selection {
         let now = self.node.host.env.now();
-        let active_joins = self.non_voters.count_catching_up(view, replicas, now);
-        self.selector.select(view, me, replicas, active_joins, now)
+        let joins = self.non_voters.count_joins(view, replicas, now);
+        self.selector.select(view, me, replicas, joins, now)
     }
 
     /// This node's identity. `None` unless `view` has its store as a member of the cluster.

@@ -86,22 +86,29 @@ impl LocalReplicas {
 #[derive(Default)]
 pub(super) struct NonVoters(BTreeMap<u64, Timestamp>);
 
+/// How many local replicas are on their way to becoming voters.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Joins {
+    /// Those that are receiving a complete group's data, or are expected to soon.
+    pub(super) with_data: usize,
+    /// Those of incomplete groups, which have no data.
+    pub(super) of_new_groups: usize,
+}
+
 impl NonVoters {
-    /// How many of these replicas are receiving a group's data, or are expected to soon. An incomplete group has no data.
-    pub(super) fn count_catching_up(
-        &self,
-        view: &PlanView,
-        replicas: &LocalReplicas,
-        now: Timestamp,
-    ) -> usize {
-        let mut count = 0;
+    pub(super) fn count_joins(&self, view: &PlanView, replicas: &LocalReplicas, now: Timestamp) -> Joins {
+        let mut joins = Joins::default();
         for (&group, &since) in &self.0 {
-            let is_joining = replicas.knows_leader(group) || now.since(since) < LEADER_CONTACT_TIMEOUT;
-            if is_joining && view.group(group).is_some_and(|row| row.is_complete()) {
-                count += 1;
+            let waited = now.since(since);
+            let is_joining = replicas.knows_leader(group) || waited < LEADER_CONTACT_TIMEOUT;
+            match view.group(group) {
+                Some(row) if is_joining && row.is_complete() => joins.with_data += 1,
+                // One that takes longer probably waits for a dead node, and must not keep other groups from being created.
+                Some(_) if is_joining && waited < ADMISSION_TIMEOUT => joins.of_new_groups += 1,
+                _ => {}
             }
         }
-        count
+        joins
     }
 }
 

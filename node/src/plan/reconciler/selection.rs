@@ -5,7 +5,8 @@
 
 use openraft_engine::Timestamp;
 
-use super::replicas::{LocalReplica, LocalReplicas};
+use super::replicas::{Joins, LocalReplica, LocalReplicas};
+use super::window::{CreationWindow, Processor};
 use crate::plan::decide::pace::Pace;
 use crate::plan::decide::placing::MOVES_PER_NODE;
 use crate::plan::decide::recovery::steps::{self as recovery_steps, RecoveryStep};
@@ -27,27 +28,32 @@ pub(super) struct Selection {
     pub(super) due: Vec<DueStep>,
     /// Whether any group needs a step, even one that must wait for a later round.
     pub(super) has_work: bool,
+    /// Whether the creation of a new group's replica must wait for the [`CreationWindow`].
+    has_filled_window: bool,
 }
 
 /// What the selection remembers from earlier rounds.
 #[derive(Default)]
 pub(super) struct Selector {
     pace: Pace,
+    window: CreationWindow,
+    /// Whether the window has limited the last round.
+    was_window_filled: bool,
     /// The group of the most recent step. The next round starts after it.
     last_taken: u64,
 }
 
 impl Selector {
-    /// Selects the steps to take now. `active_joins` is the number of local replicas that are already catching up.
+    /// Selects the steps to take now. `joins` are already under way.
     pub(super) fn select(
         &self,
         view: &PlanView,
         me: Me,
         replicas: &LocalReplicas,
-        mut active_joins: usize,
+        mut joins: Joins,
         now: Timestamp,
     ) -> Selection {
-        let mut selection = Selection { due: Vec::new(), has_work: false };
+        let mut selection = Selection { due: Vec::new(), has_work: false, has_filled_window: false };
         let last_planned = *view.layout.groups().end();
         for group in rotation(self.last_taken, last_planned).chain(view.former_groups()) {
             // After a recovery, the row may be missing even though this node has the group.
@@ -62,15 +68,23 @@ impl Selector {
             selection.has_work = true;
 
             let copies_data = matches!(step, Step::Join(_)) && row.is_complete();
+            let builds_group = matches!(step, Step::Found | Step::Join(_)) && !row.is_complete();
+            if builds_group && joins.of_new_groups >= self.window.size() {
+                selection.has_filled_window = true;
+                continue;
+            }
             let must_wait = step == Step::Wait
-                || (copies_data && active_joins >= MOVES_PER_NODE)
+                || (copies_data && joins.with_data >= MOVES_PER_NODE)
                 || selection.due.len() >= STEPS_PER_ROUND_MAX
                 || !self.pace.allows(group, &step, now);
             if must_wait {
                 continue;
             }
             if copies_data {
-                active_joins += 1;
+                joins.with_data += 1;
+            }
+            if builds_group {
+                joins.of_new_groups += 1;
             }
             selection.due.push(DueStep { group, row, step });
         }
@@ -86,8 +100,13 @@ impl Selector {
         }
     }
 
-    pub(super) fn forget_old_steps(&mut self, now: Timestamp) {
+    pub(super) fn begin_round(&mut self, processor: Processor, now: Timestamp) {
         self.pace.forget_old(now);
+        self.window.adapt(processor, self.was_window_filled);
+    }
+
+    pub(super) fn record_selection(&mut self, selection: &Selection) {
+        self.was_window_filled = selection.has_filled_window;
     }
 }
 

@@ -21,6 +21,7 @@ pub(crate) mod saved_rows;
 mod second_faults;
 mod shelves;
 mod slices;
+mod starved;
 mod uncommitted_entries;
 mod unusable_states;
 
