@@ -16,13 +16,13 @@ fn set_poll_time(cluster: &Cluster, poll_time: Duration) {
     }
 }
 
-/// How many elections the groups have had after their first one, including group 0.
-fn reelections(cluster: &Cluster) -> u64 {
-    let count = |node: &Node<Store<Registers>>| {
-        let replicas = (0..=GROUPS).map(|group| node.group(group.into()).unwrap());
-        replicas.map(|replica| replica.raft().metrics().borrow().vote.term - 1).sum()
-    };
-    cluster.look(1, count).unwrap()
+/// How many elections the groups have had after their first one, including group 0. `None` until `node` serves them all.
+fn reelections(node: &Node<Store<Registers>>) -> Option<u64> {
+    let mut count = 0;
+    for group in 0..=GROUPS {
+        count += node.group(group.into())?.raft().metrics().borrow().vote.term - 1;
+    }
+    Some(count)
 }
 
 #[tokio::test(start_paused = true)]
@@ -37,13 +37,10 @@ async fn new_groups_settle_on_starved_nodes_and_fail_over_quickly_once_that_ends
         cluster.launch(id);
     }
     set_poll_time(&cluster, POLL_TIME);
-    let count_settled = async || {
-        let plan = cluster.look(1, |node| node.raft_node().plan()).ok()??;
-        Some(plan.groups.iter().filter(|group| group.is_settled).count())
-    };
-    eventually(count_settled, |count| *count == Some(GROUPS.into())).await;
+    let elections = eventually(async || cluster.look(1, reelections).ok()?, Option::is_some).await.unwrap();
+    assert!(elections < 10, "{elections} elections");
+    settled(&cluster, |_| true).await;
     cluster.client().within(60 * SECOND).write(Set::of(&key(1), 1)).await.unwrap();
-    assert!(reelections(&cluster) < 10, "{} elections", reelections(&cluster));
 
     set_poll_time(&cluster, Duration::ZERO);
     sleep(6 * SECOND).await;
