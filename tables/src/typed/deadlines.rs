@@ -188,9 +188,10 @@ fn apply<K: TableKey, E: From<Error>>(
         }
         let queue = Queue { name: table.name.1, slot: step.slot };
         let Some(now_us) = queue.advance(tables, tick, step)? else { continue };
+        let mut due = DueDeadlines::new(queue, now_us);
         for _ in 0..tick.most_rows {
             // One at a time, because `expired` may change the other deadlines.
-            let Some((routing_key, key)) = queue.take_due(tables, now_us)? else { break };
+            let Some((routing_key, key)) = due.take_next(tables)? else { break };
             let typed_key = decode_key(table, &key)?;
             if !tables.rules().isolates_expiries {
                 expired(tables, &routing_key, typed_key)?;
@@ -301,18 +302,6 @@ impl<'a> Queue<'a> {
         Ok(Some(now_us))
     }
 
-    fn take_due(self, tables: &mut Writer, now_us: u64) -> Result<Option<OwnedId>, Error> {
-        for kind in [ARMED, POSTPONED] {
-            if let Some((due_us, id, _)) = self.first(tables, kind)?
-                && due_us <= now_us
-            {
-                self.cancel(tables, (&id.0, &id.1))?;
-                return Ok(Some(id));
-            }
-        }
-        Ok(None)
-    }
-
     /// Puts back a deadline whose expiry was rolled back.
     fn postpone(self, tables: &mut Writer, id: Id<'_>, now_us: u64) -> Result<(), Error> {
         self.insert(tables, id, (POSTPONED, now_us.saturating_add(POSTPONEMENT_US)), 0)
@@ -338,6 +327,48 @@ impl<'a> Queue<'a> {
             return Ok(());
         }
         self.clocks().put(tables, self.name, &reading)
+    }
+}
+
+/// Takes the deadlines that are due out of a queue: first the armed ones, then the postponed ones.
+///
+/// Each search continues where the last one ended. Deleted rows stay in memory as tombstones, so starting over would make a
+/// tick quadratic. That misses nothing, because an expiry can only add deadlines that are waiting or not yet due.
+struct DueDeadlines<'a> {
+    queue: Queue<'a>,
+    now_us: u64,
+    /// `ARMED` or `POSTPONED`.
+    kind: u8,
+    /// The time and id at which the next search begins.
+    resume_at: (u64, OwnedId),
+}
+
+impl<'a> DueDeadlines<'a> {
+    fn new(queue: Queue<'a>, now_us: u64) -> Self {
+        Self { queue, now_us, kind: ARMED, resume_at: Default::default() }
+    }
+
+    fn take_next(&mut self, tables: &mut Writer) -> Result<Option<OwnedId>, Error> {
+        let mut next = self.find_next(tables)?;
+        if next.is_none() && self.kind == ARMED {
+            self.kind = POSTPONED;
+            self.resume_at = Default::default();
+            next = self.find_next(tables)?;
+        }
+        let Some((due_us, id)) = next else { return Ok(None) };
+        self.queue.cancel(tables, (&id.0, &id.1))?;
+        self.resume_at = (due_us, id.clone());
+        Ok(Some(id))
+    }
+
+    /// The next deadline of the current kind, if it is due.
+    fn find_next(&self, tables: &View) -> Result<Option<(u64, OwnedId)>, Error> {
+        let (resume_us, resume_id) = self.resume_at.clone();
+        let remaining = (self.kind, resume_us, resume_id)..(self.kind + 1, 0, OwnedId::default());
+        match self.queue.in_order().range(tables, remaining).next().transpose()? {
+            Some(((_, due_us, id), _)) if due_us <= self.now_us => Ok(Some((due_us, id))),
+            _ => Ok(None),
+        }
     }
 }
 
@@ -388,5 +419,49 @@ impl View {
             }
         }
         Ok(clocks)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Pool, Store};
+
+    const QUEUE: Queue = Queue { name: "leases", slot: None };
+
+    fn add(tables: &mut Writer, key: u8, kind: u8, due_us: u64) -> Result<(), Error> {
+        QUEUE.insert(tables, (&[], &[key]), (kind, due_us), 0)
+    }
+
+    #[test]
+    fn due_deadlines_are_taken_in_order_without_searching_again_what_has_been_passed() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), &Pool::default(), 1 << 20).unwrap();
+        let take_all = |tables: &mut Writer| {
+            let deadlines = [
+                (1, ARMED, 20),
+                (2, ARMED, 20),
+                (3, ARMED, 30),
+                (4, ARMED, 50),
+                (5, ARMED, 51),
+                (6, POSTPONED, 0),
+            ];
+            for (key, kind, due_us) in deadlines {
+                add(tables, key, kind, due_us)?;
+            }
+            let mut due = DueDeadlines::new(QUEUE, 50);
+            let mut taken = Vec::new();
+            while let Some((_, key)) = due.take_next(tables)? {
+                if key == [1] {
+                    QUEUE.cancel(tables, (&[], &[3]))?;
+                    // Only a search from the beginning would find this.
+                    add(tables, 7, ARMED, 10)?;
+                }
+                taken.extend(key);
+            }
+            assert_eq!(taken, [1, 2, 4, 6]);
+            Ok::<_, Error>(())
+        };
+        store.write(take_all).unwrap();
     }
 }
