@@ -117,7 +117,7 @@ pub(crate) enum Waiver {
     NoFence,
     /// The deadline of a phase starts again, because the simulation has interrupted a recovery.
     DeadlineExtended,
-    /// A phase takes longer than usual, because many ranges of slots have moved in it.
+    /// The deadline of a phase starts again, because slots keep moving.
     TimeForMoves,
     /// An examination changes a directory whose disk has failed before.
     ExaminationChangedFiles,

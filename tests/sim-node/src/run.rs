@@ -29,10 +29,9 @@ use crate::{
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// A phase gets this much longer for each range of slots that moves in it, up to a limit. Some seeds need 50 moves for one merge,
-/// on disks that take a second for each of a move's entries.
-const TIME_PER_MOVE: Duration = Duration::from_secs(15);
-const TIME_FOR_MOVES_MAX: Duration = Duration::from_secs(900);
+/// How long a phase may take while slots keep moving. Some seeds copy only about 100 bytes per second, because their entries are
+/// tiny and their disks slow, and their clients add rows all the while.
+const PATIENCE_WITH_MOVES: Duration = Duration::from_secs(3_600);
 
 /// How many with random damage follow each other at the end of a run.
 const BLACKOUTS: u64 = 3;
@@ -164,21 +163,23 @@ async fn outcome_of<A: Application>(
     Ok(Outcome { report, meetings: book.meetings.clone(), excuses: book.excuses.clone(), time: scene.now() })
 }
 
-/// Fails the run if `work` takes too long. The time begins again when the simulation interrupts a recovery.
+/// Fails the run if `work` takes too long. The time begins again when the simulation interrupts a recovery, and up to a limit
+/// when slots move.
 pub(crate) async fn in_time<A: Application>(scene: &Scene<A>, what: &str, work: impl Future<Output = ()>) {
     let mut work = pin!(work);
     let mut left = PATIENCE;
     let started_at = scene.now();
-    let earlier_moves = scene.book().slot_moves;
     scene.obstacle.lock().clear();
     while Env::tokio().timeout(left, &mut work).await.is_err() {
         let struck_at = scene.book().recovery_struck_at;
-        let moves = scene.book().slot_moves - earlier_moves;
-        let allowed = PATIENCE + (TIME_PER_MOVE * moves).min(TIME_FOR_MOVES_MAX);
-        left = (started_at.max(struck_at) + allowed).saturating_sub(scene.now());
+        let moved_at = scene.book().slots_moved_at;
+        let restarted_at = started_at.max(struck_at);
+        let deadline = (restarted_at.max(moved_at) + PATIENCE).min(restarted_at + PATIENCE_WITH_MOVES);
+        left = deadline.saturating_sub(scene.now());
         if left.is_zero() {
             return scene.fail(format!(
-                "{what} takes more than {allowed:?} without faults; {}",
+                "{what} takes more than {:?} without faults; {}",
+                deadline - restarted_at,
                 scene.obstacle.lock()
             ));
         }
