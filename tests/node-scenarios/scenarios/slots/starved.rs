@@ -20,7 +20,7 @@ fn set_poll_time(cluster: &Cluster, poll_time: Duration) {
 fn reelections(node: &Node<Store<Registers>>) -> Option<u64> {
     let mut count = 0;
     for group in 0..=GROUPS {
-        count += node.group(group.into())?.raft().metrics().borrow().vote.term - 1;
+        count += node.group(group.into())?.raft().metrics().borrow().vote.term.checked_sub(1)?;
     }
     Some(count)
 }
