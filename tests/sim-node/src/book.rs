@@ -50,8 +50,6 @@ pub(crate) struct Book {
     pub(crate) is_calm: bool,
     /// When a kill or a power failure has last interrupted `recover`.
     pub(crate) recovery_struck_at: Duration,
-    /// When slots have last changed their group.
-    pub(crate) slots_moved_at: Duration,
     /// No client begins an operation.
     pub(crate) is_quiet: bool,
     /// Whether a replica was given another state than the others.

@@ -117,8 +117,6 @@ pub(crate) enum Waiver {
     NoFence,
     /// The deadline of a phase starts again, because the simulation has interrupted a recovery.
     DeadlineExtended,
-    /// The deadline of a phase starts again, because slots keep moving.
-    TimeForMoves,
     /// An examination changes a directory whose disk has failed before.
     ExaminationChangedFiles,
     /// A state may be missing after a crash, because the node had dropped it to make space.

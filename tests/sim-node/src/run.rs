@@ -29,10 +29,6 @@ use crate::{
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// How long a phase may take while slots keep moving. Some seeds copy only about 100 bytes per second, because their entries are
-/// tiny and their disks slow, and their clients add rows all the while.
-const PATIENCE_WITH_MOVES: Duration = Duration::from_secs(3_600);
-
 /// How many with random damage follow each other at the end of a run.
 const BLACKOUTS: u64 = 3;
 
@@ -163,27 +159,19 @@ async fn outcome_of<A: Application>(
     Ok(Outcome { report, meetings: book.meetings.clone(), excuses: book.excuses.clone(), time: scene.now() })
 }
 
-/// Fails the run if `work` takes too long. The time begins again when the simulation interrupts a recovery, and up to a limit
-/// when slots move.
+/// Fails the run if `work` takes too long. The time begins again when the simulation interrupts a recovery.
 pub(crate) async fn in_time<A: Application>(scene: &Scene<A>, what: &str, work: impl Future<Output = ()>) {
-    let mut work = pin!(work);
-    let mut left = PATIENCE;
-    let started_at = scene.now();
+    let (mut work, mut left) = (pin!(work), PATIENCE);
     scene.obstacle.lock().clear();
     while Env::tokio().timeout(left, &mut work).await.is_err() {
-        let struck_at = scene.book().recovery_struck_at;
-        let moved_at = scene.book().slots_moved_at;
-        let restarted_at = started_at.max(struck_at);
-        let deadline = (restarted_at.max(moved_at) + PATIENCE).min(restarted_at + PATIENCE_WITH_MOVES);
-        left = deadline.saturating_sub(scene.now());
+        left = ({ scene.book().recovery_struck_at } + PATIENCE).saturating_sub(scene.now());
         if left.is_zero() {
             return scene.fail(format!(
-                "{what} takes more than {:?} without faults; {}",
-                deadline - restarted_at,
+                "{what} takes more than {PATIENCE:?} without faults; {}",
                 scene.obstacle.lock()
             ));
         }
-        scene.waive(if struck_at > started_at { Waiver::DeadlineExtended } else { Waiver::TimeForMoves });
+        scene.waive(Waiver::DeadlineExtended);
     }
 }
 

@@ -78,7 +78,6 @@ fn check_new_owners(scene: &Scene, before: &PlanStatus, plan: &PlanStatus, neede
         if !gained.is_empty() {
             scene.tell(format_args!("slots {gained} now belong to group {group}, on {voters:?}"));
             scene.count(Event::MovedSlots, 0);
-            scene.book().slots_moved_at = scene.now();
             if voters.len() < needed {
                 scene.fail(format!(
                     "slots {gained} have moved to group {group}, which has only the voters {voters:?}"
