@@ -339,7 +339,7 @@ struct DueDeadlines<'a> {
     now_us: u64,
     /// `ARMED` or `POSTPONED`.
     kind: u8,
-    /// The time and id at which the next search begins.
+    /// The time and id at which the next search begins. That row has been deleted, so the bound may include it.
     resume_at: (u64, OwnedId),
 }
 
@@ -361,14 +361,17 @@ impl<'a> DueDeadlines<'a> {
         Ok(Some(id))
     }
 
-    /// The next deadline of the current kind, if it is due.
+    /// The next deadline of the current kind that is due. The search ends at the present, so that it does not wade through
+    /// the tombstones of later deadlines that were renewed.
     fn find_next(&self, tables: &View) -> Result<Option<(u64, OwnedId)>, Error> {
         let (resume_us, resume_id) = self.resume_at.clone();
-        let remaining = (self.kind, resume_us, resume_id)..(self.kind + 1, 0, OwnedId::default());
-        match self.queue.in_order().range(tables, remaining).next().transpose()? {
-            Some(((_, due_us, id), _)) if due_us <= self.now_us => Ok(Some((due_us, id))),
-            _ => Ok(None),
-        }
+        let start = (self.kind, resume_us, resume_id);
+        let end = match self.now_us.checked_add(1) {
+            Some(next_us) => (self.kind, next_us, OwnedId::default()),
+            None => (self.kind + 1, 0, OwnedId::default()),
+        };
+        let next = self.queue.in_order().range(tables, start..end).next().transpose()?;
+        Ok(next.map(|((_, due_us, id), _)| (due_us, id)))
     }
 }
 
