@@ -5,7 +5,7 @@
 //! So the driver says how long a round trip may take at present, and the node waits that long before it blames a peer.
 //!
 //! This only delays step-downs and campaigns. Promises and leases keep their length, and a starved node grants votes as
-//! usual, so a healthy majority replaces a starved leader as quickly as ever.
+//! usual. So once a starved leader's heartbeats stop arriving, a healthy majority replaces it as quickly as ever.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -37,8 +37,6 @@ pub(super) struct Selection {
 pub(super) struct Selector {
     pace: Pace,
     window: CreationWindow,
-    /// Whether the window has limited the last round.
-    was_window_filled: bool,
     /// The group of the most recent step. The next round starts after it.
     last_taken: u64,
 }
@@ -102,11 +100,11 @@ impl Selector {
 
     pub(super) fn begin_round(&mut self, processor: Processor, now: Timestamp) {
         self.pace.forget_old(now);
-        self.window.adapt(processor, self.was_window_filled);
+        self.window.adapt(processor);
     }
 
     pub(super) fn record_selection(&mut self, selection: &Selection) {
-        self.was_window_filled = selection.has_filled_window;
+        self.window.was_filled = selection.has_filled_window;
     }
 }
 

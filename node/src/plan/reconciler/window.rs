@@ -16,11 +16,13 @@ pub(super) enum Processor {
 
 pub(super) struct CreationWindow {
     size: usize,
+    /// Whether the window has limited the last round.
+    pub(super) was_filled: bool,
 }
 
 impl Default for CreationWindow {
     fn default() -> Self {
-        Self { size: SIZE_INITIAL }
+        Self { size: SIZE_INITIAL, was_filled: false }
     }
 }
 
@@ -29,11 +31,11 @@ impl CreationWindow {
         self.size
     }
 
-    /// Adapts the size before a round. `was_filled` says whether it has limited the previous round.
-    pub(super) fn adapt(&mut self, processor: Processor, was_filled: bool) {
+    /// Adapts the size before a round.
+    pub(super) fn adapt(&mut self, processor: Processor) {
         self.size = match processor {
             Processor::Starved => (self.size / 2).max(SIZE_MIN),
-            Processor::Sufficient if was_filled => (self.size * 2).min(SIZE_MAX),
+            Processor::Sufficient if self.was_filled => (self.size * 2).min(SIZE_MAX),
             Processor::Sufficient => SIZE_INITIAL,
         };
     }
@@ -49,8 +51,9 @@ mod tests {
         let mut window = CreationWindow::default();
         let mut sizes = |processor, was_filled, rounds| {
             let mut sizes = Vec::new();
+            window.was_filled = was_filled;
             for _ in 0..rounds {
-                window.adapt(processor, was_filled);
+                window.adapt(processor);
                 sizes.push(window.size());
             }
             sizes
