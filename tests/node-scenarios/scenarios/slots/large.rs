@@ -200,16 +200,16 @@ async fn a_slot_whose_writers_never_pause_moves_and_other_keys_are_not_slowed() 
 
 #[tokio::test(start_paused = true)]
 async fn a_busy_slot_moves_between_distant_nodes_although_one_write_takes_longer_to_copy_than_a_pace_lasts() {
-    let cluster = start(3, in_rounds(1).move_at_once(2 << 10).move_rate(1 << 20)).await;
+    let cluster = start(3, in_rounds(1).move_at_once(1 << 10).move_rate(1 << 20)).await;
     cluster.client().write(put_rows(0, 10)).await.unwrap();
     for (one, other) in [(1, 2), (1, 3), (2, 3)] {
         cluster.world().lines().slow_down(
             cluster.address(one).ip(),
             cluster.address(other).ip(),
-            SECOND / 20,
+            SECOND / 10,
         );
     }
-    // Each write needs 40 chunks, and each chunk several round trips.
+    // Each write needs 20 chunks, and each chunk several round trips.
     let overwrite = async {
         let client = cluster.client();
         loop {

@@ -158,9 +158,9 @@ async fn a_replica_of_a_removed_group_keeps_rows_that_only_its_log_has() {
     check_kept_after_a_merge(&cluster, "").await;
 }
 
-/// Node 3 shuts down after it has applied two pieces of a move, with nothing else in its log.
+/// Node 3 shuts down after it has applied the first piece of a move, with nothing else in its log.
 async fn with_a_part_of_a_move(plan: GroupPlan) -> Cluster {
-    let cluster = before_a_split(plan.move_at_once(16 << 10)).await;
+    let cluster = before_a_split(plan.move_at_once(8 << 10)).await;
     let lines = cluster.world().lines();
     for (one, other) in [(1, 2), (1, 3), (2, 3)] {
         lines.slow_down(cluster.address(one).ip(), cluster.address(other).ip(), SECOND / 100);
@@ -171,9 +171,9 @@ async fn with_a_part_of_a_move(plan: GroupPlan) -> Cluster {
             lines.slow_down(cluster.address(reader).ip(), cluster.address(source).ip(), 3 * SECOND / 100);
         }
     }
-    let second = position(&cluster, 3).0.map(|before| before + 2);
+    let first = position(&cluster, 3).0.map(|before| before + 1);
     order(&cluster, 2).await.unwrap();
-    until(SECOND / 1_000, || position(&cluster, 3) == (second, second)).await;
+    until(SECOND / 1_000, || position(&cluster, 3) == (first, first)).await;
     cluster.partition(&[3]);
     cluster.shutdown(3).await;
     cluster.heal();

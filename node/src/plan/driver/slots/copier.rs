@@ -12,6 +12,7 @@
 use openraft_client::SlotSet;
 use openraft_engine::ClusterVersion;
 
+use super::catch_up::max_frozen_bytes;
 use super::deletion::Progress;
 use super::error::{GiveUp, Retry, StepError, Wait};
 use super::sides::{Side, Sides};
@@ -29,6 +30,10 @@ use crate::plan::stored::view::PlanView;
 
 /// A journal may hold this many times the size of a move.
 const JOURNAL_FACTOR: u64 = 64;
+/// A move of the full size is sent in at most this many chunks, unless they would exceed the limit for an entry.
+const CHUNKS_PER_MOVE: u64 = 8;
+/// The same for the most that may be left to copy when the source freezes.
+const CHUNKS_PER_FREEZE: u64 = 2;
 
 #[derive(Clone, Copy)]
 pub(super) struct Copier<'a> {
@@ -238,7 +243,7 @@ impl Copier<'_> {
             part.at,
             part.journal
         );
-        let max_chunk_bytes = chunk_bytes(self.node, self.settings);
+        let max_chunk_bytes = chunk_bytes(self.settings, self.node.host.config.max_proposal_bytes);
         let mut after_previous_chunk: Option<Side> = None;
         loop {
             let current = after_previous_chunk.as_ref().unwrap_or(target);
@@ -352,9 +357,14 @@ pub(super) fn page_bytes(settings: &GroupPlan) -> u64 {
     (settings.move_bytes / 2).max(1)
 }
 
-/// The bytes in one chunk, which is one log entry in the target. A move has about eight.
-pub(super) fn chunk_bytes(node: &Replica, settings: &GroupPlan) -> usize {
-    (settings.move_bytes / 8).min(node.host.config.max_proposal_bytes / 2).max(1) as usize
+/// The bytes in one chunk, which is one log entry in the target.
+///
+/// Each chunk waits until the previous one is committed, so their number sets the speed of a copy between distant nodes.
+/// However small a move is, what is left at its freeze therefore takes only about two of them.
+pub(super) fn chunk_bytes(settings: &GroupPlan, max_proposal_bytes: u64) -> usize {
+    let for_a_move = settings.move_bytes / CHUNKS_PER_MOVE;
+    let for_a_freeze = max_frozen_bytes(settings) / CHUNKS_PER_FREEZE;
+    for_a_move.max(for_a_freeze).min(max_proposal_bytes / 2).max(1) as usize
 }
 
 #[cfg(test)]
@@ -362,6 +372,21 @@ mod tests {
     use super::*;
     use crate::plan::stored::copies::Stage;
     use crate::plan::stored::losses::Gap;
+
+    #[test]
+    fn a_smaller_move_needs_fewer_chunks_and_a_chunk_always_fits_into_an_entry() {
+        const KIB: u64 = 1 << 10;
+        let table = [
+            (4 * KIB, 8_192 * KIB, 2 * KIB),
+            (512 * KIB, 8_192 * KIB, 128 * KIB),
+            (2_048 * KIB, 8_192 * KIB, 256 * KIB),
+            (2_048 * KIB, 64 * KIB, 32 * KIB),
+        ];
+        for (move_bytes, max_proposal_bytes, expected) in table {
+            let settings = GroupPlan::deferred().move_at_once(move_bytes);
+            assert_eq!(chunk_bytes(&settings, max_proposal_bytes) as u64, expected, "moves of {move_bytes}");
+        }
+    }
 
     #[test]
     fn a_target_saves_its_rows_unless_they_are_a_partial_copy_that_the_source_can_replace() {

@@ -595,7 +595,7 @@ impl Mover<'_> {
         self.charge_rows(started_at, part.bytes.len() as u64);
 
         let shipment = Shipment::of(view.layout.epoch(), &moving, &source.survey, part.content);
-        let max_chunk_bytes = chunk_bytes(node, &self.settings);
+        let max_chunk_bytes = chunk_bytes(&self.settings, node.host.config.max_proposal_bytes);
         // Even slots without rows need one chunk, which makes the target serve them.
         loop {
             let chunk = part.bytes.split_to(max_chunk_bytes.min(part.bytes.len()));
