@@ -18,6 +18,7 @@ mod script;
 
 use std::path::PathBuf;
 
+use raft_meta::api::Error;
 use serde_json::{Value, json};
 
 use self::disturb::{Counts, Disturbed};
@@ -46,10 +47,31 @@ fn of_process(program: &str, form: Form, steps: &[Step]) -> Vec<Value> {
     in_real_time(play::play(steps, &mut processes.client(0, form)))
 }
 
+/// Whether etcd 3.5 and 3.6 give these two answers to `step`. `newer_etcd` checks that we give those of 3.6.
+fn is_change_of_3_6(step: &Step, of_3_5: &Value, of_3_6: &Value) -> bool {
+    let is_one_of =
+        |answer: &Value, errors: [Error; 2]| errors.iter().any(|error| answer["error"] == *error.message);
+    match &*step.path {
+        // With a faulty read before a faulty put, 3.5 reports the put.
+        "kv/txn" => {
+            is_one_of(of_3_5, [Error::LEASE_NOT_FOUND, Error::KEY_NOT_FOUND])
+                && is_one_of(of_3_6, [Error::COMPACTED, Error::FUTURE_REVISION])
+        }
+        "auth/role/get" => {
+            step.request["role"] == "root"
+                && of_3_5["header"] == of_3_6["header"]
+                && of_3_6["perm"] == json!([{"permType": "READWRITE", "range_end": "\0"}])
+        }
+        _ => false,
+    }
+}
+
 /// The first step whose answers differ, and the words for it.
 fn difference(steps: &[Step], wanted: &[Value], got: &[Value]) -> Option<(usize, String)> {
     assert!(wanted.len() == steps.len() && got.len() == steps.len());
-    let at = (0..steps.len()).find(|at| wanted[*at] != got[*at])?;
+    let differs =
+        |at: &usize| wanted[*at] != got[*at] && !is_change_of_3_6(&steps[*at], &wanted[*at], &got[*at]);
+    let at = (0..steps.len()).find(differs)?;
     Some((at, format!("step {}: {}\n etcd: {}\n   we: {}", at + 1, steps[at], wanted[at], got[at])))
 }
 

@@ -68,7 +68,7 @@ pub(crate) async fn play(steps: &[Step], stage: &mut impl Stage) -> Vec<Value> {
 }
 
 fn normalize(name: &str, value: &mut Value) {
-    // Enabling authentication counts here, and not in etcd.
+    // Until the version is raised, enabling authentication counts here, and not in etcd.
     if name == "authRevision" {
         *value = (number(value) > 0).into();
     }
