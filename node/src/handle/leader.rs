@@ -6,6 +6,8 @@ use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
+#[cfg(feature = "sled")]
+use openraft_adapters::HistoryCut;
 use openraft_adapters::codec::try_encode_value;
 use openraft_adapters::{Env, TaskHandle, panic_text};
 use openraft_client::shared::values;
@@ -118,6 +120,7 @@ impl<A: Protocol> Leader<A> {
         if self.app_version.must_admit(&self.raft, needed_version) {
             self.app_version.admit(&self.raft, needed_version).await.map_err(into_write_error)?;
         }
+        let _in_flight = self.state.gauges().traffic.begin_job_write();
         let written = self.raft.client_write_in_term(self.term, command).await;
         written.map(|written| written.reply).map_err(|error| into_write_error(not_written(error)))
     }
@@ -234,6 +237,20 @@ impl<A: Protocol> Leader<A> {
         self.raft.metrics().borrow().membership.membership.effective_app_version()
     }
 
+    /// The last cut in the history of this group's data. Rows move between the groups of a plan, so all that were cut together
+    /// with group 0, or added since, give that group's cut.
+    pub(super) fn last_cut(&self) -> Option<HistoryCut> {
+        /// Cuts get their index from the clock, in microseconds, and one restore makes them in quick succession. A group that is
+        /// recovered this soon after a restore counts as part of it.
+        const SAME_RESTORE_US: u64 = 600_000_000;
+        let own = self.state.gauges().cuts().pop();
+        let Some(of_group_0) = self.planning.as_ref().and_then(|planning| planning.last_cut()) else {
+            return own;
+        };
+        let of_own_recovery = own.filter(|own| own.resumed_at > of_group_0.resumed_at + SAME_RESTORE_US);
+        of_own_recovery.or(Some(of_group_0))
+    }
+
     /// Writes a command in this group. Unlike with [`write`](Self::write), it is throttled or refused when space is short,
     /// and may take effect in a later term.
     pub(super) async fn write_like_a_client(&self, command: A::Command) -> Result<A::Reply, WriteError> {
@@ -242,6 +259,7 @@ impl<A: Protocol> Leader<A> {
             0 => node,
             group => serving_replica(&node.host, group).ok_or(WriteError::Stopped(Fatal::Stopped))?,
         };
+        let _in_flight = self.state.gauges().traffic.begin_job_write();
         Ok(Box::pin(write_in::<A>(&replica, None, command)).await?.reply)
     }
 }

@@ -15,14 +15,43 @@ type Mark = (Timestamp, [u64; 2]);
 #[derive(Default)]
 pub(crate) struct Traffic {
     commands: AtomicU64,
+    /// How many writes this node's leader jobs have begun, and how many of those have ended in any way.
+    job_writes_begun: AtomicU64,
+    job_writes_ended: AtomicU64,
     queries: AtomicU64,
     /// Two samples that are at least a window apart, the older first.
     marks: Mutex<Option<[Mark; 2]>>,
 }
 
+/// See [`Traffic::begin_job_write`].
+pub(crate) struct JobWrite<'a>(&'a Traffic);
+
+impl Drop for JobWrite<'_> {
+    fn drop(&mut self) {
+        self.0.job_writes_ended.fetch_add(1, Ordering::Release);
+    }
+}
+
 impl Traffic {
     pub(crate) fn record_commands(&self, count: usize) {
-        self.commands.fetch_add(count as u64, Ordering::Relaxed);
+        self.commands.fetch_add(count as u64, Ordering::Release);
+    }
+
+    /// Counts the write of a leader job. It is in flight until the result is dropped.
+    pub(crate) fn begin_job_write(&self) -> JobWrite<'_> {
+        self.job_writes_begun.fetch_add(1, Ordering::Relaxed);
+        JobWrite(self)
+    }
+
+    /// Bounds a count that rises with each applied command, except those of this node's leader jobs, and falls when one of
+    /// those fails. The bounds differ while such a write is in flight.
+    #[cfg(feature = "sled")]
+    pub(crate) fn client_commands(&self) -> std::ops::RangeInclusive<i64> {
+        // In this order, `commands` includes every write in `ended`, and `begun` includes every job's write in `commands`.
+        let ended = self.job_writes_ended.load(Ordering::Acquire);
+        let commands = self.commands.load(Ordering::Acquire);
+        let begun = self.job_writes_begun.load(Ordering::Relaxed);
+        commands.wrapping_sub(begun).cast_signed()..=commands.wrapping_sub(ended).cast_signed()
     }
 
     pub(crate) fn record_query(&self) {

@@ -46,7 +46,8 @@ const POSTPONEMENT_US: u64 = 60_000_000;
 ///
 /// Time is counted by the leader, which writes it to the log in [`Tick`]s once you have called
 /// `NodeBuilder::expiry`. No node's wall clock matters, and a key never expires early. It expires late if
-/// leaders change, and no time passes without a leader.
+/// leaders change, and no time passes without a leader. After a restore, import or recovery, none passes until
+/// a client writes to the group, or that has had the same leader for five minutes.
 #[doc(alias("TTL", "lease", "timer"))]
 pub struct Deadlines<'a, K> {
     pub(super) table: Table<'a>,
@@ -57,7 +58,7 @@ pub struct Deadlines<'a, K> {
 /// [`Deadlines::expire`] when that is applied. It has no routing key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tick {
-    /// Random, and never 0.
+    /// Mostly random, and never 0.
     pub(super) mark: u64,
     /// How many deadlines each step may arm, and how many it may expire.
     pub(super) most_rows: u32,

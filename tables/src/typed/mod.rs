@@ -4,12 +4,14 @@
 //! - `versioned`: the encoding of values that gain fields. `versioned_table`: rows with such values.
 //! - `backfill`: a resumable pass over the rows of a table. `backfill_steps` has its steps and its progress.
 //! - `deadlines`: keys that expire. `ticker` is the leader's side of that, and `overdue` notices when it fails.
+//!   `hold` stops their time after a restore.
 //! - `feed`: the events that commands have emitted. `renumbering` moves the last ones after a recovery.
 
 mod backfill;
 mod backfill_steps;
 mod deadlines;
 mod feed;
+mod hold;
 mod key;
 mod overdue;
 mod renumbering;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::deadlines::{Clock, Reading, Step, Tick};
+use super::hold::Hold;
 
 /// The pause between two checks. It is longer if there are many clocks to read.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -44,6 +45,10 @@ pub struct Ticker {
     rows: usize,
     /// How many other entries were applied while that tick was in flight.
     concurrent_writes: usize,
+    /// `None` if the group's history was never cut.
+    hold: Option<Hold>,
+    /// Whether a tick is due only to record that the hold is over.
+    must_record_end_of_hold: bool,
 }
 
 #[doc(hidden)]
@@ -58,6 +63,30 @@ pub enum Next {
 }
 
 impl Ticker {
+    /// A ticker for a group whose history resumed at this index after a restore or recovery.
+    pub fn after_cut(resumed_at: u64) -> Self {
+        Self { hold: Some(Hold::after_cut(resumed_at)), ..Self::default() }
+    }
+
+    /// Call this once a client's command has been applied in this term.
+    pub fn note_client_write(&mut self) {
+        self.end_hold();
+    }
+
+    fn is_held(&self) -> bool {
+        self.hold.as_ref().is_some_and(|hold| !hold.is_over())
+    }
+
+    fn end_hold(&mut self) {
+        if let Some(hold) = &mut self.hold
+            && !hold.is_over()
+        {
+            hold.end();
+            // The time since the last ticks belongs to the hold.
+            self.since.clear();
+        }
+    }
+
     /// Call this when a tick has been applied.
     pub fn note_applied(&mut self, tick: Tick) {
         self.applied = tick.steps;
@@ -94,6 +123,11 @@ impl Ticker {
     /// `now` must be measured after the `clocks` were read, and `random` must be new.
     pub fn next(&mut self, mut clocks: Vec<Clock>, now: Duration, random: u64) -> Next {
         self.back_off_ignored_clocks(&clocks, now);
+        if self.is_held() && self.hold.as_ref().is_some_and(|hold| hold.is_due_to_end(&clocks, now)) {
+            self.end_hold();
+        }
+        self.must_record_end_of_hold =
+            self.hold.as_ref().is_some_and(|hold| hold.has_unrecorded_end(&clocks));
         self.since = clocks
             .iter()
             .map(|clock| clock.reading.mark)
@@ -108,7 +142,8 @@ impl Ticker {
         clocks.sort_by_key(|clock| self.since[&clock.reading.mark]);
         let steps: Vec<_> = clocks.iter().take(MAX_STEPS).map(|clock| self.step_for(clock, now)).collect();
         self.resize_ticks(clocks.iter().any(|clock| clock.reading.is_behind), now);
-        let tick = Tick { mark: random | 1, most_rows: (self.rows / steps.len()) as u32, steps };
+        let mark = self.hold.as_ref().map_or(random, |hold| hold.mark(random));
+        let tick = Tick { mark: mark | 1, most_rows: (self.rows / steps.len()) as u32, steps };
         self.since.insert(tick.mark, now);
         if clocks.len() <= MAX_STEPS && now >= self.paused_until {
             self.paused_until = now + pause;
@@ -139,6 +174,7 @@ impl Ticker {
         match self.ignored.get(&(clock.table.clone(), clock.slot)) {
             Some(until) => until.saturating_sub(now),
             None if clock.reading.is_behind => Duration::ZERO,
+            None if self.must_record_end_of_hold => self.paused_until.saturating_sub(now),
             None => interval(clock.reading)
                 .saturating_sub(self.time_since_tick(clock, now))
                 .max(self.paused_until.saturating_sub(now)),
@@ -146,11 +182,12 @@ impl Ticker {
     }
 
     fn step_for(&self, clock: &Clock, now: Duration) -> Step {
+        let passed = if self.is_held() { Duration::ZERO } else { self.time_since_tick(clock, now) };
         Step {
             table: clock.table.clone(),
             slot: clock.slot,
             after: clock.reading.mark,
-            passed_us: self.time_since_tick(clock, now).as_micros() as u64,
+            passed_us: passed.as_micros() as u64,
             arms: clock.reading.waiting,
         }
     }

@@ -133,6 +133,12 @@ impl Planning {
         rows::read::<Pin>(&self.tables.table(0), (PIN, group))?.leader
     }
 
+    /// The last cut in the history of group 0, as far as this node has applied it.
+    #[cfg(feature = "sled")]
+    pub(crate) fn last_cut(&self) -> Option<HistoryCut> {
+        self.tables.cuts(0).pop()
+    }
+
     /// The row of `group` in the plan that this node has applied.
     fn group_row(&self, group: u64) -> Option<GroupRow> {
         rows::read(&self.tables.table(0), (GROUP, group))
