@@ -78,6 +78,14 @@ async fn imported_rows_and_deadlines_are_in_the_groups_of_their_keys_and_survive
         let on_all_nodes = |plan: &PlanStatus| groups_on(plan, 3).len() as u64 == imported_groups;
         assert_eq!(settled(&cluster, on_all_nodes).await.groups.len() as u64, imported_groups);
         sleep(10 * SECOND).await;
+        // The deadlines wait for a first write, or else for five minutes.
+        assert_eq!(files_in(&cluster, &key(0)).await.len(), 2);
+        if imported_groups == 1 {
+            cluster.client().write(Change::Expire(SECOND).in_dir(&key(0))).await.unwrap();
+            sleep(3 * SECOND).await;
+        } else {
+            sleep(320 * SECOND).await;
+        }
         check_directories(&cluster).await;
 
         order(&cluster, 2).await.unwrap();
@@ -85,6 +93,30 @@ async fn imported_rows_and_deadlines_are_in_the_groups_of_their_keys_and_survive
         assert_eq!((ended.groups, ended.obstacle), (2, None));
         check_directories(&cluster).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_is_added_after_an_import_does_not_stop_the_deadlines_that_move_into_it() {
+    let plan = GroupPlan::new(1, 1);
+    let cluster = start_files(1, move |builder| builder.plan(plan).expiry(Command::Tick)).await;
+    let fill = |tables: &mut Writer| {
+        fill_directories(tables)?;
+        for dir in (0..KEYS).map(key) {
+            DEADLINES.of(&dir).set(tables, "expiring", 120 * SECOND)?;
+        }
+        Ok(())
+    };
+    let import = move || Backup::import::<Files>(FILE, "openraft", fill);
+    let bytes = run_import(&cluster, import).await.unwrap();
+    restore(&cluster, &bytes).await.unwrap();
+    sleep(10 * SECOND).await;
+    cluster.client().write(Change::Expire(SECOND).in_dir(&key(0))).await.unwrap();
+
+    order(&cluster, 2).await.unwrap();
+    progress(&cluster, |progress| progress.goal.is_none() && progress.moving.is_none()).await;
+    assert_eq!(files_in(&cluster, &key(1)).await.len(), 2);
+    sleep(200 * SECOND).await;
+    check_directories(&cluster).await;
 }
 
 #[tokio::test(start_paused = true)]
