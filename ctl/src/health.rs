@@ -136,6 +136,7 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
                     warn(&health.uncompared, &names);
                     warn(&health.overdue, &names);
                     warn(&health.unraised, &names);
+                    warn(&health.reported_warnings, &names);
                     check_groups(&health, still_leaderless, scope, &names)
                 }
                 Err(reason) => Err(reason),
@@ -211,6 +212,7 @@ pub(crate) fn warn_about_groups(health: &GroupsHealth, names: &Names) {
     warn(&health.uncompared, names);
     warn(&health.overdue, names);
     warn(&health.unraised, names);
+    warn(&health.reported_warnings, names);
 }
 
 fn warn(messages: &[String], names: &Names) {

@@ -90,6 +90,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found a second cluster at a member's address"
 
+      # `raftctl health --cluster` describes the fault. raft-meta reports a second cluster and a used-up quota this way.
+      - alert: RaftApplicationFault
+        expr: raft_application_faults > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The application on {{ $labels.instance }} reports a fault"
+
       # The node cannot connect to a leader, and that leader has not handed over. The status of both nodes says why.
       - alert: RaftLeaderUndialled
         expr: raft_leaders_undialled > 0

@@ -84,6 +84,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftSecondCluster", job="stays"}', value: 1 }
 
+  - name: a fault of the application is critical if it lasts
+    interval: 1m
+    input_series:
+      - { series: 'raft_application_faults{job="stays"}', values: 0 1+0x5 }
+      - { series: 'raft_application_faults{job="passes"}', values: 0+0x3 1 1 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RaftApplicationFault", job="stays"}', value: 1 }
+
   - name: snapshots that keep failing and a store that has failed are warnings
     interval: 1m
     input_series:

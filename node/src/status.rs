@@ -16,4 +16,5 @@ pub use crate::http::admin::answers::{
 pub use crate::http::admin::error::{AdminError, AdminErrorCode};
 pub use crate::observe::metrics::PROMETHEUS;
 pub use crate::observe::resources::{DiskResources, FileResources, MemoryResources, Resources};
+pub use crate::safeguards::problems::Severity;
 pub use crate::safeguards::space::permit::DeletionsAnswer;

@@ -3,7 +3,7 @@
 
 use std::fmt::Debug;
 use std::fs::TryLockError;
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -259,6 +259,22 @@ impl Read for File {
     }
 }
 
+impl Seek for File {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let (file, offset) = match &mut self.0 {
+            Opened::Real(file) => return file.seek(to),
+            Opened::Simulated(file, offset) => (file, offset),
+        };
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::Current(distance) => offset.checked_add_signed(distance),
+            SeekFrom::End(distance) => file.len()?.checked_add_signed(distance),
+        };
+        *offset = position.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(*offset)
+    }
+}
+
 impl Write for File {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.0 {
@@ -441,6 +457,14 @@ pub fn remove_dir_all(dir: &Path) -> io::Result<()> {
         if program.entry(&path)? == Entry::Dir { remove_dir_all(&path) } else { program.remove(&path) }?;
     }
     program.remove(dir)
+}
+
+/// The free space on the disk of `dir` in bytes, or `u64::MAX` if the system does not report it.
+pub fn free_space(dir: &Path) -> u64 {
+    if let Some(program) = simulated() {
+        return program.room();
+    }
+    rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Makes creations, renames and removals in `dir` durable.

@@ -8,12 +8,29 @@ const OTHER_FILES: u64 = 64;
 /// With more connections, their buffers would take the memory that entries need.
 const MAX_CONNECTIONS: u64 = 16_384;
 
+/// macOS reports an unlimited hard limit, but may refuse a soft limit above this.
+const MACOS_OPEN_MAX: u64 = 10_240;
+
 /// Raises the soft limit on open files, which is often 1,024, to the hard limit. Returns how many connections
 /// the process can then afford.
 pub fn make_room_for_connections() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();
-    connections(if raised { maximum } else { current })
+    for wanted in soft_limits_to_try(current, maximum) {
+        if setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum }).is_ok() {
+            return connections(wanted);
+        }
+    }
+    connections(current)
+}
+
+/// The soft limits above `current` that are worth requesting, highest first. `None` means unlimited.
+fn soft_limits_to_try(current: Option<u64>, maximum: Option<u64>) -> Vec<Option<u64>> {
+    let mut limits = vec![maximum];
+    let is_raised_by_fallback = current.is_some_and(|current| current < MACOS_OPEN_MAX);
+    if is_raised_by_fallback && maximum.is_none_or(|maximum| maximum > MACOS_OPEN_MAX) {
+        limits.push(Some(MACOS_OPEN_MAX));
+    }
+    limits
 }
 
 /// Returns the connection limit for this limit on open `files`. `None` means unlimited.
@@ -36,6 +53,14 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_refused_hard_limit_is_followed_by_the_most_that_macos_accepts() {
+        assert_eq!(soft_limits_to_try(Some(256), None), [None, Some(10_240)]);
+        assert_eq!(soft_limits_to_try(Some(256), Some(4_096)), [Some(4_096)]);
+        assert_eq!(soft_limits_to_try(Some(20_000), None), [None]);
+    }
+
+    #[cfg(target_os = "linux")]
     #[test]
     fn the_limit_is_raised_as_far_as_it_may_be() {
         make_room_for_connections();

@@ -18,8 +18,8 @@ const READY_AFTER: Duration = Duration::from_secs(3);
 /// It also notifies systemd, through `NOTIFY_SOCKET`, when the service is ready and when it is stopping, so a
 /// unit can use `Type=notify`. Ready means that the process has started, not that its cluster has a leader.
 pub struct Stop {
-    interrupt: Signal,
-    terminate: Signal,
+    interrupt: Option<Signal>,
+    terminate: Option<Signal>,
     hangup: Option<Signal>,
     /// Called on SIGHUP, which then does not end the process.
     reload: Option<Box<dyn Fn() + Send>>,
@@ -35,13 +35,20 @@ impl Stop {
     pub fn listen() -> Result<Self, Failure> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         Ok(Self {
-            interrupt: install_handler(SignalKind::interrupt())?,
-            terminate: install_handler(SignalKind::terminate())?,
+            interrupt: Some(install_handler(SignalKind::interrupt())?),
+            terminate: Some(install_handler(SignalKind::terminate())?),
             hangup: if hangup_ends(&status) { Some(install_handler(SignalKind::hangup())?) } else { None },
             reload: None,
             stdin: None,
             supervisor: Supervisor::at(std::env::var_os(supervisor::VARIABLE)),
         })
+    }
+
+    /// For a server in a simulation, which has no signals and no supervisor.
+    #[doc(hidden)]
+    pub fn never() -> Self {
+        let supervisor = Supervisor::at(None);
+        Self { interrupt: None, terminate: None, hangup: None, reload: None, stdin: None, supervisor }
     }
 
     /// Also stops when standard input is closed, so that a child process that was started with a pipe does
@@ -99,15 +106,10 @@ impl Stop {
 
     async fn signalled(&mut self) {
         let hangup = async {
-            match &mut self.hangup {
-                Some(hangup) => {
-                    hangup.recv().await;
-                    while let Some(reload) = &self.reload {
-                        reload();
-                        hangup.recv().await;
-                    }
-                }
-                None => std::future::pending().await,
+            received(&mut self.hangup).await;
+            while let Some(reload) = &self.reload {
+                reload();
+                received(&mut self.hangup).await;
             }
         };
         let stdin = async {
@@ -118,12 +120,20 @@ impl Stop {
         };
         tokio::select! {
             biased;
-            _ = self.interrupt.recv() => tracing::info!("stopping: interrupted"),
-            _ = self.terminate.recv() => tracing::info!("stopping: received SIGTERM"),
+            () = received(&mut self.interrupt) => tracing::info!("stopping: interrupted"),
+            () = received(&mut self.terminate) => tracing::info!("stopping: received SIGTERM"),
             () = hangup => tracing::info!("stopping: the terminal was closed"),
             () = stdin => tracing::info!("stopping: the parent process exited or closed standard input"),
         }
         self.supervisor.notify_stopping();
+    }
+}
+
+/// Never completes if the signal has no handler.
+async fn received(signal: &mut Option<Signal>) {
+    match signal {
+        Some(signal) => _ = signal.recv().await,
+        None => std::future::pending().await,
     }
 }
 

@@ -61,6 +61,7 @@ use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::round::start_dialling;
 use crate::safeguards::overdue::OverdueDeadlines;
 use crate::safeguards::pacing::Pacing;
+use crate::safeguards::problems::Problems;
 use crate::safeguards::space::Capacity;
 use crate::safeguards::space::log_bound::start_bounding_log;
 use crate::safeguards::space::polling::start_polling;
@@ -305,6 +306,7 @@ impl Starting {
             .with(self.gate.clone())
             .with(SessionPool::default())
             .with(OverdueDeadlines::default())
+            .with(Problems::default())
             .with(Removing::default())
             .with(HealthCache::default())
             .with(Certificates { of_node: tls.clone(), of_server: server_tls.clone() })

@@ -21,6 +21,7 @@ use crate::safeguards::comparison::gaps::{Gaps, gaps};
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::failed_commands::Stop;
 use crate::safeguards::overdue::{OverdueDeadlines, OverdueTables};
+use crate::safeguards::problems::{Problems, Severity};
 use crate::safeguards::space::Capacity;
 use crate::safeguards::space::shortages::{self, Shortages};
 
@@ -61,6 +62,11 @@ pub(crate) struct NodeInventory {
     /// The deadlines that are not expiring in the groups that it leads. Release 0.5.0 does not report them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) overdue: OverdueTables,
+    /// The problems that its application has reported, by severity. Release 0.5.0 has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reported_faults: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reported_warnings: Vec<String>,
     /// The commands at which its replicas have stopped. Release 0.5.0 does not report them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stops: Vec<Stop>,
@@ -319,6 +325,8 @@ pub(crate) fn of(node: &Replica) -> NodeInventory {
         uncompared: gaps(&node.host),
         shortages: shortages::of(node),
         overdue: OverdueDeadlines::on(&node.host).0.lock().clone(),
+        reported_faults: Problems::on(&node.host).messages(Severity::Fault),
+        reported_warnings: Problems::on(&node.host).messages(Severity::Warning),
         stops: own_stops(node),
         reports_transfers: true,
         has_keys: plan.is_some_and(|plan| plan.has_keys()),

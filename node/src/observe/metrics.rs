@@ -29,6 +29,7 @@ use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::{self, replaced_states};
 use crate::safeguards::comparison::gaps::gaps;
 use crate::safeguards::dials::knowledge::Dials;
+use crate::safeguards::problems::{Problems, Severity};
 use crate::safeguards::space::Capacity;
 
 /// The `content-type` header value for the output of [`RaftNode::prometheus`](crate::RaftNode::prometheus).
@@ -168,6 +169,8 @@ fn show_role(node: &Replica, status: &NodeStatus, metrics: &Metrics, out: &mut E
     let help = "Members at whose address this node has found a second cluster (re-bootstrapped, restored or \
         recovered)";
     out.gauge("members_in_second_cluster", help, Dials::on(&node.host).lock().members_in_second_cluster());
+    let help = "Faults that the application has reported on this node, which `health --cluster` describes";
+    out.gauge("application_faults", help, Problems::on(&node.host).messages(Severity::Fault).len());
     let changes = node.host.counters.leader_changes.clone();
     out.0.register("leader_changes", "Leader changes seen by this node", changes);
 }

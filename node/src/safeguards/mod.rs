@@ -9,6 +9,7 @@
 //! | `app_version` | An application that is too old for a command |
 //! | `failed_commands` | A command that stops its group for good, or is skipped by only some replicas |
 //! | `overdue` | Deadlines that silently stop expiring |
+//! | `problems` | A green health status beside a problem that only the application knows |
 //! | `pacing` | Writers that keep their slot from moving |
 //! | `token` | Nodes without the cluster's token |
 //! | `duplicates` | A member that has bootstrapped a second cluster |
@@ -22,6 +23,7 @@ pub(crate) mod duplicates;
 pub(crate) mod failed_commands;
 pub(crate) mod overdue;
 pub(crate) mod pacing;
+pub(crate) mod problems;
 pub(crate) mod shutdown;
 pub(crate) mod space;
 pub(crate) mod succession;

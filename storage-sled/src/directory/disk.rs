@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use openraft_adapters::system::data_dir::{Owner, inherit_owner};
+pub(crate) use openraft_adapters::system::fs::free_space;
 use openraft_adapters::system::fs::{self, File, Open};
 use openraft_adapters::system::simulated;
 use openraft_log_store::system;
@@ -101,14 +102,6 @@ impl DiskFile for File {
     fn sync_all(&self) -> io::Result<()> {
         File::sync_all(self)
     }
-}
-
-/// The free space on the disk of `dir` in bytes, or `u64::MAX` if the system does not report it.
-pub(crate) fn free_space(dir: &Path) -> u64 {
-    if let Some(program) = simulated() {
-        return program.room();
-    }
-    rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Like [`free_space`], but 0 if the disk lacks the inodes for a few more files. A file system that does not

@@ -77,6 +77,12 @@ pub struct GroupsHealth {
     /// does not affect the verdict, and is not a [fault](Self::faults).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unraised: Vec<String>,
+    /// The faults that the application has [reported](crate::RaftNode::report_problem) on each node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reported_faults: Vec<String>,
+    /// The warnings that it has reported. They do not affect the verdict, and are not [faults](Self::faults).
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reported_warnings: Vec<String>,
     /// Whether the reporting node was configured with a group plan that has not started yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_plan: bool,
@@ -145,7 +151,9 @@ impl GroupsHealth {
         if !self.awaiting_slots.is_empty() {
             faults.push(format!("{}{}", self.describe_awaited_slots(), self.silent_nodes_suffix()));
         }
-        for messages in [&self.misfits, &self.undialled, &self.differing, &self.refusing] {
+        for messages in
+            [&self.misfits, &self.undialled, &self.differing, &self.refusing, &self.reported_faults]
+        {
             faults.extend_from_slice(messages);
         }
         faults
@@ -191,7 +199,13 @@ impl GroupsHealth {
     }
 
     fn failure_suffix(&self) -> &'static str {
-        if self.failed_commands.is_empty() { "" } else { "; the application has failed on a command" }
+        if !self.failed_commands.is_empty() {
+            "; the application has failed on a command"
+        } else if !self.reported_faults.is_empty() {
+            "; the application reports a fault"
+        } else {
+            ""
+        }
     }
 
     fn overdue_suffix(&self) -> &'static str {
@@ -225,6 +239,7 @@ impl GroupsHealth {
             || !self.refusing.is_empty()
             || !self.overdue.is_empty()
             || !self.failed_commands.is_empty()
+            || !self.reported_faults.is_empty()
             || !self.silent.is_empty()
             || !self.behind.is_empty()
     }
@@ -318,10 +333,13 @@ impl Inventory {
         let mut misfits = Vec::new();
         let mut undialled = Vec::new();
         let mut refusing = Vec::new();
+        let mut reported_faults = Vec::new();
+        let mut reported_warnings = Vec::new();
         for (id, answer) in &self.answers {
             misfits.extend(quarantine_advice(*id, answer));
-            undialled
-                .extend(answer.lost_leaders.iter().map(|message| format!("node {id} reports: {message}")));
+            undialled.extend(attributed(*id, &answer.lost_leaders));
+            reported_faults.extend(attributed(*id, &answer.reported_faults));
+            reported_warnings.extend(attributed(*id, &answer.reported_warnings));
             refusing.extend(answer.shortages.advice(*id));
         }
         let differences = self.answers.iter().map(|(id, answer)| (*id, &answer.differences));
@@ -344,6 +362,8 @@ impl Inventory {
             overdue: overdue::describe(self.answers.values().map(|answer| &answer.overdue)),
             failed_commands: describe_stops(self.stops()),
             unraised: self.describe_unraised(&led),
+            reported_faults,
+            reported_warnings,
             ..GroupsHealth::default()
         };
         health.with_status(has_group_0_leader, &self.held_groups())
@@ -404,6 +424,10 @@ impl Inventory {
             None => voter_sets.iter().any(|voters| !voters.is_subset(&working)),
         }
     }
+}
+
+fn attributed(id: u64, messages: &[String]) -> impl Iterator<Item = String> {
+    messages.iter().map(move |message| format!("node {id} reports: {message}"))
 }
 
 /// Advice for the groups in which node `id` is quarantined. Group 0 only counts if a leader has contradicted the node.

@@ -16,6 +16,7 @@ use crate::observe::resources::{Resources, resources};
 use crate::observe::{metrics, readiness, status};
 use crate::peers::whois::Found;
 use crate::safeguards::dials::report;
+use crate::safeguards::problems::{Problems, Severity};
 use crate::safeguards::space::permit::{self, DeletionsAnswer};
 use crate::safeguards::space::rebuild;
 use crate::safeguards::space::shortages;
@@ -167,6 +168,20 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// answered yet, or runs release 0.4.0.
     pub fn state_limit_of(&self, id: u64) -> Option<u64> {
         crate::safeguards::dials::report::state_limit_of(&self.replica, id)
+    }
+
+    /// Adds a problem that only your application can see to the [cluster's health](Self::groups_health), in place of
+    /// any that was reported for the same `check`. `message` should say what is wrong, and what to do.
+    ///
+    /// The node keeps serving, and stays ready. The problem lasts until you [withdraw](Self::withdraw_problem) it, or
+    /// the node stops.
+    pub fn report_problem(&self, check: &'static str, severity: Severity, message: impl Into<String>) {
+        Problems::on(&self.replica.host).report(check, severity, message.into());
+    }
+
+    /// Withdraws the problem that was [reported](Self::report_problem) for `check`, if there is one.
+    pub fn withdraw_problem(&self, check: &str) {
+        Problems::on(&self.replica.host).withdraw(check);
     }
 
     /// Returns the nodes that this node or another voter failed to connect to and has not reached since.

@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use openraft_adapters::UNKNOWN_LENGTH;
-use openraft_engine::{ClusterVersion, LogId};
+use openraft_engine::{ClusterId, ClusterVersion, LogId};
 
 use super::format::Head;
 use crate::base::requirements::GROUP;
@@ -38,6 +38,11 @@ impl BackupOrigin {
             last_log_id: LogId::new(term.max(1), 1, 1),
             bytes: UNKNOWN_LENGTH,
         })
+    }
+
+    /// The ids of the clusters that a restore replaces. See [`Backup::cluster_ids`](crate::Backup::cluster_ids).
+    pub fn cluster_ids(&self) -> &[ClusterId] {
+        &self.0.cluster_ids
     }
 
     /// The last entry that the state includes.
@@ -76,8 +81,6 @@ fn corrupt_metadata(cause: impl fmt::Display) -> StateError {
 
 #[cfg(test)]
 mod tests {
-    use openraft_engine::ClusterId;
-
     use super::*;
 
     fn sample() -> BackupOrigin {

@@ -204,6 +204,15 @@ impl StateOpener {
         }
     }
 
+    /// Sizes the caches and buffers of [tables](crate::tables) for a process that may use `bytes` of memory, like
+    /// [`NodeBuilder::memory_limit`](crate::NodeBuilder::memory_limit). The default is the cgroup's limit, if there is one.
+    #[must_use]
+    pub fn memory_limit(self, bytes: u64) -> Self {
+        let pool = NodePool::default();
+        pool.tool_memory_bytes.get_or_init(|| bytes);
+        Self { pool: Arc::new(pool), ..self }
+    }
+
     /// A copy for one replica of a running node, with its own activity counter.
     pub(super) fn for_replica(&self, budget: Arc<Budget>) -> Self {
         Self { budget: Some(budget), activity: Arc::default(), ..self.clone() }

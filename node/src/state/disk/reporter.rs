@@ -82,6 +82,8 @@ pub(super) struct SizeReports {
 pub(crate) struct NodePool {
     /// The table memory, if the application has configured it.
     pub(crate) budget_bytes: OnceLock<u64>,
+    /// See [`StateOpener::memory_limit`].
+    pub(super) tool_memory_bytes: OnceLock<u64>,
     /// Their memory and threads. Created when the first database asks for them, so unset if there are no tables.
     pub(crate) tables: OnceLock<Pool>,
     /// Set once the task that drives their timers has been started.
@@ -176,12 +178,16 @@ impl StateReporter {
         self.0.pool.tables.get_or_init(|| self.create_pool())
     }
 
+    fn memory(&self) -> Memory {
+        match &self.0.budget {
+            Some(budget) => budget.memory,
+            None => Memory::divide(self.0.pool.tool_memory_bytes.get().copied().or_else(memory_limit), 0),
+        }
+    }
+
     fn create_pool(&self) -> Pool {
         let wanted_bytes = self.0.pool.budget_bytes.get().copied().unwrap_or(TABLE_MEMORY_BYTES);
-        let memory = match &self.0.budget {
-            Some(budget) => budget.memory,
-            None => Memory::divide(memory_limit(), 0),
-        };
+        let memory = self.memory();
         let table_bytes = wanted_bytes.min(memory.tables);
         let load_bytes = wanted_bytes.saturating_mul(LOAD_FACTOR).min(memory.loads);
 
@@ -195,9 +201,11 @@ impl StateReporter {
     /// Takes up to `wanted` bytes of the node's memory for the page cache of `group`, until the database is closed.
     pub(crate) fn take_cache(&self, group: u64, wanted: usize) -> usize {
         let allowed = match &self.0.budget {
-            None => u64::MAX,
-            Some(budget) if group == 0 => budget.memory.main_cache,
-            Some(budget) => self.0.cache.get_or_init(|| budget.take_group_cache(wanted as u64)).bytes,
+            Some(budget) if group != 0 => {
+                self.0.cache.get_or_init(|| budget.take_group_cache(wanted as u64)).bytes
+            }
+            // A tool opens one state at a time.
+            _ => self.memory().main_cache,
         };
         allowed.min(wanted as u64) as usize
     }
