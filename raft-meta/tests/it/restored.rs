@@ -18,7 +18,7 @@ use crate::processes::{Processes, RAFT_META};
 /// A member that does not serve by then has not merely been listening.
 const LISTENING: Duration = Duration::from_secs(9);
 
-fn etcd() -> PathBuf {
+pub(crate) fn etcd() -> PathBuf {
     std::env::var("ETCD").expect("ETCD must name the program of etcd 3.5").into()
 }
 
@@ -75,7 +75,7 @@ impl Processes {
     }
 
     fn serves(&self, member: usize) -> bool {
-        request(&self.addresses[member][0], "GET", "/version", b"").is_ok()
+        request(&self.addresses[member][0], "GET", "/version", b"").is_ok_and(|answer| answer.status == 200)
     }
 
     async fn value(&self, member: usize) -> Value {
@@ -84,7 +84,7 @@ impl Processes {
     }
 
     /// The member must be stopped.
-    fn lose_store(&self, member: usize) {
+    pub(crate) fn lose_store(&self, member: usize) {
         for entry in std::fs::read_dir(self.data(member)).unwrap().map(|entry| entry.unwrap().path()) {
             if !entry.ends_with("member") {
                 std::fs::remove_dir_all(&entry).or_else(|_| std::fs::remove_file(&entry)).unwrap();
