@@ -16,6 +16,11 @@ use crate::store::{Action, Command, Import, fnv, read_rows, write_rows};
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[PROTOBUF, JSON, SNAPSHOT, FLAGS, CONFIG_FILE, IDENTITY, IMPORT];
 
+/// Runs a member with these flags as a program of a simulation. It returns only with the reason why the member has ended.
+pub async fn run_member(flags: &str) -> Result<(), String> {
+    crate::program::run_simulated(flags).await
+}
+
 /// A letter for the type of each request, and its JSON form.
 const REQUESTS: [(u8, &str); 6] = [
     (

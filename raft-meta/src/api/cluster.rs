@@ -172,6 +172,12 @@ messages! {
         #[prost(bytes = "bytes", tag = "3")] blob: Bytes,
     }
 
+    /// The field that etcd 3.6 adds to [`SnapshotResponse`].
+    SnapshotAdditions {
+        /// The first release with the same schema.
+        #[prost(string, tag = "4")] version: String,
+    }
+
     /// The standard gRPC health check.
     HealthCheckRequest {
         /// Such as `etcdserverpb.KV`. Empty for the whole member.

@@ -4,17 +4,18 @@
 //! data was expected would serve an empty cluster, or vote as if it had never voted. So a directory without a
 //! store is refused if it shows any sign of such data.
 
-use std::fs::{File, TryLockError};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
 use openraft_ctl::exit::Failure;
 use openraft_node::adapters::IdentityStore;
+use openraft_node::adapters::system::fs::{self, Entry, File};
 use openraft_node::storage_sled::{OpenError, SledStore, is_remnant_of_store, owner_of, share_directory};
 use openraft_node::{ClusterId, NodeTypes};
 use sha2::{Digest, Sha256};
 
-use super::takeover::{EtcdFiles, Takeover};
+use super::etcd_files::EtcdFiles;
+use super::takeover::Takeover;
 use crate::store::Store;
 
 // The next four names are defined by the library.
@@ -28,7 +29,6 @@ const REJOIN: &str = "rejoin";
 const SET_ASIDE: &str = "set-aside-";
 /// Marker files that describe a store without being part of it. They remain when it is set aside.
 const SIDE_FILES: [&str; 3] = ["twin", "bump-revision", "replaced-by"];
-const DATABASE_OF_ETCD: &str = "member/snap/db";
 /// A digest of etcd's database at the time when the store replaced it. If etcd is still running, an import
 /// leaves this file empty, and the first start fills it.
 const ETCD_LEFT: &str = "etcd-left";
@@ -41,16 +41,10 @@ struct Listing(Vec<String>);
 impl Listing {
     /// Empty if there is no such directory.
     fn of(data: &Path) -> Result<Self, Failure> {
-        let listed = std::fs::read_dir(data).and_then(|entries| {
-            entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
-        });
-        let mut names: Vec<String> = match listed {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            listed => listed
-                .map_err(|error| Failure::error(format!("{} cannot be listed: {error}", data.display())))?,
-        };
-        names.sort();
-        Ok(Self(names))
+        let listed = if_found(fs::list(data))
+            .map_err(|error| Failure::error(format!("{} cannot be listed: {error}", data.display())))?;
+        let names = listed.iter().flatten().filter_map(|path| path.file_name());
+        Ok(Self(names.map(|name| name.to_string_lossy().into_owned()).collect()))
     }
 
     fn find(&self, matches: impl Fn(&str) -> bool) -> Option<&str> {
@@ -79,9 +73,10 @@ fn unusable(data: &Path, error: &io::Error) -> Failure {
 
 /// Checks `data` before a member starts on it, and allows a store to be created among an installer's files.
 /// If it refuses the directory, it has written nothing.
-pub(super) fn prepare(data: &Path, takeover: Option<&Takeover>) -> Result<(), Failure> {
+pub(super) fn prepare(data: &Path, takeover: Option<&Takeover>, omits_marker: bool) -> Result<(), Failure> {
     let listing = Listing::of(data)?;
     let shown = data.display();
+    let etcd_files = EtcdFiles::of(data);
     if takeover.is_some_and(|takeover| {
         listing.has(MARKER) || listing.has(UNFINISHED_RESTORE) && takeover.is_converting()
     }) {
@@ -89,7 +84,12 @@ pub(super) fn prepare(data: &Path, takeover: Option<&Takeover>) -> Result<(), Fa
     }
     if listing.has(MARKER) {
         return match is_newer_than_etcd(data) {
-            Ok(true) => EtcdFiles::of(data).supersede(),
+            Ok(true) => etcd_files.supersede(),
+            Ok(false) if etcd_files.is_fresh_restore() => refuse(
+                data,
+                "has a store, and a restore of etcd in member/. To start from that restore, move everything except \
+                 member/ out of the directory. To keep the store, move member/ away",
+            ),
             Ok(false) => Err(Failure::error(format!(
                 "{shown} has a store, but etcd has since written to member/, so the store may be missing \
                  writes. To keep etcd's data, save an etcd snapshot, move the other files aside on every \
@@ -120,7 +120,8 @@ pub(super) fn prepare(data: &Path, takeover: Option<&Takeover>) -> Result<(), Fa
             ),
         );
     }
-    if takeover.is_none() && ["member", "proxy"].into_iter().any(|name| data.join(name).is_dir()) {
+    let has_etcd_member = is_dir(etcd_files.path()) && !etcd_files.is_made_by_member(omits_marker);
+    if takeover.is_none() && (has_etcd_member || is_dir(&data.join("proxy"))) {
         return refuse(
             data,
             "is an etcd data directory, and not one that `etcdutl snapshot restore` has just finished: newer \
@@ -128,9 +129,7 @@ pub(super) fn prepare(data: &Path, takeover: Option<&Takeover>) -> Result<(), Fa
              write into this directory. To join a running cluster, move etcd's files aside or use another --data-dir",
         );
     }
-    if let Some(name) =
-        listing.find(|name| !name.starts_with(SET_ASIDE) && data.join(name).join(MARKER).exists())
-    {
+    if let Some(name) = listing.find(|name| !name.starts_with(SET_ASIDE) && has_store(&data.join(name))) {
         return refuse(
             data,
             &format!(
@@ -146,11 +145,15 @@ pub(super) fn prepare(data: &Path, takeover: Option<&Takeover>) -> Result<(), Fa
 /// Whether a member that starts on `data` has yet to bootstrap or join its first cluster. If the store cannot
 /// be read, the start reports that instead.
 pub(super) fn is_new(data: &Path) -> bool {
-    !data.join(REJOIN).exists() && (!data.join(MARKER).exists() || matches!(cluster_of(data), Ok(None)))
+    !fs::exists(&data.join(REJOIN)) && (!has_store(data) || matches!(cluster_of(data), Ok(None)))
 }
 
 pub(super) fn has_store(data: &Path) -> bool {
-    data.join(MARKER).exists()
+    fs::exists(&data.join(MARKER))
+}
+
+fn is_dir(path: &Path) -> bool {
+    matches!(fs::entry(path), Ok(Entry::Dir))
 }
 
 /// Whether raft-meta has a store in `data`, or any sign of an earlier one.
@@ -175,7 +178,7 @@ pub(super) fn remove_unfinished_restore(data: &Path) -> Result<(), Failure> {
     let moved = listing.0.iter().filter(|name| is_remnant_of_store(name) && *name != UNFINISHED_RESTORE);
     for name in moved.map(String::as_str).chain([UNFINISHED_RESTORE]) {
         let path = data.join(name);
-        let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+        let removed = if is_dir(&path) { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         removed.map_err(|error| unusable(data, &error))?;
     }
     Ok(())
@@ -208,34 +211,34 @@ pub(super) fn cluster_of(data: &Path) -> Result<Option<ClusterId>, OpenError> {
 /// Whether etcd has not run in `data` since raft-meta replaced it.
 fn is_newer_than_etcd(data: &Path) -> io::Result<bool> {
     let marker = data.join(ETCD_LEFT);
-    let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else {
+    let files = EtcdFiles::of(data);
+    if !files.has_database() {
         // Any database that appears later is newer than the store.
-        if marker.exists() {
-            std::fs::remove_file(marker)?;
+        if fs::exists(&marker) {
+            fs::remove_file(&marker)?;
         }
         return Ok(true);
-    };
-    let digest = digest_of(&database)?;
-    match if_found(std::fs::read(&marker))? {
+    }
+    let digest = digest_of(&files)?;
+    match if_found(fs::read(&marker))? {
         Some(recorded) if recorded.is_empty() => write_atomically(data, ETCD_LEFT, &digest)?,
         Some(recorded) if recorded == digest => {}
         _ => return Ok(false),
     }
     tracing::warn!(
-        "{} still contains etcd's data in member/, which is neither used nor updated: move it away once this \
-         cluster is serving, so that etcd cannot start on it",
+        "{} still contains etcd's data in member/, which is neither used nor updated",
         data.display()
     );
     Ok(true)
 }
 
-fn digest_of(database: &File) -> io::Result<Vec<u8>> {
+fn digest_of(files: &EtcdFiles) -> io::Result<Vec<u8>> {
     let mut beginning = Vec::new();
-    database.take(META_PAGES_BYTES).read_to_end(&mut beginning)?;
+    File::open(files.database())?.take(META_PAGES_BYTES).read_to_end(&mut beginning)?;
     Ok(Sha256::digest(beginning).to_vec())
 }
 
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
 }
 
@@ -243,10 +246,11 @@ fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 pub(super) fn write_atomically(data: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let path = data.join(name);
     let unfinished = path.with_extension("part");
-    std::fs::write(&unfinished, content)?;
-    File::open(&unfinished)?.sync_all()?;
-    std::fs::rename(unfinished, path)?;
-    File::open(data)?.sync_all()
+    let mut file = File::create(&unfinished)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&unfinished, &path)?;
+    fs::sync_dir(data)
 }
 
 /// Runs `restore` after preparing `data` so that the new store replaces etcd's data there. If it fails, the
@@ -260,10 +264,10 @@ pub(super) async fn taking_over<T>(
     let mut markers = Listing::of(data)?.0;
     markers.retain(|name| !before.has(name));
     let restored = restore.await;
-    if restored.is_err() && !data.join(MARKER).exists() {
+    if restored.is_err() && !has_store(data) {
         for name in &markers {
             // Without a store, a leftover marker has no effect.
-            drop(std::fs::remove_file(data.join(name)));
+            drop(fs::remove_file(&data.join(name)));
         }
     }
     restored
@@ -276,11 +280,12 @@ fn take_over(data: &Path) -> Result<(), Failure> {
 
 /// Writes [`ETCD_LEFT`] if `data` contains an etcd database.
 fn record_etcd_digest(data: &Path) -> io::Result<()> {
-    let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else { return Ok(()) };
-    match database.try_lock_shared() {
-        Err(TryLockError::WouldBlock) => write_atomically(data, ETCD_LEFT, &[]),
-        _ => write_atomically(data, ETCD_LEFT, &digest_of(&database)?),
+    let files = EtcdFiles::of(data);
+    if !files.has_database() {
+        return Ok(());
     }
+    let digest = if files.is_in_use() { Vec::new() } else { digest_of(&files)? };
+    write_atomically(data, ETCD_LEFT, &digest)
 }
 
 /// Creates `data` if it is missing, and allows a store to be created there beside other files. Call this after

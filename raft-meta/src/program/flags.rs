@@ -10,6 +10,8 @@ use super::Options;
 use super::options::duration;
 
 const CONFIG_FILE: &str = "config-file";
+pub(super) const OMIT_MARKER: &str = "omit-etcd-marker";
+pub(super) const OMIT_MARKER_HELP: &str = "Do not leave the file in member/wal that keeps etcd from starting on the data directory. RKE2 needs this";
 /// The placeholder value of a key that holds a section instead of a value.
 pub(super) const SECTION: &str = "{…}";
 
@@ -149,6 +151,7 @@ const USED: &[(&str, &str, &str)] = &[
         "FILE",
         "An etcd configuration file in YAML. With it, etcd's other flags and variables are ignored",
     ),
+    (OMIT_MARKER, "", OMIT_MARKER_HELP),
     // For the demo.
     ("stop-with-stdin", "", ""),
 ];
@@ -208,7 +211,7 @@ const REFUSED: &[(&str, &str)] = &[
 const SAFE_TO_IGNORE: &str = "advertise-client-urls initial-cluster-state self-signed-cert-validity heartbeat-interval \
     election-timeout max-request-bytes max-answer-bytes memory-limit max-txn-ops quota-backend-bytes auto-compaction-mode \
     auto-compaction-retention watch-progress-notify-interval log-level wal-dir force-new-cluster enable-v2v3 proxy \
-    enable-grpc-gateway";
+    enable-grpc-gateway omit-etcd-marker";
 
 /// Many of etcd's flags exist both with and without this prefix.
 const EXPERIMENTAL: &str = "experimental-";

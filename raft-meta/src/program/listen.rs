@@ -7,11 +7,22 @@ use std::path::Path;
 
 use openraft_ctl::exit::Failure;
 use openraft_ctl::serve::cannot_listen;
+use openraft_node::adapters::system::simulated;
 use socket2::{Domain, Type};
 use tokio::net::{TcpListener, UnixListener, lookup_host};
 
+use crate::server::Socket;
+
 /// The listen backlog. The kernel may cap it.
 const LISTEN_BACKLOG: i32 = 4_096;
+
+/// Like [`tcp`], but it also works in a simulation.
+pub(super) async fn socket(address: &str, all: &[String]) -> Result<Socket, Failure> {
+    let Some(program) = simulated() else { return tcp(address, all).await.map(Socket::Tcp) };
+    let parsed = address.parse().map_err(io::Error::other);
+    let listener = parsed.and_then(|parsed| program.listen(parsed));
+    listener.map(Socket::Simulated).map_err(|error| cannot_listen(address, &error))
+}
 
 /// Binds `address`. Both `0.0.0.0` and `[::]` accept IPv4 and IPv6, except that `0.0.0.0` leaves IPv6 to another
 /// listener in `all` that wants it on the same port. If a name has several addresses, IPv4 is tried first.

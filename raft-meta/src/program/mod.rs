@@ -8,15 +8,19 @@
 //! - `member`: the process of a member. `directory`: the files beside its store. `place`: the id under which it
 //!   joins. `origin`: how its cluster began. `split_brain`: when it must not serve. `demo`: three local members.
 //!   `takeover`: starts on a directory that `etcdutl` restored. `token_uses`: saves when tokens were last used.
+//!   `clocks`: warns if they differ. `etcd_files`: what etcd has in the directory. `etcd_guard`: keeps etcd out of it.
 //! - `restore`: creates a cluster from a backup, or from an etcd snapshot, which `database_file` reads.
 //!   `recover`: creates one from the remains of the old cluster.
 #![allow(clippy::disallowed_methods)] // Processes keep real time.
 
 mod certificates;
+mod clocks;
 mod config_file;
 mod database_file;
 mod demo;
 mod directory;
+mod etcd_files;
+mod etcd_guard;
 mod flags;
 mod listen;
 mod member;
@@ -135,6 +139,15 @@ async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
         Tool::Demo(options) => demo::run(options).await,
         Tool::Operator(command) => command.run_with(&PROGRAM, &opener).await,
     }
+}
+
+/// Runs a member with these flags as a program of a simulation, until it fails.
+#[cfg(feature = "fuzzing")]
+pub(crate) async fn run_simulated(line: &str) -> Result<(), String> {
+    let (options, _warnings) = understand(line, &[])?;
+    let running =
+        async { member::Process::open(options).await?.run(openraft_ctl::serve::Stop::never()).await };
+    running.await.map_err(|failure| failure.to_string())
 }
 
 /// Parses a command line and an environment as a member would. The value of `--config-file` is taken as the

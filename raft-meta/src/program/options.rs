@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::Flags;
 use super::certificates::Certificates;
+use super::flags::OMIT_MARKER;
 use crate::server::{EtcdVersion, Offer, Retention, Settings, Url};
 
 /// The default cluster name.
@@ -47,6 +48,7 @@ pub(crate) struct Options {
     pub(super) election_ms: Option<u64>,
     pub(super) log_level: &'static str,
     pub(super) stops_with_stdin: bool,
+    pub(super) omits_etcd_marker: bool,
 }
 
 /// One socket for clients, and what it serves in plain text and with TLS.
@@ -157,6 +159,7 @@ impl Options {
             election_ms: flags.parse("election-timeout", |text| number(text, 1..=50_000))?,
             log_level,
             stops_with_stdin: flags.is_on("stop-with-stdin"),
+            omits_etcd_marker: flags.is_on(OMIT_MARKER),
         })
     }
 

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use openraft_ctl::client::Client;
 use openraft_ctl::http::Call;
 use openraft_node::Node;
+use openraft_node::adapters::system::fs;
+use openraft_node::adapters::system::thread::spawn_blocking;
 use openraft_node::axum::http::Method;
 use openraft_node::axum::routing::get;
 use openraft_node::axum::{Json, Router};
@@ -79,7 +81,7 @@ pub(super) struct OriginFile {
 impl OriginFile {
     /// A file that cannot be read counts as missing, and is learned again.
     pub(super) fn open(data: &Path) -> Self {
-        let record = std::fs::read(data.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let record = fs::read(&data.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
         Self { data: data.to_owned(), record: Arc::new(Mutex::new(record)) }
     }
 
@@ -119,7 +121,7 @@ impl OriginFile {
         // Several peers may answer concurrently. Only the first answer is saved.
         if earlier.is_none_or(|earlier| earlier.cluster_id != record.cluster_id) {
             let data = self.data.clone();
-            drop(tokio::task::spawn_blocking(move || record.save(&data)).await);
+            drop(spawn_blocking(move || record.save(&data)).await);
         }
     }
 }

@@ -12,12 +12,12 @@ use openraft_ctl::client::Client;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::http::Call;
 use openraft_ctl::status::node_status;
+use openraft_node::adapters::system::fs;
 use openraft_node::adapters::{Identity, IdentityStore};
 use openraft_node::axum::http::{Method, StatusCode};
 use openraft_node::storage_sled::{SledStore, set_aside};
-use openraft_node::{Consistency, MemberStatus, Node, NodeTypes, ReadError};
+use openraft_node::{Consistency, Env, MemberStatus, Node, NodeTypes, ReadError};
 use serde_json::Value;
-use tokio::time::timeout;
 
 use super::Options;
 use crate::server::{EXPECTED_PATH, Expected};
@@ -47,7 +47,7 @@ pub(super) async fn place_to_take(
     options: &Options,
     owner: Option<u64>,
 ) -> Result<Option<Place>, Failure> {
-    let rejoin_marker = std::fs::read(options.data.join(REJOIN_FILE)).ok();
+    let rejoin_marker = fs::read(&options.data.join(REJOIN_FILE)).ok();
     let own_store = match owner {
         None => None,
         Some(_) => match read_store(&options.data).await {
@@ -88,7 +88,7 @@ fn is_waiting(rejoin_marker: &[u8]) -> bool {
 /// Asks `peer` for the place of the member at `address`. Returns `None` unless the peer answers, and is in a
 /// cluster that has a leader and no member at that address.
 async fn ask_running_cluster(peers: &Client, peer: &str, address: &str) -> Option<Result<Place, Failure>> {
-    let status = timeout(STATUS_TIMEOUT, node_status(peers, peer)).await.ok()?.1.ok()?;
+    let status = Env::tokio().timeout(STATUS_TIMEOUT, node_status(peers, peer)).await.ok()?.1.ok()?;
     let is_member = status.members.iter().any(|member| member.address == address);
     if status.leader.is_none() || is_member {
         return None;
@@ -109,17 +109,35 @@ pub(super) async fn is_awaited(peers: &Client, options: &Options) -> Result<bool
     }
 }
 
-/// The id under which the cluster of `peer` expects a new member at `address`.
-pub(super) async fn free_place(peers: &Client, peer: &str, address: &str) -> Option<u64> {
-    let place = ask(peers, peer, address).await.ok()?.ok()?;
-    place.taken_by.is_none().then_some(place.id)
+/// Whether a cluster expects a new member at some address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Vacancy {
+    /// The cluster has given no usable answer.
+    #[default]
+    Unknown,
+    /// It has no member there.
+    None,
+    /// Its member there has joined.
+    Taken,
+    /// It expects a member with this id.
+    Free(u64),
+}
+
+/// Asks the cluster of `peer` about `address`.
+pub(super) async fn vacancy(peers: &Client, peer: &str, address: &str) -> Vacancy {
+    match ask(peers, peer, address).await {
+        Ok(Ok(Place { id, taken_by: None, .. })) => Vacancy::Free(id),
+        Ok(Ok(_)) => Vacancy::Taken,
+        Ok(Err(_)) => Vacancy::None,
+        Err(_) => Vacancy::Unknown,
+    }
 }
 
 /// Completes when `node` is still trying to bootstrap, and [is awaited](is_awaited) by an existing cluster.
 pub(super) async fn until_awaited(node: &Node<Store>, peers: &Client, options: &Options) {
     let mut has_warned = false;
     while !node.raft().is_initialized() && !options.others.is_empty() {
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        Env::tokio().sleep(RETRY_INTERVAL).await;
         match is_awaited(peers, options).await {
             Ok(true) if !node.raft().is_initialized() => return,
             Err(reason) if !has_warned => {
@@ -170,7 +188,7 @@ async fn expectation(peers: &Client, options: &Options) -> Result<Place, Failure
             }
         }
         rounds += 1;
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        Env::tokio().sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use openraft_ctl::Restored;
 use openraft_ctl::backup::{read_into, show_import, show_restore};
 use openraft_ctl::exit::Failure;
@@ -24,7 +24,9 @@ use tempfile::{NamedTempFile, TempPath};
 use tokio::task::block_in_place;
 
 use super::database_file::DatabaseFile;
-use super::directory::{check_target, taking_over};
+use super::directory::{check_target, has_store, taking_over};
+use super::etcd_files::EtcdFiles;
+use super::flags::{OMIT_MARKER, OMIT_MARKER_HELP};
 use super::origin::{Origin, record};
 use crate::server::{BLOCK_BYTES, Settings, sealed_bytes};
 use crate::store::{Amendment, Import, Store, raise_revision};
@@ -43,6 +45,8 @@ pub(super) fn declare(program: Command) -> Command {
         "Raise the revision by this amount and mark all earlier revisions as compacted, which forces caching \
          clients to relist. Choose more than the number of lost writes, such as 1000000000",
     );
+    let omit_marker =
+        Arg::new(OMIT_MARKER).long(OMIT_MARKER).action(ArgAction::SetTrue).help(OMIT_MARKER_HELP);
     let import = RestoreOptions::augment_args(Command::new("import"))
         .about(
             "Create the first member of a new cluster from an etcd snapshot, keeping its revisions, leases \
@@ -54,7 +58,7 @@ pub(super) fn declare(program: Command) -> Command {
             name.help("The --initial-cluster-token of the new cluster [default: etcd-cluster]")
         });
     program.subcommand(import).mut_subcommands(|command| match command.get_name() {
-        "restore" | "import" => command.arg(bump.clone()).mut_arg("data", |data| {
+        "restore" | "import" => command.arg(bump.clone()).arg(omit_marker.clone()).mut_arg("data", |data| {
             data.alias("data-dir").help(
                 "The new member's data directory. It may contain an installer's or etcd's files, but not a \
                  store",
@@ -103,7 +107,8 @@ pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Fai
     let amendment = Arc::new(Amendment { bump, ..Amendment::default() });
     let backup = match options.restore().zip(data.as_deref()) {
         Some((restore, data)) => {
-            taking_over(data, input.restore(source, restore.into_states(&opener(amendment.clone())))).await?
+            let restoring = input.restore(source, restore.into_states(&opener(amendment.clone())));
+            marking(data, matches.get_flag(OMIT_MARKER), taking_over(data, restoring)).await?
         }
         None => input.check(source, &amendment).await?,
     };
@@ -120,6 +125,38 @@ pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Fai
     }
     let goes_back = !is_import && bump.is_none() && data.is_some();
     if goes_back { print_notice(matches, GONE_BACK) } else { Ok(()) }
+}
+
+/// Runs `restore`, and leaves the marker if it succeeds.
+///
+/// A member that finds a store without the marker moves etcd's log at once, which ends the way back. So beside a log, where it
+/// has no effect yet, the marker comes first.
+async fn marking(
+    data: &Path,
+    omits_marker: bool,
+    restore: impl Future<Output = Result<Backup, Failure>>,
+) -> Result<Backup, Failure> {
+    let files = EtcdFiles::of(data);
+    let marks_first = !omits_marker && files.has_log() && !files.has_marker();
+    if marks_first {
+        block_in_place(|| mark_directory(data, false));
+    }
+    let restored = restore.await;
+    if restored.is_ok() {
+        block_in_place(|| mark_directory(data, omits_marker));
+    } else if marks_first && !has_store(data) {
+        block_in_place(|| mark_directory(data, true));
+    }
+    restored
+}
+
+/// A failure is only a warning. The member tries again when it starts.
+fn mark_directory(data: &Path, omits_marker: bool) {
+    let files = EtcdFiles::of(data);
+    let marked = if omits_marker { files.omit_marker() } else { files.write_marker() };
+    if let Err(error) = marked {
+        eprintln!("warning: {} cannot be changed: {error}", files.path().display());
+    }
 }
 
 fn opener(amendment: Arc<Amendment>) -> StateOpener {

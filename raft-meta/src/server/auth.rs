@@ -9,13 +9,14 @@ use openraft_node::adapters::system::thread::spawn_blocking;
 use tonic::Code;
 
 use super::tokens::{self, Claim, Token, TokenName};
-use super::{Credentials, Server};
+use super::{Credentials, EtcdVersion, Server};
 use crate::api::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty, Error, HeaderOnly, Name,
-    RoleGetResponse, RoleGrantPermissionRequest, RoleName, RoleRevokePermissionRequest, RolesResponse,
-    UserAddRequest, UserChangePasswordRequest, UserGrantRoleRequest, UserRevokeRoleRequest, UsersResponse,
+    Permission, PermissionType, RoleGetResponse, RoleGrantPermissionRequest, RoleName,
+    RoleRevokePermissionRequest, RolesResponse, UserAddRequest, UserChangePasswordRequest,
+    UserGrantRoleRequest, UserRevokeRoleRequest, UsersResponse,
 };
-use crate::store::{AccountChange, AccountCommand, Action, Caller, User};
+use crate::store::{AccountChange, AccountCommand, Action, Caller, ROOT, User};
 
 /// bcrypt ignores any further bytes.
 const MAX_PASSWORD_BYTES: usize = 72;
@@ -125,10 +126,10 @@ impl Server {
             issued: tokens::now(),
             cluster: self.cluster_id(),
         };
-        Ok(AuthenticateResponse {
-            header: self.header(head.revision),
-            token: Token::sign(claim, &head.token_key).text(),
-        })
+        let token = Token::sign(claim, &head.token_key);
+        // From here on, this member no longer needs the wall clock for it.
+        self.shared.admit(token.name());
+        Ok(AuthenticateResponse { header: self.header(head.revision), token: token.text() })
     }
 
     async fn change_accounts(&self, change: AccountChange) -> Result<HeaderOnly, Error> {
@@ -199,7 +200,7 @@ impl Server {
         });
         let head = reading.await?;
         let enabled = head.auth_enabled_at.is_some();
-        let auth_revision = head.auth_revision + 1;
+        let auth_revision = head.auth_revision_of_etcd();
         Ok(AuthStatusResponse { header: self.header(head.revision), enabled, auth_revision })
     }
 
@@ -220,9 +221,15 @@ impl Server {
             rights.check_own(|user| user.has_role(&role))?;
             Ok((view.head().revision, view.role(&role)?.ok_or(Error::ROLE_NOT_FOUND)?))
         });
-        reading
-            .await
-            .map(|(revision, role)| RoleGetResponse { header: self.header(revision), perm: role.permissions })
+        let (revision, role) = reading.await?;
+        let perm = if role.name == ROOT && self.shared.version() == EtcdVersion::V3_6 {
+            // All keys, whatever the role was granted.
+            let range_end = Bytes::from_static(&[0]);
+            vec![Permission { kind: PermissionType::ReadWrite.into(), key: Bytes::new(), range_end }]
+        } else {
+            role.permissions
+        };
+        Ok(RoleGetResponse { header: self.header(revision), perm })
     }
 
     /// Lists the users.

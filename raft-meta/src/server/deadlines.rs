@@ -2,7 +2,7 @@
 //!
 //! Every member tracks them, so a new leader continues where the old one stopped. A lease's time starts when
 //! the member applies the grant or renewal, which is never before the client sent it. The clock pauses while
-//! no leader is known, because clients cannot renew then. A member that missed the renewal because of a
+//! no leader is known, and does not start before it is released, because clients cannot renew then. A member that missed the renewal because of a
 //! restart or a snapshot allows the full time to live. So a lease may expire late, but never early.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +16,13 @@ pub(super) struct Deadlines {
     /// Each lease, with the value of `time` at which it expires.
     leases: BTreeMap<i64, (Lease, Duration)>,
     by_end: BTreeSet<(Duration, i64)>,
-    /// For how long a leader was known before `since`.
+    /// For how long the clock has run before `running_since`.
     counted: Duration,
-    /// When `has_leader` last changed.
-    since: Timestamp,
-    has_leader: bool,
+    /// `None` while the clock is paused.
+    running_since: Option<Timestamp>,
+    /// `None` while a leader is known.
+    leaderless_since: Option<Timestamp>,
+    is_released: bool,
 }
 
 impl Deadlines {
@@ -29,25 +31,40 @@ impl Deadlines {
             leases: BTreeMap::new(),
             by_end: BTreeSet::new(),
             counted: Duration::ZERO,
-            since: now,
-            has_leader: false,
+            running_since: None,
+            leaderless_since: Some(now),
+            is_released: false,
         }
     }
 
     fn time(&self, now: Timestamp) -> Duration {
-        self.counted + if self.has_leader { now.since(self.since) } else { Duration::ZERO }
+        self.counted + self.running_since.map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    fn start_or_pause(&mut self, now: Timestamp) {
+        self.counted = self.time(now);
+        let should_run = self.is_released && self.leaderless_since.is_none();
+        self.running_since = if should_run { Some(now) } else { None };
+    }
+
+    /// Lets the clock run whenever a leader is known.
+    pub(super) fn release(&mut self, now: Timestamp) {
+        self.is_released = true;
+        self.start_or_pause(now);
     }
 
     pub(super) fn record_leader(&mut self, is_known: bool, now: Timestamp) {
-        if is_known != self.has_leader {
-            self.counted = self.time(now);
-            self.since = now;
-            self.has_leader = is_known;
-        }
+        self.leaderless_since = if is_known { None } else { self.leaderless_since.or(Some(now)) };
+        self.start_or_pause(now);
     }
 
     pub(super) fn leaderless_since(&self) -> Option<Timestamp> {
-        (!self.has_leader).then_some(self.since)
+        self.leaderless_since
+    }
+
+    /// The log index of the newest grant or renewal. `None` if there are no leases.
+    pub(super) fn last_renewal(&self) -> Option<u64> {
+        self.leases.values().map(|(lease, _)| lease.renewed).max()
     }
 
     /// Records a grant or a renewal, or with `None` the removal of a lease.
@@ -115,6 +132,7 @@ mod tests {
     #[test]
     fn time_without_a_leader_does_not_count() {
         let mut deadlines = Deadlines::new(at(0));
+        deadlines.release(at(0));
         deadlines.set(1, Some(lease(1, 5)), at(1));
         deadlines.record_leader(true, at(20));
         deadlines.record_leader(true, at(22));
@@ -125,8 +143,19 @@ mod tests {
     }
 
     #[test]
+    fn time_before_the_release_does_not_count() {
+        let mut deadlines = Deadlines::new(at(0));
+        deadlines.record_leader(true, at(0));
+        deadlines.set(1, Some(lease(1, 0)), at(0));
+        assert!(over(&deadlines, 99).is_empty());
+        deadlines.release(at(100));
+        assert_eq!(deadlines.left(1, at(104)), Some(Duration::from_secs(6)));
+    }
+
+    #[test]
     fn a_snapshot_begins_the_time_only_of_leases_that_were_renewed() {
         let mut deadlines = Deadlines::new(at(0));
+        deadlines.release(at(0));
         deadlines.record_leader(true, at(0));
         (1..=3).for_each(|id| deadlines.set(id, Some(lease(id, 5)), at(0)));
         deadlines.replace(vec![lease(1, 5), lease(2, 6), lease(4, 7)], at(8));

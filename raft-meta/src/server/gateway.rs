@@ -26,6 +26,7 @@ pub(super) async fn call(server: Server, method: &'static Method, mut request: R
             let body = Body::new(responses.track(body, OnDrop::Refuse));
             ([(CONTENT_TYPE, "application/json")], body).into_response()
         }
+        Err(error) if method.is_stream() => refusal_of_stream(&error),
         Err(error) => refusal(error),
     }
 }
@@ -133,21 +134,31 @@ fn line(answer: Result<Box<dyn Answer>, Error>) -> String {
             answer.put_json(&mut line);
             line + "}\n"
         }
-        Err(Error { code, message, .. }) => {
-            let status = status_of(code);
-            let code = code as i32;
-            let http_code = status.as_u16();
-            let http_status = status.canonical_reason();
-            let error = json!({"grpc_code": code, "code": code, "message": message, "http_code": http_code, "http_status": http_status});
-            json!({ "error": error }).to_string() + "\n"
-        }
+        Err(error) => json!({"error": stream_error(&error)}).to_string() + "\n",
     }
+}
+
+fn stream_error(Error { code, message, .. }: &Error) -> serde_json::Value {
+    let status = status_of(*code);
+    let code = *code as i32;
+    let http_code = status.as_u16();
+    let http_status = status.canonical_reason();
+    json!({"grpc_code": code, "code": code, "message": message, "http_code": http_code, "http_status": http_status})
+}
+
+/// As in etcd, `error` is an object, as if the stream had failed later. The other fields are those of any refusal.
+fn refusal_of_stream(error: &Error) -> Response {
+    let body = json!({"error": stream_error(error), "code": error.code as i32, "message": error.message});
+    error_response(error, body.to_string() + "\n")
 }
 
 pub(super) fn refusal(error: Error) -> Response {
     let body = json!({"error": error.message, "code": error.code as i32, "message": error.message});
-    (status_of(error.code), reason_of(&error), [(CONTENT_TYPE, "application/json")], body.to_string())
-        .into_response()
+    error_response(&error, body.to_string())
+}
+
+fn error_response(error: &Error, body: String) -> Response {
+    (status_of(error.code), reason_of(error), [(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 fn status_of(code: Code) -> StatusCode {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft_node::{Consistency, WriteError};
 
-use super::upkeep::QUOTA_ADVICE;
+use super::upkeep::{QUOTA_ADVICE, QUOTA_USED_UP};
 use super::{Server, WAIT_TIMEOUT};
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Empty, Error, HashKvRequest,
@@ -34,10 +34,9 @@ impl Server {
         let mut announcing = pin!(self.write_announcement());
         tokio::select! {
             biased;
-            () = &mut announcing => self.start_serving(),
+            () = &mut announcing => self.start_serving().await,
             () = self.catch_up_without_writing() => {
-                self.start_serving();
-                announcing.await;
+                futures::join!(self.start_serving(), announcing);
             }
         }
     }
@@ -57,7 +56,8 @@ impl Server {
         self.shared.env.sleep(ANNOUNCE_GRACE).await;
     }
 
-    fn start_serving(&self) {
+    async fn start_serving(&self) {
+        self.shared.until(|state| state.admits_clients).await;
         self.shared.change(|state| state.has_caught_up = true);
         tracing::info!(name = self.shared.settings.name, id = self.id(), "ready to serve client requests");
         if self.node.status().members.len() > 1 {
@@ -163,8 +163,8 @@ impl Server {
         let swept = self.shared.until(|state| state.head.is_swept_to(state.head.compacted));
         let _ = self.shared.env.timeout(WAIT_TIMEOUT, swept).await;
         let advice = match (self.has_used_up_quota().await, self.node.lacks_room()) {
-            (true, _) => QUOTA_ADVICE,
-            (_, true) => "the disk is nearly full: free some space, or delete keys and compact",
+            (true, _) => format!("{QUOTA_USED_UP}. {QUOTA_ADVICE}"),
+            (_, true) => "the disk is nearly full: free some space, or delete keys and compact".to_owned(),
             _ => return Ok(()),
         };
         Err(Error::new(

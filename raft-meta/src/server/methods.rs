@@ -188,13 +188,19 @@ macro_rules! methods {
     };
     // One request, and any number of answers. Through the gateway, the request may be missing.
     (@feed $call:ident) => {
+        methods!(@feed $call, |answer| Box::new(answer) as Box<dyn Answer>)
+    };
+    (@boxed_feed $call:ident) => {
+        methods!(@feed $call, std::convert::identity)
+    };
+    (@feed $call:ident, $boxed:expr) => {
         Handler::Stream(|server, mut requests| {
             let answers = async move {
                 let request = requests.try_next().await?.unwrap_or(Encoded::Json(Bytes::new()));
                 let request = request.decode(server.shared.settings.request_limits())?;
                 server.$call(request).await
             };
-            answers.try_flatten_stream().map_ok(|answer| Box::new(answer) as Box<dyn Answer>).boxed()
+            answers.try_flatten_stream().map_ok($boxed).boxed()
         })
     };
     (@stream $call:ident) => {
@@ -230,7 +236,7 @@ methods! {
     "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] unary defragment,
     "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] unary hash,
     "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] pieces whole_hash_kv,
-    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] feed snapshot,
+    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] boxed_feed whole_snapshot,
     "/etcdserverpb.Auth/AuthEnable" ["auth/enable"] unary auth_enable,
     "/etcdserverpb.Auth/AuthDisable" ["auth/disable"] unary auth_disable,
     "/etcdserverpb.Auth/AuthStatus" ["auth/status"] unary auth_status,

@@ -13,16 +13,19 @@
 //! - `scans`: finds the events of lagging watchers. `permits`: keeps long reads from delaying short ones.
 //!   `ranges`: when a read of ranges takes a permit, and memory. `relay`: renewals on a stuck member.
 //! - `jobs`: the leader's background jobs. `upkeep`: those of every member.
+//! - `admission`: what waits for a new cluster's first clients. `closed_port`: the probes until they may come.
 //! - `version`: the etcd release that a member reports.
 //! - `quota`: which writes fit. `space`: deletions on a full disk. `memory`: the shares of the memory limit.
 //! - `methods`: the table of all calls. `answers`: their responses. `grpc`, `gateway`: the two protocols.
 //!   `probes`: health checks. `metrics`, `calls`: metrics. `port`, `tls`: connections.
 //!   `filler`: how an error in the middle of a gRPC message reaches its client.
 
+mod admission;
 mod answers;
 mod auth;
 mod bundles;
 mod calls;
+mod closed_port;
 mod deadlines;
 mod filler;
 mod gateway;
@@ -61,12 +64,12 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join5;
 use openraft_node::api::Effect;
 use openraft_node::{Consistency, LeadershipChange, Node, ReadError, StateError, WriteError, WriteErrorKind};
 use prost::Message;
 
 pub use self::answers::{Answer, Pieces};
+pub(crate) use self::closed_port::answer_probes_during;
 pub use self::members::{EXPECTED_PATH, Expected, peer_routes};
 pub use self::methods::{Answers, Context, Credentials, Encoded, METHODS, Method, Requests};
 pub(crate) use self::port::{Connection, Endpoint, SPARE_CONNECTIONS, Socket, serve_endpoint};
@@ -83,7 +86,9 @@ pub use self::version::EtcdVersion;
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::{gateway::Objects, tls::common_name, tokens::Token};
 use crate::api::{Error, ResponseHeader};
-use crate::store::{Action, Caller, Command, Fault, Outcome, Rights, Store, View, split_fault};
+use crate::store::{
+    Action, Caller, ClientActivity, Command, Fault, Outcome, Rights, Store, View, split_fault,
+};
 
 /// How long a call waits for a member that has just started, and a write for a permit.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -118,10 +123,20 @@ impl Server {
                 shared.record_leader(leader.is_some());
             }
         });
+        let work = async {
+            futures::join!(
+                self.announce(),
+                self.start_countdown(),
+                self.write_renewals(),
+                self.scan_for_watchers(),
+                self.run_upkeep(),
+                self.watch_space()
+            )
+        };
         tokio::select! {
             biased;
             () = self.shared.closed() => {}
-            _ = join5(self.announce(), self.write_renewals(), self.scan_for_watchers(), self.run_upkeep(), self.watch_space()) => {}
+            _ = work => {}
         }
     }
 
@@ -163,6 +178,9 @@ impl Server {
             .timeout(WAIT_TIMEOUT, writing_permits.acquire_many(weight))
             .await
             .map_err(|_| too_many_writes())?;
+        if action.client_activity() == ClientActivity::Wrote {
+            self.until_writes_are_admitted().await?;
+        }
         let command = Command { caller: self.caller.as_deref().cloned(), ..action.into() };
         let _claim = self.claim_quota(&command).await?;
         self.write_with_others(command, bytes).await

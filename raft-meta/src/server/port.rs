@@ -1,14 +1,19 @@
 //! A port for clients: HTTP/1.1 and HTTP/2, in plain text or TLS, with gRPC, the gateway and the probes.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use openraft_node::adapters::system::adopt;
+use openraft_node::adapters::system::net::SimulatedListener;
 use openraft_node::axum::Router;
 use openraft_node::axum::extract::{Request, State};
 use openraft_node::axum::http::StatusCode;
@@ -27,7 +32,7 @@ use tonic::Code;
 use tower_service::Service;
 
 use super::permits::ConnectionPermits;
-use super::{ClientTls, Credentials, METHODS, Server, gateway, grpc, probes};
+use super::{ClientTls, Credentials, METHODS, Server, Shared, gateway, grpc, probes};
 use crate::api::Error;
 
 /// How long an HTTP/1.1 connection may wait between requests, and any connection for its first byte or
@@ -56,6 +61,7 @@ const SPARE_FOR: Duration = Duration::from_secs(10);
 const PROBE_SENT_WITHIN: Duration = Duration::from_millis(500);
 /// How often a connection that is held back checks whether the member can serve it.
 const HELD_BACK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long calls in flight may take to finish when the member shuts down.
 const FINISHED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -88,11 +94,14 @@ pub(crate) struct Endpoint {
 pub(crate) enum Socket {
     Tcp(TcpListener),
     Unix(UnixListener),
+    Simulated(Arc<dyn SimulatedListener>),
 }
 
+/// A new connection, and its client's address if it has one.
+type Accepted = (Box<dyn Connection>, Option<SocketAddr>);
+
 impl Socket {
-    /// Also returns the client's address, if it has one.
-    async fn accept(&self) -> std::io::Result<(Box<dyn Connection>, Option<SocketAddr>)> {
+    pub(crate) async fn accept(&self) -> std::io::Result<Accepted> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, client) = listener.accept().await?;
@@ -102,6 +111,11 @@ impl Socket {
                 Ok((Box::new(stream), Some(client)))
             }
             Self::Unix(listener) => Ok((Box::new(listener.accept().await?.0), None)),
+            Self::Simulated(listener) => {
+                let socket = poll_fn(|context| listener.poll_accept(context)).await;
+                let client = socket.peer();
+                Ok((Box::new(socket), Some(client)))
+            }
         }
     }
 }
@@ -130,8 +144,13 @@ fn routes(offer: Offer) -> Router<Server> {
 fn spare_routes() -> Router<Server> {
     probes::routes().fallback(async |request: Request| {
         let error = Error::new(Code::Unavailable, "this member has too many connections: try another one");
-        if is_grpc(&request) { grpc::refusal(error) } else { gateway::refusal(error) }
+        refusal(&request, error)
     })
+}
+
+/// Refuses `request` in its own protocol.
+pub(super) fn refusal(request: &Request, error: Error) -> Response {
+    if is_grpc(request) { grpc::refusal(error) } else { gateway::refusal(error) }
 }
 
 fn is_grpc(request: &Request) -> bool {
@@ -163,62 +182,51 @@ pub async fn serve(server: Server, Port { listener, offer, tls }: Port, connecti
     serve_endpoint(server, Endpoint { socket: Socket::Tcp(listener), plain, encrypted }, connections).await;
 }
 
-pub(crate) async fn serve_endpoint(
-    server: Server,
-    Endpoint { socket: listener, plain, encrypted }: Endpoint,
-    connections: Arc<Semaphore>,
-) {
-    let for_probes = spare_routes().with_state(server.clone());
-    let spare_routes: Routes =
-        (plain.map(|_| for_probes.clone()), encrypted.as_ref().map(|(_, tls)| (for_probes, tls.clone())));
-    let mut spare_connections = SpareConnections::default();
+pub(crate) async fn serve_endpoint(server: Server, endpoint: Endpoint, connections: Arc<Semaphore>) {
+    let shared = &server.shared;
+    let mut spare_connections = SpareConnections::new(&endpoint, spare_routes().with_state(server.clone()));
+    let Endpoint { socket: listener, plain, encrypted } = endpoint;
     let routes: Routes = (
         plain.map(|offer| routes(offer).with_state(server.clone())),
         encrypted.map(|(offer, tls)| (routes(offer).with_state(server.clone()), tls)),
     );
     let mut tasks = JoinSet::new();
-    let env = &server.shared.env;
     loop {
-        let accepted = tokio::select! {
+        let (socket, client) = tokio::select! {
             biased;
-            () = server.shared.closed() => break,
+            () = shared.closed() => break,
             Some(_) = tasks.join_next() => continue,
-            accepted = listener.accept() => accepted,
+            accepted = accept(shared, &listener) => accepted,
         };
-        let (socket, client) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                warn_of_refusal(&server, &error.to_string());
-                env.sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        if let Ok(permit) = connections.clone().try_acquire_owned() {
-            let serving = serve_connection(server.clone(), socket, client, routes.clone(), Place::Regular);
-            tasks.spawn(async move {
-                serving.await;
-                drop(permit);
-            });
+        let Ok(permit) = connections.clone().try_acquire_owned() else {
+            warn_of_refusal(shared, "too many connections");
+            tasks.spawn(spare_connections.serve(shared, socket, client));
             continue;
-        }
-        warn_of_refusal(&server, "too many connections");
-        let evicted = spare_connections.admit();
-        let serving = serve_connection(server.clone(), socket, client, spare_routes.clone(), Place::Spare);
-        let env = env.clone();
-        tasks.spawn(async move {
-            tokio::select! {
-                biased;
-                _ = evicted => {}
-                _ = env.timeout(SPARE_FOR, serving) => {}
-            }
-        });
+        };
+        let place = Place::Regular(server.clone());
+        let serving = serve_connection(shared.clone(), socket, client, routes.clone(), place);
+        tasks.spawn(adopt(Box::pin(async move {
+            serving.await;
+            drop(permit);
+        })));
     }
     drop(listener);
-    drop(env.timeout(FINISHED_WITHIN, tasks.join_all()).await);
+    drop(shared.env.timeout(FINISHED_WITHIN, tasks.join_all()).await);
 }
 
-fn warn_of_refusal(server: &Server, reason: &str) {
-    if let Some(suppressed) = server.shared.connection_warnings.admit("", reason) {
+/// Waits for the next connection, and retries after errors.
+pub(super) async fn accept(shared: &Shared, listener: &Socket) -> Accepted {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => warn_of_refusal(shared, &error.to_string()),
+        }
+        shared.env.sleep(ACCEPT_RETRY_INTERVAL).await;
+    }
+}
+
+fn warn_of_refusal(shared: &Shared, reason: &str) {
+    if let Some(suppressed) = shared.connection_warnings.admit("", reason) {
         tracing::warn!(
             reason,
             suppressed,
@@ -227,54 +235,76 @@ fn warn_of_refusal(server: &Server, reason: &str) {
     }
 }
 
-/// A port's open spare connections, oldest first. Dropping a sender closes its connection.
-#[derive(Default)]
-struct SpareConnections(VecDeque<oneshot::Sender<()>>);
+/// A port's connections that are only for probes.
+pub(super) struct SpareConnections {
+    routes: Routes,
+    /// The open ones, oldest first. Dropping a sender closes its connection.
+    open: VecDeque<oneshot::Sender<()>>,
+}
 
 impl SpareConnections {
-    /// Evicts the oldest connection if necessary, because a probe needs only a moment. The returned channel closes when the new
-    /// one is evicted in turn.
-    fn admit(&mut self) -> oneshot::Receiver<()> {
-        self.0.retain(|connection| !connection.is_closed());
-        if self.0.len() >= SPARE_CONNECTIONS {
-            self.0.pop_front();
+    pub(super) fn new(endpoint: &Endpoint, routes: Router) -> Self {
+        let plain = endpoint.plain.map(|_| routes.clone());
+        let encrypted = endpoint.encrypted.as_ref().map(|(_, tls)| (routes, tls.clone()));
+        Self { routes: (plain, encrypted), open: VecDeque::new() }
+    }
+
+    /// Returns the task for a new connection. This evicts the oldest one if necessary, because a probe needs only a moment.
+    pub(super) fn serve(
+        &mut self,
+        shared: &Arc<Shared>,
+        socket: Box<dyn Connection>,
+        client: Option<SocketAddr>,
+    ) -> BoxFuture<'static, ()> {
+        self.open.retain(|connection| !connection.is_closed());
+        if self.open.len() >= SPARE_CONNECTIONS {
+            self.open.pop_front();
         }
         let (keeps_open, evicted) = oneshot::channel();
-        self.0.push_back(keeps_open);
-        evicted
+        self.open.push_back(keeps_open);
+
+        let serving = serve_connection(shared.clone(), socket, client, self.routes.clone(), Place::Spare);
+        let env = shared.env.clone();
+        let task = async move {
+            tokio::select! {
+                biased;
+                _ = evicted => {}
+                _ = env.timeout(SPARE_FOR, serving) => {}
+            }
+        };
+        adopt(task.boxed())
     }
 }
 
 /// Which of a port's connections a client has got.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
-    Regular,
+    Regular(Server),
     /// One of the [`SPARE_CONNECTIONS`].
     Spare,
 }
 
 async fn serve_connection(
-    server: Server,
+    shared: Arc<Shared>,
     socket: Box<dyn Connection>,
     client: Option<SocketAddr>,
     routes: Routes,
     place: Place,
 ) {
-    let env = &server.shared.env;
+    let env = &shared.env;
     // The buffer only serves to peek at the first byte. Longer reads bypass it.
     let mut socket = BufReader::with_capacity(1, socket);
     let Ok(Ok(&[first])) = env.timeout(SILENT_FOR, socket.fill_buf()).await else { return };
     let (routes, tls) = match routes {
         (Some(routes), encrypted) if encrypted.is_none() || first != HANDSHAKE => {
-            return serve_http(&server, Box::new(socket), None, routes, place).await;
+            return serve_http(&shared, Box::new(socket), None, routes, place).await;
         }
         (_, Some(encrypted)) => encrypted,
         (_, None) => return,
     };
     match env.timeout(SILENT_FOR, tls.accept(Box::new(socket))).await {
-        Ok(Ok((stream, common_name))) => serve_http(&server, stream, common_name, routes, place).await,
+        Ok(Ok((stream, common_name))) => serve_http(&shared, stream, common_name, routes, place).await,
         Ok(Err(Some(reason))) => {
-            if let Some(suppressed) = server.shared.connection_warnings.admit(&host_of(client), &reason) {
+            if let Some(suppressed) = shared.connection_warnings.admit(&host_of(client), &reason) {
                 tracing::warn!(?client, reason, suppressed, "TLS handshake with a client failed");
             }
         }
@@ -296,19 +326,19 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 /// Keeps a gRPC client waiting while this member cannot serve it, so that it uses its other endpoints. Returns `false` if the
 /// connection must close.
 async fn hold_back_grpc(
-    server: &Server,
+    shared: &Shared,
     connection: &mut RewritingStream<Box<dyn Connection>>,
-    place: Place,
+    place: &Place,
 ) -> bool {
-    if place == Place::Spare {
-        let requested = server.shared.env.timeout(PROBE_SENT_WITHIN, connection.until_first_request()).await;
+    let Place::Regular(server) = place else {
+        let requested = shared.env.timeout(PROBE_SENT_WITHIN, connection.until_first_request()).await;
         return matches!(requested, Ok(Ok(())));
-    }
+    };
     tokio::select! {
         biased;
         () = until_clients_are_taken(server) => true,
         requested = connection.until_first_request() => requested.is_ok(),
-        () = server.shared.closed() => false,
+        () = shared.closed() => false,
     }
 }
 
@@ -326,14 +356,14 @@ async fn until_clients_are_taken(server: &Server) {
 }
 
 async fn serve_http(
-    server: &Server,
+    shared: &Shared,
     connection: Box<dyn Connection>,
     common_name: Option<Arc<str>>,
     routes: Router,
     place: Place,
 ) {
     let mut connection = RewritingStream::new(connection, HTTP2_LIMITS);
-    if !hold_back_grpc(server, &mut connection, place).await {
+    if !hold_back_grpc(shared, &mut connection, &place).await {
         return;
     }
     let mut answers = JoinedAnswers::new(MergingStream::new(connection));
@@ -347,7 +377,10 @@ async fn serve_http(
         requests.count(request.version(), routes.clone().call(request))
     });
     let mut http = Builder::new(TokioExecutor::new());
-    http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_FOR).keep_alive(place == Place::Regular);
+    http.http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_FOR)
+        .keep_alive(matches!(place, Place::Regular(_)));
     http.http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(PINGED_AFTER)
@@ -363,7 +396,7 @@ async fn serve_http(
     let ended = tokio::select! {
         biased;
         ended = answers.drive(connection.as_mut()) => ended,
-        () = server.shared.closed() => {
+        () = shared.closed() => {
             connection.as_mut().graceful_shutdown();
             answers.drive(connection).await
         }

@@ -12,7 +12,7 @@ use openraft_node::{Consistency, PROMETHEUS};
 use serde_json::json;
 use tonic::Code;
 
-use super::{METHODS, Server};
+use super::{METHODS, Server, Shared};
 use crate::api::{AlarmType, Empty, Error, HealthCheckRequest, HealthCheckResponse, ServingStatus};
 
 const JSON: &str = "application/json";
@@ -30,6 +30,26 @@ pub(super) fn routes() -> Router<Server> {
         .route("/readyz", get(readiness))
         .route("/readyz/{check}", get(readiness))
         .route("/metrics", get(metrics))
+}
+
+/// The probes of a member that has no data to serve yet, for this `reason`. Those that installers use for liveness succeed.
+pub(super) fn routes_before_serving(reason: &'static str) -> Router {
+    let health = async move |uri: Uri| {
+        health_response(if is_serializable(&uri) { Ok(()) } else { Err(reason.to_owned()) })
+    };
+    let readiness = async move |uri: Uri| report(&uri, vec![(CHECKS[2], Err(reason.to_owned()))]);
+    Router::new()
+        .route("/health", get(health))
+        .route("/livez", get(liveness))
+        .route("/livez/serializable_read", get(liveness))
+        .route("/readyz", get(readiness))
+}
+
+impl Shared {
+    /// Makes `/health` fail with this reason, or with `None` ends that.
+    pub(crate) fn report_second_cluster(&self, reason: Option<String>) {
+        self.state().second_cluster = reason;
+    }
 }
 
 async fn version(State(server): State<Server>) -> impl IntoResponse {
@@ -152,10 +172,22 @@ fn excluded(uri: &Uri) -> Vec<&str> {
     options(uri).filter_map(|option| option.strip_prefix("exclude=")).collect()
 }
 
+fn is_serializable(uri: &Uri) -> bool {
+    options(uri).any(|option| option == "serializable=true")
+}
+
 async fn health(State(server): State<Server>, uri: Uri) -> Response {
-    let is_local = options(&uri).any(|option| option == "serializable=true");
-    let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
-    let checked = server.check_health(consistency, &excluded(&uri)).await;
+    // Installers' probes pass this option. They would restart the member, which does not end a split brain.
+    let is_probe = options(&uri).any(|option| option.starts_with("serializable="));
+    let second_cluster = server.shared.state().second_cluster.clone();
+    if !is_probe && let Some(reason) = second_cluster {
+        return health_response(Err(reason));
+    }
+    let consistency = if is_serializable(&uri) { Consistency::Stale } else { Consistency::Linearizable };
+    health_response(server.check_health(consistency, &excluded(&uri)).await)
+}
+
+fn health_response(checked: Result<(), String>) -> Response {
     let status = if checked.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = json!({"health": checked.is_ok().to_string(), "reason": checked.err().unwrap_or_default()});
     (status, [(CONTENT_TYPE, JSON)], body.to_string()).into_response()

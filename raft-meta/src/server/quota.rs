@@ -3,16 +3,30 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-use openraft_node::Consistency;
+use openraft_node::engine::Timestamp;
+use openraft_node::{Consistency, Severity};
 
 use super::Server;
+use super::upkeep::{QUOTA_ADVICE, QUOTA_USED_UP};
 use crate::api::{Error, StatusResponse};
 use crate::store::{Command, Head};
 
 /// Puts are refused, and `NOSPACE` is raised, once less than this is left, or less than a sixteenth of a tiny
 /// quota.
 const SMALL_PUT_BYTES: u64 = 4 << 10;
+
+/// For how long the health status shows a refused write, unless it would fit by then.
+const REFUSAL_SHOWN_FOR: Duration = Duration::from_mins(1);
+const HEALTH_CHECK: &str = "quota";
+
+/// A write that would have crossed the quota.
+#[derive(Clone, Copy)]
+pub(super) struct Refusal {
+    refused_at: Timestamp,
+    bytes: u64,
+}
 
 /// The part of the quota that a write holds until this member has applied it.
 pub(super) struct Claim<'a>(&'a AtomicU64, u64);
@@ -90,7 +104,34 @@ impl Server {
         if let Some(claim) = self.try_claim(bytes, quota) {
             return Ok(Some(claim));
         }
+        self.shared.state().quota_refusal = Some(Refusal { refused_at: self.shared.env.now(), bytes });
+        self.report_quota();
         let reason = format!("a write of {bytes} bytes would exceed the --quota-backend-bytes of {quota}");
         Err(Error::NO_SPACE.because(reason))
+    }
+
+    /// Brings the cluster's health status up to date. A large write can be refused long before the alarm is raised.
+    pub(super) fn report_quota(&self) {
+        match self.quota_problem() {
+            Some(message) => self.node.raft_node().report_problem(HEALTH_CHECK, Severity::Fault, message),
+            None => self.node.raft_node().withdraw_problem(HEALTH_CHECK),
+        }
+    }
+
+    fn quota_problem(&self) -> Option<String> {
+        let quota = self.quota()?;
+        let used_bytes = self.shared.state().head.used_bytes;
+        if !fits(0, used_bytes, quota) {
+            return Some(format!("{QUOTA_USED_UP}. {QUOTA_ADVICE}"));
+        }
+        let Refusal { refused_at, bytes } = self.shared.state().quota_refusal?;
+        if self.shared.env.now().since(refused_at) >= REFUSAL_SHOWN_FOR || fits(bytes, used_bytes, quota) {
+            return None;
+        }
+        Some(format!(
+            "the quota has refused a write of {bytes} bytes in the last minute, because only {} of {quota} bytes are \
+             left. {QUOTA_ADVICE}",
+            quota - used_bytes
+        ))
     }
 }

@@ -23,13 +23,14 @@ use super::hub::Hub;
 use super::leases::Renewals;
 use super::memory::{Memory, WRITING_BYTES_MAX};
 use super::permits::ReadPermits;
+use super::quota::Refusal;
 use super::ranges::response_budget_bytes;
 use super::retention::Revisions;
 use super::sessions::Sessions;
-use super::tokens::Uses;
+use super::tokens::{TokenClock, Uses};
 use super::{EtcdVersion, Settings, jobs};
 use crate::api::{Error, Member, RequestOp};
-use crate::store::{Bump, Caller, Changes, Command, Head, Lease, Observer, Outcome, Store};
+use crate::store::{Bump, Caller, Changes, ClientActivity, Command, Head, Lease, Observer, Outcome, Store};
 
 /// The writes of seven members together stay below this, and the rest is for renewals.
 const UNCOMMITTED_BYTES: u64 = 120 << 20;
@@ -73,6 +74,7 @@ pub struct Shared {
     pub(super) bundles: Bundles,
     pub(super) sessions: Sessions,
     pub(super) token_uses: Mutex<Uses>,
+    pub(super) token_clock: TokenClock,
     pub(super) bcrypt_permits: Arc<Semaphore>,
     pub(super) waiting_permits: Semaphore,
     pub(super) writing_permits: Semaphore,
@@ -88,6 +90,8 @@ pub struct Shared {
     pub(crate) names: watch::Sender<BTreeMap<u64, String>>,
     pub(super) cluster_id: OnceLock<u64>,
     pub(super) is_bootstrapping: AtomicBool,
+    /// See [`hold_writes`](Self::hold_writes).
+    pub(super) holds_writes: AtomicBool,
     closing: CancellationToken,
 }
 
@@ -96,6 +100,18 @@ pub(super) struct State {
     pub(super) deadlines: Deadlines,
     /// Whether this process has applied everything that was committed before it started.
     pub(super) has_caught_up: bool,
+    /// See [`Shared::hold_clients`].
+    pub(super) admits_clients: bool,
+    /// Whether the node has opened a state in this process.
+    has_state: bool,
+    /// Whether a client has written or wants to, or a snapshot has brought writes that may be a client's.
+    pub(super) has_first_write: bool,
+    /// Whether a client's write or renewal has been applied since the server began to run.
+    pub(super) has_active_client: bool,
+    /// The last write that the quota has refused here.
+    pub(super) quota_refusal: Option<Refusal>,
+    /// See [`Shared::report_second_cluster`].
+    pub(super) second_cluster: Option<String>,
     /// How often it has learned of a leader.
     pub(super) leaders: u64,
     /// How many events this process has applied.
@@ -108,6 +124,14 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Returns whether that is news.
+    fn record_activity(&mut self, activity: ClientActivity) -> bool {
+        let before = (self.has_active_client, self.has_first_write);
+        self.has_active_client |= activity != ClientActivity::None;
+        self.has_first_write |= activity == ClientActivity::Wrote;
+        before != (self.has_active_client, self.has_first_write)
+    }
+
     pub(super) fn cannot_renew(&self) -> bool {
         self.is_stuck && self.relay_failed_at.is_some()
     }
@@ -202,6 +226,12 @@ impl Shared {
                 head: Head::first(),
                 deadlines: Deadlines::new(env.now()),
                 has_caught_up: false,
+                admits_clients: true,
+                has_state: false,
+                has_first_write: false,
+                has_active_client: false,
+                quota_refusal: None,
+                second_cluster: None,
                 leaders: 0,
                 written: 0,
                 is_stuck: false,
@@ -214,11 +244,13 @@ impl Shared {
             bundles: Bundles::default(),
             sessions: Sessions::default(),
             token_uses: Mutex::default(),
+            token_clock: TokenClock::start(&env),
             bcrypt_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)),
             waiting_permits: Semaphore::new(memory.waiting_bytes),
             writing_permits: Semaphore::new(memory.writing_bytes),
             cluster_id: OnceLock::new(),
             is_bootstrapping: AtomicBool::new(false),
+            holds_writes: AtomicBool::new(false),
             closing: CancellationToken::new(),
             settings,
             env,
@@ -365,6 +397,10 @@ impl Observer for Shared {
         self.hub.lock().skip_to(&head);
         self.change(|state| {
             state.deadlines.replace(leases, self.env.now());
+            let is_newer =
+                (head.revision, head.auth_revision) != (state.head.revision, state.head.auth_revision);
+            state.has_first_write |= state.has_state && is_newer;
+            state.has_state = true;
             state.head = head;
         });
     }
@@ -380,6 +416,9 @@ impl Observer for Shared {
             state.deadlines.set(id, lease, now);
         }
         state.written += changes.written;
+        if state.record_activity(changes.client_activity) {
+            self.changed.notify_waiters();
+        }
         let before = std::mem::replace(&mut state.head, head);
         if before.compacted != state.head.compacted || !before.is_swept_to(before.compacted) {
             self.changed.notify_waiters();

@@ -2,13 +2,18 @@
 //! a restart.
 //!
 //! A token is its claim and the claim's HMAC-SHA-256, both in base64 and with a dot between them.
+//!
+//! A member measures how long a token has gone unused on its monotonic clock. But if it has not seen the token lately, it must
+//! compare the time of issue with its own wall clock. So the members' clocks must agree to well within the tokens' lifetime.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use openraft_node::Env;
 use openraft_node::adapters::system::unix_micros;
+use openraft_node::engine::Timestamp;
 use prost::Message;
 use ring::hmac;
 
@@ -17,6 +22,31 @@ use super::Shared;
 /// In seconds since 1970.
 pub(super) fn now() -> u64 {
     unix_micros() / 1_000_000
+}
+
+/// The wall clock as it would be if nobody had set it since the process started.
+pub(super) struct TokenClock {
+    started: Timestamp,
+    started_unix_micros: u64,
+}
+
+/// One instant on both clocks, in seconds since 1970.
+#[derive(Clone, Copy)]
+struct Moment {
+    wall: u64,
+    /// On the [`TokenClock`].
+    steady: u64,
+}
+
+impl TokenClock {
+    pub(super) fn start(env: &Env) -> Self {
+        Self { started: env.now(), started_unix_micros: unix_micros() }
+    }
+
+    fn now(&self, env: &Env) -> Moment {
+        let steady = Duration::from_micros(self.started_unix_micros) + env.now().since(self.started);
+        Moment { wall: now(), steady: steady.as_secs() }
+    }
 }
 
 /// The signed content of a token.
@@ -77,7 +107,7 @@ impl Token {
     }
 }
 
-/// When this member last saw each token. As in etcd, a token stays valid as long as it is used.
+/// When this member last saw each token, on its [`TokenClock`]. As in etcd, a token stays valid as long as it is used.
 #[derive(Default)]
 pub(super) struct Uses {
     last: BTreeMap<TokenName, u64>,
@@ -90,29 +120,35 @@ fn is_fresh(then: u64, now: u64, ttl: u64) -> bool {
 
 impl Uses {
     /// Returns whether a correctly signed token was issued or used within `ttl`, and if so records this use.
-    /// Times are in seconds.
-    fn admit(&mut self, token: TokenName, now: u64, ttl: u64) -> bool {
-        if !is_fresh(self.pruned, now, ttl) {
-            self.last.retain(|_, then| is_fresh(*then, now, ttl));
-            self.pruned = now;
+    /// `ttl` is in seconds.
+    fn admit(&mut self, token: TokenName, now: Moment, ttl: u64) -> bool {
+        if !is_fresh(self.pruned, now.steady, ttl) {
+            self.last.retain(|_, then| is_fresh(*then, now.steady, ttl));
+            self.pruned = now.steady;
         }
-        let admits = is_fresh(token.issued, now, ttl)
-            || self.last.get(&token).is_some_and(|then| is_fresh(*then, now, ttl));
+        let admits = match self.last.get(&token) {
+            Some(used) => is_fresh(*used, now.steady, ttl),
+            None => is_fresh(token.issued, now.wall, ttl),
+        };
         if admits {
-            self.last.insert(token, now);
+            self.last.insert(token, now.steady);
         }
         admits
     }
 
-    /// Encodes the tokens that were last used at least `after` seconds after they were issued. Each takes 32
-    /// bytes: its name and the time of its last use.
-    fn encode(&self, after: u64) -> Vec<u8> {
-        let lasting = self.last.iter().filter(|(token, used)| used.saturating_sub(token.issued) >= after);
-        lasting
-            .flat_map(|(token, used)| {
-                [&token.issued.to_le_bytes()[..], &token.signature, &used.to_le_bytes()].concat()
-            })
-            .collect()
+    /// Encodes the tokens that were last used at least `after` seconds from when they were issued. Each takes 32
+    /// bytes: its name and the time of its last use, on the wall clock.
+    fn encode(&self, now: Moment, after: u64) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for (token, steady) in &self.last {
+            let used = (steady + now.wall).saturating_sub(now.steady);
+            if used.abs_diff(token.issued) >= after {
+                bytes.extend(token.issued.to_le_bytes());
+                bytes.extend(token.signature);
+                bytes.extend(used.to_le_bytes());
+            }
+        }
+        bytes
     }
 
     fn decode(bytes: &[u8]) -> Self {
@@ -131,7 +167,16 @@ impl Uses {
 
 impl Shared {
     pub(super) fn admit(&self, token: TokenName) -> bool {
-        self.token_uses.lock().admit(token, now(), self.settings.token_ttl.as_secs())
+        self.token_uses.lock().admit(
+            token,
+            self.token_clock.now(&self.env),
+            self.settings.token_ttl.as_secs(),
+        )
+    }
+
+    /// The lifetime of tokens, if authentication is enabled.
+    pub(crate) fn token_ttl(&self) -> Option<Duration> {
+        self.state().head.auth_enabled_at.map(|_| self.settings.token_ttl)
     }
 
     /// A crash shortens the life of a token by at most this.
@@ -142,7 +187,9 @@ impl Shared {
     /// The token uses to save for the next start. Most tokens need no entry, because they are only used shortly
     /// after the issue time that they carry.
     pub(crate) fn lasting_token_uses(&self) -> Vec<u8> {
-        self.token_uses.lock().encode(self.token_uses_saved_every().as_secs())
+        self.token_uses
+            .lock()
+            .encode(self.token_clock.now(&self.env), self.token_uses_saved_every().as_secs())
     }
 
     pub(crate) fn restore_token_uses(&self, saved: &[u8]) {
@@ -172,21 +219,38 @@ mod tests {
         }
     }
 
+    fn at(seconds: u64) -> Moment {
+        Moment { wall: seconds, steady: seconds }
+    }
+
     #[test]
     fn a_token_lasts_while_it_is_used() {
         let mut uses = Uses::default();
-        let admitted = [1_300, 1_600, 1_900, 2_201, 2_202].map(|now| uses.admit(token().name(), now, 300));
+        let admitted =
+            [1_300, 1_600, 1_900, 2_201, 2_202].map(|now| uses.admit(token().name(), at(now), 300));
         assert_eq!(admitted, [true, true, true, false, false]);
-        assert!(!Uses::default().admit(token().name(), 1_301, 300));
+        assert!(!Uses::default().admit(token().name(), at(1_301), 300));
     }
 
     #[test]
     fn a_token_in_use_survives_a_restart_and_an_expired_one_does_not() {
         let (mut uses, token) = (Uses::default(), token().name());
-        assert!(uses.admit(token, 1_010, 300) && uses.encode(37).is_empty());
-        assert!(uses.admit(token, 1_300, 300));
-        let saved = uses.encode(37);
-        assert_eq!([1_600, 1_601].map(|now| Uses::decode(&saved).admit(token, now, 300)), [true, false]);
-        assert!((0..saved.len()).all(|length| !Uses::decode(&saved[..length]).admit(token, 1_600, 300)));
+        assert!(uses.admit(token, at(1_010), 300) && uses.encode(at(1_010), 37).is_empty());
+        assert!(uses.admit(token, at(1_300), 300));
+        let saved = uses.encode(at(1_300), 37);
+        assert_eq!([1_600, 1_601].map(|now| Uses::decode(&saved).admit(token, at(now), 300)), [true, false]);
+        assert!((0..saved.len()).all(|length| !Uses::decode(&saved[..length]).admit(token, at(1_600), 300)));
+    }
+
+    #[test]
+    fn a_token_in_use_survives_a_step_of_the_wall_clock_and_a_restart_after_it() {
+        let token = token().name();
+        for wall in [100, 5_000] {
+            let mut uses = Uses::default();
+            assert!(uses.admit(token, at(1_010), 300));
+            let stepped = Moment { wall, steady: 1_020 };
+            assert!(uses.admit(token, stepped, 300));
+            assert!(Uses::decode(&uses.encode(stepped, 37)).admit(token, at(wall + 10), 300));
+        }
     }
 }

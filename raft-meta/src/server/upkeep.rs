@@ -12,9 +12,8 @@ use super::{Retention, Server};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const QUOTA_LOGGED_EVERY: Duration = Duration::from_secs(60);
-pub(super) const QUOTA_ADVICE: &str = "the quota is used up, so puts and lease grants are refused. Run \
-    `etcdctl compact REVISION`, deleting keys first if necessary, or raise --quota-backend-bytes on all \
-    members";
+pub(super) const QUOTA_USED_UP: &str = "the quota is used up, so puts and lease grants are refused";
+pub(super) const QUOTA_ADVICE: &str = "Run `etcdctl compact REVISION`, deleting keys first if necessary, or raise --quota-backend-bytes on all members";
 
 impl Server {
     pub(super) async fn run_upkeep(&self) {
@@ -41,6 +40,7 @@ impl Server {
             self.check_if_stuck(&mut standstill);
             self.forget_old_relay_failure();
             self.log_quota(&mut quota_logged);
+            self.report_quota();
         }
     }
 
@@ -81,7 +81,7 @@ impl Server {
                     used_bytes,
                     quota_bytes,
                     revision = head.revision,
-                    "alarm NOSPACE: {QUOTA_ADVICE}"
+                    "alarm NOSPACE: {QUOTA_USED_UP}. {QUOTA_ADVICE}"
                 );
                 *logged = Some(now);
             }

@@ -1,9 +1,15 @@
 //! The release of etcd that a member reports, and the fields that 3.6 has added to its answers.
 
-use super::{Answer, Server};
+use futures::{StreamExt, TryStreamExt};
+
+use super::{Answer, Answers, Server};
 use crate::api::{
-    DowngradeInfo, ETCD_VERSION, Empty, Error, HashKvAdditions, HashKvRequest, StatusAdditions,
+    DowngradeInfo, ETCD_VERSION, Empty, Error, HashKvAdditions, HashKvRequest, SnapshotAdditions,
+    StatusAdditions,
 };
+
+/// The first release of etcd with the schema that 3.6 reports.
+const STORAGE_VERSION: &str = "3.6.0";
 
 /// The release of etcd that a member reports to its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,12 +74,18 @@ impl Server {
     pub(super) async fn whole_status(&self, request: Empty) -> Result<Box<dyn Answer>, Error> {
         let status = self.status(request).await?;
         let additions = StatusAdditions {
-            storage_version: "3.6.0".to_owned(),
+            storage_version: STORAGE_VERSION.to_owned(),
             db_size_quota: self.size_limit(&status).unwrap_or(0).try_into().unwrap_or(i64::MAX),
             // etcd always sends it.
             downgrade_info: Some(DowngradeInfo::default()),
         };
         Ok(self.extended(status, additions))
+    }
+
+    pub(super) async fn whole_snapshot(self, request: Empty) -> Result<Answers, Error> {
+        let pieces = self.clone().snapshot(request).await?;
+        let additions = SnapshotAdditions { version: STORAGE_VERSION.to_owned() };
+        Ok(pieces.map_ok(move |piece| self.extended(piece, additions.clone())).boxed())
     }
 
     pub(super) async fn whole_hash_kv(&self, request: HashKvRequest) -> Result<Box<dyn Answer>, Error> {

@@ -16,7 +16,7 @@ use crate::api::{
 };
 
 /// The role that has every permission, and the user that must hold it.
-pub(super) const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 
 /// A user. The first four fields are those of etcd's files.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -118,6 +118,9 @@ impl Writer<'_> {
                 refuse_if(!root.has_role(ROOT), Error::NO_ROOT_ROLE)?;
                 self.head.auth_enabled_at = Some(next_revision);
                 self.head.token_key = key.to_vec().into();
+                if self.follows_etcd_3_6() {
+                    self.head.auth_revision_offset += 1;
+                }
             }
             AccountChange::Disable(_) if !is_enabled => return Ok(()),
             AccountChange::Disable(_) => {

@@ -96,6 +96,34 @@ pub struct Expiry {
     pub leases: Vec<super::Lease>,
 }
 
+/// What clients have done to the data, in increasing order. Managing the members and alarms does not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ClientActivity {
+    #[default]
+    None,
+    Renewed,
+    Wrote,
+}
+
+impl Action {
+    /// What this action counts as, if a client has asked for it.
+    pub(crate) fn client_activity(&self) -> ClientActivity {
+        match self {
+            Self::Keys(_) | Self::Compact(_) | Self::Grant(_) | Self::Revoke(_) | Self::Accounts(_) => {
+                ClientActivity::Wrote
+            }
+            Self::Renew(_) => ClientActivity::Renewed,
+            Self::Sweep(_)
+            | Self::Expire(_)
+            | Self::Announce(_)
+            | Self::Alarm(_)
+            | Self::Expect(_)
+            | Self::Forget(_)
+            | Self::Defragment(_) => ClientActivity::None,
+        }
+    }
+}
+
 impl Command {
     /// The application version that introduced bundles. Older members would mistake one for a transaction.
     pub(crate) const BUNDLES: u16 = 2;

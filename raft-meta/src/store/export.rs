@@ -116,7 +116,7 @@ impl Export {
             }
             "auth" => vec![
                 ("authEnabled", vec![u8::from(head.auth_enabled_at.is_some())]),
-                ("authRevision", big_endian(head.auth_revision.max(1))),
+                ("authRevision", big_endian(head.auth_revision_of_etcd())),
             ],
             "meta" => {
                 // etcd 3.6.0 to 3.6.4 detect the schema by this key. A restore takes the voters from its flags.

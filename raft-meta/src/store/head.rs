@@ -47,6 +47,9 @@ pub struct Head {
     /// Signs tokens.
     #[prost(bytes = "bytes", tag = "11")]
     pub token_key: Bytes,
+    /// By how much [`auth_revision_of_etcd`](Self::auth_revision_of_etcd) is behind its usual value.
+    #[prost(uint64, tag = "12")]
+    pub(super) auth_revision_offset: u64,
 }
 
 impl Head {
@@ -66,6 +69,11 @@ impl Head {
                 "this state was written by a later release of raft-meta, in format {format}"
             ))),
         }
+    }
+
+    /// The auth revision that clients and snapshots get. etcd counts from 1, and does not count enabling authentication.
+    pub(crate) fn auth_revision_of_etcd(&self) -> u64 {
+        (self.auth_revision + 1).saturating_sub(self.auth_revision_offset).max(1)
     }
 
     /// Adds a new row to the hash. Members of all releases compare hashes, so `key` must keep the form that

@@ -16,6 +16,7 @@ use std::io::{Read, Seek, Write};
 use bytes::Bytes;
 use openraft_node::{BackupOrigin, StateError};
 use prost::Message;
+use sha2::{Digest, Sha256};
 
 use super::bolt::{Bolt, is_bolt};
 use super::export::{MEMBERS, ORIGIN, OWN_BUCKET};
@@ -84,6 +85,13 @@ impl Import<std::fs::File> {
     pub fn recognizes(first: &[u8]) -> bool {
         is_bolt(first)
     }
+}
+
+/// Whether the first `bytes` of `file` are a database to which etcd has never applied an entry.
+pub(crate) fn is_blank_database(file: impl Read + Seek, bytes: u64) -> Result<bool, StateError> {
+    let mut import = Import { bolt: Bolt::open(file, bytes)? };
+    let has_keys = import.bolt.bucket("key")?.is_some_and(|mut keys| keys.next().is_some());
+    Ok(!has_keys && import.applied_index()? == 0)
 }
 
 impl<R: Read + Seek> Import<R> {
@@ -155,6 +163,32 @@ impl<R: Read + Seek> Import<R> {
         self.value(OWN_BUCKET, ORIGIN)?.map(|text| String::from_utf8_lossy(&text).parse()).transpose()
     }
 
+    /// Whether etcd had raised the `CORRUPT` alarm.
+    pub(crate) fn is_marked_corrupt(&mut self) -> Result<bool, StateError> {
+        let mut alarms =
+            self.all("alarm")?.into_iter().filter_map(|(alarm, _)| AlarmMember::decode(alarm).ok());
+        Ok(alarms.any(|alarm| alarm.alarm() == AlarmType::Corrupt))
+    }
+
+    /// A hash that is the same for all restores of one snapshot, whatever their members and their `--bump-revision`.
+    pub(crate) fn fingerprint(&mut self) -> Result<[u8; 32], StateError> {
+        let mut hash = Sha256::new();
+        for bucket in ["key", "lease", "authUsers", "authRoles", OWN_BUCKET] {
+            hash.update(bucket);
+            for element in self.bolt.bucket(bucket)?.into_iter().flatten() {
+                let (name, value) = element?;
+                if bucket == "key" && bumped_revision(&name, &value).is_some() {
+                    continue;
+                }
+                for part in [name, value] {
+                    hash.update((part.len() as u64).to_le_bytes());
+                    hash.update(part);
+                }
+            }
+        }
+        Ok(hash.finalize().into())
+    }
+
     /// Writes the snapshot. If authentication is enabled, `token_key` signs the tokens.
     ///
     /// # Errors
@@ -170,6 +204,25 @@ impl<R: Read + Seek> Import<R> {
         token_key: Bytes,
         out: &mut dyn Write,
     ) -> Result<Imported, StateError> {
+        // The file has etcd's own count. But one of raft-meta keeps its cluster version, at which a member of release 0.5.0
+        // may join, and that would drop the offset.
+        let auth_revision_offset = if self.value(OWN_BUCKET, ORIGIN)?.is_none() { 1 } else { 0 };
+        let head = Head { token_key, auth_revision_offset, ..Head::first() };
+        self.write_with(members, head, out)
+    }
+
+    /// Writes the bytes from which restored members compute their digests. These must be the same in every release.
+    pub(crate) fn write_for_digest(self, out: &mut dyn Write) -> Result<(), StateError> {
+        self.write_with(Vec::new(), Head::first(), out).map(drop)
+    }
+
+    /// `base` has the fields of the head that do not come from the file.
+    fn write_with(
+        mut self,
+        members: Vec<Member>,
+        base: Head,
+        out: &mut dyn Write,
+    ) -> Result<Imported, StateError> {
         // The sweep completes a compaction that etcd did not finish.
         let compacted =
             self.number("meta", "scheduledCompactRev")?.max(self.number("meta", "finishedCompactRev")?);
@@ -183,7 +236,6 @@ impl<R: Read + Seek> Import<R> {
         // The third field is the remaining time at some earlier moment. Each lease gets its full time to
         // live, as after a restart.
         let leases = self.messages::<Lease>("lease")?.into_iter().map(|lease| Lease { renewed: 0, ..lease });
-        let alarms = self.all("alarm")?.into_iter().filter_map(|(alarm, _)| AlarmMember::decode(alarm).ok());
         let mut found = Imported {
             revision: compacted.unwrap_or(1).max(1),
             compacted: compacted.unwrap_or(-1),
@@ -192,7 +244,7 @@ impl<R: Read + Seek> Import<R> {
             users: users.len(),
             roles: roles.len(),
             has_authentication,
-            is_marked_corrupt: alarms.into_iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt),
+            is_marked_corrupt: self.is_marked_corrupt()?,
         };
         let mut key_rows = self.bolt.bucket("key")?.into_iter().flatten();
         let mut other_rows = leases
@@ -207,8 +259,8 @@ impl<R: Read + Seek> Import<R> {
             compacted: found.compacted,
             auth_revision,
             auth_enabled_at: has_authentication.then_some(auth_revision),
-            token_key: if has_authentication { token_key } else { Bytes::new() },
-            ..Head::first()
+            token_key: if has_authentication { base.token_key } else { Bytes::new() },
+            ..base
         });
         let mut rows = std::iter::from_fn(|| {
             for element in key_rows.by_ref() {

@@ -48,16 +48,19 @@ mod writer;
 
 use openraft_node::StateError;
 
+pub(crate) use self::accounts::ROOT;
 pub use self::accounts::{AccountChange, AccountCommand, Role, User};
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::bolt::fnv;
 pub(crate) use self::budget::AnswerBudget;
 pub use self::bump::Bump;
+pub(crate) use self::command::ClientActivity;
 pub use self::command::{Action, Command, Expiry, Renewal};
 pub(crate) use self::export::Export;
 pub use self::head::Head;
 pub(crate) use self::history::{ChangedKeys, Gap, Run};
 pub use self::history::{Page, Selection};
+pub(crate) use self::import::is_blank_database;
 pub use self::import::{Import, Imported};
 pub use self::list::Rest;
 pub use self::replica::Store;
@@ -115,6 +118,8 @@ pub struct Changes {
     pub answers: Vec<(u64, Result<Outcome, Error>)>,
     /// How many events the batch wrote.
     pub(crate) written: u64,
+    /// The most that a client has done in the batch.
+    pub(crate) client_activity: ClientActivity,
     wants_defragmentation: bool,
     has_members: bool,
     /// This and the two limits come from the observer, if any, when the batch starts. Each event reduces

@@ -33,19 +33,25 @@ impl<'a> Step<'a> {
     /// Every replica must check the reads, even if it builds no answer, because an invalid read cancels the
     /// writes.
     pub(super) fn check_reads(&self, head: &Head) -> Result<(), Error> {
+        for single in self.singles() {
+            if let Single::Range(range) = single {
+                self.check_read(range, head)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks one of its reads.
+    pub(super) fn check_read(&self, range: &RangeRequest, head: &Head) -> Result<(), Error> {
         // A negative revision means the current one, except in a transaction.
         let min_revision = if matches!(self, Self::Txn { .. }) { i64::MIN } else { 1 };
-        self.singles().into_iter().try_for_each(|single| match single {
-            Single::Range(&RangeRequest { revision, .. }) if revision > head.revision => {
-                Err(Error::FUTURE_REVISION)
-            }
-            Single::Range(&RangeRequest { revision, .. })
-                if revision != 0 && (min_revision..head.compacted).contains(&revision) =>
-            {
-                Err(Error::COMPACTED)
-            }
-            _ => Ok(()),
-        })
+        if range.revision > head.revision {
+            return Err(Error::FUTURE_REVISION);
+        }
+        if range.revision != 0 && (min_revision..head.compacted).contains(&range.revision) {
+            return Err(Error::COMPACTED);
+        }
+        Ok(())
     }
 
     /// Calls `perform` for each read, put and deletion, and assembles their answers. The header of a transaction

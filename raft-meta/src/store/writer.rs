@@ -59,6 +59,12 @@ impl<'a> Writer<'a> {
         Keyspace(self.tables)
     }
 
+    /// Whether commands follow etcd 3.6 where release 0.5.0 did not. They see an application version only from cluster
+    /// version 13 on, which no cluster with a member of that release reaches.
+    pub(super) fn follows_etcd_3_6(&self) -> bool {
+        self.tables.app_version() > 0
+    }
+
     /// See [`Head::raise_revision`].
     pub(super) fn raise_revision(&mut self, by: i64) -> Result<(), StateError> {
         // The observer must skip the revisions in between.
@@ -71,6 +77,7 @@ impl<'a> Writer<'a> {
         let is_awaited = self.changes.process == Some(command.process);
         let Some(writes) = command.bundled() else {
             let outcome = self.perform(index, command, is_awaited);
+            self.record_activity(command, &outcome);
             return self.answer(is_awaited.then_some(command.request), outcome);
         };
         for (nth, write) in (0..).zip(writes) {
@@ -79,9 +86,22 @@ impl<'a> Writer<'a> {
             } else {
                 Err(Error::TIMED_OUT.because("the write has stopped the cluster, and was skipped").into())
             };
+            self.record_activity(command, &outcome);
             self.answer(is_awaited.then_some(command.request.wrapping_add(nth)), outcome)?;
         }
         Ok(())
+    }
+
+    fn record_activity(&mut self, command: &Command, outcome: &Result<Outcome, Fault>) {
+        // A write that has timed out may have taken effect.
+        let is_refused =
+            matches!(outcome, Err(Fault::Refused(error)) if error.message != Error::TIMED_OUT.message);
+        if command.process != 0
+            && !is_refused
+            && let Some(action) = &command.action
+        {
+            self.changes.client_activity = self.changes.client_activity.max(action.client_activity());
+        }
     }
 
     /// Keeps the outcome, if this process waits for `request`.
@@ -203,8 +223,7 @@ impl<'a> Writer<'a> {
 
     fn change_keys(&mut self, request: &RequestOp, is_awaited: bool) -> Result<ResponseOp, Fault> {
         let step = self.keys().plan(request, self.head.revision)?;
-        self.check_puts(&step)?;
-        step.check_reads(&self.head)?;
+        self.check_operations(&step)?;
         // Only one member builds the answer, so the budget may affect what is read, but never what is written.
         let mut budget = AnswerBudget::of(self.changes.room_for_answer);
         let response = step.run(&mut |single| {
@@ -227,7 +246,8 @@ impl<'a> Writer<'a> {
         Ok(with_revision(response, self.head.revision))
     }
 
-    fn check_puts(&self, step: &Step<'_>) -> Result<(), Fault> {
+    /// etcd 3.6 reports the first faulty operation. 3.5 reports a faulty put even if a faulty read precedes it.
+    fn check_operations(&self, step: &Step<'_>) -> Result<(), Fault> {
         // Only an open-ended deletion can precede a put of one of its keys, because `check` refuses any other.
         let mut deleted_from: Option<&Bytes> = None;
         for single in step.singles() {
@@ -249,10 +269,11 @@ impl<'a> Writer<'a> {
                         (_, true, _) => return Err(Error::LEASE_NOT_FOUND.into()),
                     }
                 }
+                Single::Range(range) if self.follows_etcd_3_6() => step.check_read(range, &self.head)?,
                 Single::Delete(_) | Single::Range(_) => {}
             }
         }
-        Ok(())
+        Ok(step.check_reads(&self.head)?)
     }
 
     fn put(

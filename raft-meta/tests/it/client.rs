@@ -71,7 +71,11 @@ impl Client {
 
     /// The user's password is its name.
     pub(crate) async fn logged_in(&self, name: &str) -> Self {
-        let answer = self.ok("auth/authenticate", json!({"name": name, "password": name})).await;
+        self.logged_in_with(name, name).await
+    }
+
+    pub(crate) async fn logged_in_with(&self, name: &str, password: &str) -> Self {
+        let answer = self.ok("auth/authenticate", json!({"name": name, "password": password})).await;
         Self { token: answer["token"].as_str().map(str::to_owned), ..self.clone() }
     }
 

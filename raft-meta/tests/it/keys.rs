@@ -309,6 +309,35 @@ async fn over_the_quota_deletions_and_renewals_pass_and_a_compaction_makes_room(
 }
 
 #[tokio::test(start_paused = true)]
+async fn health_shows_a_write_that_the_quota_has_refused_while_smaller_ones_pass() {
+    let members =
+        Members::start_with(7, Settings { quota_bytes: Some(1_000_000), ..Settings::default() }).await;
+    let client = members.client(2);
+    let faults = async || {
+        let health = async |node: openraft_node::Node<raft_meta::store::Store>| {
+            node.groups_health(Duration::from_secs(1)).await
+        };
+        members.cluster.on(1, health).await.unwrap().faults()
+    };
+    let large = json!({"key": "large", "value": "x".repeat(600_000)});
+    client.ok("kv/put", large.clone()).await;
+    assert_eq!(faults().await, Vec::<String>::new());
+    for frees_space in [false, true] {
+        assert_eq!(client.ask("kv/put", large.clone()).await, Err(Error::NO_SPACE));
+        assert!(
+            matches!(&faults().await[..], [fault] if fault.contains("the quota has refused a write of 600029 bytes"))
+        );
+        client.put("small", "passes").await;
+        if frees_space {
+            let revision = client.put("large", "").await;
+            client.ok("kv/compaction", json!({"revision": revision, "physical": true})).await;
+        }
+        tokio::time::sleep(Duration::from_secs(if frees_space { 3 } else { 63 })).await;
+        assert_eq!(faults().await, Vec::<String>::new());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn concurrent_writes_stay_within_the_leaders_quota_and_every_member_shows_its_alarm() {
     let quota_of = |id| Settings { quota_bytes: (id == 1).then_some(100_000), ..Settings::default() };
     let members = Members::start_each(31, quota_of, |_| {}, Shared::USUAL_ANSWER_BYTES).await;

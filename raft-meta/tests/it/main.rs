@@ -7,6 +7,7 @@
 //! - `certificates`: their kinds, their renewal and their end.
 //! - `differ`: the same requests to etcd and to us. `concurrent`: many clients under faults.
 //! - `failover`: a real cluster loses its leader. `restored`: it starts on what etcd's tool has restored.
+//! - `takeover`: the same on simulated machines. `etcd_marker`: etcd stays out. `newer_etcd`: 3.6 and 3.7.
 //! - `keys`, `lists`, `watches`, `leases`, `locks`, `users`, `program`, `operating`, `moving`, `stored`: what
 //!   a recording of etcd cannot show. So do `alerts`, `answers`, `grpc`, `installers`, `memory`, `sharing` and `space`.
 #![allow(clippy::disallowed_methods)]
@@ -18,6 +19,7 @@ mod certificates;
 mod client;
 mod concurrent;
 mod differ;
+mod etcd_marker;
 mod failover;
 mod grpc;
 mod installers;
@@ -29,6 +31,7 @@ mod members;
 mod memory;
 mod moving;
 mod names;
+mod newer_etcd;
 mod operating;
 mod plain;
 mod processes;
@@ -37,6 +40,7 @@ mod restored;
 mod sharing;
 mod space;
 mod stored;
+mod takeover;
 mod users;
 mod watches;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use openraft_test_support::http::request;
-use openraft_test_support::wait::eventually;
+use openraft_test_support::wait::{eventually, soon};
 use raft_meta::api::Error;
 use raft_meta::store::Import;
 use serde_json::{Value, json};
@@ -186,6 +186,22 @@ async fn a_recovery_raises_the_revision_once_if_it_is_told_to_and_warns_otherwis
     assert!(processes.ok("recover m1.etcd m2.etcd --new-cluster --combine").contains("may have gone back"));
     let restored = processes.run("restore saved --data new --id 1 --address 127.0.0.1:1 --json");
     assert!(String::from_utf8_lossy(&restored.stderr).contains("Revisions have gone back"), "{restored:?}");
+}
+
+#[tokio::test]
+async fn after_a_recovery_a_lease_waits_for_a_client_although_the_old_writes_are_replayed() {
+    let mut processes = Processes::start(RAFT_META, 2, &[]);
+    let client = processes.client(0, Form::Grpc);
+    client.ok("lease/grant", json!({"ID": 1, "TTL": 600})).await;
+    client.put("a", "old").await;
+    processes.nodes.kill(&[0, 1]);
+    processes.ok("recover m0.etcd --new-cluster");
+    processes.launch(0, &[]);
+    processes.wait_for(0);
+    let left = async || number(&client.ok("lease/timetolive", json!({"ID": 1})).await["TTL"]);
+    assert_eq!(left().await, 600);
+    client.put("a", "new").await;
+    soon(async { while left().await == 600 {} }).await;
 }
 
 /// Saves a snapshot as `file` in the members' directory, and returns whether it is a database of etcd.

@@ -62,7 +62,7 @@ fn types(path: &str) -> (Encode, Decode) {
         "maintenance/transfer-leadership" => of::<MoveLeaderRequest, Empty>(),
         "maintenance/hash" => of::<HashKvRequest, HashKvResponse>(),
         "maintenance/hashkv" => extended::<HashKvRequest, HashKvResponse, HashKvAdditions>(),
-        "maintenance/snapshot" => of::<Empty, SnapshotResponse>(),
+        "maintenance/snapshot" => extended::<Empty, SnapshotResponse, SnapshotAdditions>(),
         "maintenance/defragment" | "auth/enable" | "auth/disable" => of::<Empty, HeaderOnly>(),
         "cluster/member/add" => of::<MemberAddRequest, MemberAddResponse>(),
         "cluster/member/remove" | "cluster/member/update" | "cluster/member/promote" => {

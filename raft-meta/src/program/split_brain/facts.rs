@@ -21,6 +21,8 @@ pub(super) struct Member<'a> {
     pub(super) has_founder: bool,
     /// Whether its term came from the clock, as after an import, restore or recovery by release 0.4.0 or later.
     pub(super) has_clock_term: bool,
+    /// Whether it has served clients in this cluster. Only a member itself knows that.
+    pub(super) has_served: bool,
 }
 
 impl<'a> Member<'a> {
@@ -37,6 +39,7 @@ impl<'a> Member<'a> {
             has_assigned_id: has_own_derived_id == Some(false),
             has_founder: has_own_derived_id == Some(true) || has_derived_member_id,
             has_clock_term: status.term >= LEAST_TERM_AFTER_CUT,
+            has_served: false,
         }
     }
 
@@ -52,8 +55,7 @@ impl<'a> Member<'a> {
 
     /// Whether a restore or recovery made its cluster from that of `old`.
     fn replaces(&self, old: &Self) -> bool {
-        let replaced = self.status.details.get("replaces").and_then(Value::as_array);
-        replaced.into_iter().flatten().any(|id| id.as_str() == old.status.cluster_id.as_deref())
+        replaced_by(self.status).any(|id| Some(id) == old.status.cluster_id.as_deref())
     }
 
     /// An import has the default token unless it is given another.
@@ -75,6 +77,12 @@ fn is_derived_id(status: &NodeStatus, id: u64, name: Option<&str>) -> Option<boo
     name.map(|name| id == member_id(name, &status.cluster))
 }
 
+/// The ids of the clusters from which the one in `status` was restored or recovered.
+pub(in crate::program) fn replaced_by(status: &NodeStatus) -> impl Iterator<Item = &str> {
+    let replaced = status.details.get("replaces").and_then(Value::as_array);
+    replaced.into_iter().flatten().filter_map(Value::as_str)
+}
+
 pub(super) fn name_of(status: &NodeStatus, id: u64) -> Option<&str> {
     status.details.get(MEMBER_NAMES)?[id.to_string()].as_str()
 }
@@ -92,6 +100,8 @@ pub(super) struct Facts<'a> {
     pub(super) other_lists_own: bool,
     /// Whether the peer has other members and does not lead them. It may still name a leader that is gone.
     pub(super) other_is_passive: bool,
+    /// It has none while it waits for disk space, or for its first snapshot.
+    pub(super) other_knows_members: bool,
     pub(super) other_has_leader: bool,
     pub(super) other_has_higher_term: bool,
     /// Whether one of the clusters was restored or recovered from the other.
@@ -113,6 +123,7 @@ impl<'a> Facts<'a> {
             other_has_own_token: other.has_token_of(own),
             other_lists_own: theirs.members.iter().any(|member| member.address == ours.address),
             other_is_passive: theirs.members.len() > 1 && theirs.leader != Some(theirs.id),
+            other_knows_members: !theirs.members.is_empty(),
             other_has_leader: theirs.leader.is_some(),
             other_has_higher_term: theirs.term > ours.term,
             one_replaces_the_other: own.replaces(other) || other.replaces(own),

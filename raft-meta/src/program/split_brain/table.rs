@@ -3,6 +3,16 @@
 use super::facts::Facts;
 use crate::program::origin::Origin;
 
+/// What a member does about the other cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Serve,
+    /// It serves, and both report the other one in their health status.
+    Report,
+    /// It does not start. If it is running, it reports the other one, unless that takes over.
+    Refuse(Conflict),
+}
+
 /// Why a member must not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Conflict {
@@ -19,19 +29,27 @@ pub(super) struct Rule {
     pub(super) name: &'static str,
     applies: fn(&Facts<'_>) -> bool,
     /// The outcome for a member of a larger cluster.
-    with_peers: Option<Conflict>,
+    with_peers: Outcome,
     /// The outcome for a sole member.
-    alone: Option<Conflict>,
+    alone: Outcome,
 }
 
-const SERVE: Option<Conflict> = None;
-const LONE: Option<Conflict> = Some(Conflict::OfLoneMember);
-const OLDER: Option<Conflict> = Some(Conflict::Older);
-const NEWER: Option<Conflict> = Some(Conflict::Newer { takes_over: false });
-const TAKES_OVER: Option<Conflict> = Some(Conflict::Newer { takes_over: true });
+const SERVE: Outcome = Outcome::Serve;
+const REPORT: Outcome = Outcome::Report;
+const LONE: Outcome = Outcome::Refuse(Conflict::OfLoneMember);
+const OLDER: Outcome = Outcome::Refuse(Conflict::Older);
+const NEWER: Outcome = Outcome::Refuse(Conflict::Newer { takes_over: false });
+pub(super) const TAKES_OVER: Outcome = Outcome::Refuse(Conflict::Newer { takes_over: true });
 
 /// The first rule that applies decides.
-pub(super) const RULES: [Rule; 13] = [
+pub(super) const RULES: [Rule; 14] = [
+    // It serves nobody, and its term of 0 would make its cluster look older than any other.
+    Rule {
+        name: "peer without Raft state",
+        applies: |facts| !facts.other_knows_members && (facts.own.has_served || !facts.is_alone),
+        with_peers: SERVE,
+        alone: SERVE,
+    },
     // That member stops when it sees this one.
     Rule {
         name: "leftover of the cluster that this import succeeds",
@@ -60,18 +78,18 @@ pub(super) const RULES: [Rule; 13] = [
         with_peers: SERVE,
         alone: SERVE,
     },
-    // The library stops the old cluster.
+    // The library stops the old cluster, unless it has a leader.
     Rule {
         name: "restored or recovered",
         applies: |facts| facts.one_replaces_the_other,
-        with_peers: SERVE,
+        with_peers: REPORT,
         alone: LONE,
     },
     // An installer may have run that restore unasked, so it must not stop a cluster that works.
     Rule {
         name: "later takeover",
         applies: |facts| facts.other.origin == Some(Origin::TakenOver) && facts.other_has_higher_term,
-        with_peers: SERVE,
+        with_peers: REPORT,
         alone: LONE,
     },
     Rule {
@@ -129,13 +147,18 @@ pub(super) const RULES: [Rule; 13] = [
     Rule { name: "later import", applies: |_| true, with_peers: TAKES_OVER, alone: TAKES_OVER },
 ];
 
-impl Conflict {
+impl Outcome {
     /// Returns the name of the rule that decides, and its outcome.
-    pub(super) fn of(facts: &Facts<'_>) -> (&'static str, Option<Self>) {
+    pub(super) fn of(facts: &Facts<'_>) -> (&'static str, Self) {
         let rule = RULES.iter().find(|rule| (rule.applies)(facts)).expect("the last rule always applies");
-        (rule.name, if facts.is_alone { rule.alone } else { rule.with_peers })
+        let outcome = if facts.is_alone { rule.alone } else { rule.with_peers };
+        // A restored member that has served holds writes of its own, and may be the one that the operator wants.
+        let is_restored_and_used = facts.own.has_served && !facts.own.is_bootstrapped();
+        (rule.name, if outcome == LONE && is_restored_and_used { REPORT } else { outcome })
     }
+}
 
+impl Conflict {
     /// `other` is a name or an address.
     pub(super) fn reason(self, other: &str) -> String {
         match self {

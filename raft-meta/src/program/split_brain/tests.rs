@@ -6,7 +6,7 @@ use openraft_node::api::MEMBER_NAMES;
 use serde_json::json;
 
 use super::facts::{Facts, Member};
-use super::table::{Conflict, RULES};
+use super::table::{Conflict, Outcome, RULES};
 use crate::program::member_id;
 use crate::program::options::DEFAULT_TOKEN;
 use crate::program::origin::Origin;
@@ -16,6 +16,7 @@ struct Side {
     status: NodeStatus,
     name: &'static str,
     origin: Option<Origin>,
+    has_served: bool,
 }
 
 /// The leader of a cluster of three that release 0.4.0 imported at `time`, which is also the cluster's id.
@@ -30,7 +31,7 @@ fn import(time: u64) -> Side {
         cluster_id: Some(time.to_string()),
         ..NodeStatus::default()
     };
-    Side { status, name: "name", origin: None }
+    Side { status, name: "name", origin: None, has_served: false }
 }
 
 /// The same with an ordinary term: either a member that was added, or an import by release 0.3.0.
@@ -89,6 +90,10 @@ impl Side {
         Self { origin: Some(Origin::TakenOver), ..self }
     }
 
+    fn served(self) -> Self {
+        Self { has_served: true, ..self }
+    }
+
     fn renamed(self) -> Self {
         Self { name: "newcomer", ..self }
     }
@@ -96,69 +101,83 @@ impl Side {
 
 #[test]
 fn each_rule_decides_its_cases() {
-    let (lone, older) = (Some(Conflict::OfLoneMember), Some(Conflict::Older));
-    let (newer, takes_over) =
-        (Some(Conflict::Newer { takes_over: false }), Some(Conflict::Newer { takes_over: true }));
+    let serve = Outcome::Serve;
+    let report = Outcome::Report;
+    let lone = Outcome::Refuse(Conflict::OfLoneMember);
+    let older = Outcome::Refuse(Conflict::Older);
+    let newer = Outcome::Refuse(Conflict::Newer { takes_over: false });
+    let takes_over = Outcome::Refuse(Conflict::Newer { takes_over: true });
+    let without_state = || in_term(0).leaderless().with(|status| status.members.clear());
     let cases = [
+        (
+            "peer without Raft state",
+            vec![
+                (in_term(1).bootstrapped(), without_state(), serve),
+                (import(5).alone().served(), without_state(), serve),
+            ],
+        ),
         (
             "leftover of the cluster that this import succeeds",
             vec![
-                (import(5), import(2).leaderless(), None),
-                (import(5).alone(), import(2).leaderless(), None),
-                (import(5).alone(), import(2).with(|status| status.leader = Some(2)), None),
-                (import(5).recorded().founder(), in_term(2).bootstrapped().leaderless(), None),
+                (import(5), import(2).leaderless(), serve),
+                (import(5).alone(), import(2).leaderless(), serve),
+                (import(5).alone(), import(2).with(|status| status.leader = Some(2)), serve),
+                (import(5).recorded().founder(), in_term(2).bootstrapped().leaderless(), serve),
             ],
         ),
         (
             "both bootstrapped, and the flags name the peer",
             vec![
-                (in_term(1).founder(), in_term(7).beside_founder(), None),
-                (in_term(1).bootstrapped(), in_term(7).bootstrapped(), None),
+                (in_term(1).founder(), in_term(7).beside_founder(), serve),
+                (in_term(1).bootstrapped(), in_term(7).bootstrapped(), serve),
                 (in_term(1).bootstrapped().alone(), in_term(7).bootstrapped().alone(), lone),
             ],
         ),
         (
             "both bootstrapped",
             vec![
-                (in_term(1).founder().unlisted(), in_term(7).other_token().beside_founder(), None),
-                (in_term(1).beside_founder().unlisted(), in_term(7).other_token().beside_founder(), None),
-                (in_term(7).founder(), in_term(1).beside_founder().renamed(), None),
-                (in_term(1).bootstrapped().alone(), in_term(7).bootstrapped().renamed(), None),
+                (in_term(1).founder().unlisted(), in_term(7).other_token().beside_founder(), serve),
+                (in_term(1).beside_founder().unlisted(), in_term(7).other_token().beside_founder(), serve),
+                (in_term(7).founder(), in_term(1).beside_founder().renamed(), serve),
+                (in_term(1).bootstrapped().alone(), in_term(7).bootstrapped().renamed(), serve),
             ],
         ),
         (
             "restored or recovered",
             vec![
-                (import(5), import(9).alone().replacing("5"), None),
+                (import(5), import(9).alone().replacing("5"), report),
+                (import(5).alone().replacing("2").served(), import(2), report),
                 (import(5).alone().replacing("2"), import(2).leaderless(), lone),
             ],
         ),
         (
             "later takeover",
             vec![
-                (import(5), import(9).alone().taken_over(), None),
-                (in_term(1).bootstrapped(), import(9).alone().taken_over(), None),
+                (import(5), import(9).alone().taken_over(), report),
+                (in_term(1).bootstrapped(), import(9).alone().taken_over(), report),
                 (import(5).alone(), import(9).alone().taken_over(), lone),
+                (import(5).alone().served(), import(9).alone().taken_over(), report),
+                (in_term(1).alone().bootstrapped().served(), import(9).alone().taken_over(), lone),
             ],
         ),
         (
             "bootstrapped stranger",
             vec![
-                (import(5).recorded().unlisted(), in_term(7).bootstrapped(), None),
-                (in_term(1).unlisted(), in_term(7).bootstrapped(), None),
+                (import(5).recorded().unlisted(), in_term(7).bootstrapped(), serve),
+                (in_term(1).unlisted(), in_term(7).bootstrapped(), serve),
                 (import(5).alone().unlisted(), in_term(7).bootstrapped(), lone),
             ],
         ),
         ("bootstrapped predecessor", vec![(import(5).recorded(), in_term(7).bootstrapped(), older)]),
         (
             "unrecorded stranger with founders and another token",
-            vec![(import(5).founder().unlisted(), in_term(7).other_token().beside_founder(), None)],
+            vec![(import(5).founder().unlisted(), in_term(7).other_token().beside_founder(), serve)],
         ),
         (
             "peer with the id of its flags",
             vec![
-                (import(5), import(9).alone().founder(), None),
-                (import(5).recorded(), in_term(1).alone().founder().bootstrapped(), None),
+                (import(5), import(9).alone().founder(), serve),
+                (import(5).recorded(), in_term(1).alone().founder().bootstrapped(), serve),
             ],
         ),
         (
@@ -169,6 +188,8 @@ fn each_rule_decides_its_cases() {
                 (import(5).unlisted(), in_term(7).other_token(), older),
                 (import(5).unlisted(), in_term(7).other_token().beside_founder(), older),
                 (import(5).alone(), import(2), lone),
+                (import(5).alone(), without_state(), lone),
+                (import(5).alone().served(), import(2), report),
                 (import(5).alone(), import(2).alone().leaderless(), lone),
                 (import(5).alone().other_token(), import(2).leaderless(), lone),
                 (import(5).alone().unlisted(), import(2).leaderless(), lone),
@@ -208,9 +229,12 @@ fn each_rule_decides_its_cases() {
     assert_eq!(tested, RULES.iter().map(|rule| rule.name).collect());
     for (rule, cases) in cases {
         for (case, (own, other, outcome)) in cases.into_iter().enumerate() {
-            let [own, other] =
-                [&own, &other].map(|side| Member::of(&side.status, Some(side.name), side.origin));
-            assert_eq!(Conflict::of(&Facts::of(&own, &other, Some("name"))), (rule, outcome), "case {case}");
+            let [own, other] = [&own, &other].map(|side| {
+                let mut member = Member::of(&side.status, Some(side.name), side.origin);
+                member.has_served = side.has_served;
+                member
+            });
+            assert_eq!(Outcome::of(&Facts::of(&own, &other, Some("name"))), (rule, outcome), "case {case}");
         }
     }
 }

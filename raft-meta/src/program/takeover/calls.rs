@@ -9,7 +9,7 @@ use futures::{FutureExt, StreamExt, stream};
 use openraft_ctl::client::Client;
 use openraft_ctl::http::Call;
 use openraft_node::axum::http::Method;
-use openraft_node::{Consistency, Node};
+use openraft_node::{Consistency, Env, Node};
 
 use super::PATH;
 use crate::server::Expected;
@@ -21,7 +21,8 @@ const MAX_CONCURRENT_ROUNDS: usize = 8;
 /// Never completes.
 pub(in crate::program) async fn call_expected_members<T>(node: &Node<Store>, peers: &Client) -> T {
     // Rounds overlap, so that an address which hangs does not delay the calls to the others.
-    let rounds = stream::repeat(CALLS_EVERY).then(tokio::time::sleep);
+    let env = Env::tokio();
+    let rounds = stream::repeat(CALLS_EVERY).then(|pause| env.sleep(pause));
     rounds.for_each_concurrent(MAX_CONCURRENT_ROUNDS, |()| call_once(node, peers).map(drop)).await;
     std::future::pending().await
 }

@@ -3,6 +3,9 @@
 use openraft_node::ClusterId;
 use serde::{Deserialize, Serialize};
 
+use super::conversion::Identity;
+use crate::program::place::Vacancy;
+
 /// The progress of a member's takeover. This is a wire format that members of different releases exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -11,7 +14,13 @@ pub(super) enum Stage {
     /// knows of no blocker outside that list.
     Waiting { member: u64, digest: String, is_ready: bool },
     /// It is in the cluster of the converted data, which has reserved these `ids`.
-    Converted { digest: String, ids: Vec<u64> },
+    Converted {
+        digest: String,
+        ids: Vec<u64>,
+        /// The fingerprint of its snapshot. Release 0.5.0 does not send it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        snapshot: Option<String>,
+    },
 }
 
 /// What was found at a peer's address.
@@ -22,11 +31,62 @@ pub(super) struct Peer {
     pub(super) listed: Option<u64>,
     /// Whether it belonged to a cluster that still had a leader after the restore.
     pub(super) is_old: bool,
+    /// Whether it is telling this member that it serves a restore of the same snapshot. It may be unreachable from here.
+    pub(super) is_calling: bool,
     pub(super) stage: Option<Stage>,
     /// The cluster of the member that runs there.
     pub(super) cluster: Option<ClusterId>,
-    /// The id under which that cluster expects a new member at this member's address.
-    pub(super) place: Option<u64>,
+    /// Whether that cluster expects a new member at this member's address.
+    pub(super) vacancy: Vacancy,
+}
+
+impl Peer {
+    /// Whether it is a listed member whose new cluster may still offer this member a place, once it has a leader.
+    pub(super) fn is_about_to_admit(&self, own: &Identity) -> bool {
+        self.listed.is_some()
+            && self.vacancy == Vacancy::Unknown
+            && matches!(&self.stage, Some(Stage::Converted { digest, .. }) if *digest == own.digest)
+    }
+
+    /// Whether it runs a cluster that a separate restore of the same snapshot has begun.
+    fn is_sibling(&self, own: &Identity) -> bool {
+        let has_same_snapshot = matches!(
+            &self.stage,
+            Some(Stage::Converted { snapshot: Some(snapshot), .. }) if *snapshot == own.snapshot
+        );
+        self.listed.is_none() && (self.is_calling || has_same_snapshot) && self.vacancy != Vacancy::Taken
+    }
+}
+
+/// What the member has heard on its peer port, apart from its peers.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Listening {
+    /// It has not listened for long enough yet.
+    ForOldLeader,
+    /// A peer outside the list has blocked it until a moment ago.
+    ForLostPeer,
+    /// The cluster at `address` expects it, and may or may not have the same data.
+    HeardStranger {
+        address: String,
+    },
+    Done,
+}
+
+impl Listening {
+    fn obstacle(&self) -> Option<String> {
+        match self {
+            Self::ForOldLeader => Some("it listens for the leader of the old cluster first".to_owned()),
+            Self::ForLostPeer => {
+                Some("the peer that it was waiting for is gone, but may only be restarting".to_owned())
+            }
+            Self::HeardStranger { address } => Some(format!(
+                "the cluster of {address} expects a member at this address, and nothing shows that it has the same data. To \
+                 join it, name {address} in --initial-cluster. To use the restored data instead, run `etcdctl member remove` \
+                 there"
+            )),
+            Self::Done => None,
+        }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -34,6 +94,8 @@ pub(super) enum Next {
     /// Every listed member has the same data, and no other cluster is in sight.
     Agreed,
     Join {
+        /// The peer that has offered a place.
+        address: String,
         /// The cluster and its reserved ids, if it has come from the same restore.
         restored: Option<(ClusterId, Vec<u64>)>,
     },
@@ -45,25 +107,43 @@ pub(super) enum Next {
 
 const TO_REJOIN: &str = "To join that cluster instead, run `etcdctl member remove` and `etcdctl member add` for this member's exact peer address";
 
-pub(super) fn next(digest: &str, has_listened: bool, peers: &[Peer]) -> Next {
-    if let Some((Peer { address, cluster, .. }, id)) = peers.iter().find_map(|peer| Some((peer, peer.place?)))
-    {
-        let reserved_for = peers.iter().find_map(|peer| match &peer.stage {
-            Some(Stage::Converted { digest, ids }) if ids.contains(&id) => Some((digest, ids)),
-            _ => None,
-        });
-        return match reserved_for {
-            Some((theirs, _)) if theirs != digest => Next::Wait { reason: differs(address), is_ready: false },
-            _ => Next::Join { restored: cluster.zip(reserved_for.map(|(_, ids)| ids.clone())) },
-        };
+pub(super) fn next(own: &Identity, listening: &Listening, peers: &[Peer]) -> Next {
+    for peer in peers {
+        if let Vacancy::Free(id) = peer.vacancy {
+            return consider_offer(own, peer, id, peers);
+        }
     }
-    let outside_blocker =
-        peers.iter().filter(|peer| !is_alias(peer, digest, peers)).find_map(outside_obstacle).or_else(|| {
-            (!has_listened).then(|| "it listens for the leader of the old cluster first".to_owned())
-        });
-    let is_ready = outside_blocker.is_none();
-    let reason = outside_blocker.or_else(|| peers.iter().find_map(|peer| disagreement(digest, peer)));
-    reason.map_or(Next::Agreed, |reason| Next::Wait { reason, is_ready })
+    let outside_blocker = peers.iter().find_map(|peer| outside_obstacle(own, peer, peers));
+    if let Some(reason) = outside_blocker.or_else(|| listening.obstacle()) {
+        return Next::Wait { reason, is_ready: false };
+    }
+    match peers.iter().find_map(|peer| disagreement(&own.digest, peer)) {
+        Some(reason) => Next::Wait { reason, is_ready: true },
+        None => Next::Agreed,
+    }
+}
+
+/// The cluster of `offering` expects a member with this `id` here.
+fn consider_offer(own: &Identity, offering: &Peer, id: u64, peers: &[Peer]) -> Next {
+    let reserved_for = peers.iter().find_map(|peer| match &peer.stage {
+        Some(Stage::Converted { digest, ids, .. }) if ids.contains(&id) => Some((digest, ids)),
+        _ => None,
+    });
+    let address = offering.address.clone();
+    match reserved_for {
+        Some((digest, _)) if *digest != own.digest => {
+            Next::Wait { reason: differs(&address), is_ready: false }
+        }
+        Some((_, ids)) => {
+            Next::Join { address, restored: offering.cluster.map(|cluster| (cluster, ids.clone())) }
+        }
+        None => Next::Join { address, restored: None },
+    }
+}
+
+/// Whether the member must wait for a peer whose absence would not stop it, unlike that of a listed one.
+pub(super) fn has_unlisted_blocker(own: &Identity, peers: &[Peer]) -> bool {
+    peers.iter().any(|peer| peer.listed.is_none() && outside_obstacle(own, peer, peers).is_some())
 }
 
 /// Whether `peer` is a listed member, possibly at an address that the flags spell differently. The digest covers
@@ -81,8 +161,23 @@ fn differs(address: &str) -> String {
     )
 }
 
-fn outside_obstacle(peer: &Peer) -> Option<String> {
+fn outside_obstacle(own: &Identity, peer: &Peer, peers: &[Peer]) -> Option<String> {
     let address = &peer.address;
+    if is_alias(peer, &own.digest, peers) {
+        return None;
+    }
+    if peer.is_about_to_admit(own) {
+        return Some(format!(
+            "{address} has the converted data, and admits this member once its cluster has a leader"
+        ));
+    }
+    if peer.is_sibling(own) {
+        return Some(format!(
+            "{address} was restored from the same snapshot, and has already begun a cluster. To join that, run `etcdctl member \
+             add` there for this member's exact peer address. To begin again, stop that member, and restore all members with \
+             one --initial-cluster"
+        ));
+    }
     if peer.cluster.is_some() {
         return Some(format!(
             "{address} is still a member of a cluster, whose data may be newer. To go back to the snapshot, stop that member and \
@@ -124,39 +219,64 @@ mod tests {
     }
 
     fn converted(digest: &str) -> Option<Stage> {
-        Some(Stage::Converted { digest: digest.to_owned(), ids: vec![7, 8] })
+        Some(Stage::Converted {
+            digest: digest.to_owned(),
+            ids: vec![7, 8],
+            snapshot: Some("monday".to_owned()),
+        })
+    }
+
+    fn next_after(listening: &Listening, peers: &[Peer]) -> Next {
+        let own = Identity {
+            digest: "same".to_owned(),
+            snapshot: "monday".to_owned(),
+            lineage: Vec::new(),
+            is_marked_corrupt: false,
+        };
+        next(&own, listening, peers)
+    }
+
+    fn listed() -> Peer {
+        Peer { listed: Some(2), stage: waiting(2, "same", true), ..Peer::default() }
     }
 
     #[test]
-    fn members_agree_only_if_all_have_the_same_data_and_no_old_cluster_is_in_sight() {
-        let listed = Peer { listed: Some(2), stage: waiting(2, "same", true), ..Peer::default() };
-        let unlisted = Peer::default();
-        let alias = Peer { listed: None, ..listed.clone() };
-        assert!(matches!(next("same", true, std::slice::from_ref(&alias)), Next::Wait { .. }));
-        for peers in [
-            vec![],
-            vec![listed.clone(), alias],
-            vec![Peer { is_old: true, ..listed.clone() }, unlisted.clone()],
-        ] {
-            assert_eq!(next("same", true, &peers), Next::Agreed);
-            assert!(matches!(next("same", false, &peers), Next::Wait { is_ready: false, .. }));
+    fn members_agree_only_if_all_have_the_same_data_and_have_listened() {
+        let alias = Peer { listed: None, ..listed() };
+        assert!(matches!(next_after(&Listening::Done, std::slice::from_ref(&alias)), Next::Wait { .. }));
+        for peers in [vec![], vec![listed(), alias], vec![Peer { is_old: true, ..listed() }, Peer::default()]]
+        {
+            assert_eq!(next_after(&Listening::Done, &peers), Next::Agreed);
+            let stranger = Listening::HeardStranger { address: String::new() };
+            for listening in [Listening::ForOldLeader, Listening::ForLostPeer, stranger] {
+                assert!(matches!(next_after(&listening, &peers), Next::Wait { is_ready: false, .. }));
+            }
         }
+    }
+
+    #[test]
+    fn each_obstacle_has_its_own_advice() {
+        let unlisted = Peer::default;
+        let converter = Peer { stage: converted("same"), cluster: CLUSTER, ..listed() };
+        let sibling =
+            Peer { stage: converted("other"), cluster: CLUSTER, vacancy: Vacancy::None, ..unlisted() };
         for (peer, words, stays_ready) in [
-            (Peer { stage: None, ..listed.clone() }, "must be restored and running", true),
-            (Peer { stage: converted("same"), ..listed.clone() }, "must be restored and running", true),
-            (Peer { stage: waiting(2, "other", true), ..listed.clone() }, "another snapshot", true),
-            (Peer { stage: waiting(1, "same", true), ..listed.clone() }, "for another member", true),
-            (Peer { stage: waiting(2, "same", false), ..listed.clone() }, "not ready", true),
-            (Peer { stage: None, cluster: CLUSTER, ..listed.clone() }, "still a member", false),
-            (Peer { cluster: CLUSTER, ..unlisted.clone() }, "still a member", false),
-            (Peer { is_old: true, ..unlisted.clone() }, "still had a leader", false),
-            (
-                Peer { stage: waiting(2, "other", true), ..unlisted.clone() },
-                "another --initial-cluster",
-                false,
-            ),
+            (Peer { stage: None, ..listed() }, "must be restored and running", true),
+            (Peer { stage: waiting(2, "other", true), ..listed() }, "another snapshot", true),
+            (Peer { stage: waiting(1, "same", true), ..listed() }, "for another member", true),
+            (Peer { stage: waiting(2, "same", false), ..listed() }, "not ready", true),
+            (Peer { stage: None, cluster: CLUSTER, ..listed() }, "still a member", false),
+            (converter.clone(), "has the converted data", false),
+            (Peer { vacancy: Vacancy::Taken, ..converter.clone() }, "still a member", false),
+            (Peer { vacancy: Vacancy::None, ..converter }, "still a member", false),
+            (Peer { cluster: CLUSTER, ..unlisted() }, "still a member", false),
+            (Peer { is_old: true, ..unlisted() }, "still had a leader", false),
+            (Peer { stage: waiting(2, "other", true), ..unlisted() }, "another --initial-cluster", false),
+            (sibling.clone(), "from the same snapshot", false),
+            (Peer { vacancy: Vacancy::Taken, ..sibling }, "still a member", false),
+            (Peer { is_calling: true, ..unlisted() }, "from the same snapshot", false),
         ] {
-            let Next::Wait { reason, is_ready } = next("same", true, &[listed.clone(), peer]) else {
+            let Next::Wait { reason, is_ready } = next_after(&Listening::Done, &[listed(), peer]) else {
                 panic!("{words}")
             };
             assert!(reason.contains(words) && is_ready == stays_ready, "{words}: {reason}");
@@ -165,16 +285,19 @@ mod tests {
 
     #[test]
     fn a_member_takes_a_place_unless_a_takeover_of_other_data_has_reserved_it() {
-        let offers = |place, stage| {
-            [Peer { cluster: CLUSTER, is_old: true, place: Some(place), stage, ..Peer::default() }]
+        let offers = |id, stage| {
+            [Peer { cluster: CLUSTER, is_old: true, vacancy: Vacancy::Free(id), stage, ..Peer::default() }]
         };
         for (peers, restored) in [
             (offers(8, converted("same")), CLUSTER.zip(Some(vec![7, 8]))),
             (offers(9, converted("other")), None),
             (offers(8, None), None),
         ] {
-            assert_eq!(next("same", false, &peers), Next::Join { restored });
+            assert_eq!(
+                next_after(&Listening::ForOldLeader, &peers),
+                Next::Join { address: String::new(), restored }
+            );
         }
-        assert!(matches!(next("same", true, &offers(8, converted("other"))), Next::Wait { .. }));
+        assert!(matches!(next_after(&Listening::Done, &offers(8, converted("other"))), Next::Wait { .. }));
     }
 }

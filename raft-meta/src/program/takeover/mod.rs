@@ -1,14 +1,17 @@
 //! Starts a member on a directory that `etcdutl snapshot restore` created. See `docs/internals/raft-meta.md`.
 //!
 //! - `files`: recognizes such a directory, and retires it. `wal` reads its member list.
-//! - `waiting`: what the member does until its node starts. `port` serves its peers, and `decide` picks each
-//!   step.
+//! - `waiting`: what the member does until its node starts. `decide` picks each step, and `conversion` reads the data.
+//! - `port`, `answering`: its peer port meanwhile. `kinship`: whether a cluster that calls it has the same data.
 //! - `calls`: how a running cluster makes itself known to such a member.
 //! - `quorum`: keeps clients out until enough members have the data.
 
+mod answering;
 mod calls;
+mod conversion;
 mod decide;
 mod files;
+mod kinship;
 mod port;
 mod quorum;
 mod waiting;
@@ -25,10 +28,10 @@ use openraft_node::{Node, Tls};
 
 pub(super) use self::calls::call_expected_members;
 use self::decide::Stage;
-pub(super) use self::files::EtcdFiles;
 use self::files::{Restored, TakeoverRecord};
 use self::waiting::Waiting;
 use self::wal::EtcdMember;
+use super::etcd_files::EtcdFiles;
 use super::options::StartMode;
 use super::{Options, directory, listen};
 use crate::server::Url;
@@ -44,6 +47,8 @@ pub(super) struct Takeover {
     record: TakeoverRecord,
     /// Present until etcd's files are retired.
     restored: Option<Restored>,
+    /// Whether this process has found it before the member could serve.
+    is_unfinished: bool,
 }
 
 /// Whether the takeover in `record` created the store in `data`.
@@ -61,7 +66,10 @@ impl Takeover {
     pub(super) fn find(options: &mut Options) -> Result<Option<Self>, Failure> {
         let files = EtcdFiles::of(&options.data);
         let takeover = match files.record()? {
-            Some(record) if files.is_retired() => Self { files, record, restored: None },
+            Some(record) if !files.has_database() => {
+                let is_unfinished = record.lacks_voters.is_some() || directory::is_new(&options.data);
+                Self { files, record, restored: None, is_unfinished }
+            }
             Some(record) if files.is_restored_again(&record) => {
                 return Err(Failure::error(format!(
                     "{} was taken over earlier, and another restore has since been copied into it. To start from that restore, use \
@@ -86,6 +94,7 @@ impl Takeover {
                     files,
                     record: TakeoverRecord { address, others, ..record.unwrap_or_default() },
                     restored: Some(restored),
+                    is_unfinished: true,
                 }
             }
         };
@@ -94,6 +103,16 @@ impl Takeover {
             options.peer_address.clone_from(&takeover.record.address);
         }
         Ok(Some(takeover))
+    }
+
+    /// Whether the member may have to wait for others before it serves.
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.is_unfinished
+    }
+
+    /// The fingerprint of the restored snapshot, once the takeover is [complete](Self::complete).
+    pub(super) fn snapshot(&self) -> Option<String> {
+        self.record.snapshot.clone()
     }
 
     /// Whether a conversion has begun, and so may have left an unfinished restore.
@@ -116,13 +135,15 @@ impl Takeover {
     ) -> Result<(), Failure> {
         match self.restored.take() {
             Some(restored) => {
-                self.record =
-                    Waiting::new(options, peers, &self.files, restored, self.record.clone()).run(tls).await?;
+                let waiting =
+                    Waiting::prepare(options, peers, &self.files, restored, self.record.clone()).await?;
+                self.record = waiting.run(tls).await?;
                 tracing::info!(
-                    "etcd's files are now in member/taken-over, which you can delete once the cluster is healthy"
+                    "etcd's files are now in member/taken-over, or have the suffix .moved if they are on another disk. You \
+                     can delete them once the cluster is healthy"
                 );
             }
-            None => self.files.retire(&mut self.record)?,
+            None => self.files.retire(&mut self.record, options.omits_etcd_marker)?,
         }
         if has_converted(&options.data, &self.record) {
             return Ok(());
@@ -155,6 +176,7 @@ impl Takeover {
             get(Json(Stage::Converted {
                 digest: self.record.digest.clone(),
                 ids: self.record.reserved.clone(),
+                snapshot: self.snapshot(),
             })),
         )
     }

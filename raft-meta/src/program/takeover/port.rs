@@ -1,44 +1,61 @@
 //! The peer port of a restored member that has no node yet.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::select_all;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto::Builder;
-use openraft_node::ServerTls;
+use openraft_node::adapters::system::adopt;
 use openraft_node::axum::Router;
-use tokio::net::{TcpListener, TcpStream};
+use openraft_node::{Env, ServerTls};
 use tokio::task::JoinSet;
 use tower_service::Service;
 
-use crate::server::Connection;
+use crate::server::{Connection, Socket};
 
 const MAX_CONNECTIONS: usize = 256;
 /// Peers only send short requests, and reconnect as needed.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until it is dropped, which also closes all connections.
-pub(super) async fn serve(listeners: Vec<TcpListener>, tls: Option<ServerTls>, routes: Router) {
+pub(super) async fn serve(
+    env: Env,
+    listeners: Vec<Socket>,
+    tls: Option<ServerTls>,
+    routes: Router,
+) -> Infallible {
     let mut connections = JoinSet::new();
     loop {
         let accepted = select_all(listeners.iter().map(|listener| Box::pin(listener.accept()))).await.0;
         while connections.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) if connections.len() < MAX_CONNECTIONS => {
-                connections.spawn(tokio::time::timeout(
-                    CONNECTION_TIMEOUT,
-                    answer(stream, tls.clone(), routes.clone()),
-                ));
+                let env = env.clone();
+                let answering = answer(env.clone(), stream, tls.clone(), routes.clone());
+                let task = async move { _ = env.timeout(CONNECTION_TIMEOUT, answering).await };
+                connections.spawn(adopt(task.boxed()));
             }
-            _ => tokio::time::sleep(Duration::from_millis(100)).await,
+            _ => env.sleep(Duration::from_millis(100)).await,
         }
     }
 }
 
-async fn answer(stream: TcpStream, tls: Option<ServerTls>, routes: Router) {
+/// Runs the streams of HTTP/2 as tasks of this member.
+#[derive(Clone)]
+struct Executor(Env);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
+    fn execute(&self, stream: F) {
+        self.0.spawn("takeover-stream", stream);
+    }
+}
+
+async fn answer(env: Env, stream: Box<dyn Connection>, tls: Option<ServerTls>, routes: Router) {
     let stream: Box<dyn Connection> = match tls {
-        None => Box::new(stream),
+        None => stream,
         Some(tls) => match tls.accept(stream).await {
             Ok(stream) => Box::new(stream),
             Err(reason) => {
@@ -50,5 +67,5 @@ async fn answer(stream: TcpStream, tls: Option<ServerTls>, routes: Router) {
         },
     };
     let service = service_fn(move |request| routes.clone().call(request));
-    drop(Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await);
+    drop(Builder::new(Executor(env)).serve_connection(TokioIo::new(stream), service).await);
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft_node::Node;
-use tokio::time::{Instant, sleep};
+use openraft_node::{Env, Node};
 
-use super::files::{EtcdFiles, TakeoverRecord};
+use super::files::TakeoverRecord;
+use crate::program::etcd_files::EtcdFiles;
 use crate::server::Expected;
 use crate::store::Store;
 
@@ -18,15 +18,16 @@ pub(super) async fn until_reached(files: EtcdFiles, node: Node<Store>) {
     let cluster = record.lacks_voters.take();
     let mut members = record.others.len() + 1;
     tracing::info!("clients are served once {} of the restored members have the data", members / 2 + 1);
-    let mut warned = Instant::now();
+    let env = Env::tokio();
+    let mut warned_at = env.now();
     loop {
         // An import or a recovery has replaced the store.
         let is_elsewhere = node.status().cluster_id.is_some_and(|id| Some(id) != cluster);
         if is_elsewhere || committed_voters(&node) > members / 2 {
             return files.save(&record).unwrap_or_else(|failure| tracing::warn!("{failure}"));
         }
-        if warned.elapsed() >= WARNS_EVERY {
-            warned = Instant::now();
+        if env.now().since(warned_at) >= WARNS_EVERY {
+            warned_at = env.now();
             tracing::warn!(
                 "this member does not serve yet: a majority of the {members} restored members must have the data. Start the others. \
                  If they are lost, restore again with a list that leaves them out"
@@ -37,7 +38,7 @@ pub(super) async fn until_reached(files: EtcdFiles, node: Node<Store>) {
                     members.min(current.members.iter().map(|(id, ..)| id).collect::<BTreeSet<_>>().len());
             }
         }
-        sleep(POLL_INTERVAL).await;
+        env.sleep(POLL_INTERVAL).await;
     }
 }
 
