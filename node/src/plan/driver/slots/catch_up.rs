@@ -15,8 +15,6 @@ use super::hold::HoldState;
 use super::throttle::Throttle;
 use crate::plan::local::settings::GroupPlan;
 
-/// The most that moves while slots are frozen, if the cluster can copy the rest early.
-const FROZEN_BYTES_MAX: u64 = 256 << 10;
 /// A copy is abandoned once its setbacks add up to this many points.
 const SETBACK_POINTS_MAX: u32 = 300;
 /// The bounds of the factor by which one setback lengthens the time between two writes.
@@ -24,11 +22,6 @@ const SLOWDOWN_MIN: u32 = 2;
 const SLOWDOWN_MAX: u32 = 16;
 /// A copy's credit is at most this many times the size of a move.
 const CREDIT_FACTOR: u64 = 64;
-
-/// How many bytes may be left to copy when the source freezes.
-pub(super) fn max_frozen_bytes(settings: &GroupPlan) -> u64 {
-    settings.move_bytes.min(FROZEN_BYTES_MAX)
-}
 
 /// The facts about a round that the target has applied.
 #[derive(Clone, Copy, Debug)]

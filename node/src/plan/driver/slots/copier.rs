@@ -12,7 +12,6 @@
 use openraft_client::SlotSet;
 use openraft_engine::ClusterVersion;
 
-use super::catch_up::max_frozen_bytes;
 use super::deletion::Progress;
 use super::error::{GiveUp, Retry, StepError, Wait};
 use super::sides::{Side, Sides};
@@ -30,6 +29,8 @@ use crate::plan::stored::view::PlanView;
 
 /// A journal may hold this many times the size of a move.
 const JOURNAL_FACTOR: u64 = 64;
+/// The most that moves while slots are frozen, if the cluster can copy the rest early.
+const FROZEN_BYTES_MAX: u64 = 256 << 10;
 /// A move of the full size is sent in at most this many chunks, unless they would exceed the limit for an entry.
 const CHUNKS_PER_MOVE: u64 = 8;
 /// The same for the most that may be left to copy when the source freezes.
@@ -355,6 +356,11 @@ fn are_replaceable(slots: &SlotSet, target: &OwnedSlots, source: &OwnedSlots) ->
 /// The bytes of rows in one part.
 pub(super) fn page_bytes(settings: &GroupPlan) -> u64 {
     (settings.move_bytes / 2).max(1)
+}
+
+/// How many bytes may be left to copy when the source freezes.
+pub(super) fn max_frozen_bytes(settings: &GroupPlan) -> u64 {
+    settings.move_bytes.min(FROZEN_BYTES_MAX)
 }
 
 /// The bytes in one chunk, which is one log entry in the target.

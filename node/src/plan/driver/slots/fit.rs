@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use openraft_client::SLOTS;
 
-use super::catch_up::max_frozen_bytes;
+use super::copier::max_frozen_bytes;
 use super::error::StepError;
 use super::measuring::measure;
 use crate::budget::disk::Purpose;

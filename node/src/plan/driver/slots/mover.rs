@@ -21,8 +21,8 @@ use futures::FutureExt;
 use openraft_adapters::PlanEdit;
 use openraft_engine::Timestamp;
 
-use super::catch_up::{self, CatchUp, NextStep, Round, Setback, max_frozen_bytes};
-use super::copier::{Contents, Copier, Sent, chunk_bytes, may_copy_early};
+use super::catch_up::{self, CatchUp, NextStep, Round, Setback};
+use super::copier::{Contents, Copier, Sent, chunk_bytes, max_frozen_bytes, may_copy_early};
 use super::deletion::Progress;
 use super::error::{GiveUp, Retry, StepError, Wait};
 use super::hold::HoldState;
