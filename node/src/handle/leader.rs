@@ -243,7 +243,11 @@ impl<A: Protocol> Leader<A> {
         /// Cuts get their index from the clock, in microseconds, and one restore makes them in quick succession. A group that is
         /// recovered this soon after a restore counts as part of it.
         const SAME_RESTORE_US: u64 = 600_000_000;
-        let own = self.state.gauges().cuts().pop();
+        let mut own = self.state.gauges().cuts().pop();
+        if self.group != 0 {
+            // A group that a resize adds begins with a cut too, which has kept nothing.
+            own.take_if(|cut| cut.last_kept == 0);
+        }
         let Some(of_group_0) = self.planning.as_ref().and_then(|planning| planning.last_cut()) else {
             return own;
         };

@@ -102,7 +102,7 @@ async fn a_group_that_is_added_after_an_import_does_not_stop_the_deadlines_that_
     let fill = |tables: &mut Writer| {
         fill_directories(tables)?;
         for dir in (0..KEYS).map(key) {
-            DEADLINES.of(&dir).set(tables, "expiring", 120 * SECOND)?;
+            DEADLINES.of(&dir).set(tables, "expiring", 800 * SECOND)?;
         }
         Ok(())
     };
@@ -111,6 +111,7 @@ async fn a_group_that_is_added_after_an_import_does_not_stop_the_deadlines_that_
     restore(&cluster, &bytes).await.unwrap();
     sleep(10 * SECOND).await;
     cluster.client().write(Change::Expire(SECOND).in_dir(&key(0))).await.unwrap();
+    sleep(680 * SECOND).await;
 
     order(&cluster, 2).await.unwrap();
     progress(&cluster, |progress| progress.goal.is_none() && progress.moving.is_none()).await;
