@@ -133,6 +133,8 @@ async fn a_consumer_is_told_that_it_fell_behind_or_is_ahead_or_that_a_restore_cu
         restore(&cluster, &taken).await.unwrap();
         super::last_copies::until_served(&cluster, &moving_key()).await;
         assert!(matches!(follow(&cluster, 1, lost, 9).await[..], [Err(ReadError::HistoryCut(_))]));
+        // Without a client's write, the deadline stands still for five minutes.
+        sleep(120 * SECOND).await;
         assert!(
             matches!(follow(&cluster, 1, kept, 1).await[..], [Ok((at, Change::Expired(3)))] if at > lost)
         );
