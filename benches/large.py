@@ -45,7 +45,8 @@ class Usage:
         except OSError:
             return None
         ticks = sum(map(int, stat.rpartition(")")[2].split()[11:13]))
-        written, memory = re.search(r"^write_bytes: (\d+)", io, re.M), re.search(r"^RssAnon:\s*(\d+)", status, re.M)
+        # `write_bytes` would count a whole folio of the page cache for each small write.
+        written, memory = re.search(r"^wchar: (\d+)", io, re.M), re.search(r"^RssAnon:\s*(\d+)", status, re.M)
         return Usage(ticks / os.sysconf("SC_CLK_TCK"), int(written[1]), int(memory[1]) << 10) if written and memory else None
 
 

@@ -75,12 +75,19 @@ list_with_memory() {
     echo "$(<"$dir/listed") $((most > before ? most - before : 1))"
 }
 
+list_through_all_members() {
+    local first next last
+    first=$(leader "$1") next=$((first % 3 + 1)) last=$((next % 3 + 1))
+    load "$1" list --page 500 --rotate "127.0.0.1:$((base[$1] + next)),127.0.0.1:$((base[$1] + last))"
+}
+
 part_list() {
     anew --keys 100000 --value-bytes 1024
     # Memory that a list has taken stays with the process, so only the first one shows it.
     rounds=1 measure "-|-|-|-|memory for a list of 100,000 keys of 1 KiB, MiB" list_with_memory
     measure "keys a second in such a list" load list
     measure "keys a second in pages of 500" load list --page 500
+    measure "keys a second in such pages from each member in turn" list_through_all_members
 }
 
 # The slowest put of one client, without and with a compaction of 100,000 versions.

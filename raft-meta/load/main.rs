@@ -7,6 +7,7 @@
 mod wire;
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -39,6 +40,9 @@ struct Options {
     /// For `list`: the number of keys per page, or 0 for all.
     #[arg(long, default_value_t = 0)]
     page: i64,
+    /// For `list`: the addresses of further members. Each page goes to the next member, as with etcd's Go client.
+    #[arg(long, value_delimiter = ',')]
+    rotate: Vec<String>,
     /// For `put` and `txn`: add a `prev_kv` watcher, and finish once it has received all events.
     #[arg(long)]
     watched: bool,
@@ -161,11 +165,14 @@ impl Options {
         Ok(try_join_all(clients).await?.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    async fn list(&self, mut connection: Connection) -> Result<usize, Failure> {
+    async fn list(&self, first: Connection) -> Result<usize, Failure> {
+        let mut members = VecDeque::from([first]);
+        members.extend(try_join_all(self.rotate.iter().map(|address| Connection::open(address))).await?);
         let mut request = RangeRequest { limit: self.page, ..all() };
         let mut keys = 0;
         loop {
-            let page: RangeResponse = connection.call("KV/Range", request.clone()).await?;
+            let page: RangeResponse = members[0].call("KV/Range", request.clone()).await?;
+            members.rotate_left(1);
             keys += page.kvs.len();
             let last = match page.kvs.last() {
                 Some(last) if page.more => last,
