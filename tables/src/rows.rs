@@ -28,6 +28,8 @@ pub struct Rows<'a> {
     ends: [Option<(Scan<'a>, Option<Row<'a>>)>; 2],
 }
 
+type KeyAndValue<'a> = (&'a [u8], &'a [u8]);
+
 pub(crate) enum Row<'a> {
     InMemory(&'a [u8], &'a [u8]),
     Stored(StoredRow<'a>),
@@ -130,17 +132,34 @@ impl<'a> Rows<'a> {
         }
     }
 
-    fn step(&mut self, direction: Direction) -> Option<<Self as Iterator>::Item> {
-        let row = self.find(direction).transpose();
-        if !matches!(row, Some(Ok(_))) {
-            self.span = None;
-        }
-        row
+    /// Like [`next`](Iterator::next), but lends the key and the value instead of copying them.
+    ///
+    /// # Errors
+    /// Fails if a read fails.
+    pub fn next_borrowed(&mut self) -> Result<Option<KeyAndValue<'_>>, Error> {
+        self.step(Direction::Up)
     }
 
-    #[allow(clippy::type_complexity)]
-    fn find(&mut self, direction: Direction) -> Result<Option<(Vec<u8>, Vec<u8>)>, Error> {
-        let Some(span) = &self.span else { return Ok(None) };
+    fn step(&mut self, direction: Direction) -> Result<Option<KeyAndValue<'_>>, Error> {
+        let has_row = self.advance(direction);
+        if !matches!(has_row, Ok(true)) {
+            self.span = None;
+            return has_row.map(|_| None);
+        }
+        let [up, down] = &self.ends;
+        let this_end = if direction == Direction::Up { up } else { down };
+        let row = this_end.as_ref().and_then(|(_, last)| last.as_ref()).expect("it has just been found");
+        Ok(Some((&row.key()[self.prefix_bytes..], row.value())))
+    }
+
+    fn copy_next(&mut self, direction: Direction) -> Option<<Self as Iterator>::Item> {
+        let row = self.step(direction).transpose()?;
+        Some(row.map(|(key, value)| (key.to_vec(), value.to_vec())))
+    }
+
+    /// Moves one end to its next row, and returns whether there is one.
+    fn advance(&mut self, direction: Direction) -> Result<bool, Error> {
+        let Some(span) = &self.span else { return Ok(false) };
         if let Some(refusal) = self.refusal.take() {
             return Err(refusal);
         }
@@ -152,7 +171,7 @@ impl<'a> Rows<'a> {
         // The iteration is over when the two ends meet.
         let other_key = other_end.as_ref().and_then(|(_, last)| last.as_ref()).map(Row::key);
         *last = scan.next().transpose()?.filter(|row| Some(row.key()) != other_key);
-        Ok(last.as_ref().map(|row| (row.key()[self.prefix_bytes..].to_vec(), row.value().to_vec())))
+        Ok(last.is_some())
     }
 }
 
@@ -160,13 +179,13 @@ impl Iterator for Rows<'_> {
     type Item = Result<(Vec<u8>, Vec<u8>), Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.step(Direction::Up)
+        self.copy_next(Direction::Up)
     }
 }
 
 impl DoubleEndedIterator for Rows<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.step(Direction::Down)
+        self.copy_next(Direction::Down)
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
 use openraft_node::StateError;
+use openraft_node::tables::Rows;
 use prost::Message;
 
 use super::AnswerBudget;
@@ -26,7 +27,7 @@ impl Version {
 /// Returns whether the scan should continue.
 type Visit<'a> = &'a mut dyn FnMut(&[u8], Version) -> Result<bool, StateError>;
 
-impl Keyspace<'_> {
+impl<'a> Keyspace<'a> {
     /// Visits the keys that existed in `span` at the end of `revision`, in key order.
     pub(super) fn scan(self, span: &Span, revision: i64, visit: Visit<'_>) -> Result<(), StateError> {
         if span.is_single() {
@@ -34,17 +35,34 @@ impl Keyspace<'_> {
                 .find(span.start(), revision)?
                 .map_or(Ok(()), |found| visit(span.start(), found).map(drop));
         }
-        for row in
-            self.0.range(KEYS, (Included(span.start().clone()), span.end().map_or(Unbounded, Excluded)))
-        {
-            let (key, last) = row?;
-            if let Some(found) = self.find_from(&key, Version::decode(&last[..])?, revision)?
-                && !visit(&key, found)?
+        let mut rows = self.last_versions(span);
+        while let Some((key, last)) = rows.next_borrowed()? {
+            if let Some(found) = self.find_from(key, Version::decode(last)?, revision)?
+                && !visit(key, found)?
             {
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Counts the keys that [`scan`](Self::scan) would visit.
+    pub(super) fn count(self, span: &Span, revision: i64) -> Result<i64, StateError> {
+        let mut count = 0;
+        let mut rows = self.last_versions(span);
+        while let Some((key, last)) = rows.next_borrowed()? {
+            let last = Version::decode(last)?;
+            // Such a key has existed ever since, so its old version need not be loaded.
+            let is_old_enough = last.is_live() && last.create_revision <= revision;
+            if is_old_enough || self.find_from(key, last, revision)?.is_some() {
+                count += 1;
+            }
+        }
+        Ok(count)
+    }
+
+    fn last_versions(self, span: &Span) -> Rows<'a> {
+        self.0.range(KEYS, (Included(span.start().clone()), span.end().map_or(Unbounded, Excluded)))
     }
 
     /// Answers a read whose revision has been checked. `present` is the latest revision. The caller must discard

@@ -1,7 +1,7 @@
 //! Reads ranges in key order. Long answers come in pieces, and pagination does not count the remaining keys
 //! again.
 //!
-//! One pass over the keys yields the count and the length of the answer. Later pieces are read at the same
+//! One pass over the keys yields the length of the answer. Later pieces are read at the same
 //! revision, from the same view or a later one. A slow client therefore holds only one piece in memory.
 
 use std::collections::VecDeque;
@@ -37,21 +37,35 @@ impl Rest {
     }
 }
 
-/// Caches how many keys follow recently served pages. The count at a given revision never changes.
+/// How many keys a range had at a revision. That never changes.
+struct Count {
+    revision: i64,
+    start: Bytes,
+    range_end: Bytes,
+    keys: i64,
+}
+
+/// Caches how many keys follow recently served pages.
 #[derive(Default)]
-pub(super) struct Counts(Mutex<VecDeque<(i64, Span, i64)>>);
+pub(super) struct Counts(Mutex<VecDeque<Count>>);
 
 impl Counts {
-    fn take(&self, revision: i64, span: &Span) -> Option<i64> {
+    /// Removes the count that starts closest before `request`, or at it. A client that sends its pages to each member in turn
+    /// continues a few pages after the last one that this member has served.
+    fn take_nearest(&self, revision: i64, request: &RangeRequest) -> Option<Count> {
+        let is_usable = |count: &Count| {
+            count.revision == revision && count.range_end == request.range_end && count.start <= request.key
+        };
         let mut counts = self.0.lock();
-        let index = counts.iter().rposition(|entry| entry.0 == revision && entry.1 == *span)?;
-        counts.remove(index).map(|(_, _, count)| count)
+        let usable = counts.iter().enumerate().filter(|(_, count)| is_usable(count));
+        let (index, _) = usable.max_by_key(|(_, count)| &count.start)?;
+        counts.remove(index)
     }
 
-    fn keep(&self, revision: i64, start: Bytes, range_end: &[u8], count: i64) {
+    fn keep(&self, revision: i64, start: Bytes, range_end: &[u8], keys: i64) {
         if start.len() + range_end.len() <= MAX_CACHED_KEY_BYTES {
             let mut counts = self.0.lock();
-            counts.push_back((revision, Span::new(&start, &Bytes::copy_from_slice(range_end)), count));
+            counts.push_back(Count { revision, start, range_end: Bytes::copy_from_slice(range_end), keys });
             if counts.len() > MAX_CACHED_COUNTS {
                 counts.pop_front();
             }
@@ -81,8 +95,6 @@ impl View {
     pub(super) fn list(&self, request: &RangeRequest) -> Result<(RangeResponse, Option<Rest>), StateError> {
         let revision = if request.revision > 0 { request.revision } else { self.head().revision };
         let limit = if request.count_only { 0 } else { request.most_keys() };
-        let cached_count =
-            if request.range_end.is_empty() { None } else { self.counts.take(revision, &request.span()) };
         let mut answer =
             RangeResponse { header: ResponseHeader::at(self.head().revision), ..Default::default() };
         let mut taken = 0;
@@ -90,6 +102,7 @@ impl View {
         let mut rest: Option<Rest> = None;
         let mut last = Vec::new();
         let mut counted_to_last = 0;
+        let mut uncounted_from = None;
         self.keys().scan(&request.span(), revision, &mut |key, found| {
             answer.count += 1;
             if !found.is_within(request) {
@@ -97,7 +110,8 @@ impl View {
             }
             if taken == limit {
                 answer.more = !request.count_only;
-                return Ok(cached_count.is_none());
+                uncounted_from = Some(after(key));
+                return Ok(false);
             }
             if bytes < PIECE_BYTES {
                 bytes += length_of(request, key, found);
@@ -116,7 +130,14 @@ impl View {
             counted_to_last = answer.count;
             Ok(true)
         })?;
-        answer.count = cached_count.unwrap_or(answer.count);
+        if let Some(from) = uncounted_from
+            && !request.range_end.is_empty()
+        {
+            answer.count = match self.cached_count(request, revision)? {
+                Some(count) => count,
+                None => answer.count + self.keys().count(&Span::new(&from, &request.range_end), revision)?,
+            };
+        }
         if answer.more {
             self.counts.keep(revision, after(&last), &request.range_end, answer.count - counted_to_last);
         }
@@ -124,6 +145,16 @@ impl View {
             rest.request.range_end = after(&last);
         }
         Ok((answer, rest))
+    }
+
+    /// Counts the keys of `request` from the count of an earlier page, if there is one.
+    fn cached_count(&self, request: &RangeRequest, revision: i64) -> Result<Option<i64>, StateError> {
+        let Some(earlier) = self.counts.take_nearest(revision, request) else { return Ok(None) };
+        if earlier.start == request.key {
+            return Ok(Some(earlier.keys));
+        }
+        let skipped = self.keys().count(&Span::new(&earlier.start, &request.key), revision)?;
+        Ok(Some(earlier.keys - skipped))
     }
 
     /// Reads the next piece of an answer, and returns it with whatever remains.

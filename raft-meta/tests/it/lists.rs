@@ -153,6 +153,24 @@ async fn each_page_counts_the_keys_that_its_revision_has_left() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pages_from_each_member_in_turn_count_correctly_although_keys_have_changed_since() {
+    let members = Members::start(3).await;
+    let client = members.client(1);
+    let puts: Vec<_> = (10..70).map(|key| json!({"request_put": {"key": key.to_string()}})).collect();
+    let at = revision(&client.ok("kv/txn", json!({"success": puts})).await);
+    client.ok("kv/deleterange", json!({"key": "30", "range_end": "40"})).await;
+    for key in ["33", "45", "455", "8"] {
+        client.put(key, "later").await;
+    }
+    for page_number in 0..15 {
+        let from = (10 + 4 * page_number).to_string();
+        let request = json!({"key": from, "range_end": "9", "limit": 4, "revision": at});
+        let page = members.client(1 + page_number % 3).ok("kv/range", request).await;
+        assert_eq!(number(&page["count"]) as u64, 60 - 4 * page_number, "from {from}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_small_list_and_a_lock_do_not_wait_behind_scans() {
     let (members, client) = filled(30).await;
     client.put("small/a", "").await;
