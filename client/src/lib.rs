@@ -76,7 +76,7 @@ pub use app::{App, Consistency, Protocol};
 pub use client::Client;
 pub use error::{ReadError, WriteError};
 pub use error_kind::{ReadErrorKind, WriteErrorKind};
-pub use json::Json;
+pub use json::{Json, JsonText};
 pub use keys::{Key, Keys};
 pub use listing::{ListedRow, Listing, Page};
 pub use openraft_adapters::HistoryCut;

@@ -72,7 +72,7 @@ pub(super) fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, Error> 
     T::deserialize(value)
 }
 
-fn parse(text: &[u8]) -> Result<Value, Error> {
+pub(super) fn parse(text: &[u8]) -> Result<Value, Error> {
     let mut parser = serde_json::Deserializer::from_slice(text);
     // The checker has a limit of its own.
     parser.disable_recursion_limit();

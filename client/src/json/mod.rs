@@ -2,6 +2,8 @@
 
 mod checked;
 pub(crate) mod lenient;
+mod scanner;
+mod text;
 
 use std::io::{self, Write};
 use std::ops::{Deref, DerefMut};
@@ -14,6 +16,7 @@ use serde_json::ser::Formatter;
 
 use self::checked::Checker;
 use self::lenient::Context;
+pub use self::text::JsonText;
 
 /// Wraps a value that needs a self-describing format, so that you can use it in commands, replies, queries
 /// and rows.
@@ -25,7 +28,7 @@ use self::lenient::Context;
 /// `#[serde(default, skip_serializing_if = "Option::is_none")]`, and let only a new command set it, which
 /// needs a new application version.
 ///
-/// On the JSON routes, the wrapper is invisible.
+/// On the JSON routes, the wrapper is invisible. For a value that you only store and return, [`JsonText`] is faster.
 ///
 /// Maps are written in the order of their keys, so every replica stores the same bytes, even for a `HashMap`.
 /// Sequences keep their order, so use a `BTreeSet` rather than a `HashSet`.
@@ -91,16 +94,19 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Json<T> {
             };
             return decoded.map(Self).map_err(de::Error::custom);
         }
-        let text = bytes::Bytes::deserialize(input)?;
-        // Only these characters can spell the reserved name.
-        let is_plain = !text.contains(&b'$') && !text.contains(&b'\\');
-        let parsed =
-            if is_plain { serde_json::from_slice(&text).map(Self) } else { serde_json::from_slice(&text) };
-        if parsed.is_err() && Context::current() != Context::Request {
-            return lenient::from_text(&text).map(Self).map_err(de::Error::custom);
-        }
-        parsed.map_err(de::Error::custom)
+        decode_text(&bytes::Bytes::deserialize(input)?).map_err(de::Error::custom)
     }
+}
+
+/// Decodes the text in a message or a row.
+fn decode_text<T: DeserializeOwned>(text: &[u8]) -> serde_json::Result<Json<T>> {
+    // Only these characters can spell the reserved name.
+    let is_plain = !text.contains(&b'$') && !text.contains(&b'\\');
+    let parsed = if is_plain { serde_json::from_slice(text).map(Json) } else { serde_json::from_slice(text) };
+    if parsed.is_err() && Context::current() != Context::Request {
+        return lenient::from_text(text).map(Json);
+    }
+    parsed
 }
 
 impl<T: DeserializeOwned> FromStr for Json<T> {
