@@ -199,7 +199,8 @@ async fn a_feed_ends_on_a_follower_that_falls_behind_but_not_while_its_group_is_
         let consumer = async { (follow(&cluster, follower, position, 1).await, cluster.world().age()) };
         let writer = async {
             sleep(60 * SECOND).await;
-            write(&cluster, leader, padded(timed(2, None))).await;
+            // The network sometimes divides a write into two packets. One of them must still be too large.
+            write(&cluster, leader, Set { padding: "x".repeat(2 * PADDING_BYTES), ..timed(2, None) }).await;
         };
         let story = async { tokio::join!(biased; consumer, writer).0 };
         let (seen, ended_at) = with_fault(&cluster, follower, fault, story).await;
