@@ -37,6 +37,8 @@ pub struct Writer {
     import: Import,
     pub(crate) bundle: Bundle,
     pub(crate) marked_command: Option<MarkedCommand>,
+    /// The ids of the feeds that got events, even if their commands were rolled back.
+    pub(crate) changed_feeds: Vec<u64>,
 }
 
 /// What a group's membership says about how commands are applied.
@@ -208,6 +210,15 @@ impl Writer {
 
     pub(crate) fn rules(&self) -> Rules {
         self.rules
+    }
+
+    /// Returns the [ids](crate::feed_id) of the feeds to which this batch may have added events.
+    #[doc(hidden)]
+    pub fn take_changed_feeds(&mut self) -> Vec<u64> {
+        let mut ids = std::mem::take(&mut self.changed_feeds);
+        ids.sort_unstable();
+        ids.dedup();
+        ids
     }
 
     /// Marks the writes so far. The next write copies part of the memtable, so this is not free.
@@ -397,6 +408,7 @@ impl Writer {
             import: Import::None,
             bundle: Bundle::default(),
             marked_command: None,
+            changed_feeds: Vec::new(),
         }
     }
 

@@ -6,6 +6,7 @@
 //! - `answers`, `bodies`, `deadline` and `at_address`: the parts of serving a request that need no router.
 //! - `threads` and `pipe`: support for application code that blocks.
 //! - `check`: addresses and lists of nodes. `sets`: quorums. `checksum`: SHA-256 on its own thread.
+//! - `prefixes`: an index of watchers. `task`: a task that ends with its owner.
 
 pub(crate) mod answers;
 #[cfg(feature = "sled")]
@@ -18,10 +19,12 @@ pub(crate) mod deadline;
 pub(crate) mod error;
 pub(crate) mod message;
 pub(crate) mod pipe;
+pub(crate) mod prefixes;
 pub(crate) mod process;
 pub(crate) mod requirements;
 pub(crate) mod sets;
 pub(crate) mod standstill;
 pub(crate) mod status;
+pub(crate) mod task;
 pub(crate) mod threads;
 pub(crate) mod types;

@@ -292,6 +292,8 @@ impl Starting {
         let Settings { app_version, states, planning, comparisons, tls, server_tls, .. } = &self.settings;
         let features = Features::default().with(app_version.clone()).with(Capacity::new(states.clone()));
         let features = features.with(Pacing::default());
+        #[cfg(feature = "sled")]
+        let features = features.with(crate::handle::feeds::Followers::default());
         #[cfg(feature = "routes")]
         let features = features.with(ClusterHeader::default());
         features

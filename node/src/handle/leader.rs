@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, pending};
 #[cfg(feature = "sled")]
 use openraft_adapters::HistoryCut;
 use openraft_adapters::codec::try_encode_value;
-use openraft_adapters::{Env, TaskHandle, panic_text};
+use openraft_adapters::{Env, panic_text};
 use openraft_client::shared::values;
 use openraft_client::{Consistency, Key, Protocol, ReadError, SlotSet, WriteError};
 use openraft_core::{Fatal, LeadershipChange, Raft, ReadIndexError, ReadPolicy};
@@ -17,6 +17,7 @@ use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
 use crate::base::message::Outcome;
+use crate::base::task::AbortOnDrop;
 use crate::base::types::NodeTypes;
 use crate::erased::raft::not_written;
 use crate::host::replica::Replica;
@@ -282,15 +283,6 @@ pub(crate) struct Jobs<A: Protocol> {
     pub(crate) env: Env,
     pub(crate) planning: Option<Arc<Planning>>,
     pub(crate) node: NodeOnceStarted,
-}
-
-/// Aborts a task when dropped.
-struct AbortOnDrop(TaskHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 impl<A: Protocol> Jobs<A> {

@@ -1,4 +1,4 @@
-//! Waits on one replica for the next events of a change feed.
+//! Reads a change feed on one replica, and waits there for feeds to change.
 
 use std::time::Duration;
 
@@ -6,26 +6,31 @@ use openraft_adapters::{HistoryCut, codec};
 use openraft_client::{Consistency, Protocol, ReadError, slot_of};
 use serde::de::DeserializeOwned;
 
-use super::watching::await_applied;
+use super::watching::{await_applied, check_is_following};
 use super::{Gauges, SharedState};
 use crate::host::replica::Replica;
 use crate::plan::local::keyed::moved;
-use crate::plan::stored::messages::{FeedAnswer, FeedRequest, TableQuery};
+use crate::plan::stored::messages::{
+    ChangedFeeds, FeedAnswer, FeedNews, FeedRequest, FeedWatch, LogCursor, TableQuery,
+};
 
-/// Returns the next page of events, or why the consumer cannot continue. After `timeout`, the page may be empty.
-pub(crate) async fn next_page<A: Protocol>(
+/// Returns the next page of events, which may be empty, or why the consumer cannot continue. The page reflects everything
+/// up to `seen`, if that is in this group's log.
+pub(crate) async fn read_page<A: Protocol>(
     replica: &Replica,
     state: &SharedState<A>,
     request: &FeedRequest,
-    timeout: Option<Duration>,
+    seen: Option<LogCursor>,
 ) -> Result<FeedAnswer, ReadError> {
-    let env = &replica.host.env;
     let gauges = state.gauges();
-    let end = timeout.map(|timeout| env.now() + timeout);
+    if let Some(last_index) = end_in(replica, seen).and_then(|end| end.checked_sub(1))
+        && gauges.applied() < Some(last_index)
+    {
+        await_applied(replica, gauges, last_index).await?;
+    }
     let mut is_confirmed = false;
     loop {
         state.check()?;
-        let applied = gauges.applied().unwrap_or(0);
         let page = query_tables(state, TableQuery::Feed(request.clone())).await?;
         // Check the history after the read, so that it includes every cut that the page reflects.
         let (version_offset, cut) = history(gauges, request)?;
@@ -35,31 +40,91 @@ pub(crate) async fn next_page<A: Protocol>(
         {
             return Ok(FeedAnswer::Cut { last_kept: cut.last_kept, resumed_at: cut.resumed_at });
         }
-        if !matches!(&page, FeedAnswer::Events(events) if events.is_empty()) {
+        if !is_empty(&page) || request.after <= gauges.applied().unwrap_or(0) + version_offset {
             return Ok(page);
         }
-        if request.after > applied + version_offset {
-            if is_confirmed {
-                let reason = format!(
-                    "position {} is ahead of the feed: it may belong to another cluster",
-                    request.after
-                );
-                return Err(ReadError::Refused { reason });
-            }
-            replica.confirmed(Consistency::Linearizable).await?;
-            is_confirmed = true;
-            continue;
+        if is_confirmed {
+            let reason =
+                format!("position {} is ahead of the feed: it may belong to another cluster", request.after);
+            return Err(ReadError::Refused { reason });
         }
-        let waiting = await_applied(replica, gauges, applied + 1);
-        match end {
-            None => waiting.await?,
-            Some(end) => match env.timeout(end.since(env.now()), waiting).await {
-                Ok(applied) if env.now() < end => applied?,
-                // A replica that is cut off must not report that nothing is new.
-                _ => return replica.confirmed(Consistency::Linearizable).await.map(|_| page),
-            },
+        replica.confirmed(Consistency::Linearizable).await?;
+        is_confirmed = true;
+    }
+}
+
+/// Like [`read_page`], but waits up to `timeout` for events. An empty page is the result of a linearizable read.
+pub(crate) async fn next_page<A: Protocol>(
+    replica: &Replica,
+    state: &SharedState<A>,
+    request: &FeedRequest,
+    timeout: Duration,
+) -> Result<FeedAnswer, ReadError> {
+    let env = &replica.host.env;
+    let gauges = state.gauges();
+    let end = env.now() + timeout;
+    while env.now() < end {
+        let applied = gauges.applied().unwrap_or(0);
+        let page = read_page(replica, state, request, None).await?;
+        if !is_empty(&page) {
+            return Ok(page);
+        }
+        match env.timeout(end.since(env.now()), await_applied(replica, gauges, applied + 1)).await {
+            Ok(applied) => applied?,
+            Err(_) => break,
         };
     }
+    // A replica that is cut off must not report that nothing is new.
+    replica.confirmed(Consistency::Linearizable).await?;
+    read_page(replica, state, request, None).await
+}
+
+/// Waits until a feed of this group may have changed since `watch.seen`. After `timeout`, the answer may name no feed. This does
+/// not wake a quiescent group.
+pub(crate) async fn next_news<A: Protocol>(
+    replica: &Replica,
+    state: &SharedState<A>,
+    watch: FeedWatch,
+    timeout: Option<Duration>,
+) -> Result<FeedNews, ReadError> {
+    let env = &replica.host.env;
+    let gauges = state.gauges();
+    let deadline = timeout.map(|timeout| env.now() + timeout);
+    let mut seen_end = end_in(replica, watch.seen);
+    loop {
+        state.check()?;
+        let (own_end, feeds) = gauges.feed_changes.lock().since(seen_end);
+        let end = own_end.max(seen_end.unwrap_or(0));
+        let is_quiet = matches!(&feeds, ChangedFeeds::Only(ids) if ids.is_empty());
+        let news = FeedNews { cursor: LogCursor { group_id: replica.cluster_id(), end }, feeds };
+        if !is_quiet {
+            return Ok(news);
+        }
+        seen_end = Some(end);
+
+        let waiting = await_applied(replica, gauges, own_end);
+        let Some(deadline) = deadline else {
+            waiting.await?;
+            continue;
+        };
+        match env.timeout(deadline.since(env.now()), waiting).await {
+            Ok(applied) if env.now() < deadline => applied?,
+            // A replica that is cut off must not report that nothing is new.
+            _ if watch.is_in_doubt => {
+                return replica.confirmed(Consistency::Linearizable).await.map(|_| news);
+            }
+            _ => return check_is_following(replica, gauges, end).await.map(|()| news),
+        };
+    }
+}
+
+/// The end of `cursor`, if it refers to the log of this replica's group.
+fn end_in(replica: &Replica, cursor: Option<LogCursor>) -> Option<u64> {
+    cursor.filter(|cursor| cursor.group_id == replica.cluster_id()).map(|cursor| cursor.end)
+}
+
+fn is_empty(page: &FeedAnswer) -> bool {
+    matches!(page, FeedAnswer::Events(events) if events.is_empty())
 }
 
 async fn query_tables<A: Protocol, T: DeserializeOwned>(

@@ -14,7 +14,7 @@ use openraft_client::{Consistency, Key, Keys, Protocol, ReadError, WriteError};
 use openraft_core::WriteReply;
 
 use super::SharedState;
-use super::following::next_page;
+use super::following::{next_news, next_page, read_page};
 use super::groups::GroupStates;
 use crate::base::deadline;
 use crate::base::types::NodeTypes;
@@ -22,7 +22,7 @@ use crate::host::replica::Replica;
 use crate::plan::local::keyed::{Keyed, NAMES_NO_GROUP, check_key};
 use crate::plan::local::{calls, once};
 use crate::plan::stored::deletions::{Retained, Selection};
-use crate::plan::stored::messages::{FeedAnswer, FeedRequest, TableQuery};
+use crate::plan::stored::messages::{FeedAnswer, FeedNews, FeedRequest, FeedWatch, LogCursor, TableQuery};
 use crate::request::sessions::in_session;
 use crate::request::submit;
 use crate::routing::Known;
@@ -178,7 +178,25 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         request: &FeedRequest,
         timeout: Duration,
     ) -> Result<FeedAnswer, ReadError> {
-        next_page(replica, &self.usable(replica.group().unwrap_or(0))?, request, Some(timeout)).await
+        next_page(replica, &self.usable(replica.group().unwrap_or(0))?, request, timeout).await
+    }
+
+    async fn read_feed(
+        &self,
+        replica: &Replica,
+        request: &FeedRequest,
+        seen: Option<LogCursor>,
+    ) -> Result<FeedAnswer, ReadError> {
+        read_page(replica, &self.usable(replica.group().unwrap_or(0))?, request, seen).await
+    }
+
+    async fn watch_feeds(
+        &self,
+        replica: &Replica,
+        watch: FeedWatch,
+        timeout: Duration,
+    ) -> Result<FeedNews, ReadError> {
+        next_news(replica, &self.usable(replica.group().unwrap_or(0))?, watch, Some(timeout)).await
     }
 
     fn key_of(&self, command: &dyn Any) -> Option<Key> {

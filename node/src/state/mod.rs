@@ -2,13 +2,15 @@
 //! both kinds.
 //!
 //! - `groups` holds the states of all groups, `limit` tracks their sizes, and `traffic` their request rates.
-//! - `watching` waits until a state has applied an entry, and `following` until a feed has events.
+//! - `watching` waits until a state has applied an entry, and `following` until a feed has events. `feed_changes` records
+//!   which feeds have.
 //! - `keyed` routes writes and reads by the application's keys.
 //! - `guard` deals with commands that fail.
 //! - `screen` checks writes that go directly through the Raft handle.
 
 #[cfg(feature = "sled")]
 pub(crate) mod disk;
+mod feed_changes;
 pub(crate) mod following;
 pub(crate) mod groups;
 pub(crate) mod guard;
@@ -39,7 +41,7 @@ use crate::base::types::NodeTypes;
 use crate::host::replica::Replica;
 use crate::plan::local::keyed::{moved, without_tables};
 use crate::plan::stored::deletions::{Retained, Selection};
-use crate::plan::stored::messages::TableQuery;
+use crate::plan::stored::messages::{ChangedFeeds, TableQuery};
 use crate::plan::stored::owned_slots::Gate;
 use crate::safeguards::comparison::Comparisons;
 use crate::safeguards::failed_commands::FailedCommands;
@@ -152,6 +154,7 @@ pub(crate) struct Gauges {
     /// Whether it has done so, and has no replacement yet.
     is_dropped: AtomicBool,
     changed: Notify,
+    feed_changes: Mutex<feed_changes::FeedChanges>,
     plan: Mutex<PlanTable>,
     /// Notified when `plan` changes.
     plan_changed: Notify,
@@ -221,9 +224,15 @@ impl Gauges {
 
     /// If `size` is `None`, the previous size is kept.
     pub(crate) fn record_applied(&self, applied_end: u64, size: Option<u64>) {
+        self.record_batch(applied_end, size, ChangedFeeds::All);
+    }
+
+    /// Like [`record_applied`](Self::record_applied), if it is known which feeds the new entries have changed.
+    pub(crate) fn record_batch(&self, applied_end: u64, size: Option<u64>, feeds: ChangedFeeds) {
         if let Some(size) = size {
             self.record_size(size);
         }
+        self.feed_changes.lock().record(applied_end, feeds);
         self.applied_end.store(applied_end, Ordering::SeqCst);
         self.changed.notify_waiters();
     }

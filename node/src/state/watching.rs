@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use openraft_client::{Consistency, ReadError};
+use openraft_engine::LogIdOptionExt;
 
 use super::Gauges;
 use crate::base::standstill::{ReplicaProgress, Standstill};
@@ -64,14 +65,35 @@ async fn until_behind(node: &Replica) -> ReadError {
             let reason = format!("node {} is not applying committed entries: use another node", metrics.id);
             return ReadError::Unavailable { reason };
         }
-        // A replica that gets no entries does not learn that they are committed, so it has to ask. That would wake an idle
-        // group, so it asks only if it has a reason.
-        let may_miss_entries =
-            node.raft.withheld_members().contains(&metrics.id) || has_lost_leader(node, &metrics);
-        if may_miss_entries && let Err(error) = node.confirmed(Consistency::Linearizable).await {
+        if may_miss_entries(node)
+            && let Err(error) = node.confirmed(Consistency::Linearizable).await
+        {
             return error;
         }
     }
+}
+
+/// A replica that gets no entries does not learn that they are committed, so it has to ask. That would wake an idle group, so
+/// it asks only if it has a reason.
+fn may_miss_entries(node: &Replica) -> bool {
+    let metrics = node.raft.metrics();
+    node.raft.withheld_members().contains(&metrics.id) || has_lost_leader(node, &metrics)
+}
+
+/// For the end of a wait that was too short for [`await_applied`] to fail. Fails if there is a reason to doubt that the replica
+/// follows its group, and a linearizable read fails. Another replica has applied the entries before `known_end`.
+pub(super) async fn check_is_following(
+    node: &Replica,
+    gauges: &Gauges,
+    known_end: u64,
+) -> Result<(), ReadError> {
+    let metrics = node.raft.metrics();
+    let applied_end = gauges.applied().map_or(0, |applied| applied + 1);
+    let is_behind = applied_end < known_end.max(metrics.committed.next_index());
+    if is_behind || metrics.current_leader.is_none() || metrics.fatal.is_some() || may_miss_entries(node) {
+        node.confirmed(Consistency::Linearizable).await?;
+    }
+    Ok(())
 }
 
 /// The gate of the group, if a watcher names a `slot` and keys are checked. Fails unless the group serves the

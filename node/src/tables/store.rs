@@ -16,6 +16,7 @@ use openraft_tables::{Error, Observer, Sizes, View, Writer};
 use super::TableApp;
 use super::migration::check_nothing_is_left;
 use crate::plan::stored::copying::CopyStep;
+use crate::plan::stored::messages::ChangedFeeds;
 use crate::plan::stored::owned_slots::{OWNED_SLOTS, RowChange};
 use crate::safeguards::failed_commands::decision::Extent;
 use crate::state::Pages;
@@ -158,9 +159,10 @@ impl<A: TableApp> Store<A> {
             }
             self.run_command(tables, &execution, expected_cut, command)
         };
+        let has_cut = batch.history_cut().is_some();
         // At a cut, this is the only member, so it can rehash without agreeing on that through the log.
-        let needs_hash = batch.history_cut().is_some() && Self::needs_rehash(&self.tables.view());
-        let (mut published, has_owned_slots) = self.tables.write(|tables| {
+        let needs_hash = has_cut && Self::needs_rehash(&self.tables.view());
+        let (mut published, has_owned_slots, changed_feeds) = self.tables.write(|tables| {
             if let Some((cut, rules)) = batch.cut_with_rules() {
                 tables.set_rules(rules);
                 // The target of a slot copy may have received writes that the cut has lost.
@@ -183,12 +185,17 @@ impl<A: TableApp> Store<A> {
                     None => tables.delete(RECORDS, key),
                 }
             }
-            Ok::<_, StateError>((self.published.lock(), has_owned_slots))
+            Ok::<_, StateError>((self.published.lock(), has_owned_slots, tables.take_changed_feeds()))
         })?;
         if has_owned_slots {
             published.served = None;
         }
-        self.publish(&mut published.is_published)
+        self.publish(&mut published.is_published)?;
+        // A cut or a change of the slots concerns every consumer.
+        let feeds =
+            if has_cut || has_owned_slots { ChangedFeeds::All } else { ChangedFeeds::Only(changed_feeds) };
+        self.reporter.has_changed(feeds);
+        Ok(())
     }
 
     /// Returns `None` if the command was rolled back for touching rows outside its scope.

@@ -7,6 +7,7 @@ use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
 
 use super::table::{decode, decode_key, encode};
 use super::{Slotted, TypedTable, key, renumbering};
@@ -115,6 +116,18 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
     }
 }
 
+/// Identifies a feed among those that a batch has changed. Nodes exchange these ids, and a collision only causes a needless read.
+#[doc(hidden)]
+pub fn feed_id(name: &str, routing_key: Option<&[u8]>) -> u64 {
+    XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(name.as_bytes()), routing_key.unwrap_or_default())
+}
+
+/// What an encoded event counts towards a feed's limit, and towards a page.
+#[doc(hidden)]
+pub fn event_bytes(event: &[u8]) -> u64 {
+    KEY_BYTES + event.len() as u64
+}
+
 fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Error> {
     let position = tables.version();
     let mut head = Head::read(tables, table)?;
@@ -124,11 +137,12 @@ fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Err
     let number = if head.last == position { head.last_count } else { 0 };
     if number == 0 {
         renumbering::mark_feed(tables, table, position)?;
+        tables.changed_feeds.push(feed_id(table.name.1, table.routing_key()));
     }
     tables.put(table, key::encode::<(u64, u32)>(&(position, number)), event);
     head.last = position;
     head.last_count = number + 1;
-    head.bytes += KEY_BYTES + event.len() as u64;
+    head.bytes += event_bytes(event);
     head.trim_and_store(tables, table)
 }
 
@@ -199,7 +213,7 @@ impl Head {
                 if is_enough || position == self.last {
                     break;
                 }
-                self.bytes = self.bytes - KEY_BYTES - event.len() as u64;
+                self.bytes -= event_bytes(&event);
                 self.trimmed = position;
             }
         }
@@ -245,7 +259,7 @@ impl View {
         let mut bytes = 0;
         for event in events_after(self, table, after) {
             let (position, event) = event?;
-            let size = KEY_BYTES + event.len() as u64;
+            let size = event_bytes(&event);
             match page.last_mut() {
                 Some((last, events)) if *last == position => events.push(event),
                 Some(_) if bytes >= max_bytes => break,

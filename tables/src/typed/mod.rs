@@ -27,7 +27,7 @@ pub use backfill::{Backfill, SlottedBackfill};
 pub(crate) use backfill_steps::PLAIN_PROGRESS;
 pub use backfill_steps::{AnyBackfill, BackfillStep, PlannedStep, Survey};
 pub use deadlines::{Clock, Deadlines, Tick};
-pub use feed::{Feed, FeedPage};
+pub use feed::{Feed, FeedPage, event_bytes, feed_id};
 pub use key::{AsKey, TableKey, TypedRange};
 pub use overdue::OverdueDetector;
 pub(crate) use renumbering::MarkedCommand;

@@ -116,6 +116,14 @@ impl Handler<'_> {
                 let page = keyed.follow(replica, &request, timeout / 2).await.map_err(to_write_error)?;
                 Ok(codec::encode_value(&page))
             }
+            Call::ReadFeed(request, seen) => {
+                let page = keyed.read_feed(replica, &request, seen).await.map_err(to_write_error)?;
+                Ok(codec::encode_value(&page))
+            }
+            Call::WatchFeeds(watch) => {
+                let news = keyed.watch_feeds(replica, watch, timeout / 2).await.map_err(to_write_error)?;
+                Ok(codec::encode_value(&news))
+            }
             Call::Read(consistency, query) => {
                 keyed.read(replica, &query, consistency).await.map_err(to_write_error)
             }

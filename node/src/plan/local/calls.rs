@@ -20,8 +20,6 @@ use crate::base::deadline;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::plan::stored::messages::{Call, Survey, TableQuery};
-#[cfg(feature = "sled")]
-use crate::plan::stored::messages::{FeedAnswer, FeedRequest};
 use crate::plan::stored::view::PlanView;
 use crate::routing::calls::{Answered, Encoded};
 use crate::routing::{self, Known, Route};
@@ -42,14 +40,16 @@ impl Call {
             bytes: codec::encode_value(self).into(),
             sent,
             is_stale_read: matches!(self, Self::Read(Consistency::Stale, _)),
-            is_long_poll: matches!(self, Self::Follow(_)),
+            is_long_poll: matches!(self, Self::Follow(_) | Self::WatchFeeds(_)),
         }
     }
 
     /// The configured timeout for this kind of call, or less if the client's deadline is closer.
     fn timeout(&self, host: &Host) -> Duration {
         let timeout_ms = match self {
-            Self::Read(..) | Self::Look(_) | Self::Follow(_) => host.config.read_timeout_ms,
+            Self::Read(..) | Self::Look(_) | Self::Follow(_) | Self::ReadFeed(..) | Self::WatchFeeds(_) => {
+                host.config.read_timeout_ms
+            }
             _ => host.config.write_timeout_ms,
         };
         deadline::cap_timeout_ms(timeout_ms)
@@ -81,15 +81,24 @@ pub(crate) async fn read(
     read_from_slot(node, slot, Call::Read(consistency, query)).await
 }
 
-/// Returns the next page of a routing key's change feed. The page is empty if nothing has happened for a while.
+/// Makes a call about feeds in the group of `slot`. With `only_in`, it fails with `Moved` if that is another group.
 #[cfg(feature = "sled")]
-pub(crate) async fn follow(node: &Replica, request: FeedRequest) -> Result<FeedAnswer, ReadError> {
-    let Some(routing_key) = request.routing_key.as_deref() else {
-        return Err(refused(super::keyed::NAMES_NO_GROUP));
-    };
-    let slot = openraft_client::slot_of(routing_key);
-    let page = read_from_slot(node, (slot, &Known::default()), Call::Follow(request)).await?;
-    codec::decode_value(&page.value).map_err(refused)
+pub(crate) async fn about_feeds<T: DeserializeOwned>(
+    node: &Replica,
+    slot: u16,
+    only_in: Option<u64>,
+    call: Call,
+) -> Result<T, ReadError> {
+    let known = Known { group: only_in, ..Known::default() };
+    let answer = read_from_slot(node, (slot, &known), call).await?;
+    codec::decode_value(&answer.value).map_err(refused)
+}
+
+/// The group that has `slot` in this node's plan.
+#[cfg(feature = "sled")]
+pub(crate) fn group_of(node: &Replica, slot: u16) -> Option<u64> {
+    let route = routing::Directory::route_to_slot(&**Planning::on(&node.host)?, node, slot)?;
+    Some(route.group)
 }
 
 /// See [`Node::list`](crate::Node::list).

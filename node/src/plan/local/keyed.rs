@@ -18,7 +18,7 @@ use crate::host::replica::Replica;
 use crate::plan::stored::copies::{Copies, SlotCopy};
 use crate::plan::stored::deletions::{Retained, Selection};
 use crate::plan::stored::layout::Layout;
-use crate::plan::stored::messages::{FeedAnswer, FeedRequest, TableQuery};
+use crate::plan::stored::messages::{FeedAnswer, FeedNews, FeedRequest, FeedWatch, LogCursor, TableQuery};
 use crate::plan::stored::owned_slots::OWNED_SLOTS;
 use crate::plan::stored::rows::LAYOUT;
 
@@ -52,6 +52,22 @@ pub(crate) trait Keyed: Send + Sync {
         request: &FeedRequest,
         timeout: Duration,
     ) -> Result<FeedAnswer, ReadError>;
+
+    /// Reads the next events of a change feed, from a state that is not older than `seen`.
+    async fn read_feed(
+        &self,
+        replica: &Replica,
+        request: &FeedRequest,
+        seen: Option<LogCursor>,
+    ) -> Result<FeedAnswer, ReadError>;
+
+    /// Waits up to `timeout` for any feed to change.
+    async fn watch_feeds(
+        &self,
+        replica: &Replica,
+        watch: FeedWatch,
+        timeout: Duration,
+    ) -> Result<FeedNews, ReadError>;
 
     /// `None` if `command` has no key, or is not of the application's command type.
     fn key_of(&self, command: &dyn Any) -> Option<Key>;

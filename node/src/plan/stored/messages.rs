@@ -9,6 +9,7 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 use openraft_adapters::{ClientSession, PlanEdit, PlanRow, PlanTable, codec};
 use openraft_client::{Consistency, Listing, SlotSet};
+use openraft_engine::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::copies::{LEFTOVERS, SlotCopy};
@@ -51,6 +52,11 @@ pub(crate) enum Call {
     AppVersion { at_least: u16 },
     /// Slows the writes to some slots, whenever the receiving replica leads. Release 0.5.0 does not support this call.
     Pace(Pace),
+    /// Long-polls for the feeds that have changed since the cursor. Returns [`FeedNews`]. This call and the next need cluster
+    /// version 14.
+    WatchFeeds(FeedWatch),
+    /// Like [`Follow`](Self::Follow), but does not wait for events. The answer is not older than the cursor.
+    ReadFeed(FeedRequest, Option<LogCursor>),
 }
 
 /// The wire format of [`Consistency`].
@@ -107,6 +113,38 @@ pub(crate) enum FeedAnswer {
     Trimmed(u64),
     /// The requested position was lost in this history cut.
     Cut { last_kept: u64, resumed_at: u64 },
+}
+
+/// How far a replica of some group has applied its log.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct LogCursor {
+    pub(crate) group_id: Option<ClusterId>,
+    /// The index after the last applied entry.
+    pub(crate) end: u64,
+}
+
+/// The request of [`Call::WatchFeeds`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct FeedWatch {
+    pub(crate) seen: Option<LogCursor>,
+    /// Whether the caller may be cut off. The leader of a quiescent group would not notice that, so an answer without changes
+    /// then needs a linearizable read.
+    pub(crate) is_in_doubt: bool,
+}
+
+/// The response to [`Call::WatchFeeds`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FeedNews {
+    pub(crate) cursor: LogCursor,
+    pub(crate) feeds: ChangedFeeds,
+}
+
+/// The feeds whose consumers should read again.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ChangedFeeds {
+    /// By the ids that `openraft_tables::feed_id` gives them.
+    Only(Vec<u64>),
+    All,
 }
 
 /// Requests the next [`Update`] from the source of an early copy.

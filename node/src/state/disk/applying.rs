@@ -280,7 +280,7 @@ fn publish_progress(
     applied_end: u64,
     measurements: &Measurements,
 ) {
-    state.gauges.record_applied(applied_end, measurements.size_bytes);
+    state.gauges.record_batch(applied_end, measurements.size_bytes, reporter.take_changed_feeds());
     // If the database has reported a size since the measurement, that one is newer.
     let reports = reporter.size_reports();
     if reports.count != measurements.size_report_count {

@@ -22,6 +22,7 @@ use super::state::DiskState;
 use crate::budget::disk::Purpose;
 use crate::budget::memory::Memory;
 use crate::budget::{Budget, GroupCache};
+use crate::plan::stored::messages::ChangedFeeds;
 use crate::state::Pages;
 
 /// The default of `NodeBuilder::table_memory`.
@@ -68,6 +69,8 @@ struct Reports {
     is_waiting_for_space: bool,
     pages: Pages,
     sizes: SizeReports,
+    /// The feeds that the last batch has changed, if the database has reported them.
+    changed_feeds: Option<ChangedFeeds>,
 }
 
 /// The calls to [`StateReporter::resized`].
@@ -144,6 +147,15 @@ impl StateReporter {
         if let Some(service) = self.live_service() {
             service.state.gauges.record_pages(pages);
         }
+    }
+
+    /// Reports which feeds the batch that is being applied has changed.
+    pub(crate) fn has_changed(&self, feeds: ChangedFeeds) {
+        self.0.reports.lock().changed_feeds = Some(feeds);
+    }
+
+    pub(super) fn take_changed_feeds(&self) -> ChangedFeeds {
+        self.0.reports.lock().changed_feeds.take().unwrap_or(ChangedFeeds::All)
     }
 
     /// Whether the disk has `bytes` of free space beyond the node's reserve. Always `true` outside a running

@@ -28,7 +28,7 @@ use crate::plan::stored::owned_slots::{Content, OWNED_SLOTS, OwnedSlots, Transit
 const PART_BYTES: u64 = 4 << 20;
 /// A page of a listing ends with the row that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
-const FEED_PAGE_BYTES: u64 = 256 << 10;
+pub(crate) const FEED_PAGE_BYTES: u64 = 256 << 10;
 /// How far the last row or command may take an update beyond the requested size. The rest is cut off, because
 /// an answer must fit into a forwarded reply.
 const MAX_EXCESS_BYTES: u64 = 40 << 20;

@@ -152,7 +152,13 @@ impl<A: DiskApp> DiskMachine<A> {
         let size = finishing.await?;
         self.last_sync = self.position().map(Position::meta);
         self.unsynced = Unsynced::default();
-        self.state.gauges.record_applied(self.applied().next_index(), Some(size));
+        let gauges = &self.state.gauges;
+        let applied = self.applied();
+        if gauges.applied() == applied.map(|log_id| log_id.index) {
+            gauges.record_size(size);
+        } else {
+            gauges.record_applied(applied.next_index(), Some(size));
+        }
         Ok(())
     }
 

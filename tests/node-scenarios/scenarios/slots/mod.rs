@@ -19,6 +19,7 @@ mod rollbacks;
 mod routing;
 pub(crate) mod saved_rows;
 mod second_faults;
+mod shared_feeds;
 mod shelves;
 mod slices;
 mod starved;

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
 use openraft_node::tables::{Deadlines, Feed, Slotted, Tick, Writer};
-use openraft_node::{Changes, ReadError, StateError};
+use openraft_node::{Changes, KeyedEvent, ReadError, StateError};
 use serde::{Deserialize, Serialize};
 
 use super::users::{self, HOT_KEYS, Way};
@@ -31,6 +31,16 @@ pub enum Change {
     Expired(u64),
     /// One of the further events of a write, which are numbered from 0.
     Detail(u16),
+}
+
+impl KeyedEvent for Change {
+    fn key(&self) -> &[u8] {
+        match self {
+            Self::Written(_) => b"write/first",
+            Self::Detail(_) => b"write/detail",
+            Self::Expired(_) => b"expiry",
+        }
+    }
 }
 
 /// What a write does besides setting its register.
