@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use openraft_grpc::status;
 use openraft_node::tables::{Prefix, Store, View};
-use openraft_node::{Consistency, Json, Node};
+use openraft_node::{Changes, Consistency, FollowOptions, JsonText, Node};
 use tonic::{Request, Response, Status};
 
 use crate::proto::{DeleteRequest, Entries, Entry, Id, Key, PutRequest, WatchRequest, Written, meta_server};
@@ -14,10 +14,19 @@ use crate::state::{CHANGES, Command, Metadata, ROWS};
 
 pub(crate) struct Service(pub(crate) Node<Store<Metadata>>);
 
+/// With its framing, this stays below the 4 MiB that gRPC clients accept by default.
+const MAX_PART_BYTES: usize = 256 << 10;
+
 type Answer<T> = Result<Response<T>, Status>;
 
-fn entry(key: String, value: Option<Json>, revision: u64) -> Entry {
+fn entry(key: String, value: Option<JsonText>, revision: u64) -> Entry {
     Entry { key, json: value.map(|value| value.to_string()), revision }
+}
+
+fn entries_of(changes: Changes<(String, Option<JsonText>)>) -> Entries {
+    let revision = changes.part_of.unwrap_or(changes.position);
+    let entries = changes.events.into_iter().map(|(key, value)| entry(key, value, revision)).collect();
+    Entries { entries, revision: changes.position, has_more: changes.part_of.is_some() }
 }
 
 #[tonic::async_trait]
@@ -26,7 +35,8 @@ impl meta_server::Meta for Service {
 
     async fn put(&self, request: Request<PutRequest>) -> Answer<Written> {
         let PutRequest { key, json, ttl_ms, if_revision } = request.into_inner();
-        let value: Json = json.parse().map_err(|cause| Status::invalid_argument(format!("json: {cause}")))?;
+        let value: JsonText =
+            json.parse().map_err(|cause| Status::invalid_argument(format!("json: {cause}")))?;
         if key.len() > 1 << 10 || value.to_string().len() > 1 << 20 {
             return Err(Status::invalid_argument("keys are limited to 1 KiB, and values to 1 MiB"));
         }
@@ -58,18 +68,20 @@ impl meta_server::Meta for Service {
             let rows = ROWS.range(tables, Prefix(request.into_inner().key));
             let entries =
                 rows.map(|row| row.map(|(key, (value, revision))| entry(key, Some(value), revision)));
-            Ok(Entries { entries: entries.collect::<Result<_, _>>()?, revision: CHANGES.position(tables)? })
+            let entries = entries.collect::<Result<_, _>>()?;
+            Ok(Entries { entries, revision: CHANGES.position(tables)?, has_more: false })
         };
         Ok(self.0.read_with(Consistency::Linearizable, list).await.map_err(status)?.into())
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Answer<Self::WatchStream> {
-        let WatchRequest { prefix, after } = request.into_inner();
-        let writes = self.0.follow(CHANGES, after).map_err(status).map_ok(move |changes| {
-            let revision = changes.position;
-            let entries = changes.events.into_iter().filter(|(key, _)| key.starts_with(&prefix));
-            Entries { entries: entries.map(|(key, value)| entry(key, value, revision)).collect(), revision }
-        });
-        Ok(writes.try_filter(|write| ready(!write.entries.is_empty())).boxed().into())
+        let WatchRequest { prefix, after, reports_progress, allows_parts } = request.into_inner();
+        let max_bytes = if allows_parts { MAX_PART_BYTES } else { usize::MAX };
+        let options = FollowOptions::default().prefix(prefix).in_parts(max_bytes);
+        let writes = self.0.follow_with(CHANGES, after, options).map_err(status).map_ok(entries_of);
+        Ok(writes
+            .try_filter(move |write| ready(reports_progress || !write.entries.is_empty()))
+            .boxed()
+            .into())
     }
 }

@@ -16,7 +16,7 @@ use clap::Parser;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::serve::{self, ClusterList, Running, Stop, start_failure};
 use openraft_node::tables::Writer;
-use openraft_node::{Backup, Json, Node, StateError};
+use openraft_node::{Backup, Json, JsonText, Node, StateError};
 
 use crate::proto::meta_server::MetaServer;
 use crate::state::{COUNTERS, Command, Metadata, ROWS};
@@ -42,7 +42,7 @@ enum Cli {
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Export {
-    keys: BTreeMap<String, Json>,
+    keys: BTreeMap<String, JsonText>,
     counters: BTreeMap<String, u64>,
 }
 

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use openraft_node::tables::{Deadlines, Feed, Prefix, TableApp, Tick, TypedTable, View, Writer};
-use openraft_node::{Json, LogId, Protocol, StateError};
+use openraft_node::{JsonText, LogId, Protocol, StateError};
 use serde::{Deserialize, Serialize};
 
 /// Each value with the revision of the write that set it.
-pub(crate) const ROWS: TypedTable<String, (Json, u64)> = TypedTable::new("rows");
+pub(crate) const ROWS: TypedTable<String, (JsonText, u64)> = TypedTable::new("rows");
 pub(crate) const COUNTERS: TypedTable<String, u64> = TypedTable::new("counters");
 /// A key with its new value, or `None` if it was deleted.
-pub(crate) const CHANGES: Feed<(String, Option<Json>)> = Feed::new("changes");
+pub(crate) const CHANGES: Feed<(String, Option<JsonText>)> = Feed::new("changes");
 const DEADLINES: Deadlines<String> = Deadlines::new("deadlines");
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
-    Put { key: String, value: Json, ttl: Option<Duration>, if_revision: Option<u64> },
+    Put { key: String, value: JsonText, ttl: Option<Duration>, if_revision: Option<u64> },
     Delete { key: String },
     DeletePrefix { prefix: String },
     NextId { counter: String },
@@ -29,7 +29,7 @@ impl Protocol for Metadata {
     /// The write's revision or the new id. `None` if a condition did not hold.
     type Reply = Option<u64>;
     type Query = String;
-    type Answer = Option<(Json, u64)>;
+    type Answer = Option<(JsonText, u64)>;
 }
 
 impl TableApp for Metadata {

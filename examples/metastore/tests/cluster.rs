@@ -63,7 +63,9 @@ fn put(key: &str, json: &str) -> PutRequest {
 async fn watch(nodes: &[String], first: usize) -> Vec<Entry> {
     let (mut seen, mut after) = (Vec::<Entry>::new(), 0);
     for address in nodes.iter().cycle().skip(first) {
-        if let Ok(mut stream) = connect(address).watch(WatchRequest { prefix: String::new(), after }).await {
+        if let Ok(mut stream) =
+            connect(address).watch(WatchRequest { after, ..WatchRequest::default() }).await
+        {
             while let Ok(Some(write)) = stream.get_mut().message().await {
                 after = write.revision;
                 seen.extend(write.entries);
@@ -185,7 +187,13 @@ async fn an_import_is_served_beside_the_status_page_to_many_watches_on_one_chann
         let mut watches = Vec::new();
         for _ in 0..300 {
             watches.push(
-                meta.watch(WatchRequest { prefix: "db/b".to_owned(), after: listed.revision }).await.unwrap(),
+                meta.watch(WatchRequest {
+                    prefix: "db/b".to_owned(),
+                    after: listed.revision,
+                    ..WatchRequest::default()
+                })
+                .await
+                .unwrap(),
             );
         }
         let grows_when_printed = format!("[{}0]", "1e9,".repeat(100_000));
@@ -206,9 +214,35 @@ async fn an_import_is_served_beside_the_status_page_to_many_watches_on_one_chann
             let entries = watch.get_mut().message().await.unwrap().unwrap().entries;
             assert_eq!(entries, [Entry { key: "db/b".to_owned(), json: None, revision: deleted.revision() }]);
         }
+        check_parts_and_progress(&address).await;
     };
     timeout(PATIENCE, calls).await.unwrap();
     processes.stop(1, "TERM");
+}
+
+async fn check_parts_and_progress(address: &str) {
+    const KEYS: usize = 300;
+    let mut meta = connect(address);
+    let puts = (0..KEYS).map(|number| {
+        let mut meta = meta.clone();
+        async move { meta.put(put(&format!("wide/{number:01000}"), "1")).await.unwrap() }
+    });
+    join_all(puts).await;
+    let after = meta.list(key("none")).await.unwrap().into_inner().revision;
+    let delete = DeleteRequest { key: "wide/".to_owned(), is_prefix: true };
+    let deleted = meta.delete(delete).await.unwrap().into_inner().revision();
+
+    let in_parts = WatchRequest { after, allows_parts: true, ..WatchRequest::default() };
+    let mut watch = meta.watch(in_parts).await.unwrap().into_inner();
+    let first = watch.message().await.unwrap().unwrap();
+    let last = watch.message().await.unwrap().unwrap();
+    assert_eq!((first.has_more, first.revision, first.entries[0].revision), (true, after, deleted));
+    assert_eq!((last.has_more, last.revision), (false, deleted));
+    assert_eq!(first.entries.len() + last.entries.len(), KEYS);
+
+    let quiet = WatchRequest { prefix: "db/".to_owned(), after, reports_progress: true, allows_parts: false };
+    let progress = meta.watch(quiet).await.unwrap().into_inner().message().await.unwrap().unwrap();
+    assert_eq!((progress.entries.len(), progress.revision), (0, deleted));
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn serve(nodes: &mut NodeProcesses, data: &str, address: &str) -> Meta {
 }
 
 async fn watch_after(meta: &mut Meta, after: u64) -> Streaming<Entries> {
-    soon(meta.watch(WatchRequest { prefix: String::new(), after })).await.unwrap().into_inner()
+    soon(meta.watch(WatchRequest { after, ..WatchRequest::default() })).await.unwrap().into_inner()
 }
 
 async fn next_entries(watch: &mut Streaming<Entries>, count: usize) -> Vec<Entry> {

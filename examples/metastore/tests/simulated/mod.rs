@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft_node::tables::Store;
-use openraft_node::{Json, Node, TestRelease, UpgradeTest, WorkloadTurn};
+use openraft_node::{JsonText, Node, TestRelease, UpgradeTest, WorkloadTurn};
 
 use self::state::{Command, Metadata};
 
@@ -24,7 +24,7 @@ fn next_id() -> Command {
 async fn workload(node: Node<Store<Metadata>>, turn: WorkloadTurn, issued: IssuedIds) {
     let prefix = format!("dir {}/", turn.random % 2);
     let key = format!("{prefix}{}", turn.random % 5);
-    let value = Json(turn.number.into());
+    let value: JsonText = turn.number.to_string().parse().unwrap();
     let command = match turn.number % 8 {
         0 => Command::DeletePrefix { prefix },
         1 => Command::Delete { key },
