@@ -146,10 +146,11 @@ async fn a_restored_backup_expires_its_pending_deadline_and_a_consumer_resumes()
 
         let mut watch = watch_after(&mut meta, consumer.revision).await;
         expect_changes(&mut watch, &UP_TO_THE_BACKUP).await;
+        // After a restore, deadlines wait for a client's write.
+        assert_eq!(meta.next_id(key("jobs")).await.unwrap().into_inner().id, 2);
         expect_changes(&mut watch, &[("synced", None)]).await;
 
         assert_other_keys_remain(&mut meta, &backed_up, &["synced"]).await;
-        assert_eq!(meta.next_id(key("jobs")).await.unwrap().into_inner().id, 2);
         assert_writes_continue(&mut meta, &mut watch).await;
     }
 }
