@@ -97,6 +97,8 @@ pub use error::{
     TransferError, WriteError, WriteLimit,
 };
 #[doc(hidden)]
+pub use handle::encoded::Proposal;
+#[doc(hidden)]
 pub use handle::holds::{Participant, PlanChanges};
 #[doc(hidden)]
 pub use handle::screen::Objection;

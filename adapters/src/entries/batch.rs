@@ -41,6 +41,27 @@ struct EncodedBatch {
     offsets: Vec<usize>,
 }
 
+impl EncodedBatch {
+    /// The weight of each of its `entries`. Encoding a decoded proposal again need not give the same number of bytes, so a
+    /// batch that has an encoded form takes all of its weights from that.
+    fn weights<C: RaftTypeConfig>(&self, entries: &[Entry<C>]) -> impl Iterator<Item = u64> {
+        let encoded_entries = self.offsets.windows(2).map(|ends| &self.bytes[ends[0]..ends[1]]);
+        entries.iter().zip(encoded_entries).map(|(entry, encoded)| codec::weight_of_encoded(entry, encoded))
+    }
+}
+
+/// 0, and the sum up to each of the `weights`.
+fn running_totals(weights: impl Iterator<Item = u64>) -> Vec<u64> {
+    let mut totals = Vec::with_capacity(weights.size_hint().0 + 1);
+    let mut total = 0;
+    totals.push(total);
+    for weight in weights {
+        total += weight;
+        totals.push(total);
+    }
+    totals
+}
+
 impl<C: RaftTypeConfig> EntryBatch<C> {
     /// A batch of consecutive entries.
     ///
@@ -65,6 +86,21 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
         Self::with_encoded(entries, weight, OnceLock::new())
     }
 
+    /// Like [`weighed`](Self::weighed), if some `proposals` were decoded from these bytes. Each has the position of its entry.
+    /// The bytes go into the log as they are.
+    #[doc(hidden)]
+    pub fn with_encoded_proposals(
+        mut entries: Vec<Entry<C>>,
+        proposals: &[(usize, Bytes)],
+        weight: u64,
+    ) -> Arc<Self> {
+        let (bytes, offsets) = codec::join_entries(&entries, proposals, weight as usize);
+        let encoded = EncodedBatch { bytes: bytes.into(), offsets };
+        debug_assert_eq!(weight, encoded.weights(&entries).sum::<u64>(), "must be the weight of the entries");
+        entries.shrink_to_fit();
+        Self::with_encoded(entries, weight, OnceLock::from(encoded))
+    }
+
     /// The batch whose entries are encoded in `bytes`. It keeps the bytes, so that the entries need not be
     /// encoded again.
     ///
@@ -84,8 +120,9 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
         if last == u64::MAX {
             return Err(CodecError::NoEnd);
         }
-        let weight = entries.iter().map(Entry::size).sum();
-        Ok(Self::with_encoded(entries, weight, OnceLock::from(EncodedBatch { bytes, offsets })))
+        let encoded = EncodedBatch { bytes, offsets };
+        let weight = encoded.weights(&entries).sum();
+        Ok(Self::with_encoded(entries, weight, OnceLock::from(encoded)))
     }
 
     fn with_encoded(entries: Vec<Entry<C>>, weight: u64, encoded: OnceLock<EncodedBatch>) -> Arc<Self> {
@@ -129,13 +166,9 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
 
     /// For each position, the weight of all entries before it.
     pub(crate) fn weights(&self) -> &[u64] {
-        self.weights.get_or_init(|| {
-            let each = self.entries.iter().map(Entry::size);
-            let sums = each.scan(0, |sum, size| {
-                *sum += size;
-                Some(*sum)
-            });
-            std::iter::once(0).chain(sums).collect()
+        self.weights.get_or_init(|| match self.encoded.get() {
+            Some(encoded) => running_totals(encoded.weights(&self.entries)),
+            None => running_totals(self.entries.iter().map(Entry::size)),
         })
     }
 

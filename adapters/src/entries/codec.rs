@@ -2,6 +2,7 @@
 //! (little-endian), then the entry in postcard: flags, log id, session, payload. The records and frames that
 //! contain entries have a version and a checksum.
 
+use bytes::Bytes;
 use openraft_engine::RaftEntry;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -10,7 +11,7 @@ use super::entry::{ENTRY_OVERHEAD_BYTES, KNOWN_FLAGS};
 use super::postcard_support::DecodeFailure;
 #[doc(hidden)]
 pub use super::postcard_support::{decode_error_text, try_encode_value, write_value};
-use crate::{ClientSession, Entry, LogIdOf, MembershipOf, RaftTypeConfig};
+use crate::{ClientSession, Entry, EntryPayload, LogIdOf, MembershipOf, RaftTypeConfig};
 
 /// Why bytes are not valid entries.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -126,6 +127,46 @@ pub(crate) fn encode_entries<C: RaftTypeConfig>(
     }
     out.truncate(end);
     (out, offsets)
+}
+
+/// Like [`encode_entries`], but copies the `proposals` that are already encoded. Each has the position of its entry.
+pub(crate) fn join_entries<C: RaftTypeConfig>(
+    entries: &[Entry<C>],
+    proposals: &[(usize, Bytes)],
+    expected: usize,
+) -> (Vec<u8>, Vec<usize>) {
+    let mut out = Vec::with_capacity(expected);
+    let mut offsets = Vec::with_capacity(entries.len() + 1);
+    offsets.push(0);
+    let mut proposals = proposals.iter().peekable();
+    for (position, entry) in entries.iter().enumerate() {
+        let start = out.len();
+        out.extend_from_slice(&[0; 4]);
+        match proposals.next_if(|(encoded_position, _)| *encoded_position == position) {
+            Some((_, proposal)) => {
+                assert!(matches!(entry.payload, EntryPayload::Normal(_)), "{entry:?} has no proposal");
+                let head: Head<C> =
+                    (entry.flags, entry.log_id, entry.session.as_deref().copied(), PROPOSAL_VARIANT);
+                write_value(&head, &mut out).expect("writing to memory does not fail");
+                out.extend_from_slice(proposal);
+            }
+            None => out.append(&mut encode_value(entry)),
+        }
+        let length = u32::try_from(out.len() - start - 4).expect("an entry is smaller than 4 GiB");
+        out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+        offsets.push(out.len());
+    }
+    assert!(proposals.next().is_none(), "the proposals must be in the order of their entries");
+    (out, offsets)
+}
+
+/// The weight of `entry`, whose encoded form with its length is `encoded`. This does not encode a proposal again.
+pub(crate) fn weight_of_encoded<C: RaftTypeConfig>(entry: &Entry<C>, encoded: &[u8]) -> u64 {
+    if !matches!(entry.payload, EntryPayload::Normal(_)) {
+        return entry.size();
+    }
+    let (_, proposal) = postcard::take_from_bytes::<Head<C>>(&encoded[4..]).expect("it is a valid entry");
+    ENTRY_OVERHEAD_BYTES + proposal.len() as u64
 }
 
 /// All entries in `bytes`, the offset at which each begins, and the offset at which the last one ends.

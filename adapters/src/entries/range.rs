@@ -298,6 +298,41 @@ mod tests {
     }
 
     #[test]
+    fn a_proposal_that_is_already_encoded_keeps_its_bytes_and_weighs_as_much_on_every_replica() {
+        let session = crate::ClientSession { client_id: 5, sequence: 6 };
+        let entries = || {
+            let normal =
+                |index| Entry::<T>::new(LogId::new(1, 1, index), EntryPayload::Normal("a".to_owned()));
+            vec![
+                normal(0),
+                Entry::new(LogId::new(1, 1, 1), EntryPayload::Blank),
+                normal(2).in_session(session),
+            ]
+        };
+        let plain = EntryRange::from_entries(entries());
+        let usual = Bytes::from_static(b"\x01a");
+        let proposals = [(0, usual.clone()), (2, usual)];
+        let joined =
+            EntryRange::from_batch(EntryBatch::with_encoded_proposals(entries(), &proposals, plain.weight()));
+        assert_eq!(joined.encoded(), plain.encoded());
+
+        // The length has a redundant byte, which encoding the decoded string would drop.
+        let padded = [(2, Bytes::from_static(b"\x81\x00a"))];
+        let on_leader = EntryRange::from_batch(EntryBatch::with_encoded_proposals(
+            entries(),
+            &padded,
+            plain.weight() + 1,
+        ));
+        let on_follower =
+            EntryRange::<T>::from_batch(EntryBatch::decode(on_leader.encoded().remove(0)).unwrap());
+        for run in [on_leader, on_follower] {
+            assert!(run.encoded()[0].ends_with(&padded[0].1));
+            assert_eq!(run.weight(), plain.weight() + 1);
+            assert_eq!(run.slice(0..2).weight() + run.slice(2..3).weight(), run.weight());
+        }
+    }
+
+    #[test]
     fn a_run_is_cut_by_index_across_batches() {
         let mut run = batch(3, &["a", "b"]);
         run.push(batch(5, &["c", "d", "e"]));

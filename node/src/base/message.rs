@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use openraft_adapters::{ClientSession, PlanEdit, SessionError, codec};
 use openraft_client::WriteError;
 use openraft_client::api::Effect;
@@ -91,21 +92,43 @@ pub(crate) enum LeaderRequest<D = ()> {
     Hears(Replica<u64>),
     /// An encoded call that any replica of a planned group can answer, from a node that has no replica. Releases
     /// before 0.4.0 refuse it.
-    ForReplica(bytes::Bytes),
+    ForReplica(Bytes),
 }
 
-/// A proposal of the application's type.
+/// A proposal of the application's type, with the bytes from which it was decoded.
 #[derive(Debug)]
-pub(crate) struct Proposal(Box<dyn Any + Send>);
+pub(crate) struct Proposal {
+    data: Box<dyn Any + Send>,
+    encoded: Bytes,
+}
 
 impl Proposal {
     pub(crate) fn as_any(&self) -> &dyn Any {
-        &*self.0
+        &*self.data
     }
 
-    pub(crate) fn into_inner<D: 'static>(self) -> D {
-        *self.0.downcast().expect("a proposal is written to a replica of its own type")
+    pub(crate) fn into_typed<D: 'static>(self) -> openraft_core::Proposal<D> {
+        let data = *self.data.downcast().expect("a proposal is written to a replica of its own type");
+        openraft_core::Proposal::decoded_from(self.encoded, data)
     }
+}
+
+/// The encoded request to write a command that is already encoded.
+pub(crate) fn write_request(session: Option<ClientSession>, command: &[u8]) -> Bytes {
+    let head = match session {
+        Some(session) => LeaderRequest::WriteInSession(session, ()),
+        None => LeaderRequest::Write(()),
+    };
+    let mut request = Vec::with_capacity(REQUEST_OVERHEAD_BYTES + command.len());
+    codec::write_value(&head, &mut request).expect("writing to memory does not fail");
+    request.extend_from_slice(command);
+    request.into()
+}
+
+/// The command in an encoded request to write, which ends with it.
+fn command_in(request: &Bytes) -> Bytes {
+    let (_, command) = postcard::take_from_bytes::<LeaderRequest>(request).expect("it has been decoded");
+    request.slice_ref(command)
 }
 
 /// Whether the leader checks that the voters respond before it starts a membership change.
@@ -144,16 +167,15 @@ impl<D> LeaderRequest<D> {
         }
     }
 
-    /// The same request, for code that does not know the type of the proposal.
-    pub(crate) fn erased(self) -> LeaderRequest<Proposal>
+    /// The same request, for code that does not know the type of the proposal. A write must have been decoded from `encoded`.
+    pub(crate) fn erased(self, encoded: &Bytes) -> LeaderRequest<Proposal>
     where
         D: Send + 'static,
     {
+        let proposal = |data: D| Proposal { data: Box::new(data), encoded: command_in(encoded) };
         match self {
-            Self::Write(data) => LeaderRequest::Write(Proposal(Box::new(data))),
-            Self::WriteInSession(session, data) => {
-                LeaderRequest::WriteInSession(session, Proposal(Box::new(data)))
-            }
+            Self::Write(data) => LeaderRequest::Write(proposal(data)),
+            Self::WriteInSession(session, data) => LeaderRequest::WriteInSession(session, proposal(data)),
             Self::Change(change) => LeaderRequest::Change(change),
             Self::ForceChange(change) => LeaderRequest::ForceChange(change),
             Self::ChangeIf { change, force, membership } => {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use openraft_adapters::{ClientSession, PlanEdit, Snapshot, SnapshotSource, StateFence, StorageError};
 use openraft_client::shared::values;
 use openraft_core::{
@@ -77,7 +78,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     async fn until_event(&self, condition: Condition<'_>) -> Result<(), Fatal>;
 
     /// Decodes a request, which may contain a proposal of the application's type.
-    fn decode_request(&self, encoded: &[u8]) -> Result<LeaderRequest<Proposal>, String>;
+    fn decode_request(&self, encoded: &Bytes) -> Result<LeaderRequest<Proposal>, String>;
 
     /// The message for a peer's request that does not decode because of `cause`.
     fn foreign_command(&self, cause: &str) -> String;
@@ -255,8 +256,8 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         Raft::wait_for_event(self, |metrics| condition(&Metrics::of(metrics))).await
     }
 
-    fn decode_request(&self, encoded: &[u8]) -> Result<LeaderRequest<Proposal>, String> {
-        values::decode_request::<LeaderRequest<C::D>>(encoded).map(LeaderRequest::erased)
+    fn decode_request(&self, encoded: &Bytes) -> Result<LeaderRequest<Proposal>, String> {
+        values::decode_request::<LeaderRequest<C::D>>(encoded).map(|request| request.erased(encoded))
     }
 
     fn foreign_command(&self, cause: &str) -> String {
@@ -271,10 +272,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         within: Duration,
     ) -> Outcome {
         let raft = if is_screened { self.clone() } else { self.unscreened() };
-        let data = proposal.into_inner();
+        let proposal = proposal.into_typed();
         let written = match session {
-            Some(session) => raft.client_write_in_session(session, data, within).await,
-            None => raft.client_write_within(data, within).await,
+            Some(session) => raft.write_in_session(session, proposal, within).await,
+            None => raft.write_within(proposal, within).await,
         };
         written.map_or_else(not_written, |done| Outcome::done(&(done.log_id, done.reply)))
     }

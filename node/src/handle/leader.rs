@@ -12,7 +12,7 @@ use openraft_adapters::codec::try_encode_value;
 use openraft_adapters::{Env, panic_text};
 use openraft_client::shared::values;
 use openraft_client::{Consistency, Key, Protocol, ReadError, SlotSet, WriteError};
-use openraft_core::{Fatal, LeadershipChange, Raft, ReadIndexError, ReadPolicy};
+use openraft_core::{Fatal, LeadershipChange, Proposal, Raft, ReadIndexError, ReadPolicy};
 use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
@@ -108,10 +108,10 @@ impl<A: Protocol> Leader<A> {
     /// If the future is dropped, the write may still take effect, but not after any write from a later term.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         // The leader must apply the command as its followers decode it.
-        let encoded = try_encode_value(&command);
-        let command = encoded.and_then(|encoded| values::decode_request::<A::Command>(&encoded));
-        let command = command
-            .map_err(|cause| WriteError::Refused { reason: values::unreadable::<A::Command>(&cause) })?;
+        let unreadable =
+            |cause: String| WriteError::Refused { reason: values::unreadable::<A::Command>(&cause) };
+        let encoded = try_encode_value(&command).map_err(unreadable)?;
+        let command = values::decode_request::<A::Command>(&encoded).map_err(unreadable)?;
         if let Some((planning, key)) =
             self.planning.as_ref().zip(A::keys().and_then(|keys| keys.of_command(&command)))
         {
@@ -122,7 +122,8 @@ impl<A: Protocol> Leader<A> {
             self.app_version.admit(&self.raft, needed_version).await.map_err(into_write_error)?;
         }
         let _in_flight = self.state.gauges().traffic.begin_job_write();
-        let written = self.raft.client_write_in_term(self.term, command).await;
+        let written =
+            self.raft.write_in_term(self.term, Proposal::decoded_from(encoded.into(), command)).await;
         written.map(|written| written.reply).map_err(|error| into_write_error(not_written(error)))
     }
 

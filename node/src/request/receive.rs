@@ -54,7 +54,7 @@ async fn in_group(
     node: &Replica,
     group: Option<String>,
     caller: &(dyn Display + Sync),
-    body: &[u8],
+    body: &Bytes,
 ) -> Outcome {
     match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
         None => check_and_execute(&node.host, &*node.raft, 0, node.cluster_id(), caller, body).await,
@@ -76,7 +76,7 @@ async fn check_and_execute(
     group: u64,
     cluster_id: Option<ClusterId>,
     caller: &(dyn Display + Sync),
-    body: &[u8],
+    body: &Bytes,
 ) -> Outcome {
     let (address, leader_request) = match Address::split(body) {
         Ok(taken) => taken,
@@ -94,7 +94,7 @@ async fn check_and_execute(
             host.address
         ));
     }
-    match raft.decode_request(leader_request) {
+    match raft.decode_request(&body.slice_ref(leader_request)) {
         Ok(LeaderRequest::ForReplica(call))
             if let Some(calls) = host.features.get::<Option<Arc<dyn Calls>>>() =>
         {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft_adapters::ClientSession;
@@ -16,7 +17,9 @@ use serde::de::DeserializeOwned;
 
 use super::execute::execute;
 use crate::base::deadline::{self, RETRY_PAUSE};
-use crate::base::message::{Address, LeaderRequest, Outcome, Proposal, REQUEST_OVERHEAD_BYTES};
+use crate::base::message::{
+    Address, LeaderRequest, Outcome, Proposal, REQUEST_OVERHEAD_BYTES, write_request,
+};
 use crate::base::requirements::NodeTypeConfig;
 use crate::host::Host;
 use crate::host::replica::Replica;
@@ -34,22 +37,73 @@ pub(crate) async fn write<C: NodeTypeConfig>(
     session: Option<ClientSession>,
     data: C::D,
 ) -> Result<WriteReply<C>, WriteError> {
-    if let needed @ 1.. = AppVersion::on(&node.host).needed_by(&data)
-        && let Err(refusal) =
-            Box::pin(AppVersion::on(&node.host).check_before_forwarding(&node.host.env, needed)).await
-    {
-        refusal.into_result()?;
+    EncodedWrite::<C>::encode(node, session, data)?.submit(node).await
+}
+
+/// A write whose command has been encoded for the only time. These bytes go to the leader, and into the log.
+pub(crate) struct EncodedWrite<C: NodeTypeConfig> {
+    request: Bytes,
+    /// The write as followers will decode it, so that a lossy encoding cannot make the leader diverge.
+    decoded: LeaderRequest<C::D>,
+}
+
+impl<C: NodeTypeConfig> EncodedWrite<C> {
+    pub(crate) fn encode(
+        node: &Replica,
+        session: Option<ClientSession>,
+        data: C::D,
+    ) -> Result<Self, WriteError> {
+        let leader_request = match session {
+            Some(session) => LeaderRequest::WriteInSession(session, data),
+            None => LeaderRequest::Write(data),
+        };
+        let request = encode(&leader_request)?;
+        drop(leader_request);
+        Self::check(node, request)
     }
-    let leader_request = match session {
-        Some(session) => LeaderRequest::WriteInSession(session, data),
-        None => LeaderRequest::Write(data),
-    };
-    let encoded = encode(&leader_request)?;
-    drop(leader_request);
-    let leader_request = check_write::<C>(&encoded, node.host.config.max_proposal_bytes)?;
-    let (log_id, reply) =
-        decode::<(LogId<u64>, C::R), C::R>(&submit(node, leader_request.erased(), &encoded).await?)?;
-    Ok(WriteReply { log_id, reply })
+
+    /// For a `command` that is already encoded.
+    pub(crate) fn of(
+        node: &Replica,
+        session: Option<ClientSession>,
+        command: &[u8],
+    ) -> Result<Self, WriteError> {
+        Self::check(node, write_request(session, command))
+    }
+
+    /// Refuses a write that no leader could accept: one that is too large, or one that cannot be decoded again and so must
+    /// never enter a log.
+    fn check(node: &Replica, request: Bytes) -> Result<Self, WriteError> {
+        let size = request.len() as u64;
+        let limit = node.host.config.max_proposal_bytes;
+        if size > limit.saturating_add(REQUEST_OVERHEAD_BYTES as u64) {
+            let too_large = openraft_core::WriteError::<C>::TooLarge { size, limit };
+            return Err(WriteError::Refused { reason: too_large.to_string() });
+        }
+        let decoded = values::decode_request(&request)
+            .map_err(|cause| WriteError::Refused { reason: values::unreadable::<C::D>(&cause) })?;
+        Ok(Self { request, decoded })
+    }
+
+    pub(crate) fn command(&self) -> &C::D {
+        match &self.decoded {
+            LeaderRequest::Write(command) | LeaderRequest::WriteInSession(_, command) => command,
+            _ => unreachable!("it was encoded as a write"),
+        }
+    }
+
+    pub(crate) async fn submit(self, node: &Replica) -> Result<WriteReply<C>, WriteError> {
+        let needed_version = AppVersion::on(&node.host).needed_by(self.command());
+        if needed_version > 0 {
+            let checking = AppVersion::on(&node.host).check_before_forwarding(&node.host.env, needed_version);
+            if let Err(refusal) = Box::pin(checking).await {
+                refusal.into_result()?;
+            }
+        }
+        let answer = submit(node, self.decoded.erased(&self.request), &self.request).await?;
+        let (log_id, reply) = decode::<(LogId<u64>, C::R), C::R>(&answer)?;
+        Ok(WriteReply { log_id, reply })
+    }
 }
 
 /// See [`RaftNode::open_session`](crate::RaftNode::open_session).
@@ -68,14 +122,14 @@ pub(crate) async fn request<T: DeserializeOwned>(
     leader_request: LeaderRequest,
 ) -> Result<T, WriteError> {
     let encoded = encode(&leader_request)?;
-    decode::<T, T>(&submit(node, leader_request.erased(), &encoded).await?)
+    decode::<T, T>(&submit(node, leader_request.erased(&encoded), &encoded).await?)
 }
 
 /// Retries a request until it succeeds, is refused, cannot safely be retried, or times out. Returns the answer.
 fn submit<'a>(
     node: &'a Replica,
     leader_request: LeaderRequest<Proposal>,
-    encoded: &'a [u8],
+    encoded: &'a Bytes,
 ) -> BoxFuture<'a, Result<Vec<u8>, WriteError>> {
     Box::pin(async move {
         let limit = deadline::cap_timeout_ms(node.host.config.write_timeout_ms);
@@ -109,7 +163,7 @@ fn submit<'a>(
 async fn try_request(
     node: &Replica,
     leader_request: &mut Option<LeaderRequest<Proposal>>,
-    encoded: &[u8],
+    encoded: &Bytes,
     within: Duration,
     is_idempotent: bool,
 ) -> Result<Outcome, WriteError> {
@@ -197,8 +251,9 @@ async fn is_replaced(node: &Replica, leader: u64) {
     node.host.env.sleep(LEADER_WATCH_DELAY).await;
 }
 
-fn encode(leader_request: &impl Serialize) -> Result<Vec<u8>, WriteError> {
+fn encode(leader_request: &impl Serialize) -> Result<Bytes, WriteError> {
     try_encode_value(leader_request)
+        .map(Bytes::from)
         .map_err(|error| WriteError::Refused { reason: format!("the request cannot be encoded: {error}") })
 }
 
@@ -206,17 +261,4 @@ fn encode(leader_request: &impl Serialize) -> Result<Vec<u8>, WriteError> {
 fn decode<T: DeserializeOwned, Named>(answer: &[u8]) -> Result<T, WriteError> {
     values::decode(answer)
         .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<Named>(&cause) })
-}
-
-/// Refuses a write that no leader could accept: one that is too large, or one that cannot be decoded again and
-/// so must never enter a log. Returns the write as followers will decode it, so that a lossy encoding cannot
-/// make the leader diverge.
-fn check_write<C: NodeTypeConfig>(encoded: &[u8], limit: u64) -> Result<LeaderRequest<C::D>, WriteError> {
-    let size = encoded.len() as u64;
-    if size > limit.saturating_add(REQUEST_OVERHEAD_BYTES as u64) {
-        let too_large = openraft_core::WriteError::<C>::TooLarge { size, limit };
-        return Err(WriteError::Refused { reason: too_large.to_string() });
-    }
-    values::decode_request(encoded)
-        .map_err(|cause| WriteError::Refused { reason: values::unreadable::<C::D>(&cause) })
 }

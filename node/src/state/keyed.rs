@@ -24,7 +24,7 @@ use crate::plan::local::{calls, once};
 use crate::plan::stored::deletions::{Retained, Selection};
 use crate::plan::stored::messages::{FeedAnswer, FeedNews, FeedRequest, FeedWatch, LogCursor, TableQuery};
 use crate::request::sessions::in_session;
-use crate::request::submit;
+use crate::request::submit::{self, EncodedWrite};
 use crate::routing::Known;
 use crate::routing::calls::Answered;
 
@@ -38,10 +38,17 @@ pub(crate) async fn write_in<A: Protocol>(
     session: Option<ClientSession>,
     command: A::Command,
 ) -> Result<WriteReply<NodeTypes<A>>, WriteError> {
-    if let Some(key) = A::keys().and_then(|keys| keys.of_command(&command)) {
+    check_and_submit::<A>(replica, EncodedWrite::encode(replica, session, command)?).await
+}
+
+async fn check_and_submit<A: Protocol>(
+    replica: &Replica,
+    write: EncodedWrite<NodeTypes<A>>,
+) -> Result<WriteReply<NodeTypes<A>>, WriteError> {
+    if let Some(key) = A::keys().and_then(|keys| keys.of_command(write.command())) {
         Box::pin(check_key(replica, key)).await?;
     }
-    submit::write::<NodeTypes<A>>(replica, session, command).await
+    write.submit(replica).await
 }
 
 /// Like [`write_in`], in one of the node's own sessions.
@@ -52,9 +59,8 @@ pub(crate) async fn write_once_in<A: Protocol>(
     // A command cannot be cloned, and another session may need it again.
     let encoded = encode_command::<A>(command)?;
     let write = |session| {
-        let command = values::decode(&encoded)
-            .map_err(|cause| WriteError::Refused { reason: values::unreadable::<A::Command>(&cause) });
-        async move { Ok(write_in::<A>(replica, Some(session), command?).await?.reply) }.boxed()
+        let write = EncodedWrite::of(replica, Some(session), &encoded);
+        async move { Ok(check_and_submit::<A>(replica, write?).await?.reply) }.boxed()
     };
     let host = &replica.host;
     let group = (replica.group().unwrap_or(0), replica.cluster_id());
@@ -149,9 +155,13 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         session: Option<ClientSession>,
         command: &[u8],
     ) -> Result<Vec<u8>, WriteError> {
-        let command = values::decode(command)
-            .map_err(|cause| WriteError::Refused { reason: values::foreign_command::<A::Command>(&cause) })?;
-        let written = write_in::<A>(replica, session, command).await?;
+        let write = EncodedWrite::of(replica, session, command).map_err(|refusal| {
+            match values::decode::<A::Command>(command) {
+                Ok(_) => refusal,
+                Err(cause) => WriteError::Refused { reason: values::foreign_command::<A::Command>(&cause) },
+            }
+        })?;
+        let written = check_and_submit::<A>(replica, write).await?;
         try_encode_value(&written.reply).map_err(|error| WriteError::OutcomeUnknown {
             reason: format!("it took effect, but the reply cannot be encoded: {error}"),
         })

@@ -57,7 +57,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let weight = Entry::<C>::changing_plan(Default::default(), change.clone().into()).size();
         let proposal = Proposals::Decision(Box::new(Decision { term, membership, change }));
         let (tx, rx) = oneshot::channel();
-        self.propose(proposal, weight, within, WriteCaller::Opens(tx))?;
+        self.propose(proposal, None, weight, within, WriteCaller::Opens(tx))?;
         self.outcome(rx).await
     }
 

@@ -1,9 +1,10 @@
 //! `Raft`: the handle through which an application uses its node.
 //!
 //! `membership` has its methods that change the membership, `trigger` starts an election or a snapshot on
-//! request, and `server` takes the calls of peers. For the layer above, `screen` refuses proposals, and `holds`
-//! helps it to skip a command.
+//! request, and `server` takes the calls of peers. For the layer above, `screen` refuses proposals, `encoded`
+//! takes those that it has already encoded, and `holds` helps it to skip a command.
 
+pub(crate) mod encoded;
 pub(crate) mod holds;
 mod membership;
 pub(crate) mod screen;
@@ -17,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft_adapters::{
     ClientSession, DurableState, ENTRY_OVERHEAD_BYTES, Entry, Env, LogIdOf, PlanEdit, RaftLogStorage,
     RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, ReplicaOf, Snapshot, StateFence, StorageError,
@@ -27,6 +29,7 @@ use openraft_engine::{InitialNodes, ReadRefused, TransferRefused};
 use openraft_replication::SnapshotProvider as _;
 use tokio::sync::{Mutex, oneshot, watch};
 
+use self::encoded::Proposal;
 use crate::apply::WeakSnapshots;
 use crate::core::avoided::Avoided;
 use crate::core::withholding::Withheld;
@@ -198,10 +201,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         data: C::D,
         within: Duration,
     ) -> Result<WriteReply<C>, WriteError<C>> {
-        let weight = proposal_weight::<C>(&data);
-        let (tx, rx) = oneshot::channel();
-        self.propose(Proposals::One(data), weight, within, WriteCaller::One(tx))?;
-        self.outcome(rx).await
+        self.write_within(Proposal::unencoded(data), within).await
     }
 
     /// Like [`client_write`](Self::client_write), but only while this node leads in `term`. Use it for a
@@ -213,11 +213,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// # Cancellation
     /// Like [`client_write`](Self::client_write).
     pub async fn client_write_in_term(&self, term: u64, data: C::D) -> Result<WriteReply<C>, WriteError<C>> {
-        let weight = proposal_weight::<C>(&data);
-        let (tx, rx) = oneshot::channel();
-        let within = Duration::from_millis(self.shared.config.write_timeout_ms);
-        self.propose(Proposals::InTerm(Box::new((term, data))), weight, within, WriteCaller::One(tx))?;
-        self.outcome(rx).await
+        self.write_in_term(term, Proposal::unencoded(data)).await
     }
 
     /// Writes all `proposals`, one directly after the other in the log. When it returns, all are durable on a
@@ -242,7 +238,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let within = Duration::from_millis(self.shared.config.write_timeout_ms);
         let (tx, rx) = oneshot::channel();
         let caller = WriteCaller::of_many(proposals.len(), tx);
-        self.propose(Proposals::Many(proposals), weight, within, caller)?;
+        self.propose(Proposals::Many(proposals), None, weight, within, caller)?;
         self.outcome(rx).await
     }
 
@@ -284,18 +280,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         &self,
         session: ClientSession,
         data: C::D,
-        mut within: Duration,
+        within: Duration,
     ) -> Result<WriteReply<C>, WriteError<C>> {
-        if session.sequence == 0 {
-            return Err(WriteError::NoSessions { reason: "sequence numbers in a session start at 1" });
-        }
-        if let Some(deciding) = self.screen_in_session(session, &data, within) {
-            within = deciding.await?;
-        }
-        let weight = proposal_weight::<C>(&data);
-        let (tx, rx) = oneshot::channel();
-        self.propose_in_session(session, Some(data), weight, within, WriteCaller::One(tx))?;
-        self.outcome(rx).await
+        self.write_in_session(session, Proposal::unencoded(data), within).await
     }
 
     /// Writes an entry with these edits of the [plan](openraft_adapters::ClientSessions::plan), and returns
@@ -325,14 +312,14 @@ impl<C: RaftTypeConfig> Raft<C> {
             Entry::<C>::changing_plan(Default::default(), change.clone().into()).size()
         };
         let (tx, rx) = oneshot::channel();
-        self.propose(Proposals::OfPlan(change), weight, within, WriteCaller::Opens(tx))?;
+        self.propose(Proposals::OfPlan(change), None, weight, within, WriteCaller::Opens(tx))?;
         self.outcome(rx).await
     }
 
     fn propose_in_session(
         &self,
         session: ClientSession,
-        data: Option<C::D>,
+        proposal: Option<Proposal<C::D>>,
         weight: u64,
         within: Duration,
         caller: WriteCaller<C>,
@@ -345,8 +332,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         if session.client_id == ClientSession::TIME {
             return Err(WriteError::NoSessions { reason: "0 is not a valid session id: pick one at random" });
         }
+        let (data, encoded) = proposal.map(Proposal::into_parts).unzip();
         let write = Box::new(SessionWrite { session, data });
-        self.propose(Proposals::InSession(write), weight, within, caller)
+        self.propose(Proposals::InSession(write), encoded.flatten(), weight, within, caller)
     }
 
     /// Waits for the core's answer to a write.
@@ -382,6 +370,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     fn propose(
         &self,
         proposals: Proposals<C>,
+        encoded: Option<Bytes>,
         weight: u64,
         within: Duration,
         caller: WriteCaller<C>,
@@ -398,7 +387,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             return Err(WriteError::Overloaded { by: WriteLimit::Memory, held, limit });
         }
         let deadline = self.shared.env.now() + within;
-        let write = ClientWriteRequest { proposals, weight, deadline, caller };
+        let write = ClientWriteRequest { proposals, encoded, weight, deadline, caller };
         let sent = self.send(RaftMsg::ClientWriteRequest(write));
         sent.inspect_err(|_| self.shared.budget.release(weight)).map_err(WriteError::Fatal)
     }

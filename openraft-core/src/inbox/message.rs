@@ -1,5 +1,6 @@
 //! What reaches the core: `RaftMsg` from callers, peers and replication, `Notification` from its own I/O.
 
+use bytes::Bytes;
 use openraft_adapters::{
     AppendEntriesRequest, ClientSession, LogIdOf, LogPart, NetworkError, RaftTypeConfig, ReplicaOf,
     SnapshotHeaderOf, SnapshotMetaOf, SnapshotReplyOf, StorageError, VoteOf,
@@ -20,6 +21,8 @@ use crate::inbox::write_caller::WriteCaller;
 /// A write, or several, on the way to the core.
 pub(crate) struct ClientWriteRequest<C: RaftTypeConfig> {
     pub(crate) proposals: Proposals<C>,
+    /// The bytes from which a single proposal was decoded, if the caller has them.
+    pub(crate) encoded: Option<Bytes>,
     /// The weight of their entries, which is reserved in the budget.
     pub(crate) weight: u64,
     pub(crate) deadline: Timestamp,

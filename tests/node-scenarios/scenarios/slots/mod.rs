@@ -4,6 +4,7 @@ mod app_versions;
 mod backfills;
 mod budget;
 mod bulk;
+mod encoding;
 mod feeds;
 mod files;
 mod half_working;
