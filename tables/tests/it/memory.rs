@@ -143,7 +143,8 @@ fn the_same_two_threads_do_all_folds() {
         }
     }
     let (dir, threads) = (tempfile::tempdir().unwrap(), Arc::default());
-    let store = Store::open(dir.path(), &Pool::default(), 1 << 20).unwrap();
+    // This budget allows two threads, however many cores there are.
+    let store = Store::open(dir.path(), &Pool::new(16 << 20), 1 << 20).unwrap();
     store.serve(Box::new(Threads(Arc::clone(&threads))));
     for key in 0..20 {
         put(&store, key);
