@@ -9,6 +9,8 @@ use tokio::sync::Notify;
 
 /// A larger flush would block the log's access to the disk for too long.
 const MAX_FLUSH_BYTES: u64 = 4 << 20;
+/// Every flush also writes redb's allocator state, about 135 KB for each GiB of the file. This keeps that to an eighth of it.
+const FILE_BYTES_PER_FLUSHED_BYTE: u64 = 1 << 10;
 
 pub(crate) struct Budget {
     bytes: u64,
@@ -53,9 +55,16 @@ impl Budget {
         }
     }
 
-    /// The size at which a layer is full.
+    /// The size of a flush to a small file. Other work on the file is divided into steps of about this size.
     pub(crate) fn flush_bytes(&self) -> u64 {
         scaled(MAX_FLUSH_BYTES.min(self.bytes / 8)).max(1)
+    }
+
+    /// The size at which a layer above a file of `file_bytes` is full. A view holds up to two layers, and two views
+    /// must fit into their share.
+    pub(crate) fn layer_bytes(&self, file_bytes: u64) -> u64 {
+        let for_file = (file_bytes / FILE_BYTES_PER_FLUSHED_BYTE).min(scaled(self.bytes / 8));
+        for_file.max(self.flush_bytes())
     }
 
     pub(crate) fn used(&self) -> u64 {
@@ -124,4 +133,12 @@ impl Drop for Charge {
         self.account(Stage::Kept, 0);
         self.budget.changed.notify_waiters();
     }
+}
+
+#[test]
+fn a_layer_grows_with_a_large_file_as_far_as_the_budget_allows() {
+    let layer_mib =
+        |budget_mib: u64, file_gib: u64| Budget::new(budget_mib << 20).layer_bytes(file_gib << 30) >> 20;
+    assert_eq!([0, 4, 6, 100].map(|file_gib| layer_mib(64, file_gib)), [4, 4, 6, 8]);
+    assert_eq!([8, 1_024].map(|budget_mib| layer_mib(budget_mib, 100)), [1, 100]);
 }

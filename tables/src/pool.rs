@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use openraft_adapters::Durations;
+use openraft_adapters::system::limits;
 use openraft_adapters::system::thread::{Condvar, Thread};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -14,19 +15,24 @@ use crate::budget::Budget;
 use crate::shared::Shared;
 
 const DEFAULT_BYTES: u64 = 64 << 20;
-const THREADS: usize = 2;
+const MIN_THREADS: usize = 2;
+/// A flush buffers up to this many bytes of pages, outside the budget. Together, they should not exceed it by much.
+const BYTES_PER_THREAD: u64 = 8 << 20;
 /// How long a thread waits for more work. Each flush replaces much of a store's cache, and glibc keeps freed
 /// pages in the arena of the thread that allocated them. With a new thread for each flush, every arena would
 /// grow to the size of the cache.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// A memory budget and two threads, shared by any number of stores. It is cheap to clone, and its threads exit
+/// A memory budget and threads for flushes, shared by any number of stores. It is cheap to clone, and its threads exit
 /// when no store has had work for a while. The default budget is 64 MiB.
+///
+/// It has a thread for every two cores, but at most one for every 8 MiB of the budget, and at least two.
 #[derive(Clone)]
 pub struct Pool(Arc<Inner>);
 
 struct Inner {
     budget: Arc<Budget>,
+    max_threads: usize,
     flush_times: Arc<Durations>,
     state: Mutex<State>,
     /// Wakes the threads that linger.
@@ -54,6 +60,11 @@ impl State {
     }
 }
 
+fn max_threads(cores: usize, budget_bytes: u64) -> usize {
+    let affordable = usize::try_from(budget_bytes / BYTES_PER_THREAD).unwrap_or(usize::MAX);
+    (cores / 2).min(affordable).max(MIN_THREADS)
+}
+
 impl Default for Pool {
     fn default() -> Self {
         Self::new(DEFAULT_BYTES)
@@ -68,10 +79,12 @@ impl fmt::Debug for Pool {
 
 impl Pool {
     /// Creates a pool whose stores keep at most about `budget_bytes` of changes in memory. Each store may
-    /// exceed that by one batch. A flush writes an eighth of the budget, and at most 4 MiB.
+    /// exceed that by one batch. A flush writes an eighth of the budget, and at most 4 MiB. For a file above 4 GiB, it writes
+    /// 1 MiB per GiB, still within an eighth of the budget.
     pub fn new(budget_bytes: u64) -> Self {
         Self(Arc::new(Inner {
             budget: Arc::new(Budget::new(budget_bytes)),
+            max_threads: max_threads(limits::cores(), budget_bytes),
             flush_times: Arc::default(),
             state: Mutex::default(),
             changed: Condvar::default(),
@@ -194,7 +207,7 @@ impl Pool {
         if !state.queue.is_empty() {
             self.0.changed.notify_all();
         }
-        if state.queue.len() <= state.lingering || state.threads >= THREADS + state.waiting {
+        if state.queue.len() <= state.lingering || state.threads >= self.0.max_threads + state.waiting {
             return;
         }
         state.threads += 1;
@@ -209,7 +222,7 @@ impl Pool {
     fn work(&self) {
         loop {
             let mut state = self.0.state.lock();
-            let is_needed = state.threads <= THREADS + state.waiting;
+            let is_needed = state.threads <= self.0.max_threads + state.waiting;
             if is_needed {
                 state.lingering += 1;
                 self.0.changed.wait_while_for(&mut state, |state| state.is_idle(), LINGER);
@@ -226,4 +239,10 @@ impl Pool {
             }
         }
     }
+}
+
+#[test]
+fn the_threads_follow_the_cores_as_far_as_the_budget_allows() {
+    assert_eq!([1, 4, 8, 64].map(|cores| max_threads(cores, DEFAULT_BYTES)), [2, 2, 4, 8]);
+    assert_eq!([1, 32, 1_024].map(|mib| max_threads(64, mib << 20)), [2, 4, 32]);
 }

@@ -82,13 +82,12 @@ impl State {
 
     /// Whether the active layer is full, and cannot be frozen yet.
     fn is_full(&self, budget: &Budget) -> bool {
-        self.frozen.is_some() && self.view.0.active.bytes >= budget.flush_bytes()
+        self.frozen.is_some() && self.view.0.is_full(budget)
     }
 
     fn freeze_if_due(&mut self, budget: &Arc<Budget>) {
         let active = &self.view.0.active;
-        let is_due =
-            self.wanted > self.durable || active.bytes >= budget.flush_bytes() || active.slows_reads();
+        let is_due = self.wanted > self.durable || self.view.0.is_full(budget) || active.slows_reads();
         if !is_due || self.last == self.durable || self.frozen.is_some() || self.is_writing {
             return;
         }
@@ -246,7 +245,9 @@ impl Shared {
             if state.is_writing {
                 return None;
             }
-            if state.frozen.is_some() && state.view.0.active.bytes >= self.flush_bytes() / 2 {
+            if state.frozen.is_some()
+                && state.view.0.active.bytes >= state.view.0.full_bytes(self.budget()) / 2
+            {
                 return Some(Ok(None));
             }
             Some(Ok(Some(state.take_turn())))
@@ -491,8 +492,9 @@ impl Owner for Shared {
     }
 
     fn share_of_next_layer(&self, whole: u64) -> u64 {
-        let full = self.flush_bytes();
-        whole * self.state.lock().view.0.active.bytes.min(full) / full
+        let state = self.state.lock();
+        let full = state.view.0.full_bytes(self.budget());
+        whole * state.view.0.active.bytes.min(full) / full
     }
 
     fn wait_for_space(&self, retry: &mut dyn FnMut() -> bool) {

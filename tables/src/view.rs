@@ -136,6 +136,15 @@ impl View {
 }
 
 impl Layers {
+    /// The size at which the active layer is due to be flushed.
+    pub(crate) fn full_bytes(&self, budget: &Budget) -> u64 {
+        budget.layer_bytes(self.base.sizes.allocated)
+    }
+
+    pub(crate) fn is_full(&self, budget: &Budget) -> bool {
+        self.active.bytes >= self.full_bytes(budget)
+    }
+
     pub(crate) fn in_memory(&self) -> impl Iterator<Item = &Layer> {
         self.unsorted.iter().chain([&self.active]).chain(&self.frozen)
     }

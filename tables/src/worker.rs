@@ -180,7 +180,8 @@ impl Worker {
         let base = shared.view().0.base.clone();
         let observer = shared.observer.get();
         let has_space = |bytes| observer.is_none_or(|observer| observer.has_room(bytes));
-        let slice_bytes = 2 * shared.flush_bytes();
+        // The copy must gain on the writers, whose layers grow with the file.
+        let slice_bytes = 2 * shared.budget().layer_bytes(base.sizes.allocated);
         let is_wasteful = self.needs(base.sizes).is_rewrite_due(shared);
         let copied = match self.rewrite.take() {
             Some(rewrite) => rewrite.step(&base, flushed, slice_bytes, &has_space),

@@ -367,7 +367,7 @@ impl Writer {
     }
 
     fn commit_if_full(&mut self) {
-        if matches!(self.mode, Mode::Load) && self.view.0.active.bytes >= self.shared.flush_bytes() {
+        if matches!(self.mode, Mode::Load) && self.view.0.is_full(self.shared.budget()) {
             match self.end(Shared::end_part).and_then(|()| self.shared.begin()) {
                 Ok(mut view) => {
                     Arc::make_mut(&mut view.0).unsorted = self.view.0.unsorted.clone();

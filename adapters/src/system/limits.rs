@@ -1,6 +1,7 @@
 //! The limits that the operating system puts on this process. A simulated program has none.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
@@ -9,6 +10,28 @@ use super::is_simulated;
 
 /// cgroup v1 shows "no limit" as a number near 2^63.
 const UNLIMITED_FROM: u64 = 1 << 62;
+
+/// Settings that follow the processor cores are tuned for this many, and grow until [`MAX_CORES`].
+const USUAL_CORES: usize = 8;
+const MAX_CORES: usize = 64;
+
+/// How many processor cores this process may use, considering its cgroup. A simulated program has two.
+#[doc(hidden)]
+pub fn cores() -> usize {
+    static CORES: LazyLock<usize> =
+        LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+    if is_simulated() { 2 } else { *CORES }
+}
+
+/// Raises a limit on concurrent work in proportion to the cores beyond eight.
+#[doc(hidden)]
+pub fn scaled_to_cores(count: usize) -> usize {
+    scale_to(count, cores())
+}
+
+fn scale_to(count: usize, cores: usize) -> usize {
+    count * cores.clamp(USUAL_CORES, MAX_CORES) / USUAL_CORES
+}
 
 /// The soft limit on open files.
 pub fn open_file_limit() -> Option<u64> {
@@ -77,6 +100,11 @@ mod tests {
             let found = files.iter().find(|(name, _)| Path::new("/sys/fs/cgroup").join(name) == path);
             found.map(|(_, text)| format!("{text}\n"))
         })
+    }
+
+    #[test]
+    fn concurrency_grows_with_the_cores_and_never_shrinks() {
+        assert_eq!([1, 8, 12, 64, 256].map(|cores| scale_to(16, cores)), [16, 16, 24, 128, 128]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, LazyLock, mpsc};
 
-use openraft_adapters::system::simulated;
+use openraft_adapters::system::{limits, simulated};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
@@ -16,7 +16,9 @@ use tokio::sync::{Semaphore, oneshot};
 const MIN_STACK_BYTES: usize = 8 << 20;
 
 /// How many queries of one group run at the same time.
-pub(crate) const QUERY_CONCURRENCY: u32 = 16;
+pub(crate) fn query_concurrency() -> usize {
+    limits::scaled_to_cores(16)
+}
 
 /// Starts a thread whenever all its threads are busy, up to a limit. Idle threads exit.
 pub(crate) struct Pool(LazyLock<Runtime>);

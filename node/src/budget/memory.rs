@@ -4,6 +4,8 @@ use openraft_network_http::Listeners;
 
 /// The smallest page cache of a group.
 const GROUP_CACHE_BYTES_MIN: u64 = 16 << 10;
+/// The default settings of a node fit into this. The part of an explicit limit that exceeds it raises the page caches.
+const AMPLE_LIMIT_BYTES: u64 = 2 << 30;
 
 /// The most bytes that each part may take. A setting that asks for less gets less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +22,8 @@ pub(crate) struct Memory {
     pub(crate) main_cache: u64,
     /// The page caches of all other groups' tables together.
     pub(crate) group_caches: u64,
+    /// What the page cache of group 0 gets beyond its setting. The other groups together get as much again.
+    pub(crate) extra_cache: u64,
     /// sled's cache.
     pub(crate) store_cache: u64,
     /// The cost that one command may state. All its changes are in memory at once, where they take several times as much.
@@ -38,10 +42,23 @@ impl Memory {
             loads: share(limit, 8, 0),
             main_cache: share(limit, 16, 1 << 20),
             group_caches: share(limit, 8, 1 << 20),
+            extra_cache: 0,
             store_cache: share(limit, 32, 1 << 20),
             command_cost: share(limit, 4, 4 << 20),
             responses: share(limit, 8, 4 << 20).min(Listeners::DEFAULT_UNSENT_BYTES),
         }
+    }
+
+    /// Like [`divide`](Self::divide), for a limit that was set for this node. A cgroup's may be meant for other work.
+    pub(crate) fn divide_explicit(limit: u64, max_proposal_bytes: u64) -> Self {
+        let extra_cache = limit.saturating_sub(AMPLE_LIMIT_BYTES) / 8;
+        Self { extra_cache, ..Self::divide(Some(limit), max_proposal_bytes) }
+    }
+
+    /// The extra page cache of one more group, if the others have `taken` so much. It serves best if the groups are few.
+    #[cfg_attr(not(feature = "sled"), allow(dead_code))]
+    pub(crate) fn next_extra_cache(&self, taken: u64) -> u64 {
+        self.extra_cache.saturating_sub(taken) / 32
     }
 
     /// The page cache of one more group, if the others have `taken` so much. A cache cannot shrink while its tables are
@@ -75,6 +92,17 @@ mod tests {
             assert_eq!(shares.map(|bytes| bytes >> 20), expected, "{limit} MiB");
         }
         assert_eq!(Memory::divide(None, 8).entries, u64::MAX);
+    }
+
+    #[test]
+    fn only_a_large_explicit_limit_raises_the_caches() {
+        let extra_mib = |limit_gib: u64| Memory::divide_explicit(limit_gib << 30, 0).extra_cache >> 20;
+        assert_eq!([1, 2, 4, 18].map(extra_mib), [0, 0, 256, 2_048]);
+        assert_eq!(Memory::divide(Some(18 << 30), 0).extra_cache, 0);
+
+        let memory = Memory::divide_explicit(18 << 30, 0);
+        let total = |groups| (0..groups).fold(0, |taken, _| taken + memory.next_extra_cache(taken));
+        assert_eq!([1, 4, 2_000].map(|groups| total(groups) >> 20), [64, 244, 2_047]);
     }
 
     #[test]

@@ -60,21 +60,31 @@ pub(crate) struct Budget {
     backlog_limit: AtomicU64,
     unit: AtomicU64,
     write_delay_ms: AtomicU64,
-    /// The sum of all [`GroupCache`]s.
+    /// The sums of all [`GroupCache`]s.
     group_cache_bytes: AtomicU64,
+    extra_cache_bytes: AtomicU64,
 }
 
 /// The memory for one group's page cache. It returns to the budget when this is dropped.
 #[cfg(feature = "sled")]
 pub(crate) struct GroupCache {
     budget: Arc<Budget>,
-    pub(crate) bytes: u64,
+    bytes: u64,
+    extra_bytes: u64,
+}
+
+#[cfg(feature = "sled")]
+impl GroupCache {
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.bytes + self.extra_bytes
+    }
 }
 
 #[cfg(feature = "sled")]
 impl Drop for GroupCache {
     fn drop(&mut self) {
         self.budget.group_cache_bytes.fetch_sub(self.bytes, Relaxed);
+        self.budget.extra_cache_bytes.fetch_sub(self.extra_bytes, Relaxed);
     }
 }
 
@@ -95,8 +105,12 @@ impl Drop for SpaceClaim {
 impl Budget {
     pub(crate) fn new(limits: Limits, max_proposal_bytes: u64, max_connections: usize) -> Arc<Self> {
         let open_files = limits.open_files.into_iter().chain(limits::open_file_limit()).min();
+        let memory = match limits.memory_bytes {
+            Some(limit) => Memory::divide_explicit(limit, max_proposal_bytes),
+            None => Memory::divide(limits::memory_limit(), max_proposal_bytes),
+        };
         Arc::new(Self {
-            memory: Memory::divide(limits.memory_bytes.or_else(limits::memory_limit), max_proposal_bytes),
+            memory,
             files: Files {
                 limit: open_files,
                 wanted_connections: max_connections as u64,
@@ -116,6 +130,7 @@ impl Budget {
             unit: AtomicU64::new(0),
             write_delay_ms: AtomicU64::new(0),
             group_cache_bytes: AtomicU64::new(0),
+            extra_cache_bytes: AtomicU64::new(0),
         })
     }
 
@@ -221,16 +236,18 @@ impl Budget {
         self.claimed_bytes.load(Relaxed)
     }
 
-    /// Takes up to `wanted` bytes for the page cache of a group other than 0.
+    /// Takes memory for the page cache of a group other than 0, whose setting is `wanted` bytes.
     #[cfg(feature = "sled")]
     pub(crate) fn take_group_cache(self: &Arc<Self>, wanted: u64) -> GroupCache {
-        let bytes = wanted.min(self.memory.next_group_cache(self.group_cache_bytes()));
+        let bytes = wanted.min(self.memory.next_group_cache(self.group_cache_bytes.load(Relaxed)));
         self.group_cache_bytes.fetch_add(bytes, Relaxed);
-        GroupCache { budget: self.clone(), bytes }
+        let extra_bytes = self.memory.next_extra_cache(self.extra_cache_bytes.load(Relaxed));
+        self.extra_cache_bytes.fetch_add(extra_bytes, Relaxed);
+        GroupCache { budget: self.clone(), bytes, extra_bytes }
     }
 
     pub(crate) fn group_cache_bytes(&self) -> u64 {
-        self.group_cache_bytes.load(Relaxed)
+        self.group_cache_bytes.load(Relaxed) + self.extra_cache_bytes.load(Relaxed)
     }
 
     /// How many groups may write a snapshot at once. A checkpoint of an on-disk state takes no space.

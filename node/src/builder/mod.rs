@@ -120,8 +120,10 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// Sizes the node's queues and caches for a process that may use `bytes` of memory. The default is the cgroup's
     /// limit, if there is one.
     ///
-    /// This only lowers other settings, such as `Config::memory_budget_bytes`, and never so far that the largest entry
+    /// This lowers other settings, such as `Config::memory_budget_bytes`, but never so far that the largest entry
     /// would not fit. It does not limit an in-memory state, or the caches of your own database.
+    ///
+    /// If you set more than 2 GiB, up to a quarter of the excess is added to the page caches of the tables.
     pub fn memory_limit(mut self, bytes: u64) -> Self {
         self.settings.resources.memory_bytes = Some(bytes);
         self

@@ -141,14 +141,15 @@ fn disk(host: &Host) -> Option<DiskResources> {
 }
 
 fn memory(node: &Replica, replicas: u64) -> MemoryResources {
-    let Memory { limit, main_cache, store_cache, .. } = node.host.budget.memory;
+    let Memory { limit, main_cache, extra_cache, store_cache, .. } = node.host.budget.memory;
     let metrics = node.raft.metrics();
     let in_groups: u64 = node.host.running_groups().map(|(_, raft)| raft.metrics().held_bytes).sum();
     #[cfg(feature = "sled")]
     let tables = node.host.budget.tables.get().map(|(pool, share)| (pool.used_bytes(), *share));
     #[cfg(not(feature = "sled"))]
     let tables: Option<(u64, u64)> = None;
-    let page_caches = tables.map_or(0, |_| main_cache.saturating_add(node.host.budget.group_cache_bytes()));
+    let page_caches =
+        tables.map_or(0, |_| main_cache.saturating_add(extra_cache + node.host.budget.group_cache_bytes()));
     MemoryResources {
         limit_bytes: limit,
         resident_bytes: resident_bytes(),

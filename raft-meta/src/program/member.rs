@@ -13,7 +13,7 @@ use openraft_ctl::serve::{
     self, Next, Running, Service, Stop, failure_of, make_room_for_connections, name_members_in_logs,
     start_failure,
 };
-use openraft_node::adapters::system::{adopt, is_simulated, limits, random};
+use openraft_node::adapters::system::{adopt, is_simulated, random};
 use openraft_node::storage_sled::owner_of;
 use openraft_node::{Config, Node, NodeBuilder, NodeTypes, OfApp, Role, Tls};
 use parking_lot::Mutex;
@@ -217,13 +217,12 @@ impl Process {
         let options = &self.options;
         let number =
             random().map_err(|error| Failure::error(format!("cannot generate random numbers: {error}")))?;
-        let memory_bytes = options.memory_bytes.or_else(limits::memory_limit);
-        let shared = Shared::with_limits(
-            options.settings.clone(),
-            u64::from_le_bytes(number),
-            options.answer_bytes,
-            memory_bytes,
-        );
+        let settings = options.settings.clone();
+        let process = u64::from_le_bytes(number);
+        let shared = match options.memory_bytes {
+            Some(bytes) => Shared::with_limits(settings, process, options.answer_bytes, Some(bytes)),
+            None => Shared::in_cgroup(settings, process, options.answer_bytes),
+        };
         shared.report_version(options.version);
         Ok(shared)
     }

@@ -13,6 +13,7 @@ const COMMAND_OVERHEAD_BYTES: usize = 64 << 10;
 /// The most that each part may hold. Every share fits the largest request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Memory {
+    /// The limit that the node is given.
     pub(super) limit_bytes: Option<u64>,
     /// Clients' writes in progress. Further writes are refused.
     pub(super) waiting_bytes: usize,

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft_node::adapters::Durations;
+use openraft_node::adapters::system::limits;
 use openraft_node::api::Effect;
 use openraft_node::engine::Timestamp;
 use openraft_node::network_http::{RepeatedWarnings, ResponseBudget};
@@ -34,7 +35,7 @@ use crate::store::{Bump, Caller, Changes, ClientActivity, Command, Head, Lease, 
 
 /// The writes of seven members together stay below this, and the rest is for renewals.
 const UNCOMMITTED_BYTES: u64 = 120 << 20;
-/// How many passwords are hashed at a time. This leaves the remaining cores free for other work.
+/// How many passwords are hashed at a time, with up to eight cores. This leaves the remaining cores free for other work.
 const MAX_CONCURRENT_HASHES: usize = 2;
 /// The pause between two comparisons of the members' states. The hash is kept up to date by every write, so
 /// they cost little.
@@ -203,8 +204,19 @@ impl Shared {
         answer_bytes: Option<u64>,
         memory_bytes: Option<u64>,
     ) -> Arc<Self> {
-        let env = Env::tokio();
         let memory = Memory::divide(memory_bytes, &settings);
+        Self::with_memory(settings, process, answer_bytes, memory)
+    }
+
+    /// Like [`with_limits`](Self::with_limits), for the limit of the process's cgroup. The library finds that itself, and does
+    /// not raise its caches for it.
+    pub(crate) fn in_cgroup(settings: Settings, process: u64, answer_bytes: Option<u64>) -> Arc<Self> {
+        let memory = Memory { limit_bytes: None, ..Memory::divide(limits::memory_limit(), &settings) };
+        Self::with_memory(settings, process, answer_bytes, memory)
+    }
+
+    fn with_memory(settings: Settings, process: u64, answer_bytes: Option<u64>, memory: Memory) -> Arc<Self> {
+        let env = Env::tokio();
         let answer_bytes = answer_bytes.unwrap_or(memory.answer_bytes as u64);
         Arc::new(Self {
             memory,
@@ -245,7 +257,7 @@ impl Shared {
             sessions: Sessions::default(),
             token_uses: Mutex::default(),
             token_clock: TokenClock::start(&env),
-            bcrypt_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)),
+            bcrypt_permits: Arc::new(Semaphore::new(limits::scaled_to_cores(MAX_CONCURRENT_HASHES))),
             waiting_permits: Semaphore::new(memory.waiting_bytes),
             writing_permits: Semaphore::new(memory.writing_bytes),
             cluster_id: OnceLock::new(),

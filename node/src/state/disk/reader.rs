@@ -25,7 +25,7 @@ use super::set_aside::{Destination, RowsOutcome};
 use super::sharing::SharedReads;
 use super::state::DiskState;
 use super::{dropping, slots, unapplied};
-use crate::base::threads::{Lane, QUERY_CONCURRENCY};
+use crate::base::threads::{Lane, query_concurrency};
 use crate::base::types::NodeTypes;
 use crate::budget::disk::Purpose;
 use crate::host::replica::Replica;
@@ -62,7 +62,7 @@ impl<A: DiskApp> DiskReader<A> {
         Self {
             state: Arc::new(DiskState::new()),
             store: OnceLock::new(),
-            query_permits: Semaphore::new(QUERY_CONCURRENCY as usize).into(),
+            query_permits: Semaphore::new(query_concurrency()).into(),
             lane: Lane::new(),
             stream_permits: Semaphore::new(MAX_STREAMS).into(),
             held_view_permits: Semaphore::new(MAX_HELD_VIEWS).into(),

@@ -210,16 +210,20 @@ impl StateReporter {
         pool.clone()
     }
 
-    /// Takes up to `wanted` bytes of the node's memory for the page cache of `group`, until the database is closed.
+    /// Takes memory for the page cache of `group`, whose setting is `wanted` bytes, until the database is closed.
     pub(crate) fn take_cache(&self, group: u64, wanted: usize) -> usize {
-        let allowed = match &self.0.budget {
+        let wanted = wanted as u64;
+        let bytes = match &self.0.budget {
             Some(budget) if group != 0 => {
-                self.0.cache.get_or_init(|| budget.take_group_cache(wanted as u64)).bytes
+                self.0.cache.get_or_init(|| budget.take_group_cache(wanted)).total_bytes()
             }
             // A tool opens one state at a time.
-            _ => self.memory().main_cache,
+            _ => {
+                let memory = self.memory();
+                wanted.min(memory.main_cache) + memory.extra_cache
+            }
         };
-        allowed.min(wanted as u64) as usize
+        usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
     /// Blocks while another state of the node is being migrated to tables.

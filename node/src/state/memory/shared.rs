@@ -17,7 +17,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::base::threads::{APPLY, Lane, QUERY_CONCURRENCY};
+use crate::base::threads::{APPLY, Lane, query_concurrency};
 use crate::state::{AnyState, Gauges, OTHER_KIND, SharedState, downcast};
 
 /// How long [`SharedApp::read_soon`] waits.
@@ -77,7 +77,7 @@ impl<A: App> SharedApp<A> {
     const IS_QUICK: bool = A::APPLY_IS_QUICK && A::QUERY_IS_QUICK;
 
     pub(crate) fn new() -> Self {
-        let turns = Arc::new(tokio::sync::RwLock::with_max_readers((), QUERY_CONCURRENCY));
+        let turns = Arc::new(tokio::sync::RwLock::with_max_readers((), query_concurrency() as u32));
         Self(Arc::new(LockedState {
             state: RwLock::default(),
             turns,
