@@ -5,7 +5,7 @@
 //! - this file: [`Server`], and the write and read paths.
 //! - `shared`: the in-memory state of a process, and how it tracks the store. `settings`: the configuration.
 //! - `kv`, `leases`, `auth`, `locks`, `members`, `maintenance`: the calls. `watch`: one stream of watchers.
-//!   `notices`: its messages.
+//!   `notices`: its messages. `previous`: how their events get `prev_kv`.
 //! - `sessions`: how a write survives an election. `bundles`: how writes share an entry. `tokens`: auth tokens.
 //!   `saving`: snapshot downloads. `seal`: their checksum trailer.
 //! - `hub`: recent events and the watchers that they concern. `deadlines`: when leases expire. `retention`:
@@ -43,6 +43,7 @@ mod metrics;
 mod notices;
 mod permits;
 mod port;
+mod previous;
 mod probes;
 mod quota;
 mod ranges;

@@ -48,6 +48,19 @@ impl SharedEvent {
         self.event.kv.as_ref().expect("the store gives each event its version")
     }
 
+    /// The same event with `previous` as its `prev_kv`.
+    pub(super) fn with_previous(&self, previous: KeyValue) -> Arc<Self> {
+        Self::new(Event { prev_kv: Some(previous), ..self.event.clone() }, self.is_encoded())
+    }
+
+    pub(super) fn is_encoded(&self) -> bool {
+        self.encoded.is_some()
+    }
+
+    pub(super) fn whole_len(&self) -> usize {
+        self.lengths[1]
+    }
+
     /// About how much memory it takes.
     pub(super) fn weight(&self) -> usize {
         size_of::<Self>() + self.lengths[1] + self.encoded.as_ref().map_or(0, Vec::len)

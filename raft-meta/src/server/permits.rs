@@ -1,8 +1,9 @@
-//! Limits the concurrency of reads that may take long. The library has 16 read threads, and some must stay free
-//! for single-key reads and probes.
+//! Limits the concurrency of reads that may take long. The library has 16 read threads for up to eight cores, and
+//! some must stay free for single-key reads and probes. The threads and most limits grow with further cores.
 
 use std::sync::Arc;
 
+use openraft_node::adapters::system::limits::scaled_to_cores;
 use openraft_node::axum::extract::Request;
 use openraft_node::{Consistency, HeldView, ReadError, StateError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot};
@@ -12,7 +13,9 @@ use crate::api::{Error, Op, RequestOp};
 use crate::store::{AnswerBudget, Fault, Rights, Store, View, split_fault};
 
 const MAX_CONCURRENT_LISTS: usize = 6;
+/// This does not grow with the cores, because it alone bounds the memory for pages.
 const MAX_CONCURRENT_PAGES: usize = 3;
+const MAX_CONCURRENT_PREVIOUS: usize = 4;
 /// The answer to a write is not estimated if it has at most this many keys, as is true for Kubernetes and locks.
 const UNWEIGHED_KEYS: usize = 2;
 /// The unit in which answers to writes are counted. Smaller answers are free.
@@ -23,6 +26,8 @@ pub(super) struct ReadPermits {
     pub(super) lists: Arc<Semaphore>,
     /// For the events of watchers.
     pub(super) pages: Arc<Semaphore>,
+    /// For the previous versions of recent events, so that current watchers do not wait for lagging ones.
+    pub(super) previous_versions: Arc<Semaphore>,
     /// For large answers to writes, because one log batch builds all of them at the same time.
     answers: Semaphore,
 }
@@ -30,8 +35,9 @@ pub(super) struct ReadPermits {
 impl ReadPermits {
     pub(super) fn new(answer_bytes: u64) -> Self {
         Self {
-            lists: Semaphore::new(MAX_CONCURRENT_LISTS).into(),
+            lists: Semaphore::new(scaled_to_cores(MAX_CONCURRENT_LISTS)).into(),
             pages: Semaphore::new(MAX_CONCURRENT_PAGES).into(),
+            previous_versions: Semaphore::new(scaled_to_cores(MAX_CONCURRENT_PREVIOUS)).into(),
             answers: Semaphore::new((answer_bytes / ANSWER_UNIT_BYTES).min(u32::MAX.into()) as usize),
         }
     }
@@ -44,7 +50,7 @@ pub(super) struct ConnectionPermits(Arc<Semaphore>);
 
 impl ConnectionPermits {
     pub(super) fn new() -> Self {
-        Self(Semaphore::new(MAX_CONCURRENT_LISTS).into())
+        Self(Semaphore::new(scaled_to_cores(MAX_CONCURRENT_LISTS)).into())
     }
 }
 

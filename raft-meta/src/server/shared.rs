@@ -396,6 +396,10 @@ impl Observer for Shared {
         if self.hub.lock().watchers() == 0 { 0 } else { self.memory.ring_bytes }
     }
 
+    fn reads_previous_versions_from(&self) -> Option<i64> {
+        Some(self.hub.lock().ring_from())
+    }
+
     fn room_for_answer(&self) -> u64 {
         // The size was checked before the command was proposed, but other writes may have increased it since.
         self.answer_bytes.saturating_mul(2)
@@ -419,7 +423,11 @@ impl Observer for Shared {
 
     fn applied(&self, head: Head, changes: Changes) {
         match changes.events {
-            Some(events) => self.hub.lock().publish(&head, events),
+            Some(events) => {
+                let mut hub = self.hub.lock();
+                hub.publish(&head, events.into_iter().zip(changes.unread_versions));
+                hub.keep_swept(changes.swept_versions);
+            }
             None => self.hub.lock().skip_to(&head),
         }
         let mut state = self.state();

@@ -214,6 +214,11 @@ impl Stream {
         let Some(next) = shared.hub.lock().next((self.number, id), self.revision) else { return Ok(()) };
         let page = match next {
             Next::Events(events, next) => Ok((events, next)),
+            Next::Unread(events) => {
+                self.server.read_previous_versions(&events).await;
+                self.round.push(id);
+                return Ok(());
+            }
             Next::Stored(runs, through) => {
                 let selection = self.watchers[&id].selection.clone();
                 let max_bytes = shared.answer_bytes;

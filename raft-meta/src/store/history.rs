@@ -31,6 +31,14 @@ pub(crate) struct ChangedKeys {
     pub(crate) next: Place,
 }
 
+/// The version before an event, which `apply` has not read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnreadVersion {
+    pub(crate) place: Place,
+    /// The encoded length of its `KeyValue`.
+    pub(crate) bytes: usize,
+}
+
 /// Why a watcher cannot continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gap {
@@ -175,6 +183,16 @@ impl View {
             }
         }
         Ok(Ok(page))
+    }
+
+    /// Reads the version before `kv`. Returns `None` if the state no longer has it.
+    pub(crate) fn previous_version(
+        &self,
+        version: UnreadVersion,
+        kv: &KeyValue,
+    ) -> Result<Option<KeyValue>, StateError> {
+        let stored = self.keys().follow(Some(version.place))?;
+        Ok(stored.map(|stored| stored.kv).filter(|previous| previous.key == kv.key))
     }
 
     /// Reads the keys of a limited number of events, from `from` up to revision `through`.

@@ -58,7 +58,7 @@ pub(crate) use self::command::ClientActivity;
 pub use self::command::{Action, Command, Expiry, Renewal};
 pub(crate) use self::export::Export;
 pub use self::head::Head;
-pub(crate) use self::history::{ChangedKeys, Gap, Run};
+pub(crate) use self::history::{ChangedKeys, Gap, Run, UnreadVersion};
 pub use self::history::{Page, Selection};
 pub(crate) use self::import::is_blank_database;
 pub use self::import::{Import, Imported};
@@ -74,7 +74,7 @@ pub(crate) use self::snapshot::{read_rows, write_rows};
 pub use self::sweep::SWEEP_STEP;
 pub(crate) use self::sweep::{longest_step_for, sweep_step};
 pub use self::view::View;
-use crate::api::{AlarmMember, Error, Event, Member, ResponseOp};
+use crate::api::{AlarmMember, Error, Event, KeyValue, Member, ResponseOp};
 
 /// The part of a server that tracks its store. Calls to it delay writes, so they must not block.
 pub trait Observer: Send + Sync {
@@ -83,6 +83,13 @@ pub trait Observer: Send + Sync {
 
     /// How many bytes of events it accepts from one batch.
     fn room_for_events(&self) -> usize;
+
+    /// The first revision of which it holds events, if it reads their previous versions itself. Only the server of this
+    /// crate can do that.
+    #[doc(hidden)]
+    fn reads_previous_versions_from(&self) -> Option<i64> {
+        None
+    }
 
     /// The size limit for the answer to one of its commands. A larger answer is dropped, but the command still
     /// takes effect.
@@ -116,17 +123,29 @@ pub struct Changes {
     pub leases: Vec<(i64, Option<Lease>)>,
     /// The answers, each with its [`Command::request`].
     pub answers: Vec<(u64, Result<Outcome, Error>)>,
+    /// For each of the `events`, the previous version that it lacks.
+    pub(crate) unread_versions: Vec<Option<UnreadVersion>>,
+    /// The previous versions that the batch has swept, by the places of the observer's events.
+    pub(crate) swept_versions: Vec<(Place, KeyValue)>,
     /// How many events the batch wrote.
     pub(crate) written: u64,
     /// The most that a client has done in the batch.
     pub(crate) client_activity: ClientActivity,
     wants_defragmentation: bool,
     has_members: bool,
-    /// This and the two limits come from the observer, if any, when the batch starts. Each event reduces
+    /// This and the remaining fields come from the observer, if any, when the batch starts. Each event reduces
     /// `room_for_events`.
     process: Option<u64>,
     room_for_events: usize,
     room_for_answer: u64,
+    reads_previous_versions_from: Option<i64>,
+}
+
+impl Changes {
+    /// Whether the observer may still need the previous version of the event at `place`.
+    fn needs_version_before(&self, place: Place) -> bool {
+        self.events.is_some() && self.reads_previous_versions_from.is_some_and(|from| place.0 >= from)
+    }
 }
 
 /// The result of a command. Each kind of command fills in the fields that apply to it.

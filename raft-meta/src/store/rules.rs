@@ -46,6 +46,7 @@ impl Rules {
             process: Some(observer.process()),
             room_for_events: observer.room_for_events(),
             room_for_answer: observer.room_for_answer(),
+            reads_previous_versions_from: observer.reads_previous_versions_from(),
             ..Changes::default()
         }
     }

@@ -68,7 +68,12 @@ impl Writer<'_> {
             let (revision, position) = event.place;
             let is_tombstone = event.kv.version == 0;
             let end = if is_tombstone { (revision, position + 1) } else { event.place };
-            self.remove_versions(event, end.min((compacted, 0)))?;
+            let replaced = self.remove_versions(&event, end.min((compacted, 0)))?;
+            if let Some(replaced) = replaced
+                && self.changes.needs_version_before(event.place)
+            {
+                self.changes.swept_versions.push((event.place, replaced));
+            }
             self.head.sweep_revision = revision;
             self.head.sweep_position = position + 1;
         }

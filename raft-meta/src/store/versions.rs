@@ -226,22 +226,35 @@ impl Writer<'_> {
         }
     }
 
-    /// Removes `event` and the earlier versions of its key, except for those at or after `end`.
-    pub(super) fn remove_versions(&mut self, event: Stored, end: Place) -> Result<(), StateError> {
-        let mut next = Some(event);
-        while let Some(event) = next {
-            let Stored { place, link, kv } = &event;
-            if *place < end {
-                self.tables.delete(EVENTS, place_key(*place));
-                self.head.used_bytes = self.head.used_bytes.saturating_sub(kv.encoded_len() as u64);
-                if event.is_marked() {
-                    self.tables.delete(MARKS, mark_key(&kv.key, *place));
-                }
-                if kv.version == 0 && self.keys().last(&kv.key)?.is_some_and(|last| last.place() == *place) {
-                    self.tables.delete(KEYS, &kv.key);
-                }
+    /// Removes `event` and the earlier versions of its key, except for those at or after `end`. Returns the version that
+    /// `event` has replaced, if that was still there.
+    pub(super) fn remove_versions(
+        &mut self,
+        event: &Stored,
+        end: Place,
+    ) -> Result<Option<KeyValue>, StateError> {
+        self.remove_version(event, end)?;
+        let mut replaced = None;
+        let mut link = event.link;
+        while let Some(earlier) = self.keys().follow(link)? {
+            self.remove_version(&earlier, end)?;
+            link = earlier.link;
+            replaced.get_or_insert(earlier.kv);
+        }
+        Ok(replaced)
+    }
+
+    fn remove_version(&mut self, event: &Stored, end: Place) -> Result<(), StateError> {
+        let Stored { place, kv, .. } = event;
+        if *place < end {
+            self.tables.delete(EVENTS, place_key(*place));
+            self.head.used_bytes = self.head.used_bytes.saturating_sub(kv.encoded_len() as u64);
+            if event.is_marked() {
+                self.tables.delete(MARKS, mark_key(&kv.key, *place));
             }
-            next = self.keys().follow(*link)?;
+            if kv.version == 0 && self.keys().last(&kv.key)?.is_some_and(|last| last.place() == *place) {
+                self.tables.delete(KEYS, &kv.key);
+            }
         }
         Ok(())
     }

@@ -9,8 +9,8 @@ use super::plan::{Single, Step, with_revision};
 use super::rows::{self, HEAD, LEASES, Lease, MEMBERS, number_key};
 use super::versions::{Keyspace, Stored, Version};
 use super::{
-    Action, AnswerBudget, Caller, Changes, Command, Fault, Head, Outcome, Page, Renewal, Rights, Use,
-    split_fault,
+    Action, AnswerBudget, Caller, Changes, Command, Fault, Head, Outcome, Page, Renewal, Rights,
+    UnreadVersion, Use, split_fault,
 };
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, DeleteRangeResponse, Error,
@@ -32,7 +32,7 @@ pub(super) struct Writer<'a> {
     /// How many events the open revision, `head.revision + 1`, has so far.
     position: u32,
     /// The effects of the whole batch.
-    changes: &'a mut Changes,
+    pub(super) changes: &'a mut Changes,
 }
 
 fn from_later_release() -> StateError {
@@ -350,27 +350,41 @@ impl<'a> Writer<'a> {
 
     /// Adds `kv` to the open revision, and keeps it for the observer. `last` is the version that it replaces.
     fn add_event(&mut self, kv: KeyValue, last: Option<Version>) -> Result<(), StateError> {
-        let mut stored = Stored::new(self.position, kv, last.as_ref());
+        let stored = Stored::new(self.position, kv, last.as_ref());
         self.store(&stored, last.as_ref());
         self.position += 1;
-        let Changes { events, room_for_events, written, .. } = self.changes;
-        *written += 1;
-        if *room_for_events == 0 {
-            *events = None;
+        self.changes.written += 1;
+        if self.changes.room_for_events == 0 {
+            self.changes.events = None;
         }
-        if let Some(kept) = events {
-            // Copy the bytes, because slices of the request would keep the whole command in memory.
-            let KeyValue { key, value, .. } = &mut stored.kv;
-            *key = Bytes::copy_from_slice(key);
-            *value = Bytes::copy_from_slice(value);
-            let event = Keyspace(self.tables).event(stored, true)?;
-            match room_for_events.checked_sub(Page::weight_of(&event)) {
-                Some(left) => {
-                    *room_for_events = left;
-                    kept.push(event);
-                }
-                None => *events = None,
+        if self.changes.events.is_some() {
+            self.keep_for_observer(stored, last)?;
+        }
+        Ok(())
+    }
+
+    fn keep_for_observer(&mut self, mut stored: Stored, last: Option<Version>) -> Result<(), StateError> {
+        // Copy the bytes, because slices of the request would keep the whole command in memory.
+        stored.kv.key = Bytes::copy_from_slice(&stored.kv.key);
+        stored.kv.value = Bytes::copy_from_slice(&stored.kv.value);
+        let unread = match last {
+            // If a revision writes a key twice, `last` is not the previous version. That is rare enough to read it here.
+            Some(last) if last.is_live() && last.mod_revision < stored.kv.mod_revision => {
+                let version = UnreadVersion { place: last.place(), bytes: last.bytes as usize };
+                self.changes.reads_previous_versions_from.and(Some(version))
             }
+            _ => None,
+        };
+        let event = self.keys().event(stored, unread.is_none())?;
+        let weight = Page::weight_of(&event) + unread.map_or(0, |version| version.bytes);
+        let Changes { events, unread_versions, room_for_events, .. } = self.changes;
+        match (events.as_mut(), room_for_events.checked_sub(weight)) {
+            (Some(kept), Some(left)) => {
+                *room_for_events = left;
+                kept.push(event);
+                unread_versions.push(unread);
+            }
+            _ => *events = None,
         }
         Ok(())
     }

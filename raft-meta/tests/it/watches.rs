@@ -185,6 +185,64 @@ async fn a_compaction_ends_no_watcher_to_which_nothing_has_happened() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn recent_events_keep_their_previous_versions_if_a_compaction_comes_before_the_watcher_reads() {
+    let members = Members::start(24).await;
+    let client = members.client(1);
+    client.put("a", "0").await;
+    let unpolled = members.ask(1, async move |server| {
+        let create = WatchCreateRequest { key: "a".into(), prev_kv: true, ..WatchCreateRequest::default() };
+        let request = WatchRequest { create_request: Some(create), ..WatchRequest::default() };
+        let mut stream = server.watch(futures::stream::iter([Ok(request)]).boxed());
+        assert!(stream.next().await.unwrap().unwrap().created);
+        stream
+    });
+    let mut stream = unpolled.await;
+    client.put("a", "1").await;
+    client.put("a", "2").await;
+    client.ok("kv/deleterange", json!({"key": "a"})).await;
+    let last = client.put("a", "3").await;
+    client.ok("kv/compaction", json!({"revision": last, "physical": true})).await;
+
+    let message = members.ask(1, async move |_| stream.next().await.unwrap().unwrap()).await;
+    let previous: Vec<_> = message.events.into_iter().map(|event| event.prev_kv.map(|kv| kv.value)).collect();
+    assert_eq!(previous, [Some("0".into()), Some("1".into()), Some("2".into()), None]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_is_no_longer_polled_or_has_ended_keeps_no_other_from_a_previous_version() {
+    let members = Members::start(25).await;
+    let client = members.client(1);
+    client.put("a", "").await;
+    let opening = members.ask(1, async move |server| {
+        let create = WatchCreateRequest { key: "a".into(), prev_kv: true, ..WatchCreateRequest::default() };
+        let request = WatchRequest { create_request: Some(create), ..WatchRequest::default() };
+        let mut streams = Vec::new();
+        for _ in 0..3 {
+            let mut stream = server.clone().watch(futures::stream::iter([Ok(request.clone())]).boxed());
+            assert!(stream.next().await.unwrap().unwrap().created);
+            streams.push(stream);
+        }
+        streams
+    });
+    let mut streams = opening.await;
+    for is_dropped in [false, true] {
+        let written = client.put("a", "").await;
+        let reading = members.ask(1, async move |_| {
+            let mut first = streams.pop().unwrap();
+            drop(first.next().now_or_never());
+            let mut unpolled = Some(first);
+            if is_dropped {
+                drop(unpolled.take());
+            }
+            let message = streams[0].next().await.unwrap().unwrap();
+            assert_eq!(message.events[0].prev_kv.as_ref().unwrap().mod_revision, written - 1);
+            streams
+        });
+        streams = reading.await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watcher_misses_nothing_when_its_member_gets_a_snapshot() {
     let members = Members::start(9).await;
     let [leader, behind, _] = members.roles().await;

@@ -21,8 +21,9 @@ use tokio::sync::Notify;
 use self::backlog::Backlog;
 use self::spans::{Spans, WatcherId};
 use super::notices::{SharedEvent, WatcherEvent};
+use super::previous::{Completion, EventWithPrevious};
 use crate::api::{Event, KeyValue};
-use crate::store::{Head, Page, Place, Run, Selection};
+use crate::store::{Head, Page, Place, Run, Selection, UnreadVersion};
 
 /// Roughly how many runs all watchers may have together.
 const TOTAL_RUNS: usize = 1 << 20;
@@ -41,7 +42,7 @@ pub(super) struct Hub {
     compacted: i64,
     auth_revision: u64,
     /// All events from the revision `ring_from` on, and perhaps some of the one before.
-    ring: VecDeque<(Place, Arc<SharedEvent>)>,
+    ring: VecDeque<(Place, RingEvent)>,
     ring_from: i64,
     ring_bytes: usize,
     max_ring_bytes: usize,
@@ -51,6 +52,18 @@ pub(super) struct Hub {
     ring_cursor: Place,
     store_cursor: Place,
     last_stream: u64,
+}
+
+struct RingEvent {
+    shared: Arc<SharedEvent>,
+    /// Set if `shared` lacks its previous version.
+    with_previous: Option<Arc<EventWithPrevious>>,
+}
+
+impl RingEvent {
+    fn weight(&self) -> usize {
+        self.shared.weight() + self.with_previous.as_ref().map_or(0, |event| event.weight())
+    }
 }
 
 /// A watcher whose backlog is full is neither current nor lagging.
@@ -91,6 +104,8 @@ pub(super) enum Next {
     Events(Vec<WatcherEvent>, i64),
     /// Runs to read from the store, and the revision up to which they are complete.
     Stored(Vec<Run>, i64),
+    /// The previous versions of these events must be read first.
+    Unread(Vec<Arc<EventWithPrevious>>),
 }
 
 impl Stream {
@@ -248,6 +263,11 @@ impl Hub {
         self.compacted
     }
 
+    /// The first revision that is completely in the ring.
+    pub(super) fn ring_from(&self) -> i64 {
+        self.ring_from
+    }
+
     /// A stream must have checked its watchers' permissions at this auth revision before it sends events.
     pub(super) fn auth_revision(&self) -> u64 {
         self.auth_revision
@@ -263,14 +283,21 @@ impl Hub {
     }
 
     /// Publishes a batch. `events` must be all events between the previous revision and `head`.
-    pub(super) fn publish(&mut self, head: &Head, events: Vec<Event>) {
+    pub(super) fn publish(
+        &mut self,
+        head: &Head,
+        events: impl Iterator<Item = (Event, Option<UnreadVersion>)>,
+    ) {
         let mut place = (self.revision, 0);
-        for event in events {
+        for (event, unread) in events {
             let kv = event.kv.as_ref().expect("the store gives each event its version");
             place = (kv.mod_revision, if kv.mod_revision == place.0 { place.1 + 1 } else { 0 });
             let is_encoded = self.watching.notify_current(place, kv) >= MIN_WATCHERS_TO_ENCODE
                 && Tuning::EncodeEventsOnce.is_on();
-            let event = SharedEvent::new(event, is_encoded);
+            let shared = SharedEvent::new(event, is_encoded);
+            let with_previous =
+                unread.map(|previous| Arc::new(EventWithPrevious::new(shared.clone(), previous)));
+            let event = RingEvent { shared, with_previous };
             self.ring_bytes += event.weight();
             self.ring.push_back((place, event));
         }
@@ -279,6 +306,18 @@ impl Hub {
             self.ring_from = place.0 + 1;
         }
         self.reach(head);
+    }
+
+    /// Gives the events at these places their previous versions, which the store no longer has.
+    pub(super) fn keep_swept(&self, versions: Vec<(Place, KeyValue)>) {
+        for (place, previous) in versions {
+            if let Some((found, event)) = Self::ring_after(&self.ring, place).next()
+                && *found == place
+                && let Some(event) = &event.with_previous
+            {
+                event.complete(Some(previous));
+            }
+        }
     }
 
     /// Advances to `head` without the events in between. Watchers lag until a scan finds those in the store.
@@ -309,9 +348,9 @@ impl Hub {
     }
 
     fn ring_after(
-        ring: &VecDeque<(Place, Arc<SharedEvent>)>,
+        ring: &VecDeque<(Place, RingEvent)>,
         from: Place,
-    ) -> impl Iterator<Item = &(Place, Arc<SharedEvent>)> {
+    ) -> impl Iterator<Item = &(Place, RingEvent)> {
         ring.range(ring.partition_point(|(place, _)| *place < from)..)
     }
 
@@ -322,7 +361,7 @@ impl Hub {
         let from =
             watching.first_unseen(self.ring_cursor.max(oldest)..).or_else(|| watching.first_unseen(oldest..));
         let Some(from) = from else { return false };
-        let events = Self::ring_after(&self.ring, from).map(|(place, event)| (*place, event.kv()));
+        let events = Self::ring_after(&self.ring, from).map(|(place, event)| (*place, event.shared.kv()));
         self.ring_cursor = watching.scan((from, (self.revision + 1, 0)), events, self.revision);
         true
     }
@@ -373,25 +412,43 @@ impl Hub {
         let Watcher { selection, backlog, .. } = &self.watching.watchers[&id];
         let first = backlog.ready(through).next()?.first.0;
         let known = backlog.known_through(through);
+        let from_store = || Next::Stored(backlog.ready(through).collect(), known);
         if first < self.ring_from || first <= backlog.rough_through {
-            return Some(Next::Stored(backlog.ready(through).collect(), known));
+            return Some(from_store());
         }
         let candidates = backlog.ready(through).flat_map(|run| {
             Self::ring_after(&self.ring, run.first).take_while(move |(place, _)| *place <= run.last)
         });
         let mut page = Page::through(known);
         let mut events = Vec::new();
+        let mut unread = Vec::new();
         for (place, event) in candidates {
-            let kv = event.kv();
+            let kv = event.shared.kv();
             if !page.covers(place.0) {
                 break;
             }
-            if selection.wants(kv) {
-                let selected =
-                    WatcherEvent { shared: event.clone(), has_prev_kv: selection.wants_prev_kv(kv) };
-                page.count(selected.encoded_len());
-                events.push(selected);
+            if !selection.wants(kv) {
+                continue;
             }
+            let has_prev_kv = selection.wants_prev_kv(kv);
+            let shared = match &event.with_previous {
+                Some(with_previous) if has_prev_kv => match with_previous.completion() {
+                    Completion::Done(completed) => completed,
+                    Completion::Failed => return Some(from_store()),
+                    Completion::Unread => {
+                        page.count(with_previous.expected_len());
+                        unread.push(with_previous.clone());
+                        continue;
+                    }
+                },
+                _ => &event.shared,
+            };
+            let selected = WatcherEvent { shared: shared.clone(), has_prev_kv };
+            page.count(selected.encoded_len());
+            events.push(selected);
+        }
+        if !unread.is_empty() {
+            return Some(Next::Unread(unread));
         }
         Some(Next::Events(events, page.next))
     }

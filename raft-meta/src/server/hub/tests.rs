@@ -43,8 +43,8 @@ impl Bench {
         let kvs: Vec<_> =
             keys.map(|key| KeyValue { key: key.into(), mod_revision, ..KeyValue::default() }).collect();
         self.history.extend((0..).map(|position| (mod_revision, position)).zip(kvs.clone()));
-        let events = kvs.into_iter().map(|kv| Event { kv: Some(kv), ..Event::default() });
-        if is_told { self.hub.publish(&self.head, events.collect()) } else { self.hub.skip_to(&self.head) }
+        let events = kvs.into_iter().map(|kv| (Event { kv: Some(kv), ..Event::default() }, None));
+        if is_told { self.hub.publish(&self.head, events) } else { self.hub.skip_to(&self.head) }
     }
 
     fn after(&self, from: Place) -> &[(Place, KeyValue)] {
@@ -68,6 +68,7 @@ impl Bench {
             Next::Events(events, next) => {
                 (events.iter().map(|event| event.shared.kv().clone()).collect(), next)
             }
+            Next::Unread(_) => unreachable!("no watcher asks for previous versions"),
             Next::Stored(runs, known) => {
                 let of_run =
                     |run: Run| self.after(run.first).iter().take_while(move |(place, _)| *place <= run.last);
@@ -104,6 +105,33 @@ impl Bench {
             assert!(!self.hub.has_all((1, id), next.mod_revision));
         }
     }
+}
+
+#[test]
+fn only_a_watcher_that_asks_for_a_previous_version_waits_for_it() {
+    let mut bench = Bench::new(1 << 20);
+    bench.watch(prefix(1), 2);
+    let selection = Selection { prev_kv_after: Some(0), ..bench.watchers[0].0.clone() };
+    bench.hub.add((1, 1), selection, 2);
+    for revision in [2, 3] {
+        bench.head.revision = revision;
+        let kv = KeyValue { key: "1/a".into(), mod_revision: revision, ..KeyValue::default() };
+        let unread = UnreadVersion { place: (revision - 1, 0), bytes: 10 };
+        bench
+            .hub
+            .publish(&bench.head, [(Event { kv: Some(kv), ..Event::default() }, Some(unread))].into_iter());
+    }
+    assert!(matches!(bench.hub.next((1, 0), 3), Some(Next::Events(events, 4)) if events.len() == 2));
+
+    bench.hub.keep_swept(vec![((2, 0), KeyValue::default())]);
+    let Some(Next::Unread(unread)) = bench.hub.next((1, 1), 3) else { panic!("one version is unread") };
+    assert_eq!(unread.len(), 1);
+    unread[0].complete(None);
+    assert!(matches!(bench.hub.next((1, 1), 2), Some(Next::Events(events, 3)) if events.len() == 1));
+    assert!(matches!(bench.hub.next((1, 1), 3), Some(Next::Stored(..))));
+
+    bench.hub.keep_swept(vec![((3, 0), KeyValue::default())]);
+    assert!(matches!(bench.hub.next((1, 1), 3), Some(Next::Events(events, 4)) if events.len() == 2));
 }
 
 #[test]
