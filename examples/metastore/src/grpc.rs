@@ -5,17 +5,22 @@ use std::time::Duration;
 
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use openraft_grpc::status;
-use openraft_node::tables::{Prefix, Store, View};
+use openraft_node::tables::{Store, TableError, View};
 use openraft_node::{Changes, Consistency, FollowOptions, JsonText, Node};
+use prost::Message;
 use tonic::{Request, Response, Status};
 
-use crate::proto::{DeleteRequest, Entries, Entry, Id, Key, PutRequest, WatchRequest, Written, meta_server};
+use crate::proto::{
+    DeleteRequest, Entries, Entry, Id, Key, ListRequest, PutRequest, WatchRequest, Written, meta_server,
+};
 use crate::state::{CHANGES, Command, Metadata, ROWS};
 
 pub(crate) struct Service(pub(crate) Node<Store<Metadata>>);
 
 /// With its framing, this stays below the 4 MiB that gRPC clients accept by default.
 const MAX_PART_BYTES: usize = 256 << 10;
+/// A page ends with the entry that reaches this.
+const MAX_PAGE_BYTES: usize = 1 << 20;
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -27,6 +32,30 @@ fn entries_of(changes: Changes<(String, Option<JsonText>)>) -> Entries {
     let revision = changes.part_of.unwrap_or(changes.position);
     let entries = changes.events.into_iter().map(|(key, value)| entry(key, value, revision)).collect();
     Entries { entries, revision: changes.position, has_more: changes.part_of.is_some() }
+}
+
+/// The entries that `request` asks for, and whether more follow.
+fn page_of(tables: &View, request: ListRequest) -> Result<(Vec<Entry>, bool), TableError> {
+    let ListRequest { prefix, limit, after_key } = request;
+    let start = match after_key {
+        Some(key) => format!("{key}\0").max(prefix.clone()),
+        None => prefix.clone(),
+    };
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    for row in ROWS.range(tables, start..) {
+        let (key, (value, revision)) = row?;
+        if !key.starts_with(&prefix) {
+            break;
+        }
+        if limit > 0 && (entries.len() >= limit as usize || bytes >= MAX_PAGE_BYTES) {
+            return Ok((entries, true));
+        }
+        let entry = entry(key, Some(value), revision);
+        bytes += entry.encoded_len();
+        entries.push(entry);
+    }
+    Ok((entries, false))
 }
 
 #[tonic::async_trait]
@@ -63,13 +92,10 @@ impl meta_server::Meta for Service {
         Ok(entry(key, Some(value), revision).into())
     }
 
-    async fn list(&self, request: Request<Key>) -> Answer<Entries> {
+    async fn list(&self, request: Request<ListRequest>) -> Answer<Entries> {
         let list = |tables: &View| {
-            let rows = ROWS.range(tables, Prefix(request.into_inner().key));
-            let entries =
-                rows.map(|row| row.map(|(key, (value, revision))| entry(key, Some(value), revision)));
-            let entries = entries.collect::<Result<_, _>>()?;
-            Ok(Entries { entries, revision: CHANGES.position(tables)?, has_more: false })
+            let (entries, has_more) = page_of(tables, request.into_inner())?;
+            Ok(Entries { entries, revision: CHANGES.position(tables)?, has_more })
         };
         Ok(self.0.read_with(Consistency::Linearizable, list).await.map_err(status)?.into())
     }

@@ -24,7 +24,7 @@ use openraft_test_support::http::request;
 use openraft_test_support::nodes::NodeProcesses;
 use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::eventually;
-use proto::{DeleteRequest, Entry, Key, PutRequest, WatchRequest};
+use proto::{DeleteRequest, Entry, Key, ListRequest, PutRequest, WatchRequest};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
@@ -53,6 +53,10 @@ fn import(dir: &Path, export: &str) -> Output {
 
 fn key(key: &str) -> Key {
     Key { key: key.to_owned() }
+}
+
+fn all_with(prefix: &str) -> ListRequest {
+    ListRequest { prefix: prefix.to_owned(), ..ListRequest::default() }
 }
 
 fn put(key: &str, json: &str) -> PutRequest {
@@ -130,7 +134,7 @@ async fn writers_and_watchers_lose_and_repeat_nothing_when_the_leader_is_killed(
     let work = async {
         let (ids, ()) =
             tokio::join!(join_all((0..WRITERS).map(|number| write(survivor(number), &rounds))), kill);
-        while !survivor(0).list(key("job/")).await.is_ok_and(|jobs| jobs.get_ref().entries.is_empty()) {
+        while !survivor(0).list(all_with("job/")).await.is_ok_and(|jobs| jobs.get_ref().entries.is_empty()) {
             sleep(PAUSE).await;
         }
         survivor(0).put(put("end", "true")).await.unwrap();
@@ -182,7 +186,7 @@ async fn an_import_is_served_beside_the_status_page_to_many_watches_on_one_chann
     let mut meta = connect(&address);
     let calls = async {
         assert_eq!(meta.next_id(key("jobs")).await.unwrap().into_inner().id, 42);
-        let listed = meta.list(key("db/")).await.unwrap().into_inner();
+        let listed = meta.list(all_with("db/")).await.unwrap().into_inner();
         assert_eq!(Vec::from_iter(listed.entries.iter().map(|entry| entry.json())), [r#"{"port":1}"#, "2.5"]);
         let mut watches = Vec::new();
         for _ in 0..300 {
@@ -215,9 +219,43 @@ async fn an_import_is_served_beside_the_status_page_to_many_watches_on_one_chann
             assert_eq!(entries, [Entry { key: "db/b".to_owned(), json: None, revision: deleted.revision() }]);
         }
         check_parts_and_progress(&address).await;
+        check_pages(&address).await;
     };
     timeout(PATIENCE, calls).await.unwrap();
     processes.stop(1, "TERM");
+}
+
+async fn check_pages(address: &str) {
+    let mut meta = connect(address);
+    let large = format!("\"{}\"", "x".repeat(600_000));
+    let rows = [
+        ("page", "0"),
+        ("page/", "1"),
+        ("page/\0", "2"),
+        ("page/a", &large),
+        ("page/b", &large),
+        ("page/c", "3"),
+        ("page0", "4"),
+    ];
+    for (key, json) in rows {
+        meta.put(put(key, json)).await.unwrap();
+    }
+    for (limit, expected) in [(0, &[5][..]), (1, &[1; 5]), (3, &[3, 2]), (5, &[4, 1])] {
+        let mut request = ListRequest { limit, after_key: Some("a".to_owned()), ..all_with("page/") };
+        let mut keys = Vec::new();
+        let mut lengths = Vec::new();
+        loop {
+            let page = meta.list(request.clone()).await.unwrap().into_inner();
+            lengths.push(page.entries.len());
+            keys.extend(page.entries.into_iter().map(|entry| entry.key));
+            if !page.has_more {
+                break;
+            }
+            request.after_key = keys.last().cloned();
+        }
+        assert_eq!(lengths, expected);
+        assert_eq!(keys, ["page/", "page/\0", "page/a", "page/b", "page/c"]);
+    }
 }
 
 async fn check_parts_and_progress(address: &str) {
@@ -228,7 +266,7 @@ async fn check_parts_and_progress(address: &str) {
         async move { meta.put(put(&format!("wide/{number:01000}"), "1")).await.unwrap() }
     });
     join_all(puts).await;
-    let after = meta.list(key("none")).await.unwrap().into_inner().revision;
+    let after = meta.list(all_with("none")).await.unwrap().into_inner().revision;
     let delete = DeleteRequest { key: "wide/".to_owned(), is_prefix: true };
     let deleted = meta.delete(delete).await.unwrap().into_inner().revision();
 

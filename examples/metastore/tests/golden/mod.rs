@@ -12,7 +12,7 @@ use prost::Message;
 use tonic::Streaming;
 
 use crate::proto::{Entries, Entry, PutRequest, WatchRequest};
-use crate::{Meta, connect, key, program, put};
+use crate::{Meta, all_with, connect, key, program, put};
 
 const ARCHIVES: [&str; 1] = ["8b7edf21.tar.gz"];
 /// A gRPC message follows a flag and its length.
@@ -84,7 +84,7 @@ async fn assert_other_keys_remain(meta: &mut Meta, listed: &Entries, expired: &[
     let mut expected = listed.entries.clone();
     expected.retain(|entry| !expired.contains(&entry.key.as_str()));
     assert_eq!(expected.len() + expired.len(), listed.entries.len());
-    assert_eq!(meta.list(key("")).await.unwrap().into_inner().entries, expected);
+    assert_eq!(meta.list(all_with("")).await.unwrap().into_inner().entries, expected);
 }
 
 /// Replaces a stored row by its revision, with a new deadline, and checks that the feed reports the write and its expiry.
