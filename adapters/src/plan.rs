@@ -64,6 +64,12 @@ impl PlanEdit {
         Self { seen: self.seen.clone(), key: ATTACHMENT, value: Some(bytes.into()) }
     }
 
+    /// Like [`attachment`](Self::attachment), for an entry that edits no row.
+    #[doc(hidden)]
+    pub fn unconditional_attachment(bytes: Vec<u8>) -> Self {
+        Self { seen: Vec::new(), key: ATTACHMENT, value: Some(bytes.into()) }
+    }
+
     /// The content of an [entry](crate::Entry::changing_plan) with these edits. Each succeeds or fails
     /// independently.
     pub fn encode(edits: &[Self]) -> Vec<u8> {

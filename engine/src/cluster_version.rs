@@ -41,6 +41,8 @@ impl ClusterVersion {
     pub const VERSIONED_APPLY: Self = Self(13);
     /// The rows of slots that have moved are deleted in slices, and no entry waits for their new owner.
     pub const SLICED_DELETION: Self = Self(14);
+    /// Nodes follow all feeds of a group with one call, and a leader can trim its group's feeds to a common limit.
+    pub const SHARED_FEEDS: Self = Self(15);
     /// A fictitious future release, with an addition of every kind: see `docs/upgrading.md`.
     /// Its number is far ahead, so that real releases never reach it.
     #[cfg(feature = "next-release")]
@@ -48,7 +50,7 @@ impl ClusterVersion {
 
     /// The newest version that this library understands.
     #[cfg(not(feature = "next-release"))]
-    pub const NEWEST: Self = Self::SLICED_DELETION;
+    pub const NEWEST: Self = Self::SHARED_FEEDS;
     /// The newest version that this library understands.
     #[cfg(feature = "next-release")]
     pub const NEWEST: Self = Self::MADE_UP;

@@ -78,9 +78,12 @@ pub use store::{Observer, Store};
 pub use table::{SlottedTable, Table};
 pub use typed::{AddedFields, FieldWriter, Versioned, VersionedTable};
 pub use typed::{AnyBackfill, Backfill, BackfillStep, SlottedBackfill};
-pub use typed::{AsKey, Deadlines, Feed, Slotted, TableKey, Tick, TypedRange, TypedTable};
+pub use typed::{AnyFeed, AsKey, Deadlines, Feed, Slotted, TableKey, Tick, TypedRange, TypedTable};
 #[doc(hidden)]
-pub use typed::{Clock, FeedPage, Next, OverdueDetector, PlannedStep, Survey, Ticker, event_bytes, feed_id};
+pub use typed::{
+    Clock, FeedPage, FeedSurvey, FeedTrim, Next, OverdueDetector, PlannedStep, Survey, Ticker, event_bytes,
+    feed_id,
+};
 pub use view::{Sizes, View};
 pub use writer::Writer;
 #[doc(hidden)]

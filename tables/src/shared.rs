@@ -125,7 +125,8 @@ impl Shared {
         let database = worker.database().clone();
         let hash = base.hash;
         let active = Layer::new(pool.budget().clone());
-        let layers = Layers { unsorted: None, active, frozen: None, base: base.into(), hash };
+        let layers =
+            Layers { unsorted: None, active, frozen: None, base: base.into(), hash, emitted_event_bytes: 0 };
         let state = Mutex::new(State {
             view: View(layers.into(), Origin::Store, None),
             last: 0,

@@ -36,6 +36,8 @@ pub(crate) struct Layers {
     pub(crate) frozen: Option<Layer>,
     pub(crate) base: Arc<Base>,
     pub(crate) hash: Option<u64>,
+    /// See [`View::emitted_event_bytes`].
+    pub(crate) emitted_event_bytes: u64,
 }
 
 /// How large a store is, in bytes.
@@ -103,7 +105,8 @@ impl View {
     pub fn empty_with_hash(&self, hash: u64) -> Self {
         let active = Layer::new(Arc::new(Budget::new(0)));
         let base = Arc::new(self.0.base.without_rows());
-        let layers = Layers { unsorted: None, active, frozen: None, base, hash: Some(hash) };
+        let layers =
+            Layers { unsorted: None, active, frozen: None, base, hash: Some(hash), emitted_event_bytes: 0 };
         Self(Arc::new(layers), Origin::Store, None)
     }
 

@@ -384,6 +384,12 @@ impl Writer {
         (!matches!(self.mode, Mode::Over(_))).then(|| Arc::make_mut(&mut self.view.0))
     }
 
+    pub(crate) fn count_emitted(&mut self, event_bytes: u64) {
+        if let Some(layers) = self.layers() {
+            layers.emitted_event_bytes += event_bytes;
+        }
+    }
+
     pub(crate) fn set_hash(&mut self, hash: Option<u64>) {
         if let Some(layers) = self.layers() {
             layers.hash = hash;

@@ -108,6 +108,21 @@ impl<A: TableApp> NodeBuilder<NodeTypes<tables::Store<A>>, OfApp<tables::Store<A
         self.while_leader(move |leader| crate::handle::expiry::run(leader, command))
     }
 
+    /// Has the leader of each group keep the events of these `feeds` within `bytes` together, by trimming the oldest ones. Use it
+    /// with a feed for each routing key, as in `.feed_limit(256 << 20, [CHANGES.into()])`. Call this on all nodes.
+    ///
+    /// The leader checks once a second, or less often if there are very many feeds, and writes can exceed the limit meanwhile. It
+    /// reads the head of every feed, and trims to seven eighths of the limit. A feed may lose all of its events, but a consumer that has seen them can still
+    /// resume. That takes one small row, which only [`Feed::delete`](tables::Feed::delete) removes. The limits of single feeds still apply.
+    ///
+    /// This needs cluster version 15. Below that, the leader logs a warning. If you migrate to tables, call this only in a later
+    /// release: a replica without them stops at the first trim.
+    pub fn feed_limit(self, bytes: u64, feeds: impl IntoIterator<Item = tables::AnyFeed>) -> Self {
+        let feeds: std::collections::BTreeSet<_> = feeds.into_iter().collect();
+        let feeds: Arc<[_]> = feeds.into_iter().collect();
+        self.while_leader(move |leader| crate::handle::feed_limit::run(leader, feeds.clone(), bytes))
+    }
+
     /// Has the leader of each group run a [`Backfill`](tables::Backfill) or [`SlottedBackfill`](tables::SlottedBackfill),
     /// once the group has reached its [application version](Self::app_version). `command` wraps a step in a command, as in
     /// `.backfill(INDEXING, Command::Backfill)`. Call this on all nodes, once for each backfill.

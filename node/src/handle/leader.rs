@@ -3,17 +3,21 @@
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
+#[cfg(feature = "sled")]
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
-#[cfg(feature = "sled")]
-use openraft_adapters::HistoryCut;
 use openraft_adapters::codec::try_encode_value;
 use openraft_adapters::{Env, panic_text};
+#[cfg(feature = "sled")]
+use openraft_adapters::{HistoryCut, PlanEdit};
 use openraft_client::shared::values;
 use openraft_client::{Consistency, Key, Protocol, ReadError, SlotSet, WriteError};
 use openraft_core::{Fatal, LeadershipChange, Proposal, Raft, ReadIndexError, ReadPolicy};
 use openraft_engine::ClusterId;
+#[cfg(feature = "sled")]
+use openraft_engine::ClusterVersion;
 use tokio::sync::watch;
 
 use crate::base::message::Outcome;
@@ -237,6 +241,16 @@ impl<A: Protocol> Leader<A> {
     /// The application version that the group's next command will see.
     pub(super) fn effective_app_version(&self) -> u16 {
         self.raft.metrics().borrow().membership.membership.effective_app_version()
+    }
+
+    pub(super) fn cluster_version(&self) -> ClusterVersion {
+        self.raft.metrics().borrow().membership.membership.version()
+    }
+
+    /// Writes an entry of the library itself, which is never refused for lack of space. It may take effect in a later term.
+    pub(super) async fn write_own_entry(&self, edit: PlanEdit, within: Duration) -> Result<(), WriteError> {
+        let written = self.raft.change_plan(&[edit], within).await;
+        written.map(drop).map_err(|error| into_write_error(not_written(error)))
     }
 
     /// The last cut in the history of this group's data. Rows move between the groups of a plan, so all that were cut together

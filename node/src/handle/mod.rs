@@ -3,7 +3,7 @@
 //!
 //! `node`, `group`, `groups` and `leader` are the application's handles. `operating` and `resizing` add the
 //! methods for managing the cluster, `sessions` those for retry tokens, and `on_disk` and `backup` those for a
-//! state on disk. `feeds` and the jobs in `expiry` and `backfill` need tables. `raft_node` is the underlying
+//! state on disk. `feeds` and the jobs in `expiry`, `backfill` and `feed_limit` need tables. `raft_node` is the underlying
 //! handle, for any state machine.
 
 #[cfg(feature = "sled")]
@@ -12,6 +12,8 @@ pub(crate) mod backfill;
 mod backup;
 #[cfg(feature = "sled")]
 pub(crate) mod expiry;
+#[cfg(feature = "sled")]
+pub(crate) mod feed_limit;
 #[cfg(feature = "sled")]
 pub(crate) mod feeds;
 pub(crate) mod group;

@@ -46,7 +46,7 @@ mod store;
 pub use app::TableApp;
 pub use migration::Migration;
 pub use openraft_tables::{
-    AddedFields, AnyBackfill, AsKey, Backfill, BackfillStep, Deadlines, Error as TableError,
+    AddedFields, AnyBackfill, AnyFeed, AsKey, Backfill, BackfillStep, Deadlines, Error as TableError,
     ErrorKind as TableErrorKind, Feed, FieldWriter, KeyRange, Prefix, Rows, Sizes, Slotted, SlottedBackfill,
     SlottedTable, Table, TableKey, Tick, TypedRange, TypedTable, Versioned, VersionedTable, View, Writer,
 };

@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
 use openraft_adapters::HistoryCut;
-use openraft_adapters::codec::encode_value;
+use openraft_adapters::codec::{decode_value, encode_value};
 use openraft_adapters::system::scaled;
 use openraft_adapters::system::thread::SlowMutex;
 use openraft_client::{Keys, Protocol, SlotSet};
-use openraft_tables::{Error, Observer, Sizes, View, Writer};
+use openraft_tables::{Error, FeedTrim, Observer, Sizes, View, Writer};
 
 use super::TableApp;
 use super::migration::check_nothing_is_left;
 use crate::plan::stored::copying::CopyStep;
 use crate::plan::stored::messages::ChangedFeeds;
-use crate::plan::stored::owned_slots::{OWNED_SLOTS, RowChange};
+use crate::plan::stored::owned_slots::{Gate, OWNED_SLOTS, RowChange};
 use crate::safeguards::failed_commands::decision::Extent;
 use crate::state::Pages;
 use crate::state::disk::app::{DiskApp, Opening};
@@ -74,7 +74,7 @@ impl<A: TableApp> Store<A> {
     }
 
     /// Like [`of`](Self::of), but with a cache of `cache_bytes` bytes. The node's
-    /// [memory limit](crate::NodeBuilder::memory_limit) may lower either.
+    /// [memory limit](crate::NodeBuilder::memory_limit) may lower or raise either.
     ///
     /// # Errors
     /// The same as for [`of`](Self::of).
@@ -265,6 +265,7 @@ impl<A: TableApp> Store<A> {
 fn change_rows(
     tables: &mut Writer,
     index: u64,
+    gate: Option<&Gate>,
     RowChange { needs_all_slotted, deleted, piece, copy_step }: RowChange,
 ) -> Result<bool, StateError> {
     if needs_all_slotted && tables.plain_table()?.is_some() {
@@ -286,6 +287,7 @@ fn change_rows(
                 tables.forget_pieces();
             }
         }
+        Some(CopyStep::TrimFeeds(trim)) => trim_feeds(tables, gate, &trim)?,
         Some(CopyStep::CheckJournal { .. }) | None => {}
     }
     if !deleted.is_empty() {
@@ -295,6 +297,18 @@ fn change_rows(
         tables.import_piece(&bytes, is_last)?;
     }
     Ok(true)
+}
+
+/// Runs like a command without a key, so that it leaves frozen slots alone, and an early copy gets its writes.
+fn trim_feeds(tables: &mut Writer, gate: Option<&Gate>, encoded: &[u8]) -> Result<(), StateError> {
+    let trim: FeedTrim = decode_value(encoded).map_err(StateError::new)?;
+    let mut slots = None;
+    if let Some(gate) = gate {
+        let Some(served) = gate.slots_for(None) else { return Ok(()) };
+        slots = Some(served);
+    }
+    let trimmed = tables.command(0, slots, |tables| tables.trim_feeds(&trim));
+    Ok(trimmed.expect("a trim skips the slots that it may not use")?)
 }
 
 /// Calls `read`, and fails on corruption even if `read` has ignored or converted the error.
@@ -445,7 +459,7 @@ mod tests {
     use super::*;
 
     fn take_step(tables: &mut Writer, step: CopyStep) -> Result<bool, StateError> {
-        change_rows(tables, 1, RowChange { copy_step: Some(step), ..RowChange::default() })
+        change_rows(tables, 1, None, RowChange { copy_step: Some(step), ..RowChange::default() })
     }
 
     #[test]

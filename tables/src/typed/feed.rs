@@ -5,20 +5,22 @@
 
 use std::marker::PhantomData;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
+use super::feed_head::{Head, set_last_deletion};
 use super::table::{decode, decode_key, encode};
-use super::{Slotted, TypedTable, key, renumbering};
+use super::{Slotted, key, renumbering};
 use crate::error::Error;
 use crate::table::Table;
 use crate::view::View;
 use crate::writer::Writer;
 
-/// Replicas must agree on this, so it never changes.
-const DEFAULT_LIMIT_BYTES: u64 = 16 << 20;
 const KEY_BYTES: u64 = 12;
+/// A feed up to this size is deleted row by row, because each range deletion slows reads until the next flush. Replicas must
+/// agree on this, so it never changes.
+const SMALL_FEED_BYTES: u64 = 16 << 10;
 
 /// A change feed: `apply` [emits](Self::emit) events of type `E`, and any node streams them with
 /// `Node::follow`.
@@ -27,24 +29,13 @@ const KEY_BYTES: u64 = 12;
 /// recovery kept without knowing that it was committed: its events move to a higher position, which no
 /// consumer of the old cluster can have.
 ///
-/// A feed keeps its newest 16 MiB of events, unless you [set a limit](Self::set_limit). Events are encoded
+/// A feed keeps its newest 16 MiB of events, unless you [set a limit](Self::set_limit). With a feed for each
+/// routing key, [delete](Self::delete) it with its key, or use `NodeBuilder::feed_limit`. Events are encoded
 /// like the values of a [`TypedTable`].
 #[doc(alias("watch", "events", "changelog"))]
 pub struct Feed<'a, E> {
     pub(super) table: Table<'a>,
     events: PhantomData<fn() -> E>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Head {
-    limit_bytes: u64,
-    /// The size of the retained events, including their keys.
-    bytes: u64,
-    /// The newest position whose events are gone.
-    trimmed: u64,
-    /// The newest position, and its number of events.
-    last: u64,
-    last_count: u32,
 }
 
 /// The events of a feed after some position. Nodes exchange this.
@@ -85,8 +76,8 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
         append(tables, self.table, &event)
     }
 
-    /// Returns the position of the newest event, or 0. Return it from a query that lists rows, and the caller
-    /// can follow the feed from exactly that state.
+    /// Returns the position of the newest event, or else where the feed begins. Return it from a query that lists rows, and the
+    /// caller can follow the feed from exactly that state.
     ///
     /// # Errors
     /// Fails if a read fails.
@@ -100,7 +91,25 @@ impl<'a, E: Serialize + DeserializeOwned> Feed<'a, E> {
     /// # Errors
     /// Fails if a read fails.
     pub fn set_limit(self, tables: &mut Writer, bytes: u64) -> Result<(), Error> {
-        Head { limit_bytes: bytes, ..Head::read(tables, self.table)? }.trim_and_store(tables, self.table)
+        let head = Head::read(tables, self.table)?;
+        let inherits_deletion = head.trimmed > 0 && Head::stored(tables, self.table)?.is_none();
+        if inherits_deletion {
+            renumbering::mark_feed(tables, self.table, tables.version())?;
+        }
+        Head { limit_bytes: bytes, ..head }.trim_and_store(tables, self.table)
+    }
+
+    /// Deletes the feed with its limit and its events, including those that this command emits before or after this call.
+    /// Its consumers get `FellBehind`, even if later commands emit to it again. Outside a command, this does nothing.
+    ///
+    /// A routing key's feed leaves no row behind. In return, all feeds of the same name and slot that have no rows now begin
+    /// after this command. So once you delete feeds, a consumer must start at the feed's [position](Self::position) rather than
+    /// at 0, and may get `FellBehind` instead of a feed's first event.
+    ///
+    /// # Errors
+    /// Fails if a read fails.
+    pub fn delete(self, tables: &mut Writer) -> Result<(), Error> {
+        delete(tables, self.table)
     }
 
     /// Returns the feed's name and routing key.
@@ -134,6 +143,12 @@ fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Err
     if position == 0 {
         return Ok(());
     }
+    if position <= head.trimmed {
+        // This command has deleted the feed, or another one in its slot while this one had no rows. No consumer can get the
+        // event, but they must all find out that they have fallen behind.
+        tables.changed_feeds.push(feed_id(table.name.1, table.routing_key()));
+        return Ok(());
+    }
     let number = if head.last == position { head.last_count } else { 0 };
     if number == 0 {
         renumbering::mark_feed(tables, table, position)?;
@@ -143,7 +158,29 @@ fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Err
     head.last = position;
     head.last_count = number + 1;
     head.bytes += event_bytes(event);
+    tables.count_emitted(event_bytes(event));
     head.trim_and_store(tables, table)
+}
+
+fn delete(tables: &mut Writer, table: Table<'_>) -> Result<(), Error> {
+    let version = tables.version();
+    if version == 0 {
+        return Ok(());
+    }
+    match Head::stored(tables, table)? {
+        Some(head) if head.bytes > SMALL_FEED_BYTES => tables.delete_range(table, ..),
+        Some(mut head) => {
+            head.delete_events_through(tables, table, u64::MAX)?;
+            Head::delete(tables, table);
+        }
+        None => {}
+    }
+    renumbering::mark_feed(tables, table, version)?;
+    tables.changed_feeds.push(feed_id(table.name.1, table.routing_key()));
+    match table.slot() {
+        Some(_) => set_last_deletion(tables, table, version),
+        None => Head::empty_at(version).store(tables, table),
+    }
 }
 
 /// The position that follows `position` in the feed.
@@ -169,20 +206,22 @@ pub(super) fn move_events(
         tables.delete(table, old_key);
         tables.put(table, key::encode::<(u64, u32)>(&(to, number)), event);
     }
-    let mut head = Head::read(tables, table)?;
-    if head.last == from {
-        head.last = to;
-    } else if head.trimmed == from {
-        head.trimmed = to;
-    } else {
-        // This includes a feed whose slot has left, which must not get a head again.
+    // A feed whose slot has left must not get a head again.
+    let Some(mut head) = Head::stored(tables, table)? else { return Ok(()) };
+    if head.last != from && head.trimmed != from {
         return Ok(());
     }
-    Head::row(table).put(tables, (0, 0), &head)
+    if head.last == from {
+        head.last = to;
+    }
+    if head.trimmed == from {
+        head.trimmed = to;
+    }
+    head.store(tables, table)
 }
 
 /// The events after `position`, each with its own position.
-fn events_after<'v>(
+pub(super) fn events_after<'v>(
     tables: &'v View,
     table: Table<'v>,
     position: u64,
@@ -191,37 +230,6 @@ fn events_after<'v>(
         let (key, event) = row?;
         Ok((decode_key::<(u64, u32)>(table, &key)?.0, event))
     })
-}
-
-impl Head {
-    fn row(table: Table<'_>) -> TypedTable<'_, (u64, u32), Self> {
-        TypedTable::over(table)
-    }
-
-    fn read(tables: &View, table: Table<'_>) -> Result<Self, Error> {
-        let empty = Self { limit_bytes: DEFAULT_LIMIT_BYTES, bytes: 0, trimmed: 0, last: 0, last_count: 0 };
-        Ok(Self::row(table).get(tables, (0, 0))?.unwrap_or(empty))
-    }
-
-    /// Trims an eighth of the limit at a time, because each range deletion slows reads until the next flush.
-    fn trim_and_store(mut self, tables: &mut Writer, table: Table<'_>) -> Result<(), Error> {
-        let before = self.trimmed;
-        if self.bytes > self.limit_bytes {
-            for event in events_after(tables, table, before) {
-                let (position, event) = event?;
-                let is_enough = self.bytes <= self.limit_bytes / 8 * 7 && position != self.trimmed;
-                if is_enough || position == self.last {
-                    break;
-                }
-                self.bytes -= event_bytes(&event);
-                self.trimmed = position;
-            }
-        }
-        if self.trimmed > before {
-            Self::row(table).delete_range(tables, (1, 0)..=(self.trimmed, u32::MAX));
-        }
-        Self::row(table).put(tables, (0, 0), &self)
-    }
 }
 
 #[doc(hidden)]

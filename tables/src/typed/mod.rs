@@ -5,12 +5,15 @@
 //! - `backfill`: a resumable pass over the rows of a table. `backfill_steps` has its steps and its progress.
 //! - `deadlines`: keys that expire. `ticker` is the leader's side of that, and `overdue` notices when it fails.
 //!   `hold` stops their time after a restore.
-//! - `feed`: the events that commands have emitted. `renumbering` moves the last ones after a recovery.
+//! - `feed`: the events that commands have emitted. `feed_head` counts and trims them, `feed_limit` does that for
+//!   all feeds of a group, and `renumbering` moves the last ones after a recovery.
 
 mod backfill;
 mod backfill_steps;
 mod deadlines;
 mod feed;
+mod feed_head;
+mod feed_limit;
 mod hold;
 mod key;
 mod overdue;
@@ -28,6 +31,7 @@ pub(crate) use backfill_steps::PLAIN_PROGRESS;
 pub use backfill_steps::{AnyBackfill, BackfillStep, PlannedStep, Survey};
 pub use deadlines::{Clock, Deadlines, Tick};
 pub use feed::{Feed, FeedPage, event_bytes, feed_id};
+pub use feed_limit::{AnyFeed, FeedSurvey, FeedTrim};
 pub use key::{AsKey, TableKey, TypedRange};
 pub use overdue::OverdueDetector;
 pub(crate) use renumbering::MarkedCommand;

@@ -6,6 +6,7 @@
 //! - `versioned`: rows that gain fields. `backfill`: resumable passes over a table.
 
 mod backfill;
+mod bounded_feeds;
 mod crashes;
 mod damage;
 mod full_disk;

@@ -19,22 +19,30 @@ const EVENTS: Feed<String> = Feed::new("events");
 const LEASES: Slotted<Deadlines<u32>> = Slotted::new("leases");
 
 /// A store, with the version of its last command.
-struct Replica(Store, u64, #[expect(dead_code, reason = "it keeps the directory")] TempDir);
+pub(crate) struct Replica(
+    pub(crate) Store,
+    pub(crate) u64,
+    #[expect(dead_code, reason = "it keeps the directory")] TempDir,
+);
 
 impl Replica {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self(Store::open(dir.path(), &Pool::default(), 1 << 20).unwrap(), 0, dir)
     }
 
-    fn run_in(&mut self, slots: Option<SlotSet>, command: impl FnOnce(&mut Writer) -> Result<(), Error>) {
+    pub(crate) fn run_in(
+        &mut self,
+        slots: Option<SlotSet>,
+        command: impl FnOnce(&mut Writer) -> Result<(), Error>,
+    ) {
         self.1 += 1;
         self.0
             .write(|tables| tables.command(self.1, slots, command).expect("it stays in its slots"))
             .unwrap();
     }
 
-    fn run(&mut self, command: impl FnOnce(&mut Writer) -> Result<(), Error>) {
+    pub(crate) fn run(&mut self, command: impl FnOnce(&mut Writer) -> Result<(), Error>) {
         self.run_in(None, command);
     }
 

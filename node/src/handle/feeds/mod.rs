@@ -115,7 +115,7 @@ impl<E> FollowOptions<E> {
 impl<A: TableApp> Node<Store<A>> {
     /// Streams the events of `feed` after the position `after`, with no gaps or duplicates, and then waits
     /// for more. Start from 0, from [`Feed::position`], or from the last position that the consumer has seen
-    /// on any node.
+    /// on any node. Once you [delete](Feed::delete) feeds, 0 may be too old even for a new one.
     ///
     /// The consumers of a feed on one node share one reader, and wait without reads of their own. A slow
     /// consumer holds less than 1 MiB, or two commands' events if those are more. With [keys](crate::Protocol::keys) and a

@@ -143,7 +143,7 @@ impl<A: TableApp> Source for Node<Store<A>> {
 }
 
 fn can_watch_groups(node: &Replica) -> bool {
-    node.host.versions.for_groups() >= ClusterVersion::SLICED_DELETION
+    node.host.versions.for_groups() >= ClusterVersion::SHARED_FEEDS
 }
 
 /// A plan may start at any time, and then other groups have the feeds.

@@ -7,6 +7,7 @@
 
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use openraft_adapters::PlanKey;
 use openraft_client::SlotSet;
 use serde::{Deserialize, Serialize};
@@ -94,4 +95,7 @@ pub(crate) enum CopyStep {
     BeginPart,
     /// Either group deletes some rows that it no longer needs. Needs cluster version 14.
     DeleteSlice(Slice),
+    /// Any group applies this encoded `FeedTrim` to the slots that it serves. This is not part of a move, and edits no owned
+    /// slots. Needs cluster version 15.
+    TrimFeeds(Bytes),
 }

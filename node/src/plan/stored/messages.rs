@@ -53,7 +53,7 @@ pub(crate) enum Call {
     /// Slows the writes to some slots, whenever the receiving replica leads. Release 0.5.0 does not support this call.
     Pace(Pace),
     /// Long-polls for the feeds that have changed since the cursor. Returns [`FeedNews`]. This call and the next need cluster
-    /// version 14.
+    /// version 15.
     WatchFeeds(FeedWatch),
     /// Like [`Follow`](Self::Follow), but does not wait for events. The answer is not older than the cursor.
     ReadFeed(FeedRequest, Option<LogCursor>),

@@ -475,6 +475,7 @@ fn the_stored_forms_of_an_early_copy_never_change() {
         (CopyStep::CheckJournal { id: 5, position: 6 }, &[2, 5, 6]),
         (CopyStep::EndJournal, &[3]),
         (CopyStep::BeginPart, &[4]),
+        (CopyStep::TrimFeeds(vec![7].into()), &[6, 1, 7]),
     ] {
         let change = RowChange::of(step);
         assert_eq!(change.encode(), [&[0, 0, 0], form].concat());

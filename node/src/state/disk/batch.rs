@@ -224,7 +224,7 @@ impl<A: Protocol> Batch<'_, A> {
                     .map(Some),
                 Some(_) => Err(StateError::new(NEEDS_TABLES).into()),
             },
-            |(), _, _| Err(StateError::new(NEEDS_TABLES)),
+            |(), _, _, _| Err(StateError::new(NEEDS_TABLES)),
             |()| Ok(()),
         )
     }
@@ -233,12 +233,13 @@ impl<A: Protocol> Batch<'_, A> {
     ///
     /// - `execute` returns `None` if it has rolled the command back for touching rows outside its scope.
     /// - `change_rows` applies the attachment of the plan edit at an index, and returns whether the edit may take effect.
+    ///   It gets the gate from before that edit.
     /// - `hash_rows` restarts the hash of the tables from their rows.
     pub(crate) fn run_on<T>(
         self,
         tables: &mut T,
         mut execute: impl FnMut(&mut T, Execution, &A::Command) -> Result<Option<A::Reply>, BatchError>,
-        change_rows: impl Fn(&mut T, u64, RowChange) -> Result<bool, StateError>,
+        change_rows: impl Fn(&mut T, u64, Option<&Gate>, RowChange) -> Result<bool, StateError>,
         hash_rows: impl Fn(&mut T) -> Result<(), StateError>,
     ) -> Result<Vec<Record>, StateError> {
         let EntriesToApply { entries, ledger, results, probe } = match self.content {
@@ -252,7 +253,7 @@ impl<A: Protocol> Batch<'_, A> {
         let mut gate = ledger.gate();
         for entry in entries.iter() {
             let takes_effect = match ledger.row_change(entry)? {
-                Some(change) => change_rows(tables, entry.log_id.index, change)?,
+                Some(change) => change_rows(tables, entry.log_id.index, gate.as_ref(), change)?,
                 None => true,
             };
             if takes_effect {

@@ -2,6 +2,7 @@
 
 mod app_versions;
 mod backfills;
+mod bounded_feeds;
 mod budget;
 mod bulk;
 mod encoding;

@@ -19,6 +19,8 @@ use crate::scene::{Builder, directory};
 
 /// Less than the rows of a group, so that reads reach the disk.
 const CACHE_BYTES: usize = 64 << 10;
+/// The events of a few dozen small writes.
+const COMMON_FEED_BYTES: u64 = 600;
 
 #[derive(Default)]
 pub(crate) struct Model {
@@ -38,10 +40,13 @@ impl Application for State {
             let counter = census.clone().map(|census| Counter::new(census, id, opening.group));
             State::with_cache(Registers(counter), opening, CACHE_BYTES)
         };
-        let builder = Node::builder_on_disk(id, directory(), open)
+        let mut builder = Node::builder_on_disk(id, directory(), open)
             .table_memory(settings.table_memory.expect("the run has tables"))
             .expiry(Set::tick)
             .serve_clients();
+        if settings.moves().is_some_and(|moves| moves.limits_feeds) {
+            builder = builder.feed_limit(COMMON_FEED_BYTES, [super::feeds::CHANGES.into()]);
+        }
         match settings.moves().and_then(|moves| moves.scarcity) {
             Some(scarcity) => scarcity.give_to_node(builder),
             None => builder,

@@ -52,6 +52,8 @@ pub struct Timing {
     pub feed_limit: Option<u64>,
     /// How many [`Change::Detail`]s follow its first event.
     pub details: u16,
+    /// Whether it deletes the key's feed, and so its own events too.
+    pub deletes_feed: bool,
 }
 
 impl Timing {
@@ -68,6 +70,9 @@ impl Timing {
         self.feed_limit.map_or(Ok(()), |bytes| CHANGES.of(key).set_limit(tables, bytes))?;
         for event in events_of(name, self.details) {
             CHANGES.of(key).emit(tables, &event)?;
+        }
+        if self.deletes_feed {
+            CHANGES.of(key).delete(tables)?;
         }
         Ok(())
     }
@@ -134,6 +139,7 @@ pub(super) fn draw_timing(scene: &Scene, key: &str, name: u64) -> Option<Timing>
     {
         timing.feed_limit = Some(scene.below(max_bytes));
     }
+    timing.deletes_feed = scene.moves().limits_feeds && scene.chance.one_in(16);
     if followed_keys(scene).iter().any(|followed| followed == key) {
         timing.details = scene.below(shape.max_details + 1) as u16;
     }
@@ -202,7 +208,8 @@ async fn read_on(scene: &Scene, key: &str) -> Result<Result<(), ReadError>, Stri
 
 /// The consumer continues with the oldest event that is left. That must be necessary.
 fn skip_trimmed(scene: &Scene, key: &str, cursor: Cursor, trimmed: u64) {
-    let has_limits = scene.consumers().shape.is_some_and(|shape| shape.max_limit_bytes.is_some());
+    let has_limits = scene.moves().limits_feeds
+        || scene.consumers().shape.is_some_and(|shape| shape.max_limit_bytes.is_some());
     if !has_limits || trimmed <= cursor.position {
         scene.fail(format!(
             "the feed of {key} is trimmed up to {trimmed} without cause, or before {cursor:?}"

@@ -43,6 +43,8 @@ pub(crate) struct Moves {
     pub(super) has_large_slots: bool,
     /// Whether writes have deadlines, and emit events.
     pub(super) has_feeds: bool,
+    /// Whether the feeds of each group have a common limit.
+    pub(super) limits_feeds: bool,
     pub(super) move_bytes: u64,
     pub(super) keep_empty_for: Duration,
     pub(super) scarcity: Option<Scarcity>,
@@ -93,6 +95,7 @@ pub(super) fn draw(seed: u64, rng: &mut SmallRng) -> Settings {
         splits: matches!(beginning, Beginning::Bootstrap | Beginning::Upgrade) && rng.random_ratio(1, 4),
         has_large_slots: seed % 5 != 4,
         has_feeds: seed % 13 % 2 == 1,
+        limits_feeds: seed % 13 % 4 == 3,
         move_bytes: rng.random_range(3_000..6_000),
         keep_empty_for: Duration::from_secs(rng.random_range(1..=8)),
         scarcity: None,

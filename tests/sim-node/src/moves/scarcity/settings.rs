@@ -85,6 +85,7 @@ pub(in crate::moves) fn draw(seed: u64, rng: &mut SmallRng) -> Settings {
     let planned = settings.planned.expect("a run with moves has a plan");
     let moves = planned.moves.map(|moves| Moves {
         has_feeds: false,
+        limits_feeds: false,
         beginning: Beginning::Bootstrap,
         splits: false,
         has_large_slots: false,
