@@ -17,6 +17,7 @@ use raft_meta::api::*;
 
 use self::wire::{Connection, Failure};
 
+const PACKAGE: &str = "etcdserverpb";
 /// The number of connections that the clients share.
 const CONNECTIONS: usize = 10;
 const COMPACTED_EVERY: Duration = Duration::from_millis(500);
@@ -167,7 +168,9 @@ impl Options {
 
     async fn list(&self, first: Connection) -> Result<usize, Failure> {
         let mut members = VecDeque::from([first]);
-        members.extend(try_join_all(self.rotate.iter().map(|address| Connection::open(address))).await?);
+        members.extend(
+            try_join_all(self.rotate.iter().map(|address| Connection::open(address, PACKAGE))).await?,
+        );
         let mut request = RangeRequest { limit: self.page, ..all() };
         let mut keys = 0;
         loop {
@@ -206,7 +209,7 @@ impl Options {
         }));
         let writing = async {
             let writers = Self { clients: 8, ..self.clone() };
-            let expected = writers.clients(&[Connection::open(&self.target).await?]).await?.len()
+            let expected = writers.clients(&[Connection::open(&self.target, PACKAGE).await?]).await?.len()
                 * requests.len()
                 * CONNECTIONS;
             while events.get() < expected {
@@ -221,7 +224,7 @@ impl Options {
     }
 
     async fn watched_clients(&self, connections: &[Connection]) -> Result<Vec<Duration>, Failure> {
-        let mut connection = Connection::open(&self.target).await?;
+        let mut connection = Connection::open(&self.target, PACKAGE).await?;
         let mut stream = connection.begin("Watch/Watch", &[watch_of_all(true)]).await?;
         let seen = Cell::new(0);
         stream.next::<Empty>().await?;
@@ -246,7 +249,7 @@ impl Options {
     }
 
     async fn compacted_clients(&self, connections: &[Connection]) -> Result<Vec<Duration>, Failure> {
-        let mut connection = Connection::open(&self.target).await?;
+        let mut connection = Connection::open(&self.target, PACKAGE).await?;
         let compacting = async {
             let mut compacted = 0;
             loop {
@@ -280,7 +283,8 @@ impl Options {
 
     async fn first_read(&self) -> Result<(), Failure> {
         let request = RangeRequest { key: key(0), ..RangeRequest::default() };
-        let found: RangeResponse = Connection::open(&self.target).await?.call("KV/Range", request).await?;
+        let found: RangeResponse =
+            Connection::open(&self.target, PACKAGE).await?.call("KV/Range", request).await?;
         found.kvs.first().map(drop).ok_or("the key is missing".into())
     }
 }
@@ -307,7 +311,8 @@ async fn main() -> Result<(), Failure> {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let until_first = start.elapsed();
-    let connections = try_join_all((0..CONNECTIONS).map(|_| Connection::open(&options.target))).await?;
+    let connections =
+        try_join_all((0..CONNECTIONS).map(|_| Connection::open(&options.target, PACKAGE))).await?;
     let began = Instant::now();
     let (count, mut times) = match options.load {
         Load::First => (0, vec![until_first]),

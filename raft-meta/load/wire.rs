@@ -17,7 +17,11 @@ pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
 
 #[derive(Clone)]
-pub(crate) struct Connection(http2::SendRequest<Body>);
+pub(crate) struct Connection {
+    sender: http2::SendRequest<Body>,
+    /// The protobuf package of the server's services.
+    package: &'static str,
+}
 
 /// The answers of one call.
 pub(crate) struct Answers {
@@ -35,12 +39,12 @@ fn check(headers: &HeaderMap) -> Result<(), Failure> {
 }
 
 impl Connection {
-    pub(crate) async fn open(address: &str) -> Result<Self, Failure> {
+    pub(crate) async fn open(address: &str, package: &'static str) -> Result<Self, Failure> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(socket)).await?;
         tokio::spawn(connection);
-        Ok(Self(sender))
+        Ok(Self { sender, package })
     }
 
     /// Sends all of `requests`.
@@ -55,11 +59,11 @@ impl Connection {
             framed.put_u32(request.encoded_len().try_into()?);
             request.encode(&mut framed)?;
         }
-        let head = Request::post(format!("http://server/etcdserverpb.{method}"))
+        let head = Request::post(format!("http://server/{}.{method}", self.package))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         let body = StreamBody::new(stream::iter([Ok(Frame::data(framed.into()))]).boxed());
-        let (head, body) = self.0.send_request(head.body(body)?).await?.into_parts();
+        let (head, body) = self.sender.send_request(head.body(body)?).await?.into_parts();
         check(&head.headers).map(|()| Answers { body, read: BytesMut::new() })
     }
 
