@@ -277,6 +277,7 @@ impl Shared {
             // Keep the lower layers, which a flush may have changed in the meantime.
             let layers = state.layers();
             (layers.active, layers.hash) = (written.active.clone(), written.hash);
+            layers.emitted_event_bytes = written.emitted_event_bytes;
             layers.active.account(Stage::Active);
             layers.active.reserve_disk(layers.base.sizes.in_use, layers.base.sizes.free);
             state.last += 1;

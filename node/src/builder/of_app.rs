@@ -112,14 +112,16 @@ impl<A: TableApp> NodeBuilder<NodeTypes<tables::Store<A>>, OfApp<tables::Store<A
     /// with a feed for each routing key, as in `.feed_limit(256 << 20, [CHANGES.into()])`. Call this on all nodes.
     ///
     /// The leader checks once a second, or less often if there are very many feeds, and writes can exceed the limit meanwhile. It
-    /// reads the head of every feed, and trims to seven eighths of the limit. A feed may lose all of its events, but a consumer that has seen them can still
-    /// resume. That takes one small row, which only [`Feed::delete`](tables::Feed::delete) removes. The limits of single feeds still apply.
+    /// reads the head of every feed, and trims to seven eighths of the limit, without a pause until the feeds fit.
+    ///
+    /// A feed may lose all of its events, but a consumer that has seen them can still resume. That takes one small row, which only
+    /// [`Feed::delete`](tables::Feed::delete) removes. The limits of single feeds still apply.
     ///
     /// This needs cluster version 15. Below that, the leader logs a warning. If you migrate to tables, call this only in a later
     /// release: a replica without them stops at the first trim.
     pub fn feed_limit(self, bytes: u64, feeds: impl IntoIterator<Item = tables::AnyFeed>) -> Self {
-        let feeds: std::collections::BTreeSet<_> = feeds.into_iter().collect();
-        let feeds: Arc<[_]> = feeds.into_iter().collect();
+        let distinct: std::collections::BTreeSet<_> = feeds.into_iter().collect();
+        let feeds: Arc<[_]> = distinct.into_iter().collect();
         self.while_leader(move |leader| crate::handle::feed_limit::run(leader, feeds.clone(), bytes))
     }
 

@@ -181,6 +181,16 @@ fn trims_remove_exactly_the_oldest_events_and_do_no_harm_if_they_are_repeated() 
 }
 
 #[test]
+fn views_count_the_emitted_bytes_across_flushes() {
+    let mut replica = Replica::new();
+    for expected in [20, 40] {
+        replica.run(|tables| emit(tables, PLAIN, 20));
+        assert_eq!(replica.0.view().emitted_event_bytes(), expected);
+        replica.0.sync().unwrap();
+    }
+}
+
+#[test]
 fn neither_a_survey_nor_a_trim_touches_a_slot_that_is_not_served() {
     let mut replica = Replica::new();
     replica.run(|tables| emit(tables, FEEDS.of("frozen"), 100));
