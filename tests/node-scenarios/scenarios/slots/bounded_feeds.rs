@@ -62,7 +62,7 @@ async fn the_oldest_events_of_all_keys_make_way_while_slots_move_and_a_consumer_
         let writing = async {
             for name in 1..200 {
                 let timing = Some(Timing { details: 3, ..Timing::default() });
-                write(&cluster, 1, Set { timing, ..Set::of(&format!("key {}", name % 50), name) }).await;
+                write(&cluster, 1, Set { timing, ..Set::of(&format!("other {}", name % 50), name) }).await;
                 sleep(SECOND / 10).await;
             }
         };
