@@ -340,22 +340,20 @@ pub(super) async fn check(scene: &Scene) {
                 ));
             }
         }
-        let end = writes.last().map(|(name, _)| match timing_of(scene, *name) {
-            Ok((_, Timing { ttl: Some(_), .. })) => Change::Expired(*name),
-            _ => Change::Written(*name),
-        });
-        let is_at_the_end = || read_towards(scene, &key, cursor.position, has_seen_a_lost_write, end);
+        let last_write = writes.last().copied();
+        let is_at_the_end = || read_towards(scene, &key, cursor.position, has_seen_a_lost_write, last_write);
         scene.require(scene.within(90 * SECOND, "following a feed to its end", is_at_the_end).await);
     }
 }
 
-/// Reads on, and succeeds once the consumer of `key` has seen `end`. Only its `old_position` may be in a history cut.
+/// Reads on, and succeeds once the consumer of `key` has seen the last event of `last_write`. Only its `old_position` may be in a
+/// history cut.
 async fn read_towards(
     scene: &Scene,
     key: &str,
     old_position: u64,
     has_seen_a_lost_write: bool,
-    end: Option<Change>,
+    last_write: Option<(u64, u64)>,
 ) -> Checked {
     if let Err(error) = read_on(scene, key).await? {
         let may_be_cut = scene.census().has_ended && cursor_of(scene, key).position == old_position;
@@ -368,8 +366,14 @@ async fn read_towards(
         scene.consumers().cursors.remove(key);
         scene.count(Event::CutFeed, 0);
     }
-    let last = cursor_of(scene, key).event;
-    if last != end {
+    let end = last_write.map(|(name, _)| match timing_of(scene, name) {
+        Ok((_, Timing { ttl: Some(_), .. })) => Change::Expired(name),
+        _ => Change::Written(name),
+    });
+    let Cursor { position, event: last, .. } = cursor_of(scene, key);
+    // Unlike a feed's own limit, a deletion or the common limit can remove the newest events.
+    let has_fallen_behind_it = last.is_none() && last_write.is_some_and(|(_, version)| position >= version);
+    if last != end && !(scene.moves().limits_feeds && has_fallen_behind_it) {
         return Err(format!("the feed of {key} ends with {last:?}, and not with {end:?}"));
     }
     Ok(())
