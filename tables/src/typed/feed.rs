@@ -31,7 +31,7 @@ const SMALL_FEED_BYTES: u64 = 16 << 10;
 ///
 /// A feed keeps its newest 16 MiB of events, unless you [set a limit](Self::set_limit). With a feed for each
 /// routing key, [delete](Self::delete) it with its key, or use `NodeBuilder::feed_limit`. Events are encoded
-/// like the values of a [`TypedTable`].
+/// like the values of a [`TypedTable`](super::TypedTable).
 #[doc(alias("watch", "events", "changelog"))]
 pub struct Feed<'a, E> {
     pub(super) table: Table<'a>,
