@@ -21,6 +21,8 @@ use crate::scene::{Running, SECOND};
 pub const CHANGES: Slotted<Feed<Change>> = Slotted::new("changes");
 /// The key is the name of the write.
 const DEADLINES: Slotted<Deadlines<u64>> = Slotted::new("deadlines");
+/// How long a leader holds deadlines after a history cut.
+const DEADLINE_HOLD: Duration = Duration::from_mins(5);
 
 /// An event in [`CHANGES`], with the name of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -342,7 +344,12 @@ pub(super) async fn check(scene: &Scene) {
         }
         let last_write = writes.last().copied();
         let is_at_the_end = || read_towards(scene, &key, cursor.position, has_seen_a_lost_write, last_write);
-        scene.require(scene.within(90 * SECOND, "following a feed to its end", is_at_the_end).await);
+        let mut patience = 90 * SECOND;
+        if scene.census().has_ended {
+            // After a restore or recovery, the deadlines of a group stand still if no client happens to write to it.
+            patience += DEADLINE_HOLD;
+        }
+        scene.require(scene.within(patience, "following a feed to its end", is_at_the_end).await);
     }
 }
 
