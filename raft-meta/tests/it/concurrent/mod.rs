@@ -97,6 +97,8 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
     let (mut processes, seed) = (Processes::start(earlier, 3, &flags), seeds(1..2).start);
     let clients = [0, 1, 2].map(|member| processes.client(member, Form::Grpc));
     let mut dice = SmallRng::seed_from_u64(seed);
+    let release = std::process::Command::new(earlier).arg("-V").output().unwrap().stdout;
+    let is_release_0_3 = String::from_utf8_lossy(&release).contains(" 0.3.");
     let steps = async {
         for (program, members, is_killed) in
             [(RAFT_META, 3, false), (earlier, 3, false), (RAFT_META, 2, true)]
@@ -108,6 +110,12 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
                 // Waiting for the process blocks this thread, and with it the clients.
                 sleep(Duration::from_millis(500)).await;
                 assert_eq!(processes.nodes.wait_for_end(member).success(), !is_killed);
+                if program == earlier && is_release_0_3 {
+                    // As `docs/upgrading.md` says, because that release takes the marker for etcd's data.
+                    let dir = processes.nodes.dir();
+                    let aside = dir.join(format!("m{member}-marker"));
+                    std::fs::rename(dir.join(format!("m{member}.etcd/member")), aside).unwrap();
+                }
                 processes.launch(member, &flags);
                 soon(async {
                     while client.ask("kv/range", json!({"key": "any"})).await.is_err() {
@@ -130,9 +138,7 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
     states_are_equal().await;
 
     // Application version 2 came with release 0.4.0.
-    let release = std::process::Command::new(earlier).arg("-V").output().unwrap().stdout;
-    let knows_version = !String::from_utf8_lossy(&release).contains(" 0.3.");
-    assert_eq!(processes.run("raise-version --app").status.success(), knows_version);
+    assert_eq!(processes.run("raise-version --app").status.success(), !is_release_0_3);
     processes.nodes.stop(2, "TERM");
     processes.launch(2, &flags);
     processes.wait_for(2);
