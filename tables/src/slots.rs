@@ -57,6 +57,12 @@ impl View {
         self.2.as_ref().map(|limit| &limit.slots)
     }
 
+    /// Whether rows in `slot` may be used. Plain rows have none. A group also holds rows that it does not serve: those of
+    /// frozen slots, and of slots that are still arriving.
+    pub(crate) fn serves(&self, slot: Option<u16>) -> bool {
+        slot.zip(self.slots()).is_none_or(|(slot, served)| served.contains(slot))
+    }
+
     /// If the slot of `table` is outside the limit, records the violation and returns the slot.
     pub(crate) fn track_slot_access(&self, table: Table<'_>) -> Option<u16> {
         let limit = self.2.as_ref()?;

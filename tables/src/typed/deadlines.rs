@@ -281,7 +281,7 @@ impl<'a> Queue<'a> {
 
     /// Advances the clock and arms deadlines. Returns the new time, or `None` if the step is outdated.
     fn advance(self, tables: &mut Writer, tick: &Tick, step: &Step) -> Result<Option<u64>, Error> {
-        if !is_served(tables, self.slot) {
+        if !tables.serves(self.slot) {
             return Ok(None);
         }
         let Some(reading) =
@@ -390,12 +390,6 @@ impl Clock {
     }
 }
 
-/// A group also holds rows that it does not serve: those of frozen slots, and of slots that are still
-/// arriving.
-fn is_served(tables: &View, slot: Option<u16>) -> bool {
-    slot.zip(tables.slots()).is_none_or(|(slot, served)| served.contains(slot))
-}
-
 #[doc(hidden)]
 impl View {
     /// The clocks of all tables of deadlines, in the slots that this view serves.
@@ -413,7 +407,7 @@ impl View {
             let row = row?;
             let slot = row.key().first_chunk().copied().map(u16::from_be_bytes);
             if let Some((_, name)) = split_key(row.key())
-                && is_served(self, slot)
+                && self.serves(slot)
             {
                 clocks.push(Clock {
                     table: decode_key(plain, name)?,

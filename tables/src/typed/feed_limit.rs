@@ -161,11 +161,6 @@ impl Oldest {
     }
 }
 
-/// A group also holds rows that it does not serve: those of frozen slots, and of slots that are still arriving.
-fn is_served(tables: &View, feed: Table<'_>) -> bool {
-    feed.slot().zip(tables.slots()).is_none_or(|(slot, served)| served.contains(slot))
-}
-
 /// Calls `visit` for each of the `feeds` that has a head, in the slots that `tables` serves.
 fn for_each_feed(
     tables: &View,
@@ -181,7 +176,7 @@ fn for_each_feed(
                 routing_key = Some(key);
             }
             let feed = Table::named(name.1, routing_key);
-            if is_served(tables, feed)
+            if tables.serves(feed.slot())
                 && let Some(head) = Head::stored(tables, feed)?
             {
                 visit(feed, &head)?;
@@ -242,7 +237,7 @@ impl Writer {
     pub fn trim_feeds(&mut self, trim: &FeedTrim) -> Result<(), Error> {
         for (address, through) in &trim.0 {
             let feed = address.table();
-            if !is_served(self, feed) {
+            if !self.serves(feed.slot()) {
                 continue;
             }
             let Some(mut head) = Head::stored(self, feed)? else { continue };
@@ -251,4 +246,17 @@ impl Writer {
         }
         Ok(())
     }
+}
+
+#[test]
+fn a_survey_that_may_not_select_enough_positions_selects_the_oldest() {
+    let mut oldest = Oldest { goal_bytes: 1_000, max_positions: 2, selected: BinaryHeap::new(), bytes: 0 };
+    let feed = Arc::new(FeedAddress::of(Table::new("feed")));
+    for position in [5, 9, 7, 2] {
+        assert!(oldest.wants(position));
+        oldest.add(Emitted { position, feed: feed.clone(), events: 1, bytes: 20 });
+    }
+    assert!(!oldest.wants(6));
+    assert_eq!(oldest.bytes, 40);
+    assert_eq!(oldest.into_trims(), [FeedTrim(vec![(FeedAddress::clone(&feed), 5)])]);
 }
