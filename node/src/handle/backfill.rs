@@ -1,7 +1,6 @@
 //! The leader job that writes the steps of one backfill.
 
 use std::mem::discriminant;
-use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_client::{ReadError, SlotSet, WriteError};
@@ -9,9 +8,7 @@ use openraft_engine::Backoff;
 use openraft_tables::{AnyBackfill, BackfillStep, PlannedStep, Survey, View};
 
 use super::leader::Leader;
-use crate::state::disk::reader::DiskReader;
 use crate::state::disk::rehash::has_default_format;
-use crate::state::downcast;
 use crate::tables::{Store, TableApp};
 
 /// After a step, the job pauses for as long as that took, which leaves at least half of the group's time to clients.
@@ -95,7 +92,7 @@ impl<A: TableApp> Job<A> {
         }
         let Some(planned) = self.plan().await? else { return Ok(Round::Idle) };
         let is_default = |tables: &View| Ok(has_default_format(tables, A::snapshot));
-        if !self.reader().read_with(is_default).await? {
+        if !self.leader.reader().read_with(is_default).await? {
             return Err(Stall::CustomFormat);
         }
         let command = (self.command)(planned.step.clone());
@@ -127,12 +124,8 @@ impl<A: TableApp> Job<A> {
             return Ok(None);
         }
         let Survey { finished, next } =
-            self.reader().read_with(move |tables: &View| Ok(backfill.survey(tables, &left)?)).await?;
+            self.leader.reader().read_with(move |tables: &View| Ok(backfill.survey(tables, &left)?)).await?;
         self.finished = &self.finished | &finished;
         Ok(next)
-    }
-
-    fn reader(&self) -> Arc<DiskReader<Store<A>>> {
-        downcast(self.leader.state.clone())
     }
 }

@@ -1,6 +1,5 @@
 //! The leader job that writes ticks, which expire the deadlines in all of its group's tables.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::system::random;
@@ -8,8 +7,6 @@ use openraft_engine::Timestamp;
 use openraft_tables::{Next, Tick, Ticker, View};
 
 use super::leader::Leader;
-use crate::state::disk::reader::DiskReader;
-use crate::state::downcast;
 use crate::tables::{Store, TableApp};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -62,7 +59,7 @@ async fn tick_or_wait<A: TableApp>(
     let Job { ticker, started, commands_at_start } = job;
     let env = &leader.env;
     let applied = leader.state.gauges().applied().unwrap_or(0);
-    let reader: Arc<DiskReader<Store<A>>> = downcast(leader.state.clone());
+    let reader = leader.reader();
     let clocks =
         reader.read_with(|tables: &View| Ok(tables.clocks()?)).await.map_err(|error| error.to_string())?;
     let mark = u128::from_le_bytes(random().map_err(|error| error.to_string())?) as u64;

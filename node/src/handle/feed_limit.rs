@@ -12,8 +12,6 @@ use openraft_tables::{AnyFeed, FeedSurvey, View};
 use super::leader::Leader;
 use crate::plan::stored::copying::CopyStep;
 use crate::plan::stored::owned_slots::RowChange;
-use crate::state::disk::reader::DiskReader;
-use crate::state::downcast;
 use crate::tables::{Store, TableApp};
 
 /// How often a busy group is checked.
@@ -104,7 +102,8 @@ impl<A: TableApp> Job<A> {
         }
         // Read the slots first: if some arrive during the survey, the next check notices.
         let slots = self.leader.slots();
-        let emitted_bytes = self.reader().read_with(|tables: &View| Ok(tables.emitted_event_bytes())).await?;
+        let emitted_bytes =
+            self.leader.reader().read_with(|tables: &View| Ok(tables.emitted_event_bytes())).await?;
         let limit_bytes = self.limit_bytes;
         if self.surveyed.as_ref().is_some_and(|last| last.still_fits(&slots, emitted_bytes, limit_bytes)) {
             return Ok(Round::Fits(MIN_PAUSE));
@@ -114,6 +113,7 @@ impl<A: TableApp> Job<A> {
         let feeds = self.feeds.clone();
         let started = self.leader.env.now();
         let FeedSurvey { remaining_bytes, trims } = self
+            .leader
             .reader()
             .read_with(move |tables: &View| Ok(tables.survey_feeds(&feeds, limit_bytes)?))
             .await?;
@@ -129,9 +129,5 @@ impl<A: TableApp> Job<A> {
                 .await?;
         }
         Ok(Round::Trimmed)
-    }
-
-    fn reader(&self) -> Arc<DiskReader<Store<A>>> {
-        downcast(self.leader.state.clone())
     }
 }

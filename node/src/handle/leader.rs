@@ -31,6 +31,10 @@ use crate::plan::local::guards::serving_replica;
 use crate::routing::Known;
 use crate::safeguards::app_version::AppVersion;
 use crate::state::SharedState;
+#[cfg(feature = "sled")]
+use crate::state::disk::{app::DiskApp, reader::DiskReader};
+#[cfg(feature = "sled")]
+use crate::state::downcast;
 use crate::state::groups::GroupStates;
 #[cfg(feature = "sled")]
 use crate::state::keyed::write_in;
@@ -281,6 +285,14 @@ impl<A: Protocol> Leader<A> {
         };
         let _in_flight = self.state.gauges().traffic.begin_job_write();
         Ok(Box::pin(write_in::<A>(&replica, None, command)).await?.reply)
+    }
+}
+
+#[cfg(feature = "sled")]
+impl<A: DiskApp> Leader<A> {
+    /// Reads this replica's state, without asking the group.
+    pub(super) fn reader(&self) -> Arc<DiskReader<A>> {
+        downcast(self.state.clone())
     }
 }
 
