@@ -345,11 +345,20 @@ pub(super) async fn check(scene: &Scene) {
         let last_write = writes.last().copied();
         let is_at_the_end = || read_towards(scene, &key, cursor.position, has_seen_a_lost_write, last_write);
         let mut patience = 90 * SECOND;
-        if scene.census().has_ended {
+        if scene.census().has_ended && matches!(last_event(scene, last_write), Some(Change::Expired(_))) {
             // After a restore or recovery, the deadlines of a group stand still if no client happens to write to it.
             patience += DEADLINE_HOLD;
         }
         scene.require(scene.within(patience, "following a feed to its end", is_at_the_end).await);
+    }
+}
+
+/// The event with which a feed ends, once the deadline of its `last_write` has passed.
+fn last_event(scene: &Scene, last_write: Option<(u64, u64)>) -> Option<Change> {
+    let (name, _) = last_write?;
+    match timing_of(scene, name) {
+        Ok((_, Timing { ttl: Some(_), .. })) => Some(Change::Expired(name)),
+        _ => Some(Change::Written(name)),
     }
 }
 
@@ -373,10 +382,7 @@ async fn read_towards(
         scene.consumers().cursors.remove(key);
         scene.count(Event::CutFeed, 0);
     }
-    let end = last_write.map(|(name, _)| match timing_of(scene, name) {
-        Ok((_, Timing { ttl: Some(_), .. })) => Change::Expired(name),
-        _ => Change::Written(name),
-    });
+    let end = last_event(scene, last_write);
     let Cursor { position, event: last, .. } = cursor_of(scene, key);
     // Unlike a feed's own limit, a deletion or the common limit can remove the newest events.
     let has_fallen_behind_it = last.is_none() && last_write.is_some_and(|(_, version)| position >= version);
