@@ -7,13 +7,21 @@ use std::path::{Path, PathBuf};
 use openraft_node::{Comparison, Consistency, Examination, LogFault, Node, RecoveryError, Survivor};
 use openraft_test_support::files::copy_dir;
 use openraft_test_support::ports::listeners;
-use openraft_test_support::wait::soon;
+use openraft_test_support::wait::{soon, until};
 
 use super::{alone, contents, sendable};
 use crate::shared::{Words, end, tokio_listener};
 
 fn word(number: usize) -> String {
     format!("word {number:02} {}", "x".repeat(1000))
+}
+
+/// Shuts the node down, and waits until its store has closed. That can happen a moment later, and writes to the log.
+/// Opening the store would wait for it, but these tests read and change its files directly.
+async fn stop(node: Node<Words>, dir: &Path) {
+    end([node]).await;
+    let lock = fs::File::open(dir.join("lock")).unwrap();
+    until(|| lock.try_lock_shared().is_ok()).await;
 }
 
 /// The directory of an only voter with 20 words. With `snapshot`, the first 10 are in a snapshot and purged.
@@ -26,7 +34,7 @@ async fn written(dir: &Path, snapshot: bool) {
         }
         node.write(word(number)).await.unwrap();
     }
-    end([node]).await;
+    stop(node, dir).await;
 }
 
 /// Starts the node, and returns how many words it has. They must be the first ones, and it must take another.
@@ -36,7 +44,7 @@ async fn words_served(dir: &Path) -> usize {
     for number in 0..count {
         assert_eq!(node.read(number, Consistency::Linearizable).await.unwrap(), Some(word(number)));
     }
-    end([node]).await;
+    stop(node, dir).await;
     count
 }
 
@@ -138,7 +146,7 @@ async fn the_lost_end_of_a_log_is_taken_from_the_snapshot_of_another_directory()
     copy_dir(&dir, &source);
     let node = alone(&source).await;
     drop(soon(node.raft_node().backup(Consistency::Linearizable)).await.unwrap());
-    end([node]).await;
+    stop(node, &source).await;
     damage(&dir.join("log"), "word 12", |bytes, at| bytes[at / 4096 * 4096..].fill(0));
     let (said, _) = recover(&dir, &[&source]).await;
     assert!(said.contains("the snapshot is taken from"), "{said}");
@@ -195,7 +203,7 @@ async fn fail_beside_a_contradiction_in(marked: &str) {
     copy_dir(&snapshots, &older);
     let node = alone(&dir).await;
     drop(soon(node.raft_node().backup(Consistency::Linearizable)).await.unwrap());
-    end([node]).await;
+    stop(node, &dir).await;
     copy_dir(&dir, &source);
     fs::remove_dir_all(&snapshots).unwrap();
     fs::rename(older, snapshots).unwrap();
@@ -208,7 +216,7 @@ async fn fail_beside_a_contradiction_in(marked: &str) {
     for number in 20..23 {
         node.write(word(number)).await.unwrap();
     }
-    end([node]).await;
+    stop(node, &dir).await;
     {
         let store = openraft_storage_sled::SledStore::<T>::open_existing(&root.path().join(marked)).unwrap();
         let log = store.log(0);
@@ -317,7 +325,7 @@ async fn damage_in_one_group_costs_no_other_group_anything() {
         }
     }
     node.write(word(0)).await.unwrap();
-    end([node]).await;
+    stop(node, dir).await;
     flip(&dir.join("log"), "second of 8");
     flip(&dir.join("snapshots"), "first of 9");
 
@@ -332,7 +340,7 @@ async fn damage_in_one_group_costs_no_other_group_anything() {
         let group = soon(node.groups().lead(number)).await.unwrap();
         assert_eq!(soon(group.write("another".to_owned())).await.unwrap(), words + 1, "group {number}");
     }
-    end([node]).await;
+    stop(node, dir).await;
     assert_eq!(words_served(dir).await, 1);
 }
 
