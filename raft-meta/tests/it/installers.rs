@@ -74,6 +74,7 @@ async fn an_existing_member_keeps_its_data_under_settings_that_release_0_4_0_ign
 #[test]
 fn a_member_that_is_alone_may_name_any_address_and_that_takes_both_families() {
     let mut processes = Processes::new(RAFT_META, 1);
+    processes.use_ports_that_are_free_everywhere();
     let [client, peer] = processes.addresses[0].clone().map(|address| port_of(&address).to_owned());
     let any = format!("http://0.0.0.0:{peer}");
     let flags = [

@@ -1,12 +1,13 @@
 //! `Processes`: real members, or a real etcd. Both take the same flags.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use openraft_test_support::files::unpack_into;
 use openraft_test_support::http::request;
 use openraft_test_support::nodes::NodeProcesses;
-use openraft_test_support::ports::addresses;
+use openraft_test_support::ports::{addresses, free_low_ports};
 use openraft_test_support::wait::eventually;
 
 use crate::client::Client;
@@ -39,6 +40,14 @@ impl Processes {
             nodes: NodeProcesses::default(),
             addresses,
             scheme: "http",
+        }
+    }
+
+    /// For members that listen on 0.0.0.0. The usual ports are free only on this cluster's own loopback address.
+    pub(crate) fn use_ports_that_are_free_everywhere(&mut self) {
+        for address in self.addresses.iter_mut().flatten() {
+            let (host, _) = address.rsplit_once(':').unwrap();
+            *address = format!("{host}:{}", free_low_ports(Ipv4Addr::UNSPECIFIED, 1));
         }
     }
 
