@@ -327,6 +327,7 @@ async fn beside_etcd_rke2_starts_the_restored_member_under_a_new_name_with_force
 #[ignore = "needs etcd"]
 async fn beside_etcd_talos_gives_no_member_list_and_a_crash_or_a_lost_store_never_repeats_the_takeover() {
     let mut processes = with_snapshots(1).await;
+    processes.use_ports_that_are_free_everywhere();
     processes.restore(0, "second", &[0], &["--initial-cluster-token="]);
     let ([client, peer], member) = (processes.addresses[0].clone(), processes.data(0).join("member"));
     let launch = |processes: &mut Processes| {
