@@ -17,6 +17,7 @@
 //!   [`codec`]: their stored form.
 //! - `type_config`: [`RaftTypeConfig`] and [`declare_raft_types!`], the types of an application. `ids`: the same
 //!   without commands and replies, so that private code is compiled only once.
+//! - `opaque`: a box that keeps large types from slowing down the compilation of async traits.
 //! - `error`: [`StorageError`], [`NetworkError`], [`Fatal`] and the other errors of the traits.
 //! - `recovery`: ends a replica's log with a membership that contains only that replica. `cut`: [`HistoryCut`],
 //!   the resulting gap in terms and indexes.
@@ -41,6 +42,7 @@ mod error;
 mod fence;
 mod ids;
 pub mod memory;
+mod opaque;
 mod plan;
 #[doc(hidden)]
 pub mod recovery;
@@ -71,6 +73,8 @@ pub use error::{Fatal, NetworkError, ReadError, ServerError, StorageError};
 pub use fence::{Fenced, StateFence};
 #[doc(hidden)]
 pub use ids::{DefaultIds, Ids, IdsOf};
+#[doc(hidden)]
+pub use opaque::Opaque;
 pub use plan::{MAX_PLAN_BYTES, PlanEdit, PlanKey, PlanRow, PlanTable};
 pub use runtime::{Alarm, Clock, Elapsed, Env, Spawn, TaskHandle, panic_text};
 pub use sessions::{

@@ -23,6 +23,7 @@ use hyper::{HeaderMap, Method, Response, StatusCode};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::capture_connection;
 pub use openraft_adapters::Env;
+use openraft_adapters::Opaque;
 use openraft_engine::HumanTime;
 pub use openraft_network_http::Dialer;
 use openraft_network_http::{REQUIRES_TLS_HEADER, innermost};
@@ -152,7 +153,7 @@ impl NoAnswer {
 /// Sends requests to nodes. It is cheap to clone, and clones share their connections.
 #[derive(Clone)]
 pub struct Exchange {
-    pool: Arc<Client<Connector, Full<Bytes>>>,
+    pool: Arc<Opaque<Client<Connector, Full<Bytes>>>>,
     env: Env,
     token: Option<Token>,
     max_answer_bytes: usize,
@@ -192,7 +193,8 @@ impl Exchange {
                 HttpVersion::Http1
             }
         };
-        let pool = Arc::new(pool.build(Connector { connect, version, env: env.clone() }));
+        let connector = Connector { connect, version, env: env.clone() };
+        let pool = Arc::new(Opaque::new(pool.build(connector)));
         Self { pool, env, token: None, max_answer_bytes: MAX_ANSWER_BYTES, reserve: None }
     }
 

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use openraft_adapters::Durations;
 use openraft_adapters::system::limits;
 use openraft_adapters::system::thread::{Condvar, Thread};
+use openraft_adapters::{Durations, Opaque};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::budget::Budget;
@@ -28,7 +28,7 @@ const LINGER: Duration = Duration::from_secs(10);
 ///
 /// It has a thread for every two cores, but at most one for every 8 MiB of the budget, and at least two.
 #[derive(Clone)]
-pub struct Pool(Arc<Inner>);
+pub struct Pool(Arc<Opaque<Inner>>);
 
 struct Inner {
     budget: Arc<Budget>,
@@ -82,13 +82,14 @@ impl Pool {
     /// exceed that by one batch. A flush writes an eighth of the budget, and at most 4 MiB. For a file above 4 GiB, it writes
     /// 1 MiB per GiB, still within an eighth of the budget.
     pub fn new(budget_bytes: u64) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Inner {
             budget: Arc::new(Budget::new(budget_bytes)),
             max_threads: max_threads(limits::cores(), budget_bytes),
             flush_times: Arc::default(),
             state: Mutex::default(),
             changed: Condvar::default(),
-        }))
+        };
+        Self(Arc::new(Opaque::new(inner)))
     }
 
     /// Lets all [loads](crate::Store::load) together hold about `bytes` of rows that arrive out of order, in

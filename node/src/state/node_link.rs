@@ -3,18 +3,20 @@
 use std::future::pending;
 use std::sync::{Arc, OnceLock, Weak};
 
+use openraft_adapters::Opaque;
+
 use crate::host::replica::Replica;
 
 /// It does not keep the node running.
 #[derive(Default)]
-pub(crate) struct NodeLink(OnceLock<Weak<Replica>>);
+pub(crate) struct NodeLink(OnceLock<Opaque<Weak<Replica>>>);
 
 impl NodeLink {
     pub(super) fn connect(self: &Arc<Self>, node: &Replica) {
         let link = self.clone();
         node.run_until_closing("node-link", |node| async move {
             let node = Arc::new(node);
-            link.0.get_or_init(|| Arc::downgrade(&node));
+            link.0.get_or_init(|| Opaque::new(Arc::downgrade(&node)));
             pending().await
         });
     }

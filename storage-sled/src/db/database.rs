@@ -8,6 +8,7 @@ use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
+use openraft_adapters::Opaque;
 use openraft_adapters::system::fs::{self, Entry, File};
 use openraft_adapters::system::thread;
 use openraft_log_store::system::forget_cached;
@@ -130,7 +131,7 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<Tree, OpenError> 
         // This process holds the directory's lock, so sled's lock can only be held by one of our own threads
         // that is still closing an earlier handle.
         match catch_unwind(AssertUnwindSafe(|| config.open())) {
-            Ok(Ok(db)) => return Ok(Tree::Sled(db)),
+            Ok(Ok(db)) => return Ok(Tree::Sled(Opaque::new(db))),
             Ok(Err(sled::Error::Io(e))) if e.to_string().contains(SLED_LOCK_IS_HELD) => {
                 if tries == 0 {
                     return Err(OpenError::InUse { dir: dir.to_owned(), process: std::process::id() });

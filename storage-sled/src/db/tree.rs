@@ -2,6 +2,7 @@
 
 use std::ops::{Bound, RangeBounds};
 
+use openraft_adapters::Opaque;
 use sled::{IVec, Result};
 
 use super::queue::Write;
@@ -15,7 +16,7 @@ pub(crate) type Items = Box<dyn DoubleEndedIterator<Item = Result<(IVec, IVec)>>
 pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 pub(crate) enum Tree {
-    Sled(sled::Db),
+    Sled(Opaque<sled::Db>),
     #[cfg(feature = "testing")]
     Simulated(Records),
 }

@@ -167,6 +167,8 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
+    use openraft_adapters::Opaque;
+
     use super::*;
 
     fn entries(lens: &[usize]) -> Vec<u8> {
@@ -180,7 +182,7 @@ mod tests {
 
     fn stored(bytes: &[u8], count: u32, part_bytes: usize) -> (tempfile::TempDir, Tree) {
         let dir = tempfile::tempdir().unwrap();
-        let db = Tree::Sled(sled::open(dir.path()).unwrap());
+        let db = Tree::Sled(Opaque::new(sled::open(dir.path()).unwrap()));
         for (key, value) in encode(1, 10, count, bytes, part_bytes) {
             db.insert(key, value).unwrap();
         }
