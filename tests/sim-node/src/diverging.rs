@@ -10,6 +10,7 @@ use openraft_node::Group;
 use openraft_node::engine::MembershipChange;
 
 use crate::ask::ask_group;
+use crate::branches::Branch;
 use crate::doctor::Stopped;
 use crate::faults::{heal_lines, leader};
 use crate::ledger::{Ballast, Ledger, Write};
@@ -52,7 +53,6 @@ impl Diverged {
 
     /// The old leader comes back, and loses power when it has installed a snapshot, before that replaces its log.
     pub(crate) async fn interrupt_replacement(&self, scene: &Scene) {
-        let aim = aims::before_purge(scene, self.old, self.group);
         aims::purge_without(scene, self.old, self.group).await;
         // Until they restart, the others have the purged entries in memory.
         for id in scene.members() {
@@ -62,6 +62,12 @@ impl Diverged {
                 scene.cluster.restart(id).await.ok();
             }
         }
+        // Entries that were sent before the purge may still be on their way, and would repair its log without a snapshot.
+        if scene.is_directed_to(Branch::InterruptReplacement) {
+            scene.cluster.restart(self.old).await.ok();
+        }
+
+        let aim = aims::before_purge(scene, self.old, self.group);
         heal_lines(scene);
         aim.wait().await;
         let left =
