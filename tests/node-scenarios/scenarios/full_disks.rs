@@ -61,6 +61,47 @@ async fn new_data_is_refused_unless_a_quorum_of_the_voters_that_answer_has_room(
     client.write(Write::filling(54, 1, 10)).await.unwrap();
 }
 
+/// Restarts all nodes, so that none has a report of its peers' disks.
+async fn restart_all(cluster: &Cluster) {
+    for id in 1..=3 {
+        cluster.shutdown(id).await;
+    }
+    for id in 1..=3 {
+        cluster.launch(id);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disks_refuse_the_first_write_after_a_start() {
+    let cluster = filled(3, telling).await;
+    for id in 1..=3 {
+        use_up_spare_room(&cluster, id);
+    }
+    restart_all(&cluster).await;
+
+    let refused = cluster.client().write(Write::filling(51, 1, 10)).await.unwrap_err();
+    assert_eq!(refused.kind(), WriteErrorKind::DiskFull);
+    assert_eq!(key_on(&cluster, 2, 1).await, Ok(Some(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_write_after_a_start_makes_the_leader_find_a_full_node() {
+    for full in 1..=3 {
+        let cluster = filled(3, telling).await;
+        use_up_spare_room(&cluster, full);
+        restart_all(&cluster).await;
+
+        let client = cluster.client();
+        client.write(Write::filling(51, 1, 10)).await.unwrap();
+        // This allows for a round trip, but not for the first round of regular reports.
+        sleep(SECOND / 5).await;
+        client.write(Write::filling(52, 2, 10)).await.unwrap();
+
+        sleep(10 * SECOND).await;
+        assert_eq!(stale_key_on(&cluster, full, 2).await, Some(2), "node {full} got the second write");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_application_that_does_not_say_what_adds_data_is_refused_until_an_operator_allows_deletions() {
     let cluster = filled(3, |builder| builder).await;

@@ -29,9 +29,10 @@ use parking_lot::MutexGuard;
 use super::known::{Headroom, Need, SpaceLedger};
 use super::left_behind;
 use super::permit::PERMITTED_COMMAND_BYTES;
+use super::polling::poll;
 use super::quorum::{Decision, QuorumCheck};
 use super::review::is_still_behind;
-use super::shortages::{report_of, space_on_disk};
+use super::shortages::{report_of_member, space_on_disk};
 use super::{Capacity, Estimate, Growth};
 use crate::base::message::Outcome;
 use crate::base::sets::named;
@@ -229,13 +230,16 @@ impl<'a> Request<'a> {
 
     fn reserve(&self, ledger: &mut SpaceLedger) -> Admitted<'a> {
         ledger.admit(self.need.bytes);
-        if ledger.nearly_full_nodes().next().is_some() {
-            Capacity::on(self.host).needs_poll.notify_one();
-        }
+        self.request_poll(ledger);
         if self.stated_bytes > 0 {
             Capacity::on(self.host).left_behind.add_stated_cost(self.need.group, self.stated_bytes);
         }
         Admitted { host: self.host, cost: self.need.bytes }
+    }
+
+    fn request_poll(&self, ledger: &mut SpaceLedger) {
+        ledger.mark_written(self.need.group);
+        Capacity::on(self.host).needs_poll.notify_one();
     }
 
     /// Refuses new data for a state that has reached its size limit.
@@ -489,13 +493,21 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Asks the reachable members that may have too little space how much they have now.
+    /// Requests reports from the reachable members that have not been asked yet, or may have too little space.
     async fn refresh_reports(&self) {
         let now = self.host.env.now();
         let metrics = self.raft.metrics();
         let mut requests = Vec::new();
         for (id, member) in metrics.membership.membership.nodes() {
-            if is_reachable(&metrics, *id) && self.needs_new_report(now, *id) {
+            if !is_reachable(&metrics, *id) {
+                continue;
+            }
+            let needs_first_report = *id != metrics.id && lock_ledger(self.host).needs_first_report(*id);
+            if needs_first_report {
+                // This write may time out first. The background poll finishes anyway, so its retries need not wait again.
+                self.request_poll(&mut lock_ledger(self.host));
+                requests.push(poll(self.host, *id, &member.node.addr).boxed());
+            } else if self.needs_new_report(now, *id) {
                 requests.push(refresh_report(self.host, metrics.id, *id, &member.node.addr).boxed());
             }
         }
@@ -547,12 +559,15 @@ fn lock_ledger(host: &Host) -> MutexGuard<'_, SpaceLedger> {
 }
 
 /// Records the current free space of member `id`, which is either this node, `me`, or the peer at `address`.
+///
+/// A peer that does not answer counts as having space until its next regular report. Otherwise every write would wait for
+/// it in turn, or leave it behind because of an outdated report.
 async fn refresh_report(host: &Host, me: u64, id: u64, address: &str) {
     let watermark = lock_ledger(host).watermark();
     let space = if id == me {
         space_on_disk(host)
     } else {
-        report_of(host, id, address, REPORT_TIMEOUT).await.and_then(|report| report.space())
+        report_of_member(host, id, address, REPORT_TIMEOUT).await.and_then(|report| report.space())
     };
     lock_ledger(host).record(host.env.now(), id, watermark, space);
 }

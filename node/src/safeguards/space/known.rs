@@ -6,7 +6,7 @@
 //!
 //! A node without a report is assumed to have enough space.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_adapters::ClientSession;
@@ -63,6 +63,12 @@ pub(crate) struct SpaceLedger {
     reports: BTreeMap<u64, SpaceReport>,
     /// The last reports of the nodes that are still asked, but no longer answer. `received_at` is the time of the last attempt.
     of_silent_nodes: BTreeMap<u64, SpaceReport>,
+    /// When each node was last asked, whether or not it answered. These expire like reports.
+    asked_at: BTreeMap<u64, Timestamp>,
+    /// False with a custom transport, where this node may be unable to dial the others.
+    can_ask_peers: bool,
+    /// The groups in which a write has requested a poll since the last one.
+    written_groups: BTreeSet<u64>,
     /// The total cost of all commands admitted since this node started.
     admitted_bytes: u64,
     /// The part of `admitted_bytes` whose writes have ended.
@@ -92,11 +98,34 @@ impl SpaceLedger {
         for reports in [&mut self.reports, &mut self.of_silent_nodes] {
             reports.retain(|_, report| now.since(report.received_at) < REPORT_LIFETIME);
         }
+        self.asked_at.retain(|_, asked_at| now.since(*asked_at) < REPORT_LIFETIME);
+        self.mark_asked(now, node);
         if let Some(space) = space {
             self.reports.insert(node, SpaceReport { received_at: now, space, watermark });
         } else if let Some(previous) = previous {
             self.of_silent_nodes.insert(node, SpaceReport { received_at: now, ..previous });
         }
+    }
+
+    pub(super) fn enable_asking_peers(&mut self) {
+        self.can_ask_peers = true;
+    }
+
+    pub(super) fn mark_asked(&mut self, now: Timestamp, node: u64) {
+        self.asked_at.insert(node, now);
+    }
+
+    /// Whether `node` lacks a report only because it has not been asked, as after a start or a join.
+    pub(super) fn needs_first_report(&self, node: u64) -> bool {
+        self.can_ask_peers && !self.asked_at.contains_key(&node)
+    }
+
+    pub(super) fn mark_written(&mut self, group: u64) {
+        self.written_groups.insert(group);
+    }
+
+    pub(super) fn take_written_groups(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.written_groups)
     }
 
     /// Whether `node` has stopped answering, and the commands that were admitted since may not fit on its disk.
@@ -234,6 +263,18 @@ mod tests {
         }
         ledger.record(NOW, 2, ledger.watermark(), Some(Space::Exhausted));
         assert!(!ledger.is_silent_and_overdrawn(2));
+    }
+
+    #[test]
+    fn a_node_needs_a_first_report_until_it_is_asked_and_again_once_that_has_expired() {
+        let mut ledger = SpaceLedger::default();
+        assert!(!ledger.needs_first_report(2));
+        ledger.enable_asking_peers();
+        assert!(ledger.needs_first_report(2));
+        ledger.record(NOW, 2, ledger.watermark(), None);
+        assert!(!ledger.needs_first_report(2));
+        ledger.record(NOW + REPORT_LIFETIME, 1, ledger.watermark(), Some(Space::ForNewData(5)));
+        assert!(ledger.needs_first_report(2));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Enforces the node's [`Budget`](crate::budget::Budget), and reports which nodes cannot take more data.
 //!
 //! - `known`: the free space that each node has reported, and how much of it this node has promised to writes since.
-//! - `polling`: keeps the reports of nearly full nodes fresh.
+//! - `polling`: keeps the reports of nearly full nodes fresh, and fetches those that are missing.
 //! - `quorum`: the pure rule for whether enough voters have space for a command.
 //! - `admission`: the leader refuses a command that needs more space than the voters have.
 //! - `left_behind`: the members that get no entries because their disks are full. `review` lets them catch up when the pure
@@ -116,7 +116,7 @@ pub(crate) struct Capacity {
     pub(crate) left_behind: LeftBehind,
     /// Held while a write asks the voters for their free space, so that concurrent writes share the answers.
     refresh_lock: tokio::sync::Mutex<()>,
-    /// Notified when a write is admitted while a node is nearly full.
+    /// Notified when a write is admitted, or waits for a first report.
     needs_poll: tokio::sync::Notify,
 }
 

@@ -13,7 +13,7 @@ use super::Capacity;
 use super::catch_up::{CatchUp, Gap};
 use super::footprints::{self, FootprintQuery, Footprints, ReplicaFootprint, Unanswered};
 use super::left_behind::{self, LeftBehind, MembersByGroup, Phase, Straggler};
-use super::shortages::report_of;
+use super::shortages::report_of_member;
 use crate::base::sets::is_quorum;
 use crate::budget::disk::Space;
 use crate::erased::metrics::Metrics;
@@ -144,7 +144,7 @@ async fn review_member(node: &Replica, id: u64, member: Member) {
         Ok(answer) => answer,
         Err(Unanswered::Silent) => return,
         Err(Unanswered::EarlierRelease) => {
-            let Some(report) = report_of(&node.host, id, &member.address, ANSWER_TIMEOUT).await else {
+            let Some(report) = report_of_member(&node.host, id, &member.address, ANSWER_TIMEOUT).await else {
                 return;
             };
             Footprints { id, space: report.space(), replicas: BTreeMap::new() }

@@ -212,3 +212,14 @@ pub(crate) async fn report_of(host: &Host, id: u64, address: &str, timeout: Dura
         _ => None,
     }
 }
+
+/// Like [`report_of`], but also returns `None` if the node belongs to another cluster, or to none yet.
+pub(super) async fn report_of_member(
+    host: &Host,
+    id: u64,
+    address: &str,
+    timeout: Duration,
+) -> Option<Report> {
+    let report = report_of(host, id, address, timeout).await?;
+    if report.cluster_id == host.cluster_id() { Some(report) } else { None }
+}
