@@ -108,7 +108,7 @@ async fn a_write_during_an_election_succeeds_once() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 async fn a_write_succeeds_after_its_members_sessions_have_expired() {
     let members = Members::start_configured(10, Settings::default(), |config| {
         // An hour of the usual heartbeats takes minutes.
@@ -270,7 +270,7 @@ async fn members_whose_disks_fill_refuse_puts_and_still_read_delete_and_compact(
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 async fn the_leader_keeps_as_much_history_as_it_is_told() {
     for (retention, oldest) in [(Retention::Time(Duration::from_secs(100)), 3), (Retention::Revisions(2), 2)]
     {

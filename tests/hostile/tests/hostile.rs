@@ -23,7 +23,7 @@ fn the_decoders_of_raft_kv_withstand_hostile_input() {
 
 /// Requests, snapshots and flags under hostile input.
 #[test]
-#[ignore = "computes for long: `.ci/run simulated` runs it"]
+#[ignore = "computes for long: `.ci/run long-tests` runs it"]
 fn the_decoders_of_raft_meta_withstand_hostile_input() {
     openraft_hostile::feed_all(raft_meta::fuzzing::DECODERS);
 }

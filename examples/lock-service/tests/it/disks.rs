@@ -76,7 +76,7 @@ async fn follower(cluster: &Cluster) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 async fn no_write_is_lost_if_all_nodes_lose_power_while_they_fold_and_purge() {
     for seed in 0..3 {
         let cluster = start(seed).await;
@@ -106,7 +106,7 @@ async fn no_write_is_lost_if_all_nodes_lose_power_while_they_fold_and_purge() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 async fn doctor_and_the_scrub_find_a_changed_bit_that_nobody_reads_and_the_replica_fetches_its_state() {
     let cluster = with_folded_rows().await;
     let id = follower(&cluster).await;
@@ -228,7 +228,7 @@ async fn the_limit_counts_keys_and_values_and_a_deletion_lifts_it() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 async fn a_replica_that_cannot_read_a_block_fetches_its_state() {
     let cluster = with_folded_rows().await;
     let id = follower(&cluster).await;
@@ -247,7 +247,7 @@ async fn leave_room(cluster: &Cluster, halves: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 async fn full_disks_take_new_data_again_after_deletions_although_no_file_has_shrunk() {
     let cluster = start(1).await;
     for name in 0..25 {

@@ -36,7 +36,7 @@ fn reach(slots: &mut SlotMap, goal: Goal) -> SlotSet {
 }
 
 #[test]
-#[ignore = "computes for long: `.ci/run simulated` runs it"]
+#[ignore = "computes for long: `.ci/run long-tests` runs it"]
 fn thousands_of_groups_settle_evenly_after_joins_and_drains_and_no_replica_returns() {
     for seed in 0..2 {
         let mut below = dice(seed);
@@ -74,7 +74,7 @@ fn thousands_of_groups_settle_evenly_after_joins_and_drains_and_no_replica_retur
 }
 
 #[test]
-#[ignore = "computes for long: `.ci/run simulated` runs it"]
+#[ignore = "computes for long: `.ci/run long-tests` runs it"]
 fn the_balancer_comes_to_rest_among_thousands_of_uneven_groups_and_placing_agrees() {
     let (mut below, mut bench) = (dice(1), Bench::new(2_000, 36, 3));
     bench.run();

@@ -216,7 +216,7 @@ impl Cluster {
 }
 
 #[test]
-#[ignore = "computes for long: `.ci/run simulated` runs it"]
+#[ignore = "computes for long: `.ci/run long-tests` runs it"]
 fn no_slot_has_two_owners_whatever_late_drivers_and_recoveries_do() {
     for seed in 0..60_u64 {
         let mut state = seed;

@@ -50,7 +50,7 @@ async fn simulated(seed: u64) -> History {
 }
 
 #[test]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 fn simulated_clients_see_one_order_of_revisions() {
     if std::env::var_os("RUST_LOG").is_some() {
         openraft_logs::start_blocking("off");
@@ -180,7 +180,7 @@ async fn state_of(processes: &Processes, member: usize) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 fn the_judge_notices_a_history_that_is_altered() {
     type Alter = fn(&mut History);
     fn find<'a>(history: &'a mut History, path: &str) -> &'a mut load::Call {

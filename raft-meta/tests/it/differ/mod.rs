@@ -117,7 +117,7 @@ const RECORDED_ACCOUNTS: &str = "seeds/accounts.txt";
 const RECORDED_STEPS: usize = 400;
 
 #[test]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 fn leader_changes_snapshots_and_restarts_change_no_answer() {
     let runs = RECORDED_SEEDS
         .map(|seed| replay(&format!("seeds/{seed}.txt"), |steps| of_simulation(steps, seed, 16)));
@@ -126,7 +126,7 @@ fn leader_changes_snapshots_and_restarts_change_no_answer() {
 }
 
 #[test]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 fn users_and_roles_allow_what_they_do_in_etcd() {
     replay(RECORDED_ACCOUNTS, |steps| of_simulation(steps, 1, 50));
     replay(RECORDED_ACCOUNTS, |steps| (of_process(RAFT_META, Form::Json, steps), ()));

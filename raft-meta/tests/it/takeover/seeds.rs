@@ -327,7 +327,7 @@ fn run(seed: u64) {
 
 /// `SEEDS=6..200` chooses others.
 #[test]
-#[ignore = "a long simulation: `.ci/run simulated` runs it"]
+#[ignore = "a long simulation: `.ci/run long-tests` runs it"]
 fn simulated_takeovers_neither_fork_silently_nor_lose_writes() {
     crate::seeds(0..6).for_each(run);
 }

@@ -51,7 +51,7 @@ pub const FOR_CONTRIBUTORS: [(&str, &str); 6] = [
 ];
 
 /// The only commands that the walk does not run: those of the quick and the full test suite. `.ci/run` runs them.
-pub const TEST_COMMANDS: [&str; 2] = ["cargo test --locked", "bash .ci/run tests simulated"];
+pub const TEST_COMMANDS: [&str; 2] = ["cargo test --locked", "bash .ci/run tests simulated long-tests"];
 
 /// Reads a page.
 ///

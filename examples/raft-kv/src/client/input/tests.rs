@@ -196,7 +196,7 @@ fn every_export_is_read_as_what_it_is() {
 }
 
 #[test]
-#[ignore = "computes for long: `.ci/run simulated` runs it"]
+#[ignore = "computes for long: `.ci/run long-tests` runs it"]
 fn every_pair_survives_json_and_csv_however_they_are_saved() {
     for_all_pairs(&ANY_TEXT.replace("{0,8}", "{1,8}"), ANY_TEXT, |pairs| {
         for format in [InputFormat::Json, InputFormat::Csv] {
