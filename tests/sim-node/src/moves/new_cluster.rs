@@ -8,7 +8,7 @@ use openraft_node::{GroupRecovery, LostState, SlotSet, slot_of};
 use super::copies::Step;
 use super::operator::{progress, until_moving};
 use super::survivors::Held;
-use super::{Scene, backups, faults, hand_made, survivors, users, verdict};
+use super::{Scene, backups, faults, hand_made, scarcity, survivors, users, verdict};
 use crate::branches::Branch;
 use crate::faults::heal_lines;
 use crate::meetings::{During, Event};
@@ -124,6 +124,7 @@ pub(super) async fn recover(scene: &Scene, survivors: &BTreeSet<u64>) -> Preview
         let Advice { id, sources, lost_slots, missing_slots, .. } =
             advised.ok_or("no directory can be recovered")?;
         carry_out(scene, &workshop, id, sources, cluster.address(id).to_string()).await?;
+        scarcity::enlarge_disk_for_set_aside_files(scene, &workshop, id);
         move_in(scene, &workshop, cluster, id).await?;
         let unnamed = &(&grow_from(scene, id).await - &lost_slots) - &missing_slots;
         scene.count(Event::Recovery, 0);

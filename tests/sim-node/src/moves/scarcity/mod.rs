@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use futures::{FutureExt, TryStreamExt};
 use openraft_adapters::Env;
-use openraft_adapters::simulation::sleep;
+use openraft_adapters::simulation::{Machine, sleep};
 use openraft_node::Consistency;
 use openraft_simulation::sim::{Failure, Options};
 use rand::rngs::SmallRng;
@@ -29,6 +29,7 @@ use super::{Scene, operator, verdict};
 use crate::doctor::{Stop, Stopped};
 use crate::excuses::Waiver;
 use crate::meetings::Event;
+use crate::recovery::command::place;
 use crate::run::{Outcome, in_time, simulate};
 use crate::scene::{Running, SECOND, directory};
 use crate::schedule::Schedule;
@@ -63,6 +64,19 @@ pub(super) fn limit_machines(scene: &Scene) {
         machine.disk().set_capacity(Some(scarcity.disk_bytes_of(id)));
         machine.disk().limit_open_files(Some(scarcity.descriptors_for_files()));
     }
+}
+
+/// Makes space on the small disk of node `id` for what a recovery in the `workshop` has set aside. The operator must keep
+/// those files, and each interrupted attempt may add more.
+pub(super) fn enlarge_disk_for_set_aside_files(scene: &Scene, workshop: &Machine, id: u64) {
+    let Some(scarcity) = scene.moves().scarcity else { return };
+    let mut capacity = scarcity.disk_bytes_of(id);
+    for (path, bytes) in workshop.disk().files(&place(id)) {
+        if path.to_string_lossy().contains("set-aside") {
+            capacity += bytes;
+        }
+    }
+    scene.cluster.machine(id).disk().set_capacity(Some(capacity));
 }
 
 async fn play(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BTreeSet<u64>) {
