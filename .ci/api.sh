@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Compares the public API of the library packages with the lists in tests/api, which say what the releases have promised.
 #   api.sh                 names everything that would break a program of a release, and fails if there is something
+#   api.sh default-features, api.sh other-features   the two halves of that
 #   api.sh planted         tests the comparison: with small packages, and with six breaks in a copy of the engine
 #   api.sh write RELEASE   writes the lists of a release from its commit: for a new release, or for a compiler that names things differently
 set -euo pipefail
@@ -30,6 +31,11 @@ document() {
 
 # Calls `$1 JSON RELEASE/LIST` for each package, for each choice of features, and for each of `releases`.
 each_package() {
+    with_default_features "$1"
+    with_other_features "$1"
+}
+
+with_default_features() {
     local name
     document "${packages[@]/#/--package=openraft-}"
     for name in "${packages[@]//-/_}"; do
@@ -38,7 +44,11 @@ each_package() {
     # This package hides modules from its documentation which the releases have promised.
     more_flags=--document-hidden-items document --package=openraft-ctl
     each_release "$1" ctl
-    # Above, this package had both of these features.
+}
+
+with_other_features() {
+    local name
+    # By default, this package has both of these features.
     for name in "" sled routes; do
         document --package=openraft-node --no-default-features --features "$name"
         each_release "$1" node "${name:-nothing}"
@@ -88,11 +98,12 @@ plant() {
 
 cargo build --quiet --locked --manifest-path tests/api/Cargo.toml
 case ${1:-compare} in
-compare)
+compare | default-features | other-features)
     broken=()
-    each_package compare
+    [ "${1-}" = other-features ] || with_default_features compare
+    [ "${1-}" = default-features ] || with_other_features compare
     [ ${#broken[@]} = 0 ] || { echo "api: programs would break, by these lists: ${broken[*]}"; exit 1; }
-    echo "api: everything of the releases ${releases[*]} is there"
+    echo "api: everything of the releases ${releases[*]} is there${1:+ ($1)}"
     ;;
 planted)
     cargo test --quiet --locked --manifest-path tests/api/Cargo.toml
