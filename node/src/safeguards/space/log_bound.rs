@@ -7,6 +7,8 @@
 //! - A snapshot transfer that is advancing keeps its entries for as long as the disk has space for checkpoints. Writes are
 //!   slowed down instead.
 //! - A replica that is quarantined or has lost its state is not purged for space, because its log may be the last copy.
+//! - An idle node that is left behind purges all that it can. Its leaders decide by its free space whether it can catch up, and
+//!   no new entries would push the old ones out.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -32,6 +34,8 @@ const URGENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 /// A log that has had hardly any writes for this long returns its unused space.
 const IDLE_AFTER: Duration = Duration::from_secs(30);
+/// Even an empty log may keep this many files: the one that it writes to, and a spare.
+const EMPTY_LOG_FILES: u64 = 2;
 /// The sizes of the states are assumed to be stable this long after the last write.
 const SIZES_SETTLE_AFTER: Duration = Duration::from_secs(10);
 /// How many groups may build a snapshot at the same time.
@@ -120,9 +124,13 @@ impl LogBound {
         let must_drop_spares = self.fit_segments(host, disk, share);
 
         let exceeds_share = disk.log > share;
+        let is_nearly_empty = disk.log <= disk.log_growth * EMPTY_LOG_FILES;
+        let must_empty_log = activity.stays_idle && !is_nearly_empty && is_left_behind(host, group_0);
+        let must_purge = exceeds_share || must_empty_log;
         let mut is_held_by_transfer = false;
-        if exceeds_share && takes_snapshots(host) {
-            is_held_by_transfer = self.purge_oldest(host, group_0, disk, share).await;
+        if must_purge && takes_snapshots(host) {
+            let keep_bytes = if must_empty_log { 0 } else { share / 2 };
+            is_held_by_transfer = self.purge_oldest(host, group_0, disk, keep_bytes).await;
         }
         let awaits_snapshots = exceeds_share && !self.pending_snapshots.is_empty();
         // Writes must not outrun slow checkpoints once the excess is a good part of the free space.
@@ -135,7 +143,7 @@ impl LogBound {
             checkpoint_idle_group_0(host, group_0, disk).await;
         }
 
-        let is_shrink_due = exceeds_share && now.since(self.shrunk_at) >= SHRINK_INTERVAL;
+        let is_shrink_due = must_purge && now.since(self.shrunk_at) >= SHRINK_INTERVAL;
         let is_idle_and_large = activity.is_idle && disk.log > disk.unit;
         if is_shrink_due || is_idle_and_large || must_drop_spares {
             self.shrunk_at = now;
@@ -163,14 +171,14 @@ impl LogBound {
         kept_spares && !self.keeps_spares
     }
 
-    /// Triggers snapshots in the groups that have the oldest entries, and purges what their snapshots already cover. Returns
-    /// whether a snapshot transfer has kept some of those entries.
+    /// Triggers snapshots in the groups that have entries before the newest `keep_bytes`, and purges what their snapshots
+    /// already cover. Returns whether a snapshot transfer has kept some of those entries.
     async fn purge_oldest(
         &mut self,
         host: &Host,
         group_0: &Arc<dyn AnyRaft>,
         disk: &Disk,
-        share: u64,
+        keep_bytes: u64,
     ) -> bool {
         let now = host.env.now();
         let replicas = LocalReplicas { group_0, other_groups: host.groups() };
@@ -178,7 +186,7 @@ impl LogBound {
         let mut snapshots_allowed = self.snapshots_allowed(now, &host.budget, disk);
 
         let mut is_held_by_transfer = false;
-        for (group, purge_end) in host.budget.probe().oldest_entries(share / 2) {
+        for (group, purge_end) in host.budget.probe().oldest_entries(keep_bytes) {
             let Some(raft) = replicas.get(group) else { continue };
             let metrics = raft.metrics();
             // The log of such a replica may be the last copy of its entries.
@@ -256,6 +264,8 @@ struct WriteTracker {
     /// The start of the current period with hardly any writes, and the total at that time.
     quiet_since: Timestamp,
     written_bytes_before_quiet: u64,
+    /// Whether the previous period had hardly any writes too.
+    follows_idle_period: bool,
 }
 
 /// How active the log is at one check.
@@ -267,11 +277,19 @@ struct Activity {
     is_recently_written: bool,
     /// It has just completed a period of [`IDLE_AFTER`] with hardly any writes. This holds for one check per period.
     is_idle: bool,
+    /// It has completed such a period, and has had hardly any writes since.
+    stays_idle: bool,
 }
 
 impl WriteTracker {
     fn new(now: Timestamp) -> Self {
-        Self { written_bytes: 0, written_at: now, quiet_since: now, written_bytes_before_quiet: 0 }
+        Self {
+            written_bytes: 0,
+            written_at: now,
+            quiet_since: now,
+            written_bytes_before_quiet: 0,
+            follows_idle_period: false,
+        }
     }
 
     /// Takes the current total. Up to a sixteenth of the disk's `unit` in one period counts as hardly any writes.
@@ -287,8 +305,10 @@ impl WriteTracker {
         if !is_quiet || is_idle {
             self.quiet_since = now;
             self.written_bytes_before_quiet = written_bytes;
+            self.follows_idle_period = is_idle;
         }
-        Activity { is_busy, is_recently_written: now.since(self.written_at) < SIZES_SETTLE_AFTER, is_idle }
+        let is_recently_written = now.since(self.written_at) < SIZES_SETTLE_AFTER;
+        Activity { is_busy, is_recently_written, is_idle, stays_idle: self.follows_idle_period }
     }
 }
 
@@ -298,6 +318,12 @@ fn update_reserve(host: &Host, disk: &Disk) {
         host.budget.record_state_sizes(disk, &states.footprints());
         host.budget.record_unused_pages(states.unused_bytes());
     }
+}
+
+/// Whether the leader of any group withholds entries from this node.
+fn is_left_behind(host: &Host, group_0: &Arc<dyn AnyRaft>) -> bool {
+    let id = group_0.replica().node_id;
+    !Capacity::on(host).left_behind.groups_of(id).is_empty()
 }
 
 /// Whether any snapshot trigger is configured. Without one, the application wants to keep its logs.
@@ -332,19 +358,19 @@ mod tests {
         const UNIT: u64 = 160;
         let mut writes = WriteTracker::new(Timestamp::ZERO);
         let table = [
-            // second, written_bytes, is_busy, is_recently_written, is_idle
-            (1, 11, true, true, false),
-            (10, 11, false, true, false),
-            (11, 11, false, false, false),
-            (30, 21, true, true, false),
-            (31, 21, false, true, true),
-            (32, 21, false, true, false),
-            (61, 21, false, false, true),
-            (91, 32, true, true, false),
+            // second, written_bytes, is_busy, is_recently_written, is_idle, stays_idle
+            (1, 11, true, true, false, false),
+            (10, 11, false, true, false, false),
+            (11, 11, false, false, false, false),
+            (30, 21, true, true, false, false),
+            (31, 21, false, true, true, true),
+            (32, 21, false, true, false, true),
+            (61, 21, false, false, true, true),
+            (91, 32, true, true, false, false),
         ];
-        for (second, written_bytes, is_busy, is_recently_written, is_idle) in table {
+        for (second, written_bytes, is_busy, is_recently_written, is_idle, stays_idle) in table {
             let now = Timestamp::ZERO + Duration::from_secs(second);
-            let expected = Activity { is_busy, is_recently_written, is_idle };
+            let expected = Activity { is_busy, is_recently_written, is_idle, stays_idle };
             assert_eq!(writes.observe(now, written_bytes, UNIT), expected, "second {second}");
         }
     }

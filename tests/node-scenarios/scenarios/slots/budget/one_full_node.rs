@@ -162,6 +162,28 @@ async fn a_node_that_returns_is_not_flooded_with_more_than_it_has_space_for() {
     assert_keeps_its_reserve(&cluster, 3);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_idle_voter_that_is_behind_empties_its_log_and_keeps_its_rows() {
+    // With a larger unit, the log is too small to be purged for any other reason.
+    let larger_unit =
+        |builder: Builder| builder.sled(|options| options.segment_size_bytes = 4 * MIB as usize);
+    let cluster = with_small_node_3(44 * MIB, larger_unit).await;
+    let count = fill_until_behind(&cluster, 3).await;
+    put_rows(&cluster, count..count + 400, ROW_BYTES).await;
+    let before = log_bytes(&cluster, 3);
+    assert!(before > 3 * MIB, "the log takes only {before} bytes");
+
+    sleep(40 * SECOND).await;
+    let after = log_bytes(&cluster, 3);
+    assert!(after <= 3 * MIB, "the log went from {before} to {after} bytes");
+
+    cluster.crash(3);
+    cluster.machine(3).disk().set_capacity(None);
+    cluster.restart(3).await.unwrap();
+    until_healthy(&cluster).await;
+    assert_rows_on(&cluster, 3, count + 400, 0).await;
+}
+
 /// Node 3 is behind the log, and has no space for a second state. Returns the number of rows.
 async fn with_outdated_node_3() -> (Cluster, u64) {
     let cluster = with_small_node_3(26 * MIB, |builder| {
