@@ -14,17 +14,22 @@ packages=(engine adapters replication core multi log-store storage-sled tables n
 # The first release of each package that 0.2.0 did not have.
 declare -A first_release=([tables]=0.4.0 [grpc]=0.5.0)
 
-# Rustdoc's JSON is not stable. The variable that allows it makes cargo compile some dependencies again, so they have a
-# directory of their own.
-CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")/api
-export CARGO_TARGET_DIR RUSTC_BOOTSTRAP=1
+# Comparisons share the build of the stage `programs`. Cargo would mistake a copy's packages for those, so copies are built apart.
+case ${1-} in
+planted | write) builds=api ;;
+*) builds=checks ;;
+esac
+CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")/$builds
+# Rustdoc's JSON is not stable.
+export CARGO_TARGET_DIR RUSTDOC=$PWD/.ci/unstable-rustdoc.sh
 json=$CARGO_TARGET_DIR/doc
 tool=$CARGO_TARGET_DIR/debug/openraft-api
 copy=$(mktemp -d)
 trap 'rm -rf "$copy"' EXIT
 
 document() {
-    rm -f "$json"/*.json
+    # Cargo does not know about the JSON files. If it found the pages of the stage `docs`, it might not run rustdoc.
+    rm -rf "$json"
     RUSTDOCFLAGS="-Z unstable-options --output-format json --cap-lints allow ${more_flags:-}" \
         cargo doc --quiet --locked --no-deps --lib "$@"
 }
@@ -37,7 +42,8 @@ each_package() {
 
 with_default_features() {
     local name
-    document "${packages[@]/#/--package=openraft-}"
+    # The programs turn on these features. With others, cargo would check the whole library again.
+    document "${packages[@]/#/--package=openraft-}" --features tokio/full
     for name in "${packages[@]//-/_}"; do
         since=${first_release[$name]-} each_release "$1" "$name"
     done
