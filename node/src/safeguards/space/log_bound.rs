@@ -7,8 +7,8 @@
 //! - A snapshot transfer that is advancing keeps its entries for as long as the disk has space for checkpoints. Writes are
 //!   slowed down instead.
 //! - A replica that is quarantined or has lost its state is not purged for space, because its log may be the last copy.
-//! - An idle node that is left behind purges all that it can. Its leaders decide by its free space whether it can catch up, and
-//!   no new entries would push the old ones out.
+//! - An idle node that is short of space purges the groups in which it is left behind. Their leaders decide by its free space
+//!   whether it can catch up, and no new entries would push the old ones out.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -34,8 +34,6 @@ const URGENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 /// A log that has had hardly any writes for this long returns its unused space.
 const IDLE_AFTER: Duration = Duration::from_secs(30);
-/// Even an empty log may keep this many files: the one that it writes to, and a spare.
-const EMPTY_LOG_FILES: u64 = 2;
 /// The sizes of the states are assumed to be stable this long after the last write.
 const SIZES_SETTLE_AFTER: Duration = Duration::from_secs(10);
 /// How many groups may build a snapshot at the same time.
@@ -124,13 +122,17 @@ impl LogBound {
         let must_drop_spares = self.fit_segments(host, disk, share);
 
         let exceeds_share = disk.log > share;
-        let is_nearly_empty = disk.log <= disk.log_growth * EMPTY_LOG_FILES;
-        let must_empty_log = activity.stays_idle && !is_nearly_empty && is_left_behind(host, group_0);
-        let must_purge = exceeds_share || must_empty_log;
+        let replicas = LocalReplicas { group_0, other_groups: host.groups() };
+        let mut purge_ends = Vec::new();
+        if exceeds_share {
+            purge_ends = budget.probe().oldest_entries(share / 2);
+        } else if activity.has_been_idle && disk.allowance(Purpose::Move) == 0 {
+            purge_ends = ends_where_left_behind(host, &replicas);
+        }
+        let must_free_space = exceeds_share || !purge_ends.is_empty();
         let mut is_held_by_transfer = false;
-        if must_purge && takes_snapshots(host) {
-            let keep_bytes = if must_empty_log { 0 } else { share / 2 };
-            is_held_by_transfer = self.purge_oldest(host, group_0, disk, keep_bytes).await;
+        if must_free_space && takes_snapshots(host) {
+            is_held_by_transfer = self.purge(host, &replicas, disk, purge_ends).await;
         }
         let awaits_snapshots = exceeds_share && !self.pending_snapshots.is_empty();
         // Writes must not outrun slow checkpoints once the excess is a good part of the free space.
@@ -143,7 +145,7 @@ impl LogBound {
             checkpoint_idle_group_0(host, group_0, disk).await;
         }
 
-        let is_shrink_due = must_purge && now.since(self.shrunk_at) >= SHRINK_INTERVAL;
+        let is_shrink_due = must_free_space && now.since(self.shrunk_at) >= SHRINK_INTERVAL;
         let is_idle_and_large = activity.is_idle && disk.log > disk.unit;
         if is_shrink_due || is_idle_and_large || must_drop_spares {
             self.shrunk_at = now;
@@ -171,22 +173,21 @@ impl LogBound {
         kept_spares && !self.keeps_spares
     }
 
-    /// Triggers snapshots in the groups that have entries before the newest `keep_bytes`, and purges what their snapshots
-    /// already cover. Returns whether a snapshot transfer has kept some of those entries.
-    async fn purge_oldest(
+    /// Purges each group's entries before its index in `purge_ends`, as far as its snapshot covers them, and triggers a snapshot
+    /// for the rest. Returns whether a snapshot transfer has kept some of those entries.
+    async fn purge(
         &mut self,
         host: &Host,
-        group_0: &Arc<dyn AnyRaft>,
+        replicas: &LocalReplicas<'_>,
         disk: &Disk,
-        keep_bytes: u64,
+        purge_ends: Vec<(u64, u64)>,
     ) -> bool {
         let now = host.env.now();
-        let replicas = LocalReplicas { group_0, other_groups: host.groups() };
-        self.forget_finished_snapshots(now, &replicas);
+        self.forget_finished_snapshots(now, replicas);
         let mut snapshots_allowed = self.snapshots_allowed(now, &host.budget, disk);
 
         let mut is_held_by_transfer = false;
-        for (group, purge_end) in host.budget.probe().oldest_entries(keep_bytes) {
+        for (group, purge_end) in purge_ends {
             let Some(raft) = replicas.get(group) else { continue };
             let metrics = raft.metrics();
             // The log of such a replica may be the last copy of its entries.
@@ -264,8 +265,8 @@ struct WriteTracker {
     /// The start of the current period with hardly any writes, and the total at that time.
     quiet_since: Timestamp,
     written_bytes_before_quiet: u64,
-    /// Whether the previous period had hardly any writes too.
-    follows_idle_period: bool,
+    /// See [`Activity::has_been_idle`].
+    has_been_idle: bool,
 }
 
 /// How active the log is at one check.
@@ -278,7 +279,7 @@ struct Activity {
     /// It has just completed a period of [`IDLE_AFTER`] with hardly any writes. This holds for one check per period.
     is_idle: bool,
     /// It has completed such a period, and has had hardly any writes since.
-    stays_idle: bool,
+    has_been_idle: bool,
 }
 
 impl WriteTracker {
@@ -288,7 +289,7 @@ impl WriteTracker {
             written_at: now,
             quiet_since: now,
             written_bytes_before_quiet: 0,
-            follows_idle_period: false,
+            has_been_idle: false,
         }
     }
 
@@ -305,10 +306,10 @@ impl WriteTracker {
         if !is_quiet || is_idle {
             self.quiet_since = now;
             self.written_bytes_before_quiet = written_bytes;
-            self.follows_idle_period = is_idle;
+            self.has_been_idle = is_idle;
         }
         let is_recently_written = now.since(self.written_at) < SIZES_SETTLE_AFTER;
-        Activity { is_busy, is_recently_written, is_idle, stays_idle: self.follows_idle_period }
+        Activity { is_busy, is_recently_written, is_idle, has_been_idle: self.has_been_idle }
     }
 }
 
@@ -320,10 +321,20 @@ fn update_reserve(host: &Host, disk: &Disk) {
     }
 }
 
-/// Whether the leader of any group withholds entries from this node.
-fn is_left_behind(host: &Host, group_0: &Arc<dyn AnyRaft>) -> bool {
-    let id = group_0.replica().node_id;
-    !Capacity::on(host).left_behind.groups_of(id).is_empty()
+/// The groups in which this node is left behind, each with the index after its applied entries.
+///
+/// In-memory states are left out, because their snapshot may cost more than it frees.
+fn ends_where_left_behind(host: &Host, replicas: &LocalReplicas<'_>) -> Vec<(u64, u64)> {
+    let id = replicas.group_0.replica().node_id;
+    let mut ends = Vec::new();
+    for group in Capacity::on(host).left_behind.groups_of(id) {
+        if let Some(raft) = replicas.get(group)
+            && raft.has_state_on_disk()
+        {
+            ends.push((group, raft.metrics().applied.next_index()));
+        }
+    }
+    ends
 }
 
 /// Whether any snapshot trigger is configured. Without one, the application wants to keep its logs.
@@ -358,7 +369,7 @@ mod tests {
         const UNIT: u64 = 160;
         let mut writes = WriteTracker::new(Timestamp::ZERO);
         let table = [
-            // second, written_bytes, is_busy, is_recently_written, is_idle, stays_idle
+            // second, written_bytes, is_busy, is_recently_written, is_idle, has_been_idle
             (1, 11, true, true, false, false),
             (10, 11, false, true, false, false),
             (11, 11, false, false, false, false),
@@ -368,9 +379,9 @@ mod tests {
             (61, 21, false, false, true, true),
             (91, 32, true, true, false, false),
         ];
-        for (second, written_bytes, is_busy, is_recently_written, is_idle, stays_idle) in table {
+        for (second, written_bytes, is_busy, is_recently_written, is_idle, has_been_idle) in table {
             let now = Timestamp::ZERO + Duration::from_secs(second);
-            let expected = Activity { is_busy, is_recently_written, is_idle, stays_idle };
+            let expected = Activity { is_busy, is_recently_written, is_idle, has_been_idle };
             assert_eq!(writes.observe(now, written_bytes, UNIT), expected, "second {second}");
         }
     }

@@ -4,7 +4,8 @@
 //! leaders may use up the same space, and a command may take far more than its size.
 //!
 //! Members that have not been asked yet are asked once, because they count as having space. A write waits for that answer
-//! only if another member may lack space. So those that are admitted in the meantime may use the member's reserve.
+//! only if another member may lack space. So writes that are admitted in the meantime may use the member's reserve. If it does
+//! not answer, they may until its next regular report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

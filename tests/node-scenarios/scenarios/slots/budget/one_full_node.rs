@@ -163,7 +163,7 @@ async fn a_node_that_returns_is_not_flooded_with_more_than_it_has_space_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_voter_that_is_behind_empties_its_log_and_keeps_its_rows() {
+async fn an_idle_voter_that_is_behind_purges_its_log_and_keeps_its_rows() {
     // With a larger unit, the log is too small to be purged for any other reason.
     let larger_unit =
         |builder: Builder| builder.sled(|options| options.segment_size_bytes = 4 * MIB as usize);
