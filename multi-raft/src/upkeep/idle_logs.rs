@@ -97,6 +97,10 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
     async fn purge(&mut self, replicas: &Replicas<C>, round: u64) {
         for building in std::mem::take(&mut self.building) {
             let Some(running) = replicas.running(building.group) else { continue };
+            // The log of such a replica may be the last copy of its entries.
+            if running.raft.metrics().borrow().misfit.is_some() || running.raft.state_loss().is_some() {
+                continue;
+            }
             if running.raft.metrics().borrow().snapshot < building.covers && round < building.last_round {
                 self.building.push(building);
             } else if running.raft.trigger(Action::Purge).await == Ok(true) {
