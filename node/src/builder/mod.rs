@@ -111,6 +111,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     ///
     /// Either way, the log takes at most a quarter of the disk space that is available to it. Beyond its share, the groups
     /// with the oldest entries take a snapshot and purge them, whatever `snapshot_keep_*` and `purge_pin_*` would keep.
+    /// So does an idle node in the groups that have left it behind for lack of space.
     /// Nothing is purged if all snapshot triggers in [`Config`] are off. This has no effect with custom stores.
     pub fn log_limit(mut self, bytes: u64) -> Self {
         self.settings.resources.log_bytes = Some(bytes);

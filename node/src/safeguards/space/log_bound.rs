@@ -7,8 +7,8 @@
 //! - A snapshot transfer that is advancing keeps its entries for as long as the disk has space for checkpoints. Writes are
 //!   slowed down instead.
 //! - A replica that is quarantined or has lost its state is not purged for space, because its log may be the last copy.
-//! - An idle node that is short of space purges the groups in which it is left behind. Their leaders decide by its free space
-//!   whether it can catch up, and no new entries would push the old ones out.
+//! - An idle node purges the groups in which it is left behind. Their leaders decide by its free space whether it can catch up,
+//!   and no new entries would push the old ones out.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -66,6 +66,8 @@ struct LogBound {
     shrunk_at: Timestamp,
     /// Whether the last round allowed the log to keep purged segments for reuse.
     keeps_spares: bool,
+    /// Whether the last round purged groups in which this node is left behind. The next one returns their space.
+    has_purged_while_behind: bool,
     /// The snapshots that this task has triggered and that have not finished, by group.
     pending_snapshots: BTreeMap<u64, PendingSnapshot>,
     ballast: BallastKeeper,
@@ -83,6 +85,7 @@ impl LogBound {
             writes: WriteTracker::new(now),
             shrunk_at: now,
             keeps_spares: false,
+            has_purged_while_behind: false,
             pending_snapshots: BTreeMap::new(),
             ballast: BallastKeeper::default(),
         }
@@ -123,16 +126,12 @@ impl LogBound {
 
         let exceeds_share = disk.log > share;
         let replicas = LocalReplicas { group_0, other_groups: host.groups() };
-        let mut purge_ends = Vec::new();
-        if exceeds_share {
-            purge_ends = budget.probe().oldest_entries(share / 2);
-        } else if activity.has_been_idle && disk.allowance(Purpose::Move) == 0 {
-            purge_ends = ends_where_left_behind(host, &replicas);
-        }
-        let must_free_space = exceeds_share || !purge_ends.is_empty();
         let mut is_held_by_transfer = false;
-        if must_free_space && takes_snapshots(host) {
+        if exceeds_share && takes_snapshots(host) {
+            let purge_ends = budget.probe().oldest_entries(share / 2);
             is_held_by_transfer = self.purge(host, &replicas, disk, purge_ends).await;
+        } else if activity.has_been_idle && takes_snapshots(host) {
+            self.purge_where_left_behind(host, &replicas, disk).await;
         }
         let awaits_snapshots = exceeds_share && !self.pending_snapshots.is_empty();
         // Writes must not outrun slow checkpoints once the excess is a good part of the free space.
@@ -145,7 +144,7 @@ impl LogBound {
             checkpoint_idle_group_0(host, group_0, disk).await;
         }
 
-        let is_shrink_due = must_free_space && now.since(self.shrunk_at) >= SHRINK_INTERVAL;
+        let is_shrink_due = exceeds_share && now.since(self.shrunk_at) >= SHRINK_INTERVAL;
         let is_idle_and_large = activity.is_idle && disk.log > disk.unit;
         if is_shrink_due || is_idle_and_large || must_drop_spares {
             self.shrunk_at = now;
@@ -173,6 +172,30 @@ impl LogBound {
         kept_spares && !self.keeps_spares
     }
 
+    /// Purges all applied entries of the groups in which this node is left behind, and returns their space.
+    ///
+    /// In-memory states are left alone, because their snapshot may cost more than it frees.
+    async fn purge_where_left_behind(&mut self, host: &Host, replicas: &LocalReplicas<'_>, disk: &Disk) {
+        if self.has_purged_while_behind {
+            host.budget.probe().shrink_log(disk.log_copy_limit());
+        }
+
+        let id = replicas.group_0.replica().node_id;
+        let mut purge_ends = Vec::new();
+        for group in Capacity::on(host).left_behind.groups_of(id) {
+            let Some(raft) = replicas.get(group) else { continue };
+            let metrics = raft.metrics();
+            if raft.has_state_on_disk() && !may_have_last_copy(&*raft) && metrics.purged < metrics.applied {
+                purge_ends.push((group, metrics.applied.next_index()));
+            }
+        }
+
+        self.has_purged_while_behind = !purge_ends.is_empty();
+        if self.has_purged_while_behind {
+            self.purge(host, replicas, disk, purge_ends).await;
+        }
+    }
+
     /// Purges each group's entries before its index in `purge_ends`, as far as its snapshot covers them, and triggers a snapshot
     /// for the rest. Returns whether a snapshot transfer has kept some of those entries.
     async fn purge(
@@ -189,12 +212,11 @@ impl LogBound {
         let mut is_held_by_transfer = false;
         for (group, purge_end) in purge_ends {
             let Some(raft) = replicas.get(group) else { continue };
-            let metrics = raft.metrics();
-            // The log of such a replica may be the last copy of its entries.
-            if metrics.quarantine.is_some() || raft.state_loss().is_some() {
+            if may_have_last_copy(&*raft) {
                 continue;
             }
 
+            let metrics = raft.metrics();
             let snapshot_end = metrics.snapshot.next_index();
             let needs_snapshot = snapshot_end < purge_end.min(metrics.applied.next_index());
             if needs_snapshot
@@ -321,20 +343,9 @@ fn update_reserve(host: &Host, disk: &Disk) {
     }
 }
 
-/// The groups in which this node is left behind, each with the index after its applied entries.
-///
-/// In-memory states are left out, because their snapshot may cost more than it frees.
-fn ends_where_left_behind(host: &Host, replicas: &LocalReplicas<'_>) -> Vec<(u64, u64)> {
-    let id = replicas.group_0.replica().node_id;
-    let mut ends = Vec::new();
-    for group in Capacity::on(host).left_behind.groups_of(id) {
-        if let Some(raft) = replicas.get(group)
-            && raft.has_state_on_disk()
-        {
-            ends.push((group, raft.metrics().applied.next_index()));
-        }
-    }
-    ends
+/// The log of a replica that is quarantined or has lost its state may be the last copy of its entries.
+fn may_have_last_copy(raft: &dyn AnyRaft) -> bool {
+    raft.metrics().quarantine.is_some() || raft.state_loss().is_some()
 }
 
 /// Whether any snapshot trigger is configured. Without one, the application wants to keep its logs.
