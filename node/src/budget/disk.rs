@@ -35,7 +35,9 @@ pub(crate) enum Purpose {
     NewData,
     /// Background: the old pages that a long read or a backup keeps in use.
     ClientView,
-    /// Background: moving slots or replicas.
+    /// Background: continuing a resize. Its own rows raise the floor of [`Move`](Self::Move), so that cannot be required again.
+    RunningMove,
+    /// Background: starting to move slots or replicas.
     Move,
 }
 
@@ -73,6 +75,12 @@ impl Disk {
         }
     }
 
+    /// How much the reserve grows if the on-disk states grow by `bytes`.
+    pub(crate) fn reserve_growth(&self, bytes: u64) -> u64 {
+        let reserve_max = DELETION_RESERVE_UNITS_MAX * self.unit;
+        (bytes / 2).min(reserve_max.saturating_sub(self.reserve))
+    }
+
     /// The free space that `purpose` must leave.
     pub(crate) fn floor(&self, purpose: Purpose) -> u64 {
         let Self { unit, log_growth, reserve, .. } = *self;
@@ -84,7 +92,9 @@ impl Disk {
                 self.floor(Purpose::Checkpoint).saturating_add(log_growth)
             }
             Purpose::NewData => self.floor(Purpose::Deletion).saturating_add(unit).saturating_add(reserve),
-            Purpose::ClientView => self.floor(Purpose::NewData).saturating_add(unit / 2),
+            Purpose::ClientView | Purpose::RunningMove => {
+                self.floor(Purpose::NewData).saturating_add(unit / 2)
+            }
             Purpose::Move => self.floor(Purpose::NewData).saturating_add(unit).saturating_add(reserve / 2),
         }
     }
@@ -226,6 +236,14 @@ impl Space {
         }
     }
 
+    /// See [`Disk::reserve_growth`].
+    pub(crate) fn reserve_growth(&self, bytes: u64) -> u64 {
+        match self {
+            Self::Measured { disk, .. } => disk.reserve_growth(bytes),
+            Self::Exhausted | Self::ForNewData(_) => 0,
+        }
+    }
+
     /// See [`Disk::unflushed`].
     pub(crate) fn unflushed(&self) -> u64 {
         match self {
@@ -266,7 +284,7 @@ mod tests {
     use super::Purpose::*;
     use super::*;
 
-    const ALL: [Purpose; 7] = [Apply, Checkpoint, Deletion, PeerView, NewData, ClientView, Move];
+    const ALL: [Purpose; 8] = [Apply, Checkpoint, Deletion, PeerView, NewData, ClientView, RunningMove, Move];
 
     /// Think of MiB.
     fn disk(free: u64) -> Disk {
@@ -298,11 +316,11 @@ mod tests {
     #[test]
     fn less_important_work_stops_first_as_the_disk_fills() {
         let table = [
-            (200, [190, 180, 176, 176, 116, 106, 76]),
-            (124, [114, 104, 100, 100, 40, 30, 0]),
-            (84, [74, 64, 60, 60, 0, 0, 0]),
-            (24, [14, 4, 0, 0, 0, 0, 0]),
-            (10, [0; 7]),
+            (200, [190, 180, 176, 176, 116, 106, 106, 76]),
+            (124, [114, 104, 100, 100, 40, 30, 30, 0]),
+            (84, [74, 64, 60, 60, 0, 0, 0, 0]),
+            (24, [14, 4, 0, 0, 0, 0, 0, 0]),
+            (10, [0; 8]),
         ];
         for (free, expected) in table {
             assert_eq!(ALL.map(|purpose| disk(free).allowance(purpose)), expected, "{free} free");

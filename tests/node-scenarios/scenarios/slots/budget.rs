@@ -159,6 +159,22 @@ async fn an_idle_node_returns_the_space_of_its_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_idle_replica_that_has_lost_its_state_keeps_its_log() {
+    let cluster = planned(3, 2, |builder| builder).await;
+    write_to_logs(&cluster, &[2], 8).await;
+    removed_replicas::checkpoint_group_2(&cluster, 3).await;
+    let purged = || cluster.look(3, |node| node.group(2).unwrap().raft().metrics().borrow().purged).unwrap();
+    let purged_before = purged();
+    cluster.ids().into_iter().for_each(|id| cluster.crash(id));
+    cluster.machine(3).disk().remove(&file("app-states/2"));
+
+    cluster.restart(3).await.unwrap();
+    sleep(150 * SECOND).await;
+    assert!(cluster.look(3, |node| node.group(2).unwrap().raft().state_loss()).unwrap().is_some());
+    assert_eq!(purged(), purged_before);
+}
+
+#[tokio::test(start_paused = true)]
 async fn writes_are_slowed_instead_of_purging_behind_a_snapshot_transfer() {
     for is_full in [false, true] {
         let cluster = start_with(1, |builder| {
@@ -414,6 +430,30 @@ async fn a_full_group_is_split_onto_new_nodes() {
     let moved = (0..100).find(|number| slot_of(key(*number).as_bytes()) < SLOTS / 2).unwrap();
     assert_eq!(names(&cluster, &key(moved)).await, [1 + moved]);
     put(&cluster, moved, 60_000).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_split_that_barely_fits_onto_new_nodes_runs_to_its_end() {
+    let cluster = planned(3, 1, |builder| builder).await;
+    for number in 0..400 {
+        put(&cluster, number, 30_000).await.unwrap();
+    }
+    for id in 4..=6 {
+        cluster.join(id).await.unwrap();
+    }
+    settled(&cluster, |plan| plan.nodes.len() == 6).await;
+
+    for free_mib in 20..60 {
+        (4..=6).for_each(|id| leave_free(&cluster, id, free_mib * MIB));
+        sleep(3 * SECOND).await;
+        // Measuring the slots may still end a resize that was accepted.
+        if order(&cluster, 2).await.is_ok() && at_rest(&cluster).await.groups == 2 {
+            assert!(free_mib > 20, "the first disks must be too small");
+            assert_eq!(settled(&cluster, |_| true).await.groups[1].voters, [4, 5, 6]);
+            return;
+        }
+    }
+    panic!("the split never fits");
 }
 
 #[tokio::test(start_paused = true)]

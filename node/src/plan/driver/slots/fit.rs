@@ -15,7 +15,7 @@ use openraft_client::SLOTS;
 use super::copier::max_frozen_bytes;
 use super::error::StepError;
 use super::measuring::measure;
-use crate::budget::disk::Purpose;
+use crate::budget::disk::{Purpose, Space};
 use crate::budget::files::too_many_replicas;
 use crate::cluster::inventory::{INVENTORY_TIMEOUT, Inventory};
 use crate::host::replica::Replica;
@@ -37,6 +37,18 @@ const MIB: u64 = 1 << 20;
 pub(super) fn disk_bytes(row_bytes: u64, settings: &GroupPlan) -> u64 {
     let log_bytes = row_bytes.min(settings.move_bytes.saturating_mul(LOG_FACTOR));
     row_bytes.saturating_mul(GROWTH_FACTOR).saturating_add(log_bytes)
+}
+
+/// How much of a node's `space` is there for the [`disk_bytes`] of a resize that has started. The reserve will grow with the
+/// `row_bytes` that are still to come. With a `group`, the unused space in its file counts too.
+pub(super) fn space_to_continue(space: &Space, group: Option<u64>, row_bytes: u64) -> u64 {
+    let reserve_growth = space.reserve_growth(row_bytes.saturating_mul(GROWTH_FACTOR));
+    space.allowance(Purpose::RunningMove, group).saturating_sub(reserve_growth)
+}
+
+/// The same for a resize that has not started. It must also be able to continue to its end.
+fn space_to_start(space: &Space, row_bytes: u64) -> u64 {
+    space.allowance(Purpose::Move, None).min(space_to_continue(space, None, row_bytes))
 }
 
 /// What one node gets on the way to a goal.
@@ -159,8 +171,9 @@ impl<'a> Fit<'a> {
             return Err(too_many_replicas(id, replicas, limit));
         }
         let Some(space) = &report.space else { return Ok(()) };
-        let needed_bytes = disk_bytes(arrivals.row_bytes + arrivals.headroom_bytes, &self.settings);
-        let available_bytes = space.allowance(Purpose::Move, None);
+        let row_bytes = arrivals.row_bytes + arrivals.headroom_bytes;
+        let needed_bytes = disk_bytes(row_bytes, &self.settings);
+        let available_bytes = space_to_start(space, row_bytes);
         if needed_bytes > available_bytes {
             return Err(format!(
                 "moving the data needs about {} MiB on node {id}, which has {} MiB to spare: free some disk space, add \
@@ -218,5 +231,47 @@ fn bytes_by_target(view: &PlanView, inventory: &Inventory, goal: Goal) -> BTreeM
         }
         Goal::Split { from, to, .. } => BTreeMap::from([(u64::from(to), size_of(from) / 2)]),
         Goal::Divide { to, bytes, .. } => BTreeMap::from([(u64::from(to), bytes)]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::budget::disk::Disk;
+
+    const UNIT: u64 = 20 * MIB;
+
+    fn space(free: u64, state_bytes: u64) -> Space {
+        let reserve = Disk::reserve_for(UNIT, &[state_bytes], true);
+        let disk = Disk { free, unit: UNIT, log_growth: MIB, reserve, ..Disk::default() };
+        Space::Measured { disk, reusable: Vec::new() }
+    }
+
+    #[test]
+    fn a_resize_that_barely_fits_can_make_each_of_its_moves_and_leaves_clients_their_space() {
+        let settings = GroupPlan::new(1, 3);
+        for state_bytes in [0, 30 * MIB, 900 * MIB, 5_000 * MIB] {
+            for total_bytes in [MIB, 8 * MIB, 200 * MIB, 3_000 * MIB] {
+                let needed_bytes = disk_bytes(total_bytes, &settings);
+                let mut free = 0;
+                while space_to_start(&space(free, state_bytes), total_bytes) < needed_bytes {
+                    free += MIB;
+                }
+
+                for tenths in 0..=10 {
+                    let moved_bytes = total_bytes * tenths / 10;
+                    let remaining_bytes = total_bytes - moved_bytes;
+                    let growth = moved_bytes * GROWTH_FACTOR;
+                    // The log is purged whenever the remaining rows need its space.
+                    let log_bytes = needed_bytes - growth - disk_bytes(remaining_bytes, &settings);
+                    let later = space(free - growth - log_bytes, state_bytes + growth);
+
+                    let case = format!("{moved_bytes} of {total_bytes} bytes, beside {state_bytes}");
+                    let available_bytes = space_to_continue(&later, None, remaining_bytes);
+                    assert!(available_bytes >= disk_bytes(remaining_bytes, &settings), "{case}");
+                    assert!(later.for_new_data() >= UNIT / 2, "{case}");
+                }
+            }
+        }
     }
 }

@@ -8,11 +8,10 @@ use futures::FutureExt;
 use futures::future::join_all;
 
 use super::error::{GiveUp, Retry, StepError, Wait};
-use super::fit::disk_bytes;
+use super::fit::{disk_bytes, space_to_continue};
 use super::redundancy::{self, Before};
 use super::requests;
 use super::sides::Side;
-use crate::budget::disk::Purpose;
 use crate::host::replica::Replica;
 use crate::plan::local::reports::report_from;
 use crate::plan::local::settings::GroupPlan;
@@ -85,7 +84,8 @@ impl Preflight<'_> {
     pub(super) async fn check_space(&self, bytes: u64) -> Result<(), StepError> {
         let group = self.moving.to;
         let holders = self.view.holders(&self.view.group(group).unwrap_or_default());
-        let queries: Vec<_> = holders.iter().map(|holder| self.allowance_on(*holder).boxed()).collect();
+        let queries: Vec<_> =
+            holders.iter().map(|holder| self.allowance_on(*holder, bytes).boxed()).collect();
         let allowances = join_all(queries).await;
         let needed_bytes = disk_bytes(bytes, self.settings);
         for (holder, allowance) in holders.into_iter().zip(allowances) {
@@ -98,10 +98,10 @@ impl Preflight<'_> {
         Ok(())
     }
 
-    /// How many bytes a move may add to the target's replica on node `holder`. `None` if that node does not say.
-    async fn allowance_on(&self, holder: u64) -> Option<u64> {
+    /// How much space node `holder` has for `row_bytes` more in the target's replica. `None` if that node does not say.
+    async fn allowance_on(&self, holder: u64, row_bytes: u64) -> Option<u64> {
         let space = report_from(self.node, self.view, holder, REPORT_TIMEOUT).await?.space()?;
-        Some(space.allowance(Purpose::Move, Some(self.moving.to)))
+        Some(space_to_continue(&space, Some(self.moving.to), row_bytes))
     }
 
     /// Fails unless the target has enough voters for the freeze.
