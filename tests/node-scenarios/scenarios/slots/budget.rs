@@ -160,15 +160,23 @@ async fn an_idle_node_returns_the_space_of_its_log() {
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_replica_that_has_lost_its_state_keeps_its_log() {
-    let cluster = planned(3, 2, |builder| builder).await;
+    let cluster = planned(3, 2, |builder| {
+        // A complete log would rebuild the state, and so would a quick transfer.
+        builder
+            .config(|config| config.snapshot_keep_entries = 200)
+            .snapshot_transfers(|limits| limits.max_bytes_per_second = Some(100_000))
+    })
+    .await;
+    load(&cluster).await;
     write_to_logs(&cluster, &[2], 8).await;
     removed_replicas::checkpoint_group_2(&cluster, 3).await;
     let purged = || cluster.look(3, |node| node.group(2).unwrap().raft().metrics().borrow().purged).unwrap();
     let purged_before = purged();
-    cluster.ids().into_iter().for_each(|id| cluster.crash(id));
-    cluster.machine(3).disk().remove(&file("app-states/2"));
+    assert!(purged_before.is_some());
 
-    cluster.restart(3).await.unwrap();
+    cluster.on(3, async |node| node.raft_node().rebuild_state(2).await).await.unwrap().unwrap();
+    cluster.crash(1);
+    cluster.crash(2);
     sleep(150 * SECOND).await;
     assert!(cluster.look(3, |node| node.group(2).unwrap().raft().state_loss()).unwrap().is_some());
     assert_eq!(purged(), purged_before);
