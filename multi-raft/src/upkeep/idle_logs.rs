@@ -85,6 +85,10 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
             && let Some((group, log_bytes)) = self.waiting.pop_first()
         {
             let Some(running) = replicas.running(group) else { continue };
+            // A snapshot would purge the log too.
+            if may_have_last_copy(&running) {
+                continue;
+            }
             let applied = running.raft.metrics().borrow().applied;
             let is_building = snapshot_pays_off(replicas, &running, log_bytes).await
                 && running.raft.trigger(Action::Snapshot).await == Ok(true);
@@ -97,8 +101,7 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
     async fn purge(&mut self, replicas: &Replicas<C>, round: u64) {
         for building in std::mem::take(&mut self.building) {
             let Some(running) = replicas.running(building.group) else { continue };
-            // The log of such a replica may be the last copy of its entries.
-            if running.raft.metrics().borrow().misfit.is_some() || running.raft.state_loss().is_some() {
+            if may_have_last_copy(&running) {
                 continue;
             }
             if running.raft.metrics().borrow().snapshot < building.covers && round < building.last_round {
@@ -108,6 +111,11 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
             }
         }
     }
+}
+
+/// The log of a replica that is quarantined or has lost its state may be the last copy of its entries.
+fn may_have_last_copy<C: RaftTypeConfig>(running: &Running<C>) -> bool {
+    running.raft.metrics().borrow().misfit.is_some() || running.raft.state_loss().is_some()
 }
 
 /// Whether a new snapshot is worth building. One that is larger than the log costs more than it frees (thesis

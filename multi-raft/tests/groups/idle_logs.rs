@@ -49,6 +49,22 @@ async fn a_group_that_is_in_use_keeps_its_old_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_quarantined_replica_keeps_its_old_log() {
+    let mut cluster = Cluster::default();
+    let node = cluster.start(1).await;
+    let raft = node.lead(7).await.unwrap();
+    write(&raft, 1).await;
+    cluster.disks[&1].set_back();
+    raft.client_write(1).await.unwrap_err();
+    assert!(raft.metrics().borrow().misfit.is_some());
+
+    cluster.disks[&1].mark_old(7, 1 << 20);
+    sleep(2 * MINUTE).await;
+    assert!(!has_snapshot(&raft));
+    assert_eq!(raft.metrics().borrow().purged, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_snapshot_is_built_that_is_larger_than_the_log_but_what_the_last_one_covers_is_purged() {
     let mut cluster = Cluster::default();
     let node = cluster.start(1).await;

@@ -10,7 +10,7 @@
 //! - An idle node purges the groups in which it is left behind. Their leaders decide by its free space whether it can catch up,
 //!   and no new entries would push the old ones out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -145,8 +145,10 @@ impl LogBound {
         }
 
         let is_shrink_due = exceeds_share && now.since(self.shrunk_at) >= SHRINK_INTERVAL;
-        let is_idle_and_large = activity.is_idle && disk.log > disk.unit;
-        if is_shrink_due || is_idle_and_large || must_drop_spares {
+        // The store skips a shrink that it cannot make at once, so this is repeated in each idle period.
+        let is_idle_shrink_due =
+            activity.is_idle && (disk.log > disk.unit || !replicas.left_behind(host).is_empty());
+        if is_shrink_due || is_idle_shrink_due || must_drop_spares {
             self.shrunk_at = now;
             budget.probe().shrink_log(disk.log_copy_limit());
         }
@@ -180,9 +182,8 @@ impl LogBound {
             host.budget.probe().shrink_log(disk.log_copy_limit());
         }
 
-        let id = replicas.group_0.replica().node_id;
         let mut purge_ends = Vec::new();
-        for group in Capacity::on(host).left_behind.groups_of(id) {
+        for group in replicas.left_behind(host) {
             let Some(raft) = replicas.get(group) else { continue };
             let metrics = raft.metrics();
             if raft.has_state_on_disk() && !may_have_last_copy(&*raft) && metrics.purged < metrics.applied {
@@ -276,6 +277,11 @@ impl LocalReplicas<'_> {
         }
         Some(self.other_groups.as_ref()?.replica(group)?.raft)
     }
+
+    /// The groups in which this node is left behind.
+    fn left_behind(&self, host: &Host) -> BTreeSet<u64> {
+        Capacity::on(host).left_behind.groups_of(self.group_0.replica().node_id)
+    }
 }
 
 /// Derives how active the log is from the total number of bytes that it has written.
@@ -363,7 +369,7 @@ async fn checkpoint_idle_group_0(host: &Host, group_0: &Arc<dyn AnyRaft>, disk: 
     if disk.log > disk.unit
         && group_0.has_state_on_disk()
         && takes_snapshots(host)
-        && group_0.metrics().quarantine.is_none()
+        && !may_have_last_copy(&**group_0)
         && host.budget.probe().oldest_entries(disk.unit).iter().any(|(group, _)| *group == 0)
     {
         // This fails only if the replica has stopped, and then there is nothing to purge.
