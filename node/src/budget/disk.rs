@@ -252,6 +252,12 @@ impl Space {
         }
     }
 
+    /// Whether unflushed changes may take a good part of the space for new data. A node that reports this has started their
+    /// flush.
+    pub(crate) fn needs_flush(&self) -> bool {
+        self.unflushed() > self.allowance(Purpose::NewData, None) / 2
+    }
+
     /// See [`Disk::for_rebalancing`].
     pub(crate) fn for_rebalancing(&self) -> u64 {
         match self {

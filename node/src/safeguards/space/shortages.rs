@@ -195,7 +195,7 @@ pub(crate) fn space(host: &Host) -> Option<Space> {
 /// New data waits for the space that unflushed changes may take. So if that is a good part of it, this starts their flush.
 pub(super) fn space_on_disk(host: &Host) -> Option<Space> {
     let space = Space::measured(host.budget.disk()?, || reusable_bytes(host));
-    if space.unflushed() > space.allowance(Purpose::NewData, None) / 2 {
+    if space.needs_flush() {
         host.budget.start_flush();
     }
     Some(space)

@@ -465,6 +465,37 @@ async fn a_split_that_barely_fits_onto_new_nodes_runs_to_its_end() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_resize_adds_its_last_groups_with_less_space_than_it_needed_to_start() {
+    let cluster = planned(1, 1, |builder| builder.plan(GroupPlan::new(1, 3).move_rate(1_000))).await;
+    for number in 0..100 {
+        put(&cluster, number, 300).await.unwrap();
+    }
+    order(&cluster, 10).await.unwrap();
+    progress(&cluster, |progress| progress.groups == 9).await;
+
+    leave_for_new_data(&cluster, UNIT as i64 * 7 / 8).await;
+    assert_eq!(progress(&cluster, |_| true).await.groups, 9);
+    assert_eq!(at_rest(&cluster).await.groups, 10);
+    assert!(refusal_of(order(&cluster, 11).await).contains("MiB to spare"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_automatic_split_starts_with_the_space_that_only_lets_one_continue() {
+    let cluster = planned(1, 1, |builder| builder.plan(GroupPlan::new(1, 3).split_above(20_000))).await;
+    leave_for_new_data(&cluster, UNIT as i64 * 7 / 8).await;
+    for number in 0..10 {
+        put(&cluster, number, 3_000).await.unwrap();
+    }
+    sleep(60 * SECOND).await;
+    assert_eq!(at_rest(&cluster).await.groups, 1);
+
+    cluster.machine(1).disk().tell_room(Some(100 * MIB));
+    // A split that was refused is tried again after ten minutes.
+    sleep(660 * SECOND).await;
+    assert!(at_rest(&cluster).await.groups > 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_resize_gets_the_space_that_deletions_have_freed_in_the_files_of_states() {
     let cluster = planned(1, 2, |builder| builder).await;
     load(&cluster).await;

@@ -50,6 +50,8 @@ pub(super) enum Retry {
     EditConflict { group: u64 },
     #[error("the slots have grown since they were measured")]
     SlotsGrew,
+    #[error("node {node} is nearly full, and must first write its recent changes to disk")]
+    TargetIsFlushing { node: u64 },
 }
 
 /// The step cannot succeed until something else has happened in the cluster, possibly with an operator's help.

@@ -51,6 +51,14 @@ fn space_to_start(space: &Space, row_bytes: u64) -> u64 {
     space.allowance(Purpose::Move, None).min(space_to_continue(space, None, row_bytes))
 }
 
+/// Whether a goal has passed a check before.
+#[derive(Clone, Copy)]
+enum Stage {
+    Starting,
+    /// Its own rows may have used the margin that it needed to start.
+    Running,
+}
+
 /// What one node gets on the way to a goal.
 #[derive(Default)]
 struct Arrivals {
@@ -67,7 +75,7 @@ pub(crate) async fn check_fit(
     inventory: &Inventory,
     goal: Goal,
 ) -> Result<(), String> {
-    match Fit::of(node, view, inventory, goal).await {
+    match Fit::of(node, view, inventory, goal, Stage::Starting).await {
         Some(fit) => fit.check(&bytes_by_target(view, inventory, goal)),
         None => Ok(()),
     }
@@ -81,8 +89,8 @@ pub(super) enum Verdict {
     DoesNotFit(String),
 }
 
-/// Like [`check_fit`], but if space would be short for slots of uneven size, this measures those that the first `groups` would
-/// receive.
+/// Like [`check_fit`], for a goal that is in the plan. If space would be short for slots of uneven size, this measures those
+/// that the first `groups` would receive.
 pub(super) async fn check_fit_by_measuring(
     node: &Replica,
     view: &PlanView,
@@ -90,7 +98,9 @@ pub(super) async fn check_fit_by_measuring(
     goal: Goal,
     groups: u16,
 ) -> Result<Verdict, StepError> {
-    let Some(fit) = Fit::of(node, view, inventory, goal).await else { return Ok(Verdict::Fits) };
+    // An automatic split into a new group has not been checked before, and adds no other group later.
+    let stage = if goal.split_group().is_some() { Stage::Starting } else { Stage::Running };
+    let Some(fit) = Fit::of(node, view, inventory, goal, stage).await else { return Ok(Verdict::Fits) };
     let mut by_target = bytes_by_target(view, inventory, goal);
     if let Err(reason) = fit.check(&by_target) {
         return Ok(Verdict::DoesNotFit(reason));
@@ -118,6 +128,7 @@ pub(super) async fn check_fit_by_measuring(
 struct Fit<'a> {
     view: &'a PlanView,
     inventory: &'a Inventory,
+    stage: Stage,
     settings: GroupPlan,
     reports: BTreeMap<u64, Report>,
     /// The nodes of each group that does not exist yet.
@@ -126,7 +137,13 @@ struct Fit<'a> {
 
 impl<'a> Fit<'a> {
     /// `None` if there is nothing to check.
-    async fn of(node: &Replica, view: &'a PlanView, inventory: &'a Inventory, goal: Goal) -> Option<Self> {
+    async fn of(
+        node: &Replica,
+        view: &'a PlanView,
+        inventory: &'a Inventory,
+        goal: Goal,
+        stage: Stage,
+    ) -> Option<Self> {
         // Growing into the empty groups that a merge has left needs no more files, but it does need space. So only groups with
         // slots count here.
         let is_merge = matches!(goal, Goal::Groups(groups) if groups <= view.layout.groups_with_slots());
@@ -138,7 +155,7 @@ impl<'a> Fit<'a> {
         let answering = inventory.answers.keys().copied().collect();
         let full = reports.iter().filter(|(_, report)| report.is_full()).map(|(id, _)| *id).collect();
         let new_groups = placing::preview(view, &answering, full, goal.groups());
-        Some(Self { view, inventory, settings, reports, new_groups })
+        Some(Self { view, inventory, stage, settings, reports, new_groups })
     }
 
     fn check(&self, bytes_by_target: &BTreeMap<u64, u64>) -> Result<(), String> {
@@ -173,7 +190,10 @@ impl<'a> Fit<'a> {
         let Some(space) = &report.space else { return Ok(()) };
         let row_bytes = arrivals.row_bytes + arrivals.headroom_bytes;
         let needed_bytes = disk_bytes(row_bytes, &self.settings);
-        let available_bytes = space_to_start(space, row_bytes);
+        let available_bytes = match self.stage {
+            Stage::Starting => space_to_start(space, row_bytes),
+            Stage::Running => space_to_continue(space, None, row_bytes),
+        };
         if needed_bytes > available_bytes {
             return Err(format!(
                 "moving the data needs about {} MiB on node {id}, which has {} MiB to spare: free some disk space, add \

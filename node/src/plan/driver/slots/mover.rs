@@ -29,7 +29,7 @@ use super::hold::HoldState;
 use super::measuring::measure;
 use super::meter::Meter;
 use super::pacer::Pacer;
-use super::preflight::Preflight;
+use super::preflight::{Preflight, SpaceCheck};
 use super::redundancy::{self, Before};
 use super::sides::{Side, Sides};
 use super::{app_versions, disposal, group_id, requests};
@@ -56,8 +56,7 @@ pub(super) struct Mover<'a> {
     last_measurement: Option<Measurement>,
     catch_up: CatchUp,
     pacer: Pacer,
-    /// When an early copy next checks the target's disks.
-    next_space_check: Timestamp,
+    last_space_check: Option<SpaceCheck>,
     /// Until then, the rate limit allows no rows to be read, unless they are frozen.
     throttled_until: Timestamp,
     pub(super) meter: Meter,
@@ -118,7 +117,7 @@ impl<'a> Mover<'a> {
             last_measurement: None,
             catch_up: CatchUp::default(),
             pacer: Pacer::default(),
-            next_space_check: now,
+            last_space_check: None,
             throttled_until: now,
             meter: Meter::new(now),
         }
@@ -225,6 +224,7 @@ impl Mover<'_> {
 
         self.meter.expect(bytes);
         self.catch_up = CatchUp::default();
+        self.last_space_check = None;
         let edit = rows::write(&view.table, COPY, &EarlyCopy { moving, is_cancelled: false });
         let edit = unless_recovered_or_settling(view, &moving, edit).relying_on(&view.table, LAYOUT);
         requests::edit_plan(self.node, vec![edit]).await
@@ -261,10 +261,7 @@ impl Mover<'_> {
         if self.catch_up.should_give_up() {
             return Err(GiveUp::WritesOutrunCopy { slots: moving.slots() }.into());
         }
-        if started_at >= self.next_space_check {
-            self.preflight(view, moving).check_space(self.settings.move_bytes).await?;
-            self.next_space_check = started_at + CHECK_VALID_FOR;
-        }
+        self.check_space_for_next_part(view, moving).await?;
         let Some(sent) = self.send_round(view, moving, started_at).await? else {
             self.pace_writers(view, moving).await;
             return Ok(());
@@ -300,6 +297,21 @@ impl Mover<'_> {
             }
         }
         self.pace_writers(view, moving).await;
+        Ok(())
+    }
+
+    async fn check_space_for_next_part(
+        &mut self,
+        view: &PlanView,
+        moving: SlotMove,
+    ) -> Result<(), StepError> {
+        let now = self.now();
+        if self.last_space_check.is_some_and(|check| check.covers_next_part(now, &self.settings)) {
+            return Ok(());
+        }
+        let spare_bytes = self.preflight(view, moving).check_space(self.settings.move_bytes).await?;
+        self.last_space_check =
+            Some(SpaceCheck { expires_at: now + CHECK_VALID_FOR, spare_bytes, sent_bytes: 0 });
         Ok(())
     }
 
@@ -355,6 +367,9 @@ impl Mover<'_> {
             copier.trim_journal(&source, &sent).await?;
         }
 
+        if let Some(check) = &mut self.last_space_check {
+            check.sent_bytes += sent.row_bytes + sent.change_bytes;
+        }
         let round = Round::new(contents, &sent);
         let exempt_bytes = self.catch_up.spend_credit(&round, &self.settings);
         self.meter.add(exempt_bytes);
