@@ -471,10 +471,10 @@ async fn a_resize_adds_its_last_groups_with_less_space_than_it_needed_to_start()
         put(&cluster, number, 300).await.unwrap();
     }
     order(&cluster, 10).await.unwrap();
-    progress(&cluster, |progress| progress.groups == 9).await;
+    progress(&cluster, |progress| progress.groups > 1).await;
 
     leave_for_new_data(&cluster, UNIT as i64 * 7 / 8).await;
-    assert_eq!(progress(&cluster, |_| true).await.groups, 9);
+    assert!(progress(&cluster, |_| true).await.groups < 9, "the first batch must still be moving");
     assert_eq!(at_rest(&cluster).await.groups, 10);
     assert!(refusal_of(order(&cluster, 11).await).contains("MiB to spare"));
 }
