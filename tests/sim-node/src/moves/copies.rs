@@ -94,6 +94,9 @@ pub(super) struct Census {
     pub(super) needed: usize,
     /// A recovery has given keys a second history, so counts can no longer be compared.
     pub(super) has_ended: bool,
+    /// The voters that a group had until the operator discarded all of its replicas. A move that had frozen its slots by then
+    /// may still show up in the plan, and is judged by these.
+    pub(super) voters_before_discard: BTreeMap<u64, Vec<u64>>,
     pub(super) hold: Option<Hold>,
     pub(super) violation: Option<String>,
 }

@@ -165,6 +165,9 @@ async fn choose_in_a_window(scene: &Scene, moving: SlotMove, count: usize) -> (S
 /// The operator gives up the remaining replicas of `group`, as if they were corrupt.
 pub(super) async fn discard_everywhere(scene: &Scene, group: u64) {
     scene.tell(format_args!("all replicas of group {group} are discarded"));
+    if let Some(plan) = scene.plan() {
+        scene.census().voters_before_discard.insert(group, voters(&plan, group));
+    }
     let discard = async move |node: Node<State>| node.raft_node().discard(Discard::of(group)).await;
     join_all(scene.members().into_iter().map(|id| ask(&scene.cluster, id, discard))).await;
 }

@@ -74,8 +74,10 @@ fn note_groups(scene: &Scene, plan: &PlanStatus) {
 fn check_new_owners(scene: &Scene, before: &PlanStatus, plan: &PlanStatus, needed: usize) {
     let mut earlier = before.slots.owners();
     for (group, slots) in plan.slots.owners() {
-        let (gained, voters) = (&slots - &earlier.remove(&group).unwrap_or_default(), voters(plan, group));
+        let gained = &slots - &earlier.remove(&group).unwrap_or_default();
         if !gained.is_empty() {
+            let voters_before_discard = scene.census().voters_before_discard.remove(&group);
+            let voters = voters_before_discard.unwrap_or_else(|| voters(plan, group));
             scene.tell(format_args!("slots {gained} now belong to group {group}, on {voters:?}"));
             scene.count(Event::MovedSlots, 0);
             if voters.len() < needed {
