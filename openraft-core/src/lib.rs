@@ -112,6 +112,8 @@ pub use observe::leadership::{LeadershipChange, LeadershipGuard};
 pub use observe::metrics::{FollowerMetrics, Misfit, RaftMetrics, ServerState, StepDown, Wait, WaitError};
 pub use observe::snapshots::{SnapshotBuilds, SnapshotFailure};
 pub use observe::state_hash::StateHashMismatch;
+#[doc(hidden)]
+pub use observe::write_times::WriteObserver;
 pub use observe::write_times::{TimeCounts, WriteTimes};
 pub use openraft_adapters::Fatal;
 pub use openraft_replication::ReplicationConfig;

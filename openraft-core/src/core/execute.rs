@@ -77,6 +77,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 Command::SaveCommitted { committed } => self.log.save_committed(committed),
                 Command::LeaderCommit { since, upto } | Command::FollowerCommit { since, upto } => {
                     self.awake.spans.committed(upto.index + 1);
+                    self.awake.stopwatch.notify_observers(&self.env, upto.index + 1);
                     let since = self.turn.apply.map_or(since, |(earlier, _)| earlier);
                     self.turn.apply = Some((since, upto));
                 }

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::Raft;
 use crate::WriteError;
+use crate::inbox::message::Attachments;
 use crate::inbox::message::{Decision, Proposals};
 use crate::inbox::write_caller::WriteCaller;
 
@@ -57,7 +58,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let weight = Entry::<C>::changing_plan(Default::default(), change.clone().into()).size();
         let proposal = Proposals::Decision(Box::new(Decision { term, membership, change }));
         let (tx, rx) = oneshot::channel();
-        self.propose(proposal, None, weight, within, WriteCaller::Opens(tx))?;
+        self.propose(proposal, Attachments::default(), weight, within, WriteCaller::Opens(tx))?;
         self.outcome(rx).await
     }
 

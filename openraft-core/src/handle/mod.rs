@@ -18,7 +18,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use openraft_adapters::{
     ClientSession, DurableState, ENTRY_OVERHEAD_BYTES, Entry, Env, LogIdOf, PlanEdit, RaftLogStorage,
     RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, ReplicaOf, Snapshot, StateFence, StorageError,
@@ -35,7 +34,7 @@ use crate::core::avoided::Avoided;
 use crate::core::withholding::Withheld;
 use crate::inbox::Inbox;
 use crate::inbox::gate::Gate;
-use crate::inbox::message::{ClientWriteRequest, Proposals, RaftMsg, ReadFailure, SessionWrite};
+use crate::inbox::message::{Attachments, ClientWriteRequest, Proposals, RaftMsg, ReadFailure, SessionWrite};
 use crate::inbox::write_caller::{WriteAnswer, WriteCaller};
 use crate::log::budget::{Budget, OverBudget, Reservation};
 use crate::log::reader::LogReader;
@@ -238,7 +237,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let within = Duration::from_millis(self.shared.config.write_timeout_ms);
         let (tx, rx) = oneshot::channel();
         let caller = WriteCaller::of_many(proposals.len(), tx);
-        self.propose(Proposals::Many(proposals), None, weight, within, caller)?;
+        self.propose(Proposals::Many(proposals), Attachments::default(), weight, within, caller)?;
         self.outcome(rx).await
     }
 
@@ -312,7 +311,13 @@ impl<C: RaftTypeConfig> Raft<C> {
             Entry::<C>::changing_plan(Default::default(), change.clone().into()).size()
         };
         let (tx, rx) = oneshot::channel();
-        self.propose(Proposals::OfPlan(change), None, weight, within, WriteCaller::Opens(tx))?;
+        self.propose(
+            Proposals::OfPlan(change),
+            Attachments::default(),
+            weight,
+            within,
+            WriteCaller::Opens(tx),
+        )?;
         self.outcome(rx).await
     }
 
@@ -332,9 +337,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         if session.client_id == ClientSession::TIME {
             return Err(WriteError::NoSessions { reason: "0 is not a valid session id: pick one at random" });
         }
-        let (data, encoded) = proposal.map(Proposal::into_parts).unzip();
+        let (data, attachments) = proposal.map(Proposal::into_parts).unzip();
         let write = Box::new(SessionWrite { session, data });
-        self.propose(Proposals::InSession(write), encoded.flatten(), weight, within, caller)
+        self.propose(Proposals::InSession(write), attachments.unwrap_or_default(), weight, within, caller)
     }
 
     /// Waits for the core's answer to a write.
@@ -370,7 +375,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     fn propose(
         &self,
         proposals: Proposals<C>,
-        encoded: Option<Bytes>,
+        attachments: Attachments,
         weight: u64,
         within: Duration,
         caller: WriteCaller<C>,
@@ -387,7 +392,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             return Err(WriteError::Overloaded { by: WriteLimit::Memory, held, limit });
         }
         let deadline = self.shared.env.now() + within;
-        let write = ClientWriteRequest { proposals, encoded, weight, deadline, caller };
+        let write = ClientWriteRequest { proposals, attachments, weight, deadline, caller };
         let sent = self.send(RaftMsg::ClientWriteRequest(write));
         sent.inspect_err(|_| self.shared.budget.release(weight)).map_err(WriteError::Fatal)
     }

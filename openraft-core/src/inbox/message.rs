@@ -1,5 +1,7 @@
 //! What reaches the core: `RaftMsg` from callers, peers and replication, `Notification` from its own I/O.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use openraft_adapters::{
     AppendEntriesRequest, ClientSession, LogIdOf, LogPart, NetworkError, RaftTypeConfig, ReplicaOf,
@@ -17,16 +19,24 @@ use crate::Fatal;
 use crate::host::tickets::Ticket;
 use crate::inbox::gate::GatePermit;
 use crate::inbox::write_caller::WriteCaller;
+use crate::observe::write_times::WriteObserver;
 
 /// A write, or several, on the way to the core.
 pub(crate) struct ClientWriteRequest<C: RaftTypeConfig> {
     pub(crate) proposals: Proposals<C>,
-    /// The bytes from which a single proposal was decoded, if the caller has them.
-    pub(crate) encoded: Option<Bytes>,
+    pub(crate) attachments: Attachments,
     /// The weight of their entries, which is reserved in the budget.
     pub(crate) weight: u64,
     pub(crate) deadline: Timestamp,
     pub(crate) caller: WriteCaller<C>,
+}
+
+/// What may come with a single proposal.
+#[derive(Default)]
+pub(crate) struct Attachments {
+    /// The bytes from which it was decoded.
+    pub(crate) encoded: Option<Bytes>,
+    pub(crate) observer: Option<Arc<dyn WriteObserver>>,
 }
 
 /// What a caller proposes in one call.

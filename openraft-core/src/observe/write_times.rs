@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use openraft_adapters::Durations;
+use openraft_adapters::{Durations, Env};
 use openraft_engine::Timestamp;
 
 /// How long the writes took that this node has proposed as the leader. See
@@ -33,6 +33,15 @@ impl From<&Durations> for TimeCounts {
     }
 }
 
+/// Follows one write through the leader's core. Both methods run on the core's task, and must not block.
+pub trait WriteObserver: Send + Sync {
+    /// The write has become a log entry.
+    fn proposed(&self, now: Timestamp);
+
+    /// A quorum has the entry, and it is about to be applied. This is not called if the node loses its leadership first.
+    fn committed(&self, now: Timestamp);
+}
+
 /// The commit and apply histograms. They are allocated lazily, because most groups of a node are idle.
 #[derive(Clone, Default)]
 pub(crate) struct WriteCounters(Arc<OnceLock<Box<[Durations; 2]>>>);
@@ -49,6 +58,8 @@ impl WriteCounters {
 pub(crate) struct Stopwatch {
     proposed: VecDeque<Batch>,
     committed: VecDeque<Batch>,
+    /// The observers of uncommitted writes, with the indexes of their entries in ascending order.
+    observers: VecDeque<(u64, Arc<dyn WriteObserver>)>,
 }
 
 #[derive(Clone, Copy)]
@@ -63,6 +74,21 @@ impl Stopwatch {
     /// The leader has proposed a batch that ends before the index `end`.
     pub(crate) fn start(&mut self, now: Timestamp, end: u64, writes: u64) {
         self.proposed.push_back(Batch { end, writes, since: now });
+    }
+
+    /// The leader is proposing the write of `observer` at `index`.
+    pub(crate) fn observe(&mut self, now: Timestamp, index: u64, observer: Arc<dyn WriteObserver>) {
+        observer.proposed(now);
+        self.observers.push_back((index, observer));
+    }
+
+    /// Tells the observers of the entries before `committed`. Call this before those entries are applied, because their callers
+    /// may return at any time after that.
+    pub(crate) fn notify_observers(&mut self, env: &Env, committed: u64) {
+        let mut now = None;
+        while let Some((_, observer)) = self.observers.pop_front_if(|(index, _)| *index < committed) {
+            observer.committed(*now.get_or_insert_with(|| env.now()));
+        }
     }
 
     /// All entries before `committed` are committed, and those before `applied` are applied.
@@ -85,6 +111,7 @@ impl Stopwatch {
     pub(crate) fn stop(&mut self) {
         self.proposed = VecDeque::new();
         self.committed = VecDeque::new();
+        self.observers = VecDeque::new();
     }
 }
 
