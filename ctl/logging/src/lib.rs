@@ -2,7 +2,8 @@
 //! coloured on a terminal unless `NO_COLOR` is set.
 //!
 //! Logging does not block. A thread writes the lines, and up to 1 MiB of them wait if the reader stalls. Further lines are
-//! dropped, errors last, and a warning gives their number once the reader is back.
+//! dropped, errors last, and a warning gives their number once the reader is back. Audit records have another 4 MiB, and
+//! their own count.
 //!
 //! `RUST_LOG` accepts levels and targets, such as `warn,openraft_core=debug`, but not spans or fields. Those
 //! need the `env-filter` feature of `tracing-subscriber`, whose regular expressions would make a first build

@@ -10,8 +10,10 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::Format;
-use crate::queue::{Importance, Queue};
+use crate::queue::{Drops, Importance, Queue};
 
+/// The target of the audit log in `openraft-node`.
+const AUDIT_TARGET: &str = "openraft_node::audit";
 /// How long an exit waits for the reader.
 const EXIT_PATIENCE: Duration = Duration::from_secs(5);
 /// The same for a panic, which the process may survive.
@@ -52,8 +54,12 @@ pub(crate) fn start_writer() {
     panic::set_hook(Box::new(move |panic| report_panic(panic, &previous_hook)));
 }
 
-fn report_drops(lines: u64) {
+fn report_drops(Drops { lines, audit_records }: Drops) {
     tracing::warn!(lines, "dropped log lines because standard error is read too slowly");
+    if audit_records > 0 {
+        // As an error, it has space in the queue.
+        tracing::error!(target: AUDIT_TARGET, records = audit_records, "dropped audit records, because standard error is read too slowly");
+    }
 }
 
 /// The usual hook writes to standard error itself. So it must come after the queued lines, and would block on a stalled
@@ -105,8 +111,11 @@ impl MakeWriter<'_> for Output {
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> EventWriter {
-        let importance =
-            if *event.level() == Level::ERROR { Importance::Error } else { Importance::Ordinary };
+        let importance = match (*event.level(), event.target()) {
+            (Level::ERROR, _) => Importance::Error,
+            (_, AUDIT_TARGET) => Importance::Audit,
+            _ => Importance::Ordinary,
+        };
         EventWriter { format: self.0, importance }
     }
 }

@@ -10,11 +10,24 @@ const MAX_BYTES: usize = 1 << 20;
 /// Errors may exceed that by this much, so that a flood of other lines cannot hide why a process ends.
 const RESERVED_FOR_ERRORS_BYTES: usize = 256 << 10;
 
+/// Audit records have their own space, so that they and the other lines cannot displace each other.
+const MAX_AUDIT_BYTES: usize = 4 << 20;
+const MAX_UNREPORTED_AUDIT_RECORDS: u64 = 1_000;
+
 /// Decides which lines are dropped first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Importance {
     Ordinary,
+    Audit,
     Error,
+}
+
+/// How many lines were dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Drops {
+    pub(crate) lines: u64,
+    /// How many of them were audit records.
+    pub(crate) audit_records: u64,
 }
 
 pub(crate) struct Queue {
@@ -24,7 +37,7 @@ pub(crate) struct Queue {
 }
 
 struct State {
-    lines: VecDeque<Vec<u8>>,
+    lines: VecDeque<(Vec<u8>, Importance)>,
     /// The size of `lines`, plus that of the line that is being written.
     bytes: usize,
     queued_count: u64,
@@ -32,6 +45,10 @@ struct State {
     dropped_count: u64,
     /// The value of `dropped_count` when drops were last reported.
     reported_count: u64,
+    /// The audit records among the lines that were dropped since then.
+    unreported_audit_count: u64,
+    /// The part of `bytes` that audit records take.
+    audit_bytes: usize,
     /// The longest wait that has timed out since a line was last written.
     waited_in_vain: Option<Duration>,
 }
@@ -45,6 +62,8 @@ impl Queue {
             written_count: 0,
             dropped_count: 0,
             reported_count: 0,
+            unreported_audit_count: 0,
+            audit_bytes: 0,
             waited_in_vain: None,
         };
         Self { state: Mutex::new(state), line_queued: Condvar::new(), line_written: Condvar::new() }
@@ -56,19 +75,27 @@ impl Queue {
 
     /// Queues `line`, or counts it as dropped if the queue is full. This never waits for the writer.
     pub(crate) fn push(&self, line: Vec<u8>, importance: Importance) {
-        let max_bytes = match importance {
-            Importance::Ordinary => MAX_BYTES,
-            Importance::Error => MAX_BYTES + RESERVED_FOR_ERRORS_BYTES,
-        };
         let mut state = self.lock();
+        let other_bytes = state.bytes - state.audit_bytes;
+        let (held_bytes, max_bytes) = match importance {
+            Importance::Ordinary => (other_bytes, MAX_BYTES),
+            Importance::Error => (other_bytes, MAX_BYTES + RESERVED_FOR_ERRORS_BYTES),
+            Importance::Audit => (state.audit_bytes, MAX_AUDIT_BYTES),
+        };
         // An empty queue takes a line of any length, which could otherwise never be logged.
-        if state.bytes > 0 && state.bytes + line.len() > max_bytes {
+        if held_bytes > 0 && held_bytes + line.len() > max_bytes {
             state.dropped_count += 1;
+            if importance == Importance::Audit {
+                state.unreported_audit_count += 1;
+            }
             return;
+        }
+        if importance == Importance::Audit {
+            state.audit_bytes += line.len();
         }
         state.bytes += line.len();
         state.queued_count += 1;
-        state.lines.push_back(line);
+        state.lines.push_back((line, importance));
         drop(state);
         self.line_queued.notify_one();
     }
@@ -79,15 +106,14 @@ impl Queue {
 
     /// Waits for a line and writes it to `out`. Once there is space for a report of dropped lines, this calls
     /// `report` with their number.
-    pub(crate) fn write_next(&self, out: &mut dyn Write, report: &dyn Fn(u64)) {
-        let line = self.next_line();
+    pub(crate) fn write_next(&self, out: &mut dyn Write, report: &dyn Fn(Drops)) {
+        let (line, importance) = self.next_line();
         // If the reader is gone, there is nowhere to say so.
         let _ = out.write_all(&line);
 
         // The report is queued before this line counts as written, so that a flush waits for it too.
-        let unreported_count = self.release(line.len());
-        if unreported_count > 0 {
-            report(unreported_count);
+        if let Some(drops) = self.release(line.len(), importance) {
+            report(drops);
         }
         let mut state = self.lock();
         state.written_count += 1;
@@ -96,7 +122,7 @@ impl Queue {
         self.line_written.notify_all();
     }
 
-    fn next_line(&self) -> Vec<u8> {
+    fn next_line(&self) -> (Vec<u8>, Importance) {
         let mut state = self.lock();
         loop {
             if let Some(line) = state.lines.pop_front() {
@@ -106,17 +132,24 @@ impl Queue {
         }
     }
 
-    /// Frees the space of a written line. Returns how many dropped lines should be reported now.
-    fn release(&self, bytes: usize) -> u64 {
+    /// Frees the space of a written line. Returns the drops that should be reported now.
+    fn release(&self, bytes: usize, importance: Importance) -> Option<Drops> {
         let mut state = self.lock();
         state.bytes -= bytes;
-        // Waiting for half of the space keeps a reader that is always too slow from getting mostly reports.
-        if state.bytes > MAX_BYTES / 2 {
-            return 0;
+        if importance == Importance::Audit {
+            state.audit_bytes -= bytes;
         }
-        let unreported_count = state.dropped_count - state.reported_count;
+        // Waiting for half of the space keeps a reader that is always too slow from getting mostly reports.
+        let is_half_empty =
+            state.bytes - state.audit_bytes <= MAX_BYTES / 2 && state.audit_bytes <= MAX_AUDIT_BYTES / 2;
+        let lines = state.dropped_count - state.reported_count;
+        // A reader that is always too slow must still learn about the audit records that it misses.
+        let is_overdue = state.unreported_audit_count >= MAX_UNREPORTED_AUDIT_RECORDS;
+        if lines == 0 || !(is_half_empty || is_overdue) {
+            return None;
+        }
         state.reported_count = state.dropped_count;
-        unreported_count
+        Some(Drops { lines, audit_records: std::mem::take(&mut state.unreported_audit_count) })
     }
 
     /// Waits until the lines that are queued now have been written, and any report of drops among them. Returns
@@ -168,7 +201,14 @@ mod tests {
     /// Writes `count` lines, and returns what was written without the filler.
     fn write_lines(queue: &Queue, count: usize) -> String {
         let mut out = Vec::new();
-        let report = |dropped| queue.push(format!("dropped {dropped};").into_bytes(), Importance::Ordinary);
+        let report = |drops: Drops| {
+            let of_audit = if drops.audit_records > 0 {
+                format!(", {} of audit", drops.audit_records)
+            } else {
+                String::new()
+            };
+            queue.push(format!("dropped {}{of_audit};", drops.lines).into_bytes(), Importance::Error);
+        };
         for _ in 0..count {
             queue.write_next(&mut out, &report);
         }
@@ -182,6 +222,17 @@ mod tests {
         assert_eq!(queue.dropped_count(), 7);
         assert_eq!(write_lines(&queue, FITTING_LINES + 2), "fatal;dropped 7;");
         assert!(queue.flush(Duration::ZERO), "nothing else is queued");
+    }
+
+    #[test]
+    fn audit_records_have_their_own_space_and_their_drops_are_counted_separately() {
+        let queue = overfilled(2);
+        let fitting_records = MAX_AUDIT_BYTES / LINE_BYTES;
+        for _ in 0..fitting_records + 3 {
+            queue.push(vec![b'.'; LINE_BYTES], Importance::Audit);
+        }
+        queue.push(b"fatal;".to_vec(), Importance::Error);
+        assert_eq!(write_lines(&queue, FITTING_LINES + fitting_records + 2), "fatal;dropped 5, 3 of audit;");
     }
 
     #[test]
