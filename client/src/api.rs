@@ -17,6 +17,10 @@ pub const GROUPS_PATH: &str = "/node/v1/groups";
 pub const CLUSTER_PATH: &str = "/node/v1/cluster";
 /// Returns the state of the groups on all members.
 pub const GROUPS_HEALTH_PATH: &str = "/node/v1/cluster/groups";
+/// Returns the recent requests that have arrived at one node.
+pub const ACTIVITY_PATH: &str = "/node/v1/activity";
+/// Returns the recent requests of all members.
+pub const CLUSTER_ACTIVITY_PATH: &str = "/node/v1/cluster/activity";
 /// Returns the plan, which assigns groups to nodes.
 pub const PLAN_PATH: &str = "/node/v1/plan";
 /// `POST` starts changing the number of groups, `DELETE` stops the resize, and `GET` shows its progress.

@@ -9,7 +9,7 @@ use openraft_engine::LogId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Keys, values};
+use crate::{AppRequest, Keys, Operation, values};
 
 /// A replicated application. The value that implements this trait is its state.
 ///
@@ -84,6 +84,11 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// Tells the library how to find the key of each command and query. See [`Protocol::keys`].
     fn keys() -> Option<Keys<Self>> {
         None
+    }
+
+    /// Names a request and its keys for operators. See [`Protocol::describe_request`].
+    fn describe_request(request: AppRequest<'_, Self::Command, Self::Query>) -> Operation {
+        Operation::undescribed(&request)
     }
 
     /// Answers a query. Commands wait until this returns.
@@ -172,6 +177,18 @@ pub trait Protocol: Send + Sync + 'static {
     {
         None
     }
+
+    /// Names a request and its keys for the slow-request log, the audit log, traces and `raftctl top`. Leave out values and
+    /// secrets.
+    ///
+    /// The node where a request arrives calls this, so keep it cheap. It does not affect routing or `apply`, and may change
+    /// between versions. The default calls the requests `write` and `read`, and says that a write may change any key.
+    fn describe_request(request: AppRequest<'_, Self::Command, Self::Query>) -> Operation
+    where
+        Self: Sized,
+    {
+        Operation::undescribed(&request)
+    }
 }
 
 impl<A: App> Protocol for A {
@@ -182,6 +199,10 @@ impl<A: App> Protocol for A {
 
     fn keys() -> Option<Keys<Self>> {
         <A as App>::keys()
+    }
+
+    fn describe_request(request: AppRequest<'_, Self::Command, Self::Query>) -> Operation {
+        <A as App>::describe_request(request)
     }
 }
 

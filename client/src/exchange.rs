@@ -84,6 +84,13 @@ impl Request {
         self
     }
 
+    /// Sets several headers.
+    #[must_use]
+    pub fn headers(mut self, headers: HeaderMap) -> Self {
+        self.headers.extend(headers);
+        self
+    }
+
     pub(crate) fn body_bytes(&self) -> usize {
         self.body.len()
     }

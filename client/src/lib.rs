@@ -43,6 +43,7 @@
 //!   whose responses to accept.
 //! - [`Keys`] extracts a request's key, and [`slot_of`] and [`SlotMap`] map the key to its group. [`Listing`]
 //!   scans a table across all groups.
+//! - [`Operation`] names a request and its keys for the logs.
 //! - [`WriteError`] and [`ReadError`] report what went wrong, and whether a command may have taken effect.
 //!   [`WriteErrorKind`] and [`ReadErrorKind`] say what to do about it.
 //! - [`Token`] and [`Tls`] authenticate the client.
@@ -62,6 +63,7 @@ pub mod exchange;
 mod json;
 mod keys;
 mod listing;
+mod operation;
 mod routes;
 mod sessions;
 mod slots;
@@ -83,6 +85,7 @@ pub use openraft_adapters::HistoryCut;
 pub use openraft_adapters::slots::SlotSet;
 pub use openraft_engine::LogId;
 pub use openraft_network_http::{Dns, Resolver, Role, Tls, TlsError, TlsFiles, TlsMode, TokenHolder};
+pub use operation::{AppRequest, Operation};
 pub use slots::{SLOTS, SlotMap, slot_of};
 pub use token::{Token, TokenError};
 
@@ -91,6 +94,7 @@ pub use token::{Token, TokenError};
 pub mod shared {
     pub use crate::keys::{Codec, one_slot};
     pub use crate::listing::first_slot;
+    pub use crate::operation::KeyRange;
     pub use crate::suspects::{SHORT_TRIES, Suspects};
     pub use crate::targets::Targets;
     pub mod attempts {

@@ -16,5 +16,8 @@ pub use crate::http::admin::answers::{
 pub use crate::http::admin::error::{AdminError, AdminErrorCode};
 pub use crate::observe::metrics::PROMETHEUS;
 pub use crate::observe::resources::{DiskResources, FileResources, MemoryResources, Resources};
+pub use crate::records::activity::{
+    Activity, AdminRequest, HotSpot, NodeActivity, PastLatency, RequestSummary, SlowRequest, StageMillis,
+};
 pub use crate::safeguards::problems::Severity;
 pub use crate::safeguards::space::permit::DeletionsAnswer;

@@ -52,6 +52,16 @@ impl Visitor {
         Some(self.role()?.at_most(tokens.holder(headers)?.role()))
     }
 
+    /// The address that it connected from.
+    pub fn remote(&self) -> SocketAddr {
+        self.0.remote
+    }
+
+    /// What logs call its certificate, if it has presented one.
+    pub fn certificate_name(&self) -> Option<&str> {
+        self.0.certified.as_ref().map(|certified| certified.name.as_str())
+    }
+
     /// The highest role that is served at the address it connected to.
     pub fn address_serves(&self) -> Role {
         self.0.address_serves

@@ -1,6 +1,6 @@
 //! `NodeBuilder`: describes a node, and starts it.
 //!
-//! This file has the methods that every builder has; `of_app` and `of_parts` have the others. `start` has the
+//! This file has the methods that every builder has; `records`, `of_app` and `of_parts` have the others. `start` has the
 //! startup steps that need the application's types, and `starting` has the rest. `bind` validates the
 //! `settings` with `base::check`, and binds the ports.
 
@@ -11,6 +11,7 @@ pub(crate) mod of_app;
 mod of_parts;
 pub(crate) mod parts;
 mod port;
+mod records;
 mod settings;
 mod start;
 mod starting;

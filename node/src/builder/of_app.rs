@@ -7,7 +7,7 @@ use std::{marker::PhantomData, path::PathBuf};
 #[cfg(feature = "routes")]
 use axum::Router;
 use openraft_adapters::{Env, GroupStore, IdentityStore, RaftLogStorage, SnapshotStore};
-use openraft_client::{App, Protocol};
+use openraft_client::{App, AppRequest, Protocol};
 use openraft_multi::OnStart;
 #[cfg(feature = "routes")]
 use openraft_network_http::Role;
@@ -221,14 +221,19 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         let state = kind.new_state();
         let states = GroupStates::new();
         states.insert(0, &state);
-        Self::new(OfApp {
+        let mut builder = Self::new(OfApp {
             kind,
             state,
             states,
             settings: StateSettings::default(),
             jobs: Vec::new(),
             storage,
-        })
+        });
+        builder.settings.records.describe_command = |command| {
+            let command = command.downcast_ref().expect("a node only writes commands of its own application");
+            A::describe_request(AppRequest::Command(command))
+        };
+        builder
     }
 
     /// Stores the node's [other groups](Node::groups) in `store`. This has no effect on a node with a data
@@ -535,6 +540,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             Storage::Store(store) => store.identity.identity().replica.node_id,
         };
         let is_existing = self.settings.is_existing;
+        let audits_writes = !self.settings.records.audited_prefixes.is_empty();
         let kind = self.machine.kind.clone();
         let (started_tx, started) = watch::channel(None);
         let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>, budget| {
@@ -572,7 +578,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             let state_machine = kind.machine(&context, 0, state, snapshots);
             let groups =
                 groups.map(|store| GroupParts { store, state_machines: states.machines(kind, context) });
-            let jobs = Jobs { jobs, states, app_version, env, planning, node: started };
+            let jobs = Jobs { jobs, states, app_version, env, planning, node: started, audits_writes };
             let on_start: OnStart<NodeTypes<A>> = Arc::new(move |group, id, raft| {
                 screen_writes(raft, group, &sizes, &jobs.app_version, jobs.planning.as_ref());
                 jobs.watch(group, id, raft)

@@ -24,6 +24,7 @@ use crate::http::access::probes::ProbePaths;
 use crate::http::routes::Routes;
 use crate::plan::local::Planning;
 use crate::plan::local::settings::PlanSettings;
+use crate::records::recorder::RecordSettings;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::{Comparisons, DEFAULT_INTERVAL};
 use crate::safeguards::failed_commands::FailedCommands;
@@ -77,6 +78,7 @@ pub(super) struct Settings {
     pub(super) planning: Option<Arc<Planning>>,
     pub(super) probes: ProbePaths,
     pub(super) trusted_origins: Vec<String>,
+    pub(super) records: RecordSettings,
 }
 
 impl Settings {
@@ -136,6 +138,7 @@ impl Settings {
             planning: None,
             probes: ProbePaths::default(),
             trusted_origins: Vec::new(),
+            records: RecordSettings::default(),
         }
     }
 }

@@ -53,6 +53,7 @@ use crate::observe::readiness::HasCaughtUp;
 use crate::peers::budget::RequestBudget;
 use crate::peers::forward::Forwarder;
 use crate::plan::start_planning;
+use crate::records::recorder::Recorder;
 use crate::request::execute::Calls;
 use crate::request::sessions::SessionPool;
 use crate::safeguards::app_version::{start_raising_groups, stop_when_too_old};
@@ -125,7 +126,7 @@ impl Starting {
             tls.used_by_node(id, &cluster_name, &addresses.advertised);
         }
         let env = settings.env.take().unwrap_or_else(Env::tokio);
-        let gate = settings.gate(&env, &addresses);
+        let gate = settings.gate(id, &env, &addresses);
         let rejoining = Rejoining::new(dir, settings.promote);
         let members = match &marker {
             Some(marker) => marker.members.clone(),
@@ -242,6 +243,7 @@ impl Starting {
             troubles: network.troubles,
             traffic: network.traffic,
             counters,
+            recorder: self.gate.recorder.clone(),
             transfers: network.transfers,
             member_names: self.settings.names.clone(),
             budget,
@@ -422,11 +424,12 @@ impl Starting {
 }
 
 impl Settings {
-    fn gate(&self, env: &Env, addresses: &Addresses) -> Arc<Gate> {
+    fn gate(&self, id: u64, env: &Env, addresses: &Addresses) -> Arc<Gate> {
         let requires_tls = self.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require);
         let unguarded_at = (self.token.is_none() && !requires_tls).then(|| addresses.advertised.clone());
         Arc::new(Gate {
             env: env.clone(),
+            recorder: Recorder::new(id, env, self.records.clone()),
             token: self.token.clone(),
             probes: self.probes.clone(),
             origins: Origins { trusted: self.trusted_origins.clone(), unguarded_at },

@@ -23,6 +23,7 @@ use super::error::{CallError, ChangeError, TooManyReads};
 use super::metrics::{Metrics, MetricsReader};
 use crate::base::message::{LeaderRequest, Outcome, Proposal, VoterCheck};
 use crate::base::requirements::NodeTypeConfig;
+use crate::records::record::RequestRecord;
 
 /// Receives the leader and its term, or `None` if no leader is known.
 type LeaderHook = Box<dyn Fn(Option<(u64, u64)>) + Send>;
@@ -272,7 +273,8 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         within: Duration,
     ) -> Outcome {
         let raft = if is_screened { self.clone() } else { self.unscreened() };
-        let proposal = proposal.into_typed();
+        let observer = RequestRecord::current().map(|record| record.observer());
+        let proposal = proposal.into_typed().observed_by(observer);
         let written = match session {
             Some(session) => raft.write_in_session(session, proposal, within).await,
             None => raft.write_within(proposal, within).await,

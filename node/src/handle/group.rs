@@ -11,8 +11,11 @@ use super::raft_node::RaftNode;
 use crate::base::error::ReadyError;
 use crate::base::status::NodeStatus;
 use crate::base::types::NodeTypes;
+use crate::records::calls::record_read;
+use crate::records::record::StageGuard;
+use crate::records::stages::Stage;
 use crate::state::SharedState;
-use crate::state::keyed::{write_in, write_once_in};
+use crate::state::keyed::{describe_query, write_in, write_once_in};
 use crate::state::memory::shared;
 use crate::state::watching::await_applied;
 
@@ -116,6 +119,7 @@ impl<A: Protocol> Group<A> {
     }
 
     async fn await_local_apply(&self, written: WriteReply<NodeTypes<A>>) -> Result<A::Reply, WriteError> {
+        let _stage = StageGuard::enter(Stage::Apply);
         tokio::select! {
             biased;
             _ = self.state.gauges().wait_until_applied(written.log_id.index) => {}
@@ -137,6 +141,16 @@ impl<A: Protocol> Group<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
+        let operation = describe_query::<A>(&query);
+        record_read(&self.node.replica.host.recorder, operation, self.confirm_and_query(query, consistency))
+            .await
+    }
+
+    async fn confirm_and_query(
+        &self,
+        query: A::Query,
+        consistency: Consistency,
+    ) -> Result<A::Answer, ReadError> {
         self.confirm(consistency).await?;
         self.state.clone().query(query).await
     }

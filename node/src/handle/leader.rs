@@ -28,6 +28,10 @@ use crate::host::replica::Replica;
 use crate::plan::local::Planning;
 #[cfg(feature = "sled")]
 use crate::plan::local::guards::serving_replica;
+use crate::records::origin::Origin;
+use crate::records::outcome::RequestOutcome;
+use crate::records::record::OpenRequest;
+use crate::records::recorder::Purpose;
 use crate::routing::Known;
 use crate::safeguards::app_version::AppVersion;
 use crate::state::SharedState;
@@ -38,7 +42,7 @@ use crate::state::downcast;
 use crate::state::groups::GroupStates;
 #[cfg(feature = "sled")]
 use crate::state::keyed::write_in;
-use crate::state::keyed::{read_by_key, write_once_by_key};
+use crate::state::keyed::{describe_command, read_by_key, write_once_by_key};
 
 const NEEDS_KEYS: &str =
     "the request cannot be routed to a group, because the application does not define keys";
@@ -58,6 +62,7 @@ pub struct Leader<A: Protocol> {
     app_version: Arc<AppVersion>,
     planning: Option<Arc<Planning>>,
     node: NodeOnceStarted,
+    audits_writes: bool,
     group: u64,
     term: u64,
 }
@@ -129,10 +134,26 @@ impl<A: Protocol> Leader<A> {
         if self.app_version.must_admit(&self.raft, needed_version) {
             self.app_version.admit(&self.raft, needed_version).await.map_err(into_write_error)?;
         }
+        let audited = self.begin_audit(&command).await.map_err(WriteError::Stopped)?;
         let _in_flight = self.state.gauges().traffic.begin_job_write();
         let written =
             self.raft.write_in_term(self.term, Proposal::decoded_from(encoded.into(), command)).await;
-        written.map(|written| written.reply).map_err(|error| into_write_error(not_written(error)))
+        let reply =
+            written.map(|written| written.reply).map_err(|error| into_write_error(not_written(error)));
+        if let Some(request) = audited {
+            request.finish(reply.as_ref().err().map_or(RequestOutcome::Ok, Into::into));
+        }
+        reply
+    }
+
+    /// Opens a record for `command` if writes are audited. A job is not a client, so no other view needs one.
+    async fn begin_audit(&self, command: &A::Command) -> Result<Option<OpenRequest>, Fatal> {
+        if !self.audits_writes {
+            return Ok(None);
+        }
+        let request = self.node().await?.host.recorder.open(Origin::LeaderJob, Purpose::Background, None);
+        request.record().add_write(describe_command::<A>(command));
+        Ok(Some(request))
     }
 
     /// Answers a query after a quorum has confirmed that this node is still the leader. This wakes a
@@ -310,6 +331,7 @@ pub(crate) struct Jobs<A: Protocol> {
     pub(crate) env: Env,
     pub(crate) planning: Option<Arc<Planning>>,
     pub(crate) node: NodeOnceStarted,
+    pub(crate) audits_writes: bool,
 }
 
 impl<A: Protocol> Jobs<A> {
@@ -339,6 +361,7 @@ impl<A: Protocol> Jobs<A> {
                 app_version: self.app_version.clone(),
                 planning: self.planning.clone(),
                 node: self.node.clone(),
+                audits_writes: self.audits_writes,
                 group,
                 term: 0,
             };

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::node::Node;
 use crate::base::types::NodeTypes;
 use crate::plan::local::once::{self, SessionGroup};
+use crate::records::calls::record_write;
 use crate::request::submit;
-use crate::state::keyed::write_in_group_session;
+use crate::state::keyed::{describe_command, write_in_group_session};
 
 /// Identifies one write in a client session of one group. [`Node::open_session_for`] creates it.
 ///
@@ -75,7 +76,9 @@ impl<A: Protocol> Node<A> {
         let node = &*self.raft_node().replica;
         let Some(group) = group else {
             // A plan may have started since. Leave the key check to the leader, which can tell a retry from a new command.
-            let written = submit::write::<NodeTypes<A>>(node, Some(session), command).await?;
+            let operation = describe_command::<A>(&command);
+            let writing = submit::write::<NodeTypes<A>>(node, Some(session), command);
+            let written = record_write(&node.host.recorder, operation, writing).await?;
             return Ok(written.reply);
         };
         Box::pin(write_in_group_session::<A>(node, group, session, command)).await

@@ -40,6 +40,7 @@ use crate::erased::bootstrap::{AnyBootstrap, TokenNetwork};
 use crate::erased::groups::{AnyGroupStatus, AnyGroups};
 use crate::erased::raft::AnyRaft;
 use crate::peers::forward::Forwarder;
+use crate::records::recorder::Recorder;
 
 /// See [`NodeBuilder::member_names`](crate::NodeBuilder::member_names).
 pub(crate) type MemberNames = Arc<dyn Fn() -> BTreeMap<u64, String> + Send + Sync>;
@@ -60,6 +61,7 @@ pub(crate) struct Host {
     pub(crate) traffic: Traffic<u64>,
     /// The counters behind the node's metrics.
     pub(crate) counters: Arc<Counters>,
+    pub(crate) recorder: Arc<Recorder>,
     /// The snapshots that this node exchanges with others.
     pub(crate) transfers: SnapshotTransfers,
     pub(crate) budget: Arc<Budget>,

@@ -11,6 +11,8 @@ use super::Phase;
 use super::replica::Replica;
 use crate::base::deadline::{self, RETRY_PAUSE};
 use crate::erased::error::CallError;
+use crate::records::record::{RequestRecord, StageGuard};
+use crate::records::stages::Stage;
 
 /// How long a read may take on a node that has closed its port, or that the leader has left behind. It may get no more
 /// entries, so the client should try another node.
@@ -24,6 +26,7 @@ impl Replica {
     /// Waits until the state satisfies `consistency`. Returns the entry that had to be applied for that, or
     /// `None` for a stale read.
     pub(crate) async fn confirmed(&self, consistency: Consistency) -> Result<Option<LogId<u64>>, ReadError> {
+        RequestRecord::with_current(|record| record.note_read(self.group().unwrap_or(0)));
         if let Some(cause) = self.host.wrong_cluster.get() {
             return Err(ReadError::Stopped(self.host.why_stopped_for_client(cause.clone())));
         }
@@ -37,7 +40,12 @@ impl Replica {
             Consistency::Linearizable | Consistency::Lease => {
                 let env = &self.host.env;
                 let started = env.now();
+                let stage = StageGuard::enter(Stage::Confirm);
                 let confirmed = self.confirm(consistency).await;
+                drop(stage);
+                RequestRecord::with_current(|record| {
+                    record.note_read_result(confirmed.as_ref().err().map(Into::into))
+                });
                 self.host.counters.record_read(confirmed.is_ok().then(|| env.now().since(started)));
                 confirmed.map(Some)
             }

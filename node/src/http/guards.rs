@@ -8,7 +8,10 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use openraft_network_http::Role;
 
-use super::access::{Caller, Denied, Gate};
+use super::access::{Denied, Gate};
+use super::recording::Recording;
+use crate::records::record::RequestRecord;
+use crate::records::recorder::Purpose;
 
 /// Puts `routes` behind [`Gate::permit`].
 pub(crate) fn needing(role: Role, gate: &Arc<Gate>, routes: Router) -> Router {
@@ -16,18 +19,22 @@ pub(crate) fn needing(role: Role, gate: &Arc<Gate>, routes: Router) -> Router {
 }
 
 async fn for_role(State((gate, role)): State<(Arc<Gate>, Role)>, request: Request, next: Next) -> Response {
+    if role == Role::Operator && RequestRecord::current().is_none() {
+        return Box::pin(for_operator_without_record(&gate, request, next)).await;
+    }
     pass(&gate, gate.permit(&request, role), request, next).await
 }
 
-/// Checks only the role, because the application may deliberately serve pages of other origins. Its probes
-/// need no role.
+/// The application serves the admin routes on its own server, and the audit log needs a record.
+async fn for_operator_without_record(gate: &Gate, request: Request, next: Next) -> Response {
+    let recording = Recording::begin(gate, &request, Purpose::Admin);
+    let passing = async { pass(gate, gate.permit(&request, Role::Operator), request, next).await };
+    let response = recording.record().enclose(passing).await;
+    recording.end_with_body(response)
+}
+
 pub(super) async fn for_clients(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
-    let is_probe = gate.probes.probe(request.method(), request.uri().path()).is_some();
-    let decision = match request.extensions().get::<Caller>() {
-        Some(caller) if !is_probe => caller.needs(Role::Client),
-        _ => Ok(()),
-    };
-    pass(&gate, decision, request, next).await
+    pass(&gate, gate.permit_client(&request), request, next).await
 }
 
 async fn pass(gate: &Gate, decision: Result<(), Denied>, request: Request, next: Next) -> Response {

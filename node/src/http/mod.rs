@@ -1,6 +1,7 @@
 //! Everything that a node serves on its port, apart from Raft messages.
 //!
-//! `service` receives every request, and `access` authorizes it. `routes` combines `admin`, `clients` and the
+//! `service` receives every request, `access` authorizes it, and `recording` keeps its record.
+//! `routes` combines `admin`, `clients` and the
 //! application's routes, each behind one of the `guards`. `page` is the status page, and `status_only` is
 //! for builds without `routes`. Deadlines and request bodies are in `base::deadline` and `base::bodies`.
 
@@ -13,6 +14,7 @@ pub(crate) mod clients;
 mod guards;
 #[cfg(feature = "routes")]
 mod page;
+mod recording;
 #[cfg(feature = "routes")]
 pub(crate) mod routes;
 pub(crate) mod service;

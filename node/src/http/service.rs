@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::future::{self, BoxFuture, FutureExt, MapOk, TryFutureExt};
+use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
@@ -15,10 +15,11 @@ use openraft_network_http::Role;
 use tower_service::Service;
 
 use super::access::probes::Probe;
-use super::access::{Admitted, Denied, Gate};
+use super::access::{Admitted, Caller, Denied, Gate};
+use super::recording::Recording;
 use crate::base::answers::{json, only_for_nodes, padded_json, refusal, unreadable_body};
-use crate::base::at_address::{AtAddress, at_address};
-use crate::base::deadline::{Deadline, WithDeadline, with_deadline};
+use crate::base::at_address::at_address;
+use crate::base::deadline::{Deadline, with_deadline};
 use crate::base::message::{MAX_CHANGE_BYTES, REQUEST_PATH};
 use crate::cluster::node_inventory::{self, NODE_INVENTORY_PATH};
 use crate::cluster::rejoin::{REJOIN_PATH, handle_rejoin_request};
@@ -28,6 +29,7 @@ use crate::observe::readiness::check_ready;
 use crate::peers::report::{DIALS_PATH, PADDING_BYTES, PADDING_HEADERS};
 use crate::plan::local::checks::{check_replicas, groups_to_check};
 use crate::plan::local::replaced::{REPLACED_PATH, replaced_ids};
+use crate::records::recorder::Purpose;
 use crate::request::receive::handle_request;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::advice::differences;
@@ -73,6 +75,48 @@ impl NodeService {
         let gate = self.gate.clone();
         async move { gate.discard_body(request.into_body()).map(|()| denied.answer()).await }.boxed()
     }
+
+    fn serve_forwarded(
+        &self,
+        caller: Caller,
+        deadline: Option<Deadline>,
+        request: Request<Incoming>,
+    ) -> NodeFuture {
+        let recording = Recording::begin(&self.gate, &request, Purpose::Forwarded);
+        let handling = handle_request(self.node.clone(), self.gate.max_request_bytes, caller, request);
+        let answering = recording.record().enclose(with_deadline(deadline, handling));
+        answering.map(|answer| Ok(recording.end(answer).map(Either::Left))).boxed()
+    }
+
+    #[cfg(feature = "routes")]
+    fn serve_client(
+        &mut self,
+        caller: &Caller,
+        deadline: Option<Deadline>,
+        request: Request<Incoming>,
+    ) -> NodeFuture {
+        let purpose = if is_proxied(caller, &request) { Purpose::Forwarded } else { Purpose::Client };
+        let recording = Recording::begin(&self.gate, &request, purpose);
+        let may_lead_to_page = super::page::is_root_in_a_browser(&request);
+        let routing = at_address(caller.is_at_address_for_peers(), self.client_routes.call(request));
+        let answering = recording.record().enclose(with_deadline(deadline, routing));
+        let answering = answering.map_ok(|answer| recording.end_with_body(answer));
+        if may_lead_to_page {
+            return answering.map_ok(super::page::redirect_unless_served).boxed();
+        }
+        answering.map_ok(|answer| answer.map(Either::Right)).boxed()
+    }
+
+    #[cfg(not(feature = "routes"))]
+    fn serve_client(
+        &mut self,
+        caller: &Caller,
+        _: Option<Deadline>,
+        request: Request<Incoming>,
+    ) -> NodeFuture {
+        let answering = at_address(caller.is_at_address_for_peers(), self.client_routes.call(request));
+        answering.map_ok(|answer| answer.map(Either::Right)).boxed()
+    }
 }
 
 /// What serves the requests of clients.
@@ -81,23 +125,17 @@ pub(crate) type ClientRoutes = axum::Router;
 #[cfg(not(feature = "routes"))]
 pub(crate) type ClientRoutes = super::status_only::StatusOnly;
 
-type RoutesResponse = <ClientRoutes as Service<Request<Incoming>>>::Response;
-type RoutesFuture = <ClientRoutes as Service<Request<Incoming>>>::Future;
-
 #[cfg(feature = "routes")]
 type RoutesBody = axum::body::Body;
 #[cfg(not(feature = "routes"))]
 type RoutesBody = Full<Bytes>;
 
 pub(crate) type NodeResponse = Response<Either<Full<Bytes>, RoutesBody>>;
-pub(crate) type NodeFuture = future::Either<
-    BoxFuture<'static, Result<NodeResponse, Infallible>>,
-    MapOk<WithDeadline<AtAddress<RoutesFuture>>, fn(RoutesResponse) -> NodeResponse>,
->;
+pub(crate) type NodeFuture = BoxFuture<'static, Result<NodeResponse, Infallible>>;
 
 /// The future of a request that is answered without the routes for clients.
 pub(crate) fn own_answer(answer: BoxFuture<'static, Response<Full<Bytes>>>) -> NodeFuture {
-    future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
+    answer.map(|answer| Ok(answer.map(Either::Left))).boxed()
 }
 
 impl Service<Request<Incoming>> for NodeService {
@@ -137,26 +175,21 @@ impl Service<Request<Incoming>> for NodeService {
         if let Some(Err(denied)) = needed.map(|needed| self.gate.permit(&request, needed)) {
             own_answer(self.refuse(denied, request))
         } else if request.uri().path() == REQUEST_PATH {
-            own_answer(
-                with_deadline(
-                    deadline,
-                    handle_request(self.node.clone(), self.gate.max_request_bytes, caller, request),
-                )
-                .boxed(),
-            )
+            self.serve_forwarded(caller, deadline, request)
         } else if needed == Some(Role::Node) {
             own_answer(answer_member(self.node.clone(), request).boxed())
         } else {
-            #[cfg(feature = "routes")]
-            let may_lead_to_page = super::page::is_root_in_a_browser(&request);
-            let answer = at_address(caller.is_at_address_for_peers(), self.client_routes.call(request));
-            #[cfg(feature = "routes")]
-            if may_lead_to_page {
-                return future::Either::Left(answer.map_ok(super::page::redirect_unless_served).boxed());
-            }
-            future::Either::Right(with_deadline(deadline, answer).map_ok(|answer| answer.map(Either::Right)))
+            self.serve_client(&caller, deadline, request)
         }
     }
+}
+
+/// Whether another node has passed on this request of its client, and records it.
+#[cfg(feature = "routes")]
+fn is_proxied(caller: &Caller, request: &Request<Incoming>) -> bool {
+    caller.role() == Role::Node
+        && request.uri().path().starts_with(APP_PATH)
+        && request.headers().contains_key(super::clients::FORWARDED_HEADER)
 }
 
 /// Answers a probe that has no credentials.

@@ -1,5 +1,6 @@
-//! What a node reports about itself: its status, readiness, resources, metrics and recent history.
+//! What a node reports about itself: its status, readiness, resources, metrics, activity and recent history.
 
+pub(crate) mod activity;
 mod failing_snapshots;
 pub(crate) mod health;
 pub(crate) mod metrics;

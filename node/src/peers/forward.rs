@@ -26,6 +26,7 @@ use super::whois::{self, Found};
 use crate::base::deadline;
 use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome, REQUEST_PATH};
 use crate::erased::raft::AnyRaft;
+use crate::records::calls::Forwarding;
 
 /// How much longer than the request's own timeout this node waits. The leader responds by that timeout, and its
 /// response takes some time to arrive.
@@ -200,6 +201,7 @@ impl Forwarder {
         body.extend_from_slice(encoded);
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
         let request = peer_request(Method::POST, format!("{REQUEST_PATH}{query}")).body(body);
+        let (forwarding, request) = Forwarding::begin(address.to, request);
         let within = Duration::from_millis(address.within_ms);
         let needs_deadline = postcard::from_bytes::<LeaderRequest>(encoded)
             .is_ok_and(|decoded| decoded.must_start_before_deadline());
@@ -208,6 +210,7 @@ impl Forwarder {
         } else {
             self.requests.ask(target, request, within + MARGIN).await
         };
+        forwarding.end(answer.as_ref().ok());
         match answer {
             Ok(answer) if answer.status.is_success() => {
                 values::decode(&answer.body).unwrap_or_else(|error| {

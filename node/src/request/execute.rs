@@ -24,6 +24,8 @@ use crate::erased::changed::changed;
 use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
+use crate::records::record::StageGuard;
+use crate::records::stages::Stage;
 use crate::safeguards::app_version::{self, AppVersion};
 use crate::safeguards::failed_commands::FailedCommands;
 use crate::safeguards::pacing::Pacing;
@@ -253,6 +255,8 @@ async fn write(
     within: Duration,
 ) -> Outcome {
     let started = host.env.now();
+    // The core moves the request on to the next two stages.
+    let _stage = StageGuard::enter(Stage::Queue);
     let plan = host.features.get::<Option<Arc<dyn Calls>>>().as_deref();
     let plan = plan.filter(|plan| group == 0 && plan.slot_of(proposal.as_any()).is_some());
     let outcome = match plan {

@@ -19,6 +19,7 @@ use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome, Proposa
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
+use crate::records::audit::AUDIT_TARGET;
 
 /// Executes a request that another node has forwarded, believing this node to be the leader.
 pub(crate) async fn handle_request(
@@ -104,7 +105,7 @@ async fn check_and_execute(
         }
         Ok(leader_request) => {
             if is_admin_request(&leader_request) {
-                tracing::info!(id = me, group, order = ?leader_request, by = %caller, "an admin request was forwarded");
+                tracing::info!(target: AUDIT_TARGET, id = me, group, order = ?leader_request, by = %caller, "an admin request was forwarded");
             }
             let within = Duration::from_millis(address.within_ms);
             execute(raft, host, group, leader_request, body.len(), within).await

@@ -24,6 +24,7 @@ use crate::base::requirements::NodeTypeConfig;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
+use crate::records::record::RequestRecord;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::report::addresses_of;
@@ -167,6 +168,7 @@ async fn try_request(
     within: Duration,
     is_idempotent: bool,
 ) -> Result<Outcome, WriteError> {
+    RequestRecord::with_current(|record| record.note_attempt(node.group().unwrap_or(0), encoded.len()));
     let metrics = node.raft.metrics();
     if let Some(fatal) = node.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
         return Err(WriteError::Stopped(node.host.why_stopped_for_client(fatal.clone())));

@@ -16,6 +16,7 @@ use super::{Directory, Known, Route};
 use crate::base::deadline::RETRY_PAUSE;
 use crate::base::message::{Address, LeaderRequest, Outcome};
 use crate::host::replica::Replica;
+use crate::records::record::RequestRecord;
 
 /// A call that any replica of a group can answer.
 pub(crate) struct Encoded {
@@ -101,6 +102,12 @@ pub(crate) fn to_group<'a>(
     Box::pin(async move {
         let group = route.group;
         let me = node.raft.replica().node_id;
+        if let Some(record) = RequestRecord::current() {
+            record.note_attempt(group, call.bytes.len());
+            if call.is_long_poll {
+                record.expect_to_wait();
+            }
+        }
         let Some(id) = route.id else { return Outcome::NotTaken(incomplete(group)) };
         plan.failures().sort(&mut route, me, node.host.env.now());
         if call.is_stale_read {

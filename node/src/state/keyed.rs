@@ -10,7 +10,7 @@ use futures::FutureExt;
 use openraft_adapters::ClientSession;
 use openraft_adapters::codec::try_encode_value;
 use openraft_client::shared::{one_slot, values};
-use openraft_client::{Consistency, Key, Keys, Protocol, ReadError, WriteError};
+use openraft_client::{AppRequest, Consistency, Key, Keys, Operation, Protocol, ReadError, WriteError};
 use openraft_core::WriteReply;
 
 use super::SharedState;
@@ -23,6 +23,7 @@ use crate::plan::local::keyed::{Keyed, NAMES_NO_GROUP, check_key};
 use crate::plan::local::{calls, once};
 use crate::plan::stored::deletions::{Retained, Selection};
 use crate::plan::stored::messages::{FeedAnswer, FeedNews, FeedRequest, FeedWatch, LogCursor, TableQuery};
+use crate::records::calls::{record_read, record_write};
 use crate::request::sessions::in_session;
 use crate::request::submit::{self, EncodedWrite};
 use crate::routing::Known;
@@ -32,13 +33,23 @@ fn keys<A: Protocol>() -> Keys<A> {
     A::keys().expect("only an application with keys gets here")
 }
 
+pub(crate) fn describe_command<A: Protocol>(command: &A::Command) -> Operation {
+    A::describe_request(AppRequest::Command(command))
+}
+
+pub(crate) fn describe_query<A: Protocol>(query: &A::Query) -> Operation {
+    A::describe_request(AppRequest::Query(query))
+}
+
 /// Writes `command` in the group of `replica`, unless its key belongs to another.
 pub(crate) async fn write_in<A: Protocol>(
     replica: &Replica,
     session: Option<ClientSession>,
     command: A::Command,
 ) -> Result<WriteReply<NodeTypes<A>>, WriteError> {
-    check_and_submit::<A>(replica, EncodedWrite::encode(replica, session, command)?).await
+    let operation = describe_command::<A>(&command);
+    let write = EncodedWrite::encode(replica, session, command)?;
+    record_write(&replica.host.recorder, operation, check_and_submit::<A>(replica, write)).await
 }
 
 async fn check_and_submit<A: Protocol>(
@@ -56,6 +67,7 @@ pub(crate) async fn write_once_in<A: Protocol>(
     replica: &Replica,
     command: A::Command,
 ) -> Result<A::Reply, WriteError> {
+    let operation = describe_command::<A>(&command);
     // A command cannot be cloned, and another session may need it again.
     let encoded = encode_command::<A>(command)?;
     let write = |session| {
@@ -65,7 +77,9 @@ pub(crate) async fn write_once_in<A: Protocol>(
     let host = &replica.host;
     let group = (replica.group().unwrap_or(0), replica.cluster_id());
     let writing = in_session(host, group, || submit::open_session(replica).boxed(), write);
-    deadline::with_timeout(&host.env, Duration::from_millis(host.config.write_timeout_ms), writing).await
+    let writing =
+        deadline::with_timeout(&host.env, Duration::from_millis(host.config.write_timeout_ms), writing);
+    record_write(&host.recorder, operation, writing).await
 }
 
 /// Writes `command` in the group of its key, or else of the `named` slot.
@@ -76,9 +90,9 @@ pub(crate) async fn write_by_key<A: Protocol>(
     command: A::Command,
 ) -> Result<Answered<A::Reply>, WriteError> {
     let slot = slot_of_command::<A>(named, &command)?;
-    calls::write(node, (slot, known), encode_command::<A>(command)?)
-        .await?
-        .try_map(|reply| decode_reply::<A>(&reply))
+    let operation = describe_command::<A>(&command);
+    let writing = calls::write(node, (slot, known), encode_command::<A>(command)?);
+    record_write(&node.host.recorder, operation, writing).await?.try_map(|reply| decode_reply::<A>(&reply))
 }
 
 /// Like [`write_by_key`], in one of the node's own sessions.
@@ -87,7 +101,9 @@ pub(crate) async fn write_once_by_key<A: Protocol>(
     command: A::Command,
 ) -> Result<A::Reply, WriteError> {
     let slot = slot_of_command::<A>(None, &command)?;
-    decode_reply::<A>(&once::write(node, slot, encode_command::<A>(command)?).await?)
+    let operation = describe_command::<A>(&command);
+    let writing = once::write(node, slot, encode_command::<A>(command)?);
+    decode_reply::<A>(&record_write(&node.host.recorder, operation, writing).await?)
 }
 
 /// Writes `command` in a `session` that the application has opened in `group`.
@@ -97,7 +113,9 @@ pub(crate) async fn write_in_group_session<A: Protocol>(
     session: ClientSession,
     command: A::Command,
 ) -> Result<A::Reply, WriteError> {
-    decode_reply::<A>(&once::write_in_session(node, group, session, encode_command::<A>(command)?).await?)
+    let operation = describe_command::<A>(&command);
+    let writing = once::write_in_session(node, group, session, encode_command::<A>(command)?);
+    decode_reply::<A>(&record_write(&node.host.recorder, operation, writing).await?)
 }
 
 fn slot_of_command<A: Protocol>(named: Option<u16>, command: &A::Command) -> Result<u16, WriteError> {
@@ -133,7 +151,9 @@ pub(crate) async fn read_by_key<A: Protocol>(
     let slot = one_slot(named, keys.of_query(&query)).map_err(read_refused)?;
     let slot = slot.ok_or_else(|| read_refused(NAMES_NO_GROUP.to_owned()))?;
     let encoded = (keys.codecs().0.encode)(&query).map_err(read_refused)?;
-    let answer = calls::read(node, (slot, known), encoded.into(), consistency).await?;
+    let operation = describe_query::<A>(&query);
+    let reading = calls::read(node, (slot, known), encoded.into(), consistency);
+    let answer = record_read(&node.host.recorder, operation, reading).await?;
     let decoded = answer.try_map(|answer| (keys.codecs().1.decode)(&answer));
     decoded.map_err(|cause| read_refused(values::unreadable::<A::Answer>(&cause)))
 }

@@ -13,6 +13,7 @@ use crate::host::replica::Replica;
 use crate::plan::local::keyed::moved;
 #[cfg(feature = "routes")]
 use crate::plan::stored::owned_slots::Gate;
+use crate::records::record::RequestRecord;
 use crate::safeguards::dials::report::has_lost_leader;
 
 /// How often a wait checks whether its replica still follows the group.
@@ -23,6 +24,7 @@ const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Fails if there is no point in waiting on this node, because another may get the entry much sooner. Also fails
 /// if the entry before `index`, which the caller has seen, was lost.
 pub(crate) async fn await_applied(node: &Replica, gauges: &Gauges, index: u64) -> Result<u64, ReadError> {
+    RequestRecord::with_current(RequestRecord::expect_to_wait);
     tokio::select! {
         biased;
         error = gauges.until_fenced() => Err(error),

@@ -10,7 +10,7 @@ use openraft_adapters::HistoryCut;
 use openraft_adapters::codec::{decode_value, encode_value};
 use openraft_adapters::system::scaled;
 use openraft_adapters::system::thread::SlowMutex;
-use openraft_client::{Keys, Protocol, SlotSet};
+use openraft_client::{AppRequest, Keys, Operation, Protocol, SlotSet};
 use openraft_tables::{Error, FeedTrim, Observer, Sizes, View, Writer};
 
 use super::TableApp;
@@ -326,6 +326,10 @@ impl<A: TableApp> Protocol for Store<A> {
 
     fn keys() -> Option<Keys<Self>> {
         A::keys().map(Keys::for_type)
+    }
+
+    fn describe_request(request: AppRequest<'_, A::Command, A::Query>) -> Operation {
+        A::describe_request(request)
     }
 }
 

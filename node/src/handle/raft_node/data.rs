@@ -11,6 +11,7 @@ use crate::backup::gather;
 use crate::base::requirements::NodeTypeConfig;
 use crate::offline::backup::BackupError;
 use crate::plan::local::keyed::{check_key, key_of};
+use crate::records::calls::record_write;
 use crate::request::submit;
 use crate::state::check_fence;
 
@@ -33,6 +34,16 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     }
 
     async fn submit(&self, session: Option<ClientSession>, data: C::D) -> Result<WriteReply<C>, WriteError> {
+        let recorder = &self.replica.host.recorder;
+        let operation = (recorder.describe_command)(&data);
+        record_write(recorder, operation, self.check_and_submit(session, data)).await
+    }
+
+    async fn check_and_submit(
+        &self,
+        session: Option<ClientSession>,
+        data: C::D,
+    ) -> Result<WriteReply<C>, WriteError> {
         if let Some(key) = key_of(&self.replica, &data) {
             Box::pin(check_key(&self.replica, key)).await?;
         }

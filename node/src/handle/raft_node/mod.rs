@@ -7,6 +7,7 @@ mod data;
 mod members;
 mod observe;
 mod plan;
+mod requests;
 mod skipping;
 
 use std::any::Any;
@@ -201,6 +202,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     #[cfg(feature = "routes")]
     pub fn admin_routes(&self) -> Router {
         admin::admin_routes(&self.replica)
+    }
+
+    /// Returns only the [admin routes](Self::admin_routes) that a monitor may use, including the status page at `/ui`. They
+    /// change nothing. On your own server they check no credentials, and never show keys or callers.
+    #[cfg(feature = "routes")]
+    pub fn monitor_routes(&self) -> Router {
+        admin::monitor_routes(&self.replica)
     }
 }
 

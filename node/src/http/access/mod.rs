@@ -1,8 +1,8 @@
 //! Authentication and authorization. `docs/security.md` explains the rules to operators.
 //!
 //! A request passes two checks. [`Gate::admit`] identifies the sender before anything else sees the request.
-//! [`Gate::permit`] compares the sender's role with the one that the route needs, refuses requests from foreign
-//! web pages (`origins`), and logs admin requests. Only the `probes` are answered without credentials.
+//! [`Gate::permit`] compares the sender's role with the one that the route needs, and refuses requests from foreign
+//! web pages (`origins`). Admin requests and denials go to the audit log. Only the `probes` are answered without credentials.
 
 pub(crate) mod origins;
 pub(crate) mod probes;
@@ -25,6 +25,9 @@ use self::origins::{Origins, Server};
 use self::probes::{Probe, ProbePaths};
 use crate::base::answers::refusal;
 use crate::host::Host;
+use crate::records::origin::Origin;
+use crate::records::record::RequestRecord;
+use crate::records::recorder::{Purpose, Recorder};
 
 /// How long to keep reading the body of a refused request.
 const DISCARD_BODY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,7 +54,16 @@ impl Caller {
         self.visitor.address_serves() == Role::Node
     }
 
-    pub(crate) fn needs(&self, needed: Role) -> Result<(), Denied> {
+    pub(super) fn origin_of<B>(request: &Request<B>) -> Origin {
+        let extensions = request.extensions();
+        match (extensions.get::<Self>(), extensions.get::<Visitor>()) {
+            (Some(caller), _) => Origin::Port(caller.visitor.clone(), caller.token.clone()),
+            (None, Some(visitor)) => Origin::Port(visitor.clone(), None),
+            (None, None) => Origin::ApplicationServer(None),
+        }
+    }
+
+    fn needs(&self, needed: Role) -> Result<(), Denied> {
         if self.role.includes(needed) {
             return Ok(());
         }
@@ -91,6 +103,7 @@ pub(crate) enum Denied {
 /// The node's access control settings.
 pub(crate) struct Gate {
     pub(crate) env: Env,
+    pub(crate) recorder: Arc<Recorder>,
     pub(crate) token: Option<Token>,
     pub(crate) probes: ProbePaths,
     pub(crate) origins: Origins,
@@ -105,6 +118,10 @@ impl Gate {
 
     /// Identifies the sender of `request`.
     pub(crate) fn admit<B>(&self, request: &Request<B>) -> Result<Admitted, Denied> {
+        self.identify(request).inspect_err(|denied| self.audit_denial(request, denied))
+    }
+
+    fn identify<B>(&self, request: &Request<B>) -> Result<Admitted, Denied> {
         let visitor = request.extensions().get::<Visitor>().expect("the server names every visitor");
         let token = self.token.as_ref().and_then(|token| token.holder(request.headers()));
         let lacks_token = self.token.is_some() && token.is_none();
@@ -135,24 +152,54 @@ impl Gate {
     /// Authorizes `request` for a route that needs this role. A request from the application's own server has no
     /// [`Caller`]; that server is responsible for checking credentials.
     pub(crate) fn permit<B>(&self, request: &Request<B>, needed: Role) -> Result<(), Denied> {
-        let caller = request.extensions().get::<Caller>();
-        let server = if caller.is_some() { Server::OfNode } else { Server::OfApplication };
-        let decision = caller
-            .map_or(Ok(()), |caller| caller.needs(needed))
-            .and_then(|()| self.origins.judge(request, needed, server).map_err(Denied::Forbidden));
-        if needed == Role::Operator {
-            let by = caller
-                .map_or_else(|| "a client of the application's own server".to_owned(), Caller::to_string);
-            let path = request.uri().path_and_query().map_or("", |path| path.as_str());
-            let summary = format!("{} {path}", request.method());
-            match &decision {
-                Err(Denied::Forbidden(reason)) => {
-                    tracing::warn!(order = summary, by, reason, "admin request refused");
-                }
-                _ => tracing::info!(order = summary, by, "admin request received"),
+        let decision = self.judge(request, needed);
+        match (&decision, needed) {
+            (Err(denied), Role::Operator) => {
+                let origin = Caller::origin_of(request);
+                self.recorder.audit.log_admin_denial(&origin, &admin_summary(request), denied.reason());
+                set_purpose(Purpose::Unreported);
             }
+            (Err(denied), _) => self.audit_denial(request, denied),
+            (Ok(()), Role::Operator) => audit_admin_request(request),
+            (Ok(()), Role::Client) => {}
+            (Ok(()), _) => set_purpose(Purpose::Background),
         }
         decision
+    }
+
+    /// Authorizes `request` for a route of the application. This checks only the role, because the application may deliberately
+    /// serve pages of other origins. Its probes need no role.
+    #[cfg(feature = "routes")]
+    pub(super) fn permit_client<B>(&self, request: &Request<B>) -> Result<(), Denied> {
+        let is_probe = self.probes.probe(request.method(), request.uri().path()).is_some();
+        match request.extensions().get::<Caller>() {
+            Some(caller) if !is_probe => {
+                caller.needs(Role::Client).inspect_err(|denied| self.audit_denial(request, denied))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the response to `request` may name keys and callers. The application's own server may be open to monitors.
+    #[cfg(feature = "routes")]
+    pub(super) fn may_show_keys<B>(&self, request: &Request<B>) -> bool {
+        request.extensions().get::<Caller>().is_some() && self.judge(request, Role::Operator).is_ok()
+    }
+
+    fn judge<B>(&self, request: &Request<B>, needed: Role) -> Result<(), Denied> {
+        let mut server = Server::OfApplication;
+        if let Some(caller) = request.extensions().get::<Caller>() {
+            caller.needs(needed)?;
+            server = Server::OfNode;
+        }
+        self.origins.judge(request, needed, server).map_err(Denied::Forbidden)
+    }
+
+    /// Leaves out the query string, in which an application may expect secrets.
+    fn audit_denial<B>(&self, request: &Request<B>, denied: &Denied) {
+        let summary = format!("{} {}", request.method(), request.uri().path());
+        self.recorder.audit.log_denial(&Caller::origin_of(request), &summary, denied.reason());
+        set_purpose(Purpose::Unreported);
     }
 
     /// Reads and discards the body of a request that is answered without it. If the connection were closed with
@@ -170,7 +217,36 @@ impl Gate {
     }
 }
 
+fn set_purpose(purpose: Purpose) {
+    RequestRecord::with_current(|record| record.set_purpose(purpose));
+}
+
+fn admin_summary<B>(request: &Request<B>) -> String {
+    let path = request.uri().path_and_query().map_or("", |path| path.as_str());
+    format!("{} {path}", request.method())
+}
+
+fn audit_admin_request<B>(request: &Request<B>) {
+    let record = RequestRecord::current().expect("the guard of an admin route opens a record");
+    record.audit_as_admin(admin_summary(request));
+
+    // Previews, and the parts of a backup that nodes fetch from each other, would crowd out the recent admin requests.
+    let uri = request.uri();
+    let is_whole_backup =
+        uri.path().ends_with("/backup") && !uri.query().is_some_and(|query| query.contains("group_id="));
+    if request.method().is_safe() && !is_whole_backup {
+        record.set_purpose(Purpose::Inquiry);
+    }
+}
+
 impl Denied {
+    fn reason(&self) -> &str {
+        match self {
+            Self::NoToken => "it has no valid token",
+            Self::Forbidden(reason) => reason,
+        }
+    }
+
     /// Both kinds have the code `unauthorized`, from which clients of all releases know that nothing was
     /// done.
     pub(crate) fn answer(&self) -> Response<Full<Bytes>> {

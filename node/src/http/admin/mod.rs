@@ -21,7 +21,12 @@ use crate::host::replica::Replica;
 
 /// See [`RaftNode::admin_routes`](crate::RaftNode::admin_routes).
 pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
-    let monitor_routes = Router::new()
+    monitor_routes(node).merge(operator_routes(node)).reset_fallback()
+}
+
+/// See [`RaftNode::monitor_routes`](crate::RaftNode::monitor_routes).
+pub(crate) fn monitor_routes(node: &Arc<Replica>) -> Router {
+    let routes = Router::new()
         .route("/status", get(monitor::status))
         .route("/members", get(monitor::list))
         .route("/groups", get(monitor::groups))
@@ -33,13 +38,19 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/cluster/map", get(monitor::group_map))
         .route("/cluster/history", get(monitor::cluster_history))
         .route("/cluster/resources", get(monitor::cluster_resources))
+        .route("/cluster/activity", get(monitor::activity_of_cluster))
+        .route("/activity", get(monitor::activity_of_node))
         .route("/resources", get(monitor::own_resources))
         .route("/history", get(monitor::history))
         .route("/ui", get(monitor::page))
         .route("/metrics", get(monitor::metrics))
         .route("/health", get(monitor::health))
         .route("/ready", get(monitor::ready));
-    let operator_routes = Router::new()
+    guarded(node, Role::Monitor, routes).reset_fallback()
+}
+
+fn operator_routes(node: &Arc<Replica>) -> Router {
+    let routes = Router::new()
         .route("/groups/{group}/discard", post(operator::discard))
         .route("/groups/{group}/rebuild-state", post(operator::rebuild_state))
         .route("/groups/{group}/skip", get(skip::skip).post(skip::skip))
@@ -57,9 +68,7 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/allow-deletions", post(operator::allow_deletions))
         .route("/snapshot", post(operator::snapshot))
         .route("/backup", get(operator::backup).post(operator::backup_stored));
-    let monitor_routes = guarded(node, Role::Monitor, monitor_routes);
-    let operator_routes = guarded(node, Role::Operator, operator_routes);
-    monitor_routes.merge(operator_routes).reset_fallback()
+    guarded(node, Role::Operator, routes)
 }
 
 fn guarded(node: &Arc<Replica>, role: Role, routes: Router<WeakNode>) -> Router {

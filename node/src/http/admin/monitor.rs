@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use openraft_client::api::AT_OTHER_ADDRESS;
@@ -18,6 +18,8 @@ use crate::cluster::inventory::INVENTORY_TIMEOUT;
 use crate::cluster::inventory::health::{self, GroupMap, GroupsHealth};
 use crate::host::group_info::GroupInfo;
 use crate::host::history::Recent;
+use crate::http::access::Gate;
+use crate::observe::activity::{cluster_activity, own_activity};
 use crate::observe::health::refresh_health;
 use crate::observe::metrics::{PROMETHEUS, prometheus};
 use crate::observe::readiness::check_ready;
@@ -25,6 +27,7 @@ use crate::observe::recent::{recent, recent_of_all};
 use crate::observe::resources::{Resources, resources, resources_of_all};
 use crate::observe::status::{self, cluster_status, leader_elsewhere, members};
 use crate::plan::admin::status::{PlanStatus, plan_status};
+use crate::records::activity::Activity;
 
 pub(super) async fn status(State(weak): State<WeakNode>) -> Result<Json<NodeStatus>, AdminError> {
     let mut status = status::of(&*weak.node()?);
@@ -84,6 +87,27 @@ pub(super) async fn cluster_resources(
     State(weak): State<WeakNode>,
 ) -> Result<Json<Vec<Resources>>, AdminError> {
     Ok(Json(resources_of_all(&*weak.node()?).await))
+}
+
+pub(super) async fn activity_of_node(
+    State(weak): State<WeakNode>,
+    request: Request,
+) -> Result<Json<Activity>, AdminError> {
+    let node = weak.node()?;
+    let mut activity = own_activity(&node);
+    if !Gate::on(&node.host).may_show_keys(&request) {
+        activity.hide_keys();
+    }
+    Ok(Json(activity))
+}
+
+pub(super) async fn activity_of_cluster(
+    State(weak): State<WeakNode>,
+    request: Request,
+) -> Result<Json<Activity>, AdminError> {
+    let node = weak.node()?;
+    let shows_keys = Gate::on(&node.host).may_show_keys(&request);
+    Ok(Json(cluster_activity(&node, shows_keys).await))
 }
 
 pub(super) async fn page() -> Response {

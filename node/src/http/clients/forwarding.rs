@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
 use openraft_client::api::{
-    APP_PATH, CLUSTER_ID_HEADER, Effect, ErrorBody, FINAL_HEADER, GROUP_HEADER, GROUP_ID_HEADER,
+    APP_PATH, CLUSTER_ID_HEADER, Code, Effect, ErrorBody, FINAL_HEADER, GROUP_HEADER, GROUP_ID_HEADER,
     HISTORY_CUT_HEADER, LEADER_HEADER, WITHIN_HEADER,
 };
 use openraft_client::exchange::{Answer, Request};
@@ -20,12 +20,15 @@ use crate::base::deadline;
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
 use crate::peers::forward::ProxiedKind;
+use crate::records::calls::Forwarding;
+use crate::records::outcome::RequestOutcome;
+use crate::records::record::RequestRecord;
 use crate::routing::Route;
 use crate::routing::replicas::{Attempt, Failures, Unanswered, try_each};
 
 /// Marks a forwarded request, which is never forwarded again. It holds the cluster id, because the address may
 /// belong to a node of another cluster by now.
-pub(super) const FORWARDED_HEADER: &str = "openraft-forwarded";
+pub(crate) const FORWARDED_HEADER: &str = "openraft-forwarded";
 
 /// Refuses a request that was forwarded by a node of another cluster.
 pub(super) fn check_cluster(node: &Replica, headers: &HeaderMap) -> Result<(), AdminError> {
@@ -65,6 +68,11 @@ impl Forwarded<'_> {
             (Sent::InDoubt, code) if code != AdminErrorCode::ReplyDropped => AdminErrorCode::OutcomeUnknown,
             (_, code) => code,
         };
+        let outcome = Some(RequestOutcome::of_effect(Code::from(failure.code).effect()));
+        RequestRecord::with_current(|record| match self.sent {
+            Sent::Read => record.note_read_result(outcome),
+            _ => record.note_write_result(outcome),
+        });
         Err(failure)
     }
 
@@ -73,6 +81,8 @@ impl Forwarded<'_> {
         Attempt { target, number, left }: Attempt<'_>,
     ) -> Result<Response, (Effect, AdminError)> {
         let host = &self.node.host;
+        RequestRecord::with_current(|record| record.note_attempt(self.route.group, self.body.len()));
+        let (forwarding, request) = Forwarding::begin(target.node, self.request(left));
         let target = target.address.as_str();
         let kind = match self.sent {
             _ if self.uri.path().ends_with("/applied") => ProxiedKind::LongPoll,
@@ -81,8 +91,8 @@ impl Forwarded<'_> {
         };
         let is_short =
             self.sent != Sent::Write && number < SHORT_TRIES as usize && self.route.targets.len() > 1;
-        let answer =
-            host.forwarder.proxy(target, self.request(left), self.body.clone(), left, is_short, kind).await;
+        let answer = host.forwarder.proxy(target, request, self.body.clone(), left, is_short, kind).await;
+        forwarding.end(answer.as_ref().ok());
         let answer = answer.map_err(|(effect, reason)| (effect, failed(effect, reason)))?;
         if answer.status.is_success() {
             let mut answer = relay_answer(target, answer);

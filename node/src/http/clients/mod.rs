@@ -21,12 +21,13 @@ use openraft_adapters::codec::try_encode_value;
 use openraft_adapters::{ClientSession, HistoryCut};
 use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, HISTORY_CUT_HEADER, LEADER_HEADER, POSTCARD};
 use openraft_client::shared::{one_slot, values};
-use openraft_client::{Consistency, Listing, Protocol, ReadError, WriteError};
+use openraft_client::{Consistency, Listing, Operation, Protocol, ReadError, WriteError};
 use openraft_engine::ClusterId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::cluster_id::OfThisCluster;
+pub(super) use self::forwarding::FORWARDED_HEADER;
 use self::place::{GroupRequest, Named, Place, RequestKind, record_failure};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
@@ -37,12 +38,13 @@ use crate::observe::status::leader_elsewhere;
 use crate::plan::local::calls;
 use crate::plan::local::keyed::{NAMES_NO_GROUP, slots_may_move};
 use crate::plan::local::routes::slot_map;
+use crate::records::record::RequestRecord;
 use crate::request::submit;
 use crate::routing::Known;
 use crate::routing::calls::Answered;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
-use crate::state::keyed::{read_by_key, write_by_key, write_in};
+use crate::state::keyed::{describe_command, describe_query, read_by_key, write_by_key, write_in};
 use crate::state::watching::{await_applied, watched_slot};
 
 /// The part of these routes that knows the application's types. A write or read takes the request body and the
@@ -77,6 +79,12 @@ pub(crate) trait ServedApp: Send + Sync {
         known: &Known,
         body: Bytes,
     ) -> Result<Answered<Vec<u8>>, AdminError>;
+
+    /// `None` if `body` is not a command.
+    fn describe_command(&self, encoding: Encoding, body: &[u8]) -> Option<Operation>;
+
+    /// `None` if `body` is not a query.
+    fn describe_query(&self, encoding: Encoding, body: &[u8]) -> Option<Operation>;
 
     /// Whether clients may list the table with this name.
     fn is_listed(&self, table: &str) -> bool;
@@ -137,6 +145,7 @@ where
     ) -> Result<Vec<u8>, AdminError> {
         let query: A::Query = encoding.decode(&body)?;
         drop(body);
+        RequestRecord::with_current(|record| record.add_read(describe_query::<A>(&query)));
         one_slot(slot, A::keys().and_then(|keys| keys.of_query(&query))).map_err(refused)?;
         let state = self.readable(node)?;
         node.confirmed(consistency).await.map_err(|error| read_failed(node, &error))?;
@@ -165,6 +174,14 @@ where
         let read = read_by_key::<A>(node, slot, known, encoding.decode(&body)?, consistency).await;
         let answer = read.map_err(|error| AdminError { leader: None, ..read_failed(node, &error) })?;
         answer.try_map(|answer| encoding.encode_answer(&answer))
+    }
+
+    fn describe_command(&self, encoding: Encoding, body: &[u8]) -> Option<Operation> {
+        Some(describe_command::<A>(&encoding.decode(body).ok()?))
+    }
+
+    fn describe_query(&self, encoding: Encoding, body: &[u8]) -> Option<Operation> {
+        Some(describe_query::<A>(&encoding.decode(body).ok()?))
     }
 
     fn is_listed(&self, table: &str) -> bool {
@@ -452,7 +469,7 @@ async fn write(
         Some(session) => named.for_session(&group_0, session.group).await?,
     };
     let kind = RequestKind::Write { in_session: session.is_some() };
-    let request = GroupRequest::new(&group_0, &named, &uri, &headers, kind);
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, kind).described_by(&*app);
     let (node, body) = match request.find(body).await? {
         Place::Here(replica, body) => (replica, body),
         Place::Elsewhere(answer) => return Ok(answer),
@@ -509,7 +526,8 @@ async fn read(
     if named.is_routed_by(&group_0) {
         return serve_by_key(group_0, &*app, &headers, Some(consistency), named.slot, body).await;
     }
-    let request = GroupRequest::new(&group_0, &named, &uri, &headers, RequestKind::Read(consistency));
+    let request = GroupRequest::new(&group_0, &named, &uri, &headers, RequestKind::Read(consistency))
+        .described_by(&*app);
     let (node, body) = match request.find(body).await? {
         Place::Here(replica, body) => (replica, body),
         Place::Elsewhere(answer) => return Ok(answer),

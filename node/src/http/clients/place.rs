@@ -7,15 +7,17 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use openraft_client::api::{Code, Effect};
 use openraft_client::shared::attempts::Sent;
-use openraft_client::{Consistency, SLOTS, slot_of};
+use openraft_client::{Consistency, Operation, SLOTS, slot_of};
 
 use super::forwarding::{FORWARDED_HEADER, Forwarded, check_cluster};
-use super::{LONG_POLL_MS, group_id, no_replica, read_whole_body};
+use super::{Encoding, LONG_POLL_MS, ServedApp, group_id, no_replica, read_whole_body};
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
 use crate::plan::local::Planning;
 use crate::plan::local::guards::serving_replica;
 use crate::plan::local::routes::slot_map;
+use crate::records::record::RequestRecord;
+use crate::records::recorder::Kind;
 use crate::routing::Directory;
 
 /// The group or slot that a request's query string names.
@@ -89,6 +91,9 @@ pub(super) struct GroupRequest<'a> {
     is_stale_read: bool,
     /// How long other nodes may take.
     limit_ms: u64,
+    /// Describes its body for the record, in case it is forwarded without being decoded.
+    described_by: Option<&'a dyn ServedApp>,
+    kind: RequestKind,
 }
 
 pub(super) enum Place {
@@ -116,7 +121,33 @@ impl<'a> GroupRequest<'a> {
             RequestKind::LongPoll => (Sent::Read, LONG_POLL_MS),
         };
         let is_stale_read = matches!(kind, RequestKind::Read(Consistency::Stale));
-        Self { node, named, uri, headers, sent, is_stale_read, limit_ms }
+        RequestRecord::with_current(|record| match kind {
+            RequestKind::OpenSession => {}
+            RequestKind::Write { .. } => record.note_kind(Kind::Write),
+            RequestKind::Read(_) => record.note_kind(Kind::Read),
+            RequestKind::LongPoll => record.expect_to_wait(),
+        });
+        Self { node, named, uri, headers, sent, is_stale_read, limit_ms, described_by: None, kind }
+    }
+
+    pub(super) fn described_by(self, app: &'a dyn ServedApp) -> Self {
+        Self { described_by: Some(app), ..self }
+    }
+
+    fn describe(&self, body: &[u8]) {
+        let (Some(app), Some(record)) = (self.described_by, RequestRecord::current()) else { return };
+        let encoding = Encoding::of(self.headers);
+        match self.kind {
+            RequestKind::Write { .. } => {
+                // During an upgrade, the other node may know a command that this one does not.
+                let unknown = || Operation::new("write").unknown_keys();
+                record.add_write(app.describe_command(encoding, body).unwrap_or_else(unknown));
+            }
+            RequestKind::Read(_) if let Some(operation) = app.describe_query(encoding, body) => {
+                record.add_read(operation)
+            }
+            _ => {}
+        }
     }
 
     pub(super) async fn find(self, body: Body) -> Result<Place, AdminError> {
@@ -171,6 +202,7 @@ impl<'a> GroupRequest<'a> {
         group_id::check_not_replaced(&node.host, headers, group, || route.id)?;
         let forwarded =
             Forwarded { node, route: &route, uri, headers, body: read_whole_body(node, body).await?, sent };
+        self.describe(&forwarded.body);
         match (forwarded.send(planning.failures(), self.limit_ms).await, local) {
             (Err(error), Some(local)) if is_usable && Code::from(error.code).effect() == Effect::NotTaken => {
                 Ok(Place::Here(local, forwarded.body.into()))

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft_adapters::{PlanEdit, codec};
 use openraft_client::shared::attempts::Sent;
 use openraft_client::shared::first_slot;
-use openraft_client::{Consistency, Listing, Page, ReadError, WriteError};
+use openraft_client::{Consistency, Listing, Operation, Page, ReadError, WriteError};
 use openraft_engine::ClusterVersion;
 use serde::de::DeserializeOwned;
 
@@ -21,6 +21,7 @@ use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::plan::stored::messages::{Call, Survey, TableQuery};
 use crate::plan::stored::view::PlanView;
+use crate::records::calls::record_read;
 use crate::routing::calls::{Answered, Encoded};
 use crate::routing::{self, Known, Route};
 
@@ -120,7 +121,8 @@ pub(crate) async fn list(
     let Some(slot) = first_slot(&listing) else {
         return Err(refused("the start position is invalid: use one that an earlier page returned"));
     };
-    let page = read_from_slot(node, (slot, known), Call::Look(TableQuery::List(listing))).await?;
+    let reading = read_from_slot(node, (slot, known), Call::Look(TableQuery::List(listing)));
+    let page = record_read(&node.host.recorder, Operation::new("list table"), reading).await?;
     page.try_map(|bytes| codec::decode_value(&bytes).map_err(refused))
 }
 

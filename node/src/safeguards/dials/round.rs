@@ -148,6 +148,7 @@ impl DialTask {
         let threshold = 2 * Duration::from_millis(host.config.election_timeout_min_ms);
         let write_number = disk.unfinished_write();
         let syncs = disk.sync_times().unwrap_or_default();
+        host.recorder.sample_syncs(&syncs);
         self.dials.lock().local_disk.check(self.env.now(), threshold, write_number, &syncs);
     }
 

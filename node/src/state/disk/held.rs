@@ -15,6 +15,8 @@ use super::error::StateError;
 use super::outgoing::{EndReason, Supervisor, ViewLimits, view_ended};
 use super::reader::{DiskReader, unavailable};
 use super::site::{Disposal, OpenDatabase};
+use crate::records::record::StageGuard;
+use crate::records::stages::Stage;
 
 /// How many views of one group may be held.
 pub(super) const MAX_HELD_VIEWS: usize = 1024;
@@ -75,6 +77,7 @@ impl<A: DiskApp<View: Send + Sync>> HeldView<A> {
             }
             state.check_read(&open_view.opened, look(&open_view.view))
         });
+        let _stage = StageGuard::enter(Stage::Query);
         let answer = reading.await;
         self.reset_idle_timer();
         answer

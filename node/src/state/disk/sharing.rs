@@ -18,6 +18,8 @@ use super::error::StateError;
 use super::reader::{DiskReader, unavailable};
 use super::site::OpenDatabase;
 use super::state::DiskState;
+use crate::records::record::StageGuard;
+use crate::records::stages::Stage;
 
 /// The reads that no thread has taken yet.
 struct Queue<R> {
@@ -168,6 +170,7 @@ impl<A: DiskApp> DiskReader<A> {
         self: Arc<Self>,
         read: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
+        let _stage = StageGuard::enter(Stage::Query);
         self.state.gauges.traffic.record_query();
         let in_progress = self.shared.in_progress.clone();
         // With nothing to share, the queue would only add latency.

@@ -18,6 +18,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::base::threads::{APPLY, Lane, query_concurrency};
+use crate::records::record::StageGuard;
+use crate::records::stages::Stage;
 use crate::state::{AnyState, Gauges, OTHER_KIND, SharedState, downcast};
 
 /// How long [`SharedApp::read_soon`] waits.
@@ -63,6 +65,7 @@ impl<A: App> AnyState<A> for LockedState<A> {
             checker.check_intact()?;
             Ok(state.query(query))
         };
+        let _stage = StageGuard::enter(Stage::Query);
         shared.read_with(A::QUERY_IS_QUICK, answer).await
     }
 }

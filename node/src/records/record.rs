@@ -1,0 +1,447 @@
+//! `RequestRecord`: what is known about a request in progress. `OpenRequest`: the guard that reports it when it ends.
+
+use std::fmt;
+use std::mem;
+use std::sync::Arc;
+
+use hyper::HeaderMap;
+use openraft_client::Operation;
+use openraft_core::WriteObserver;
+use openraft_engine::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::task::futures::TaskLocalFuture;
+use tracing::instrument::Instrumented;
+use tracing::{Instrument, Span};
+
+use super::origin::Origin;
+use super::outcome::RequestOutcome;
+use super::recorder::{Facts, Finished, Kind, Purpose, Recorder};
+use super::stages::{Stage, StageTimes, Stopwatch};
+use super::trace::Trace;
+
+/// A request that makes more audited writes than this has them logged before it ends.
+const MAX_HELD_WRITES: usize = 1_024;
+
+tokio::task_local! {
+    static CURRENT: Option<RequestRecord>;
+}
+
+/// A future whose calls belong to a request.
+pub(crate) type InRecord<F> = TaskLocalFuture<Option<RequestRecord>, Instrumented<F>>;
+
+/// The record of a request in progress: its operation, caller, key and sizes, and the time that it spends in each stage. The
+/// slow-request log, the audit log, traces and `raftctl top` are views of these records.
+///
+/// The node keeps one for each request on its port, and for each call of [`Node::write`](crate::Node::write) or
+/// [`Node::read`](crate::Node::read) outside a request. Most applications only implement
+/// [`Protocol::describe_request`](crate::Protocol::describe_request). Use this handle to add what only a route knows:
+///
+/// ```
+/// use openraft_node::{Operation, RequestRecord};
+///
+/// if let Some(record) = RequestRecord::current() {
+///     record.set_user("alice");
+///     record.add_read(Operation::new("list").prefix("photos/"));
+/// }
+/// ```
+///
+/// For requests to a server of your own, call [`RaftNode::open_request`](crate::RaftNode::open_request). The handle is cheap
+/// to clone.
+#[derive(Clone)]
+pub struct RequestRecord(Arc<Shared>);
+
+struct Shared {
+    recorder: Arc<Recorder>,
+    origin: Origin,
+    trace: Trace,
+    state: Mutex<State>,
+}
+
+struct State {
+    facts: Facts,
+    stopwatch: Stopwatch,
+    stage_span: Span,
+    /// Whether a [`StageGuard`] exists. A stage within another one, or beside it, is not timed separately.
+    is_in_stage: bool,
+    /// Set once the response has begun.
+    final_times: Option<StageTimes>,
+    /// How its last write has failed, or without one, its last read. This says more than a status code.
+    failure: Option<RequestOutcome>,
+    is_finished: bool,
+}
+
+impl fmt::Debug for RequestRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RequestRecord({})", self.0.origin.describe(None))
+    }
+}
+
+impl RequestRecord {
+    /// Returns the record of the request that the current task is serving, if there is one.
+    pub fn current() -> Option<Self> {
+        CURRENT.try_with(Clone::clone).ok().flatten()
+    }
+
+    /// Makes the writes and reads of `future` part of this request.
+    pub fn scope<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+        self.enclose(future)
+    }
+
+    /// Makes `future` part of the [current](Self::current) request, if there is one. Wrap a task in this before you spawn it,
+    /// or its writes will not be attributed to the caller.
+    pub fn carry<F: Future>(future: F) -> impl Future<Output = F::Output> + use<F> {
+        match Self::current() {
+            Some(record) => record.enclose(future),
+            None => CURRENT.scope(None, future.instrument(Span::none())),
+        }
+    }
+
+    /// Names the request. Otherwise it is named after its first write, or its first read if it makes no write.
+    pub fn set_name(&self, name: &'static str) {
+        self.state().facts.name = Some(name);
+    }
+
+    /// Names the user that your application has authenticated.
+    pub fn set_user(&self, user: impl Into<String>) {
+        self.state().facts.user = Some(user.into());
+    }
+
+    /// Sets the size of the request. On its own port, the node knows it.
+    pub fn set_request_bytes(&self, bytes: u64) {
+        self.state().facts.request_bytes = bytes;
+    }
+
+    /// Adds to the size of the response. On its own port, the node knows it.
+    pub fn add_response_bytes(&self, bytes: u64) {
+        self.state().facts.response_bytes += bytes;
+    }
+
+    /// Adds a word or two about the result to the log lines of this request, such as an error code.
+    pub fn set_status(&self, status: &'static str) {
+        self.state().facts.status = Some(status);
+    }
+
+    /// Describes a read that has no query, such as one with [`Node::read_with`](crate::Node::read_with).
+    pub fn add_read(&self, operation: Operation) {
+        let mut state = self.state();
+        state.stopwatch.resume();
+        state.facts.kind.get_or_insert(Kind::Read);
+        state.facts.operation.get_or_insert(operation);
+    }
+
+    /// Describes a write. The node calls this itself, with the result of
+    /// [`Protocol::describe_request`](crate::Protocol::describe_request).
+    pub fn add_write(&self, operation: Operation) {
+        let audit = &self.0.recorder.audit;
+        let mut state = self.state();
+        state.stopwatch.resume();
+        if state.facts.purpose.is_audited() && audit.covers(&operation)
+            // A retry describes the same write again.
+            && state.facts.audited_writes.last() != Some(&operation)
+        {
+            state.facts.audited_writes.push(operation.clone());
+        }
+        if state.facts.kind.replace(Kind::Write) != Some(Kind::Write) || state.facts.operation.is_none() {
+            state.facts.operation = Some(operation);
+        }
+
+        let held_count = state.facts.audited_writes.len();
+        if held_count > MAX_HELD_WRITES || (state.is_finished && held_count > 0) {
+            let audited_writes = mem::take(&mut state.facts.audited_writes);
+            let facts = Facts { audited_writes, user: state.facts.user.clone(), ..Facts::default() };
+            drop(state);
+            audit.log_writes(&self.finished(facts, RequestOutcome::Unknown, StageTimes::default()));
+        }
+    }
+
+    /// Says that the request waits on purpose, as for a lock or the next event. It then never counts as slow, and does not affect
+    /// the latency percentiles.
+    pub fn expect_to_wait(&self) {
+        self.state().facts.is_waiting = true;
+    }
+
+    /// Makes this an admin request, which the audit log records now and again with its outcome. `summary` says what it does to
+    /// whom, and must not contain secrets. Monitors see only the request's [name](Self::set_name), or without one, the summary
+    /// up to its first `?`.
+    pub fn audit_as_admin(&self, summary: impl Into<String>) {
+        let summary = summary.into();
+        self.0.recorder.audit.log_admin_start(&summary, &self.caller());
+        let mut state = self.state();
+        state.facts.purpose = Purpose::Admin;
+        state.facts.summary = Some(summary);
+    }
+
+    /// Has the audit log record this request when it ends. Use it for logins, and for admin requests that only look.
+    pub fn audit(&self, summary: impl Into<String>) {
+        let mut state = self.state();
+        state.facts.purpose = Purpose::Inquiry;
+        state.facts.summary = Some(summary.into());
+    }
+
+    /// Records that the caller was denied a part of the request, such as one watch on a stream. To deny all of it, use the
+    /// [outcome](RequestOutcome::Denied), or the HTTP or gRPC status.
+    pub fn audit_denial(&self, operation: Operation) {
+        let user = self.state().facts.user.clone();
+        let facts = Facts { operation: Some(operation), user, ..Facts::default() };
+        let denied = self.finished(facts, RequestOutcome::Denied, StageTimes::default());
+        self.0.recorder.audit.log_denied_request(&denied);
+    }
+
+    /// Until the result is dropped, this request waits for `work`, which serves several requests, and shares its stages.
+    #[doc(hidden)]
+    pub fn wait_for(&self, work: Self) -> impl Send + use<> {
+        let mut guard = self.enter(Stage::Queue);
+        guard.shared_work = Some(work);
+        guard
+    }
+}
+
+impl RequestRecord {
+    /// `headers` are those of the request, if it came from another process.
+    pub(crate) fn new(
+        recorder: &Arc<Recorder>,
+        origin: Origin,
+        purpose: Purpose,
+        headers: Option<&HeaderMap>,
+    ) -> Self {
+        let trace = match purpose {
+            Purpose::Unreported => Trace::NONE,
+            _ => Trace::begin(recorder.node, headers, &recorder.propagator),
+        };
+        let state = State {
+            facts: Facts { purpose, ..Facts::default() },
+            stopwatch: Stopwatch::new(recorder.env.now()),
+            stage_span: Span::none(),
+            is_in_stage: false,
+            final_times: None,
+            failure: None,
+            is_finished: false,
+        };
+        Self(Arc::new(Shared { recorder: recorder.clone(), origin, trace, state: Mutex::new(state) }))
+    }
+
+    /// Calls `note` with the current record, if there is one. This is cheaper than [`current`](Self::current).
+    pub(crate) fn with_current(note: impl FnOnce(&Self)) {
+        // Outside any scope, there is nothing to note.
+        let _ = CURRENT.try_with(|current| current.as_ref().map(note));
+    }
+
+    /// [`scope`](Self::scope), with a type that can be named.
+    pub(crate) fn enclose<F: Future>(&self, future: F) -> InRecord<F> {
+        CURRENT.scope(Some(self.clone()), future.instrument(self.0.trace.span.clone()))
+    }
+
+    pub(crate) fn set_purpose(&self, purpose: Purpose) {
+        self.state().facts.purpose = purpose;
+    }
+
+    /// Sets what the audit log calls this request if it is denied.
+    pub(crate) fn set_summary(&self, summary: String) {
+        self.state().facts.summary.get_or_insert(summary);
+    }
+
+    /// The request counts as this `kind` even if it fails before it is described.
+    #[cfg(feature = "routes")]
+    pub(crate) fn note_kind(&self, kind: Kind) {
+        self.state().facts.kind.get_or_insert(kind);
+    }
+
+    /// The request reads from `group`.
+    pub(crate) fn note_read(&self, group: u64) {
+        let mut state = self.state();
+        state.stopwatch.resume();
+        if *state.facts.kind.get_or_insert(Kind::Read) == Kind::Read {
+            state.facts.group = Some(group);
+        }
+    }
+
+    /// An attempt begins to deliver `bytes` of the request to `group`.
+    pub(crate) fn note_attempt(&self, group: u64, bytes: usize) {
+        let mut state = self.state();
+        state.stopwatch.resume();
+        state.facts.group = Some(group);
+        state.facts.request_bytes = state.facts.request_bytes.max(bytes as u64);
+    }
+
+    pub(crate) fn note_write_result(&self, failure: Option<RequestOutcome>) {
+        self.state().failure = failure;
+    }
+
+    /// The failure of a read says nothing about a write of the same request.
+    pub(crate) fn note_read_result(&self, failure: Option<RequestOutcome>) {
+        let mut state = self.state();
+        if state.facts.kind != Some(Kind::Write) {
+            state.failure = failure;
+        }
+    }
+
+    /// The request is in `stage` until the result is dropped.
+    pub(crate) fn enter(&self, stage: Stage) -> StageGuard {
+        let mut state = self.state();
+        if mem::replace(&mut state.is_in_stage, true) {
+            return StageGuard::NONE;
+        }
+        self.0.change_stage(&mut state, stage, self.0.recorder.env.now());
+        StageGuard { record: Some(self.clone()), elsewhere: None, shared_work: None }
+    }
+
+    /// Notes that the request is forwarded to node `target`, and returns the headers that continue its trace there.
+    pub(crate) fn forward_to(&self, target: u64) -> HeaderMap {
+        let mut state = self.state();
+        state.facts.forwarded_to = Some(target);
+        let forward_span = state.stage_span.clone();
+        drop(state);
+        self.0.trace.headers_for(&forward_span, &self.0.recorder.propagator)
+    }
+
+    /// Lets the core tell the request when its write is proposed and committed.
+    pub(crate) fn observer(&self) -> Arc<dyn WriteObserver> {
+        self.0.clone()
+    }
+
+    /// The time in each stage so far.
+    pub(crate) fn times(&self) -> StageTimes {
+        let now = self.0.recorder.env.now();
+        self.state().stopwatch.read(now)
+    }
+
+    fn caller(&self) -> String {
+        self.0.origin.describe(self.state().facts.user.as_deref())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock()
+    }
+
+    fn finished(&self, facts: Facts, outcome: RequestOutcome, times: StageTimes) -> Finished<'_> {
+        Finished { origin: &self.0.origin, trace: &self.0.trace, facts, outcome, times }
+    }
+
+    fn finish(&self, outcome: RequestOutcome) {
+        let now = self.0.recorder.env.now();
+        let mut state = self.state();
+        state.is_finished = true;
+        // A task that outlives the request may still add writes.
+        let remaining = Facts { purpose: state.facts.purpose, ..Facts::default() };
+        let facts = mem::replace(&mut state.facts, remaining);
+        if self.0.recorder.audit.is_auditing_writes() {
+            state.facts.user.clone_from(&facts.user);
+        }
+        let times = state.final_times.unwrap_or_else(|| state.stopwatch.read(now));
+        let outcome = match outcome {
+            RequestOutcome::Denied | RequestOutcome::Cancelled => outcome,
+            _ => state.failure.unwrap_or(outcome),
+        };
+        drop(state);
+        self.0.recorder.report(now, &self.finished(facts, outcome, times));
+    }
+}
+
+impl Shared {
+    fn change_stage(&self, state: &mut State, stage: Stage, now: Timestamp) {
+        state.stopwatch.enter(stage, now);
+        state.stage_span = self.trace.stage_span(stage);
+    }
+
+    /// Ignores news of a write that the request no longer waits for.
+    fn advance_write(&self, from: Stage, to: Stage, now: Timestamp) {
+        let mut state = self.state.lock();
+        if state.is_in_stage && state.stopwatch.stage() == from {
+            self.change_stage(&mut state, to, now);
+        }
+    }
+}
+
+impl WriteObserver for Shared {
+    fn proposed(&self, now: Timestamp) {
+        self.advance_write(Stage::Queue, Stage::Commit, now);
+    }
+
+    fn committed(&self, now: Timestamp) {
+        self.advance_write(Stage::Commit, Stage::Apply, now);
+    }
+}
+
+/// Ends a stage when it is dropped, even if the request is cancelled.
+#[must_use]
+pub(crate) struct StageGuard {
+    record: Option<RequestRecord>,
+    elsewhere: Option<StageTimes>,
+    shared_work: Option<RequestRecord>,
+}
+
+impl StageGuard {
+    const NONE: Self = Self { record: None, elsewhere: None, shared_work: None };
+
+    /// Puts the current request into `stage`, if there is one.
+    pub(crate) fn enter(stage: Stage) -> Self {
+        let mut guard = Self::NONE;
+        RequestRecord::with_current(|record| guard = record.enter(stage));
+        guard
+    }
+
+    /// Ends the stage, of which another node has accounted for `times`.
+    pub(crate) fn end_with(mut self, times: Option<StageTimes>) {
+        self.elsewhere = times;
+    }
+}
+
+impl Drop for StageGuard {
+    fn drop(&mut self) {
+        let Some(record) = &self.record else { return };
+        let elsewhere = self.shared_work.as_ref().map(RequestRecord::times).or(self.elsewhere);
+        let now = record.0.recorder.env.now();
+        let mut state = record.state();
+        if let Some(elsewhere) = elsewhere {
+            state.stopwatch.attribute(&elsewhere, now);
+        }
+        record.0.change_stage(&mut state, Stage::Response, now);
+        state.is_in_stage = false;
+    }
+}
+
+/// A request that has begun. See [`RaftNode::open_request`](crate::RaftNode::open_request).
+///
+/// If this is dropped before it is [finished](Self::finish), the request counts as cancelled.
+#[derive(Debug)]
+#[must_use]
+pub struct OpenRequest {
+    record: RequestRecord,
+    outcome: RequestOutcome,
+}
+
+impl OpenRequest {
+    pub(crate) fn new(record: RequestRecord) -> Self {
+        Self { record, outcome: RequestOutcome::Cancelled }
+    }
+
+    /// Returns its record. Serve the request in that record's [`scope`](RequestRecord::scope).
+    pub fn record(&self) -> &RequestRecord {
+        &self.record
+    }
+
+    /// Ends the request. If its last write has failed, or without one, its last read, that failure is recorded instead of `outcome`.
+    pub fn finish(mut self, outcome: RequestOutcome) {
+        self.outcome = outcome;
+    }
+
+    /// Stops the clock, because the response has begun. Returns whether the record should stay open for the rest of it. That of
+    /// a write does not, so that a client cannot delay its line in the audit log.
+    #[cfg(feature = "routes")]
+    pub(crate) fn begin_streaming(&self) -> bool {
+        let times = self.record.times();
+        let mut state = self.record.state();
+        state.final_times = Some(times);
+        match state.facts.purpose {
+            Purpose::Client => state.facts.kind == Some(Kind::Read),
+            Purpose::Admin => state.facts.audited_writes.is_empty(),
+            _ => false,
+        }
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        self.record.finish(self.outcome);
+    }
+}
