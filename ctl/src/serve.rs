@@ -38,6 +38,7 @@
 //! - [`ClusterList`]: the nodes that bootstrap a cluster.
 //! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and additional addresses.
 //! - [`LimitOptions`]: `--memory-limit` and `--log-limit`.
+//! - [`RecordOptions`]: the slow-request log and the audit log.
 //! - [`Stop`]: the signals that end the program, and notifications to systemd.
 //! - [`name_members_in_logs`]: shows member names after their ids.
 //! - [`start_failure`], [`cannot_listen`]: why a node did not start.
@@ -52,6 +53,7 @@ mod failures;
 mod go_flags;
 mod limits;
 mod open_files;
+mod records;
 mod run;
 mod service;
 mod settings_file;
@@ -66,6 +68,7 @@ pub use go_flags::with_two_dashes;
 pub use limits::LimitOptions;
 pub use open_files::make_room_for_connections;
 pub use openraft_logs::set_names as name_members_in_logs;
+pub use records::RecordOptions;
 pub use run::{Next, Running, failure_of, run};
 pub use service::Service;
 pub use signals::Stop;

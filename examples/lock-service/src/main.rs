@@ -8,7 +8,7 @@ use lock_service::{Answer, Command, Locks, Query, Reply, end_expired_locks};
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
 use openraft_ctl::serve::{
-    self, AccessOptions, ClusterList, LimitOptions, Running, Service, Stop, start_failure,
+    self, AccessOptions, ClusterList, LimitOptions, RecordOptions, Running, Service, Stop, start_failure,
 };
 use openraft_ctl::{Commands, Environment, Program, access};
 use openraft_node::{Client, Consistency, Node, Opening, StateError, StateOpener, WriteError};
@@ -52,6 +52,8 @@ enum Cli {
         access: Box<AccessOptions>,
         #[command(flatten)]
         limits: LimitOptions,
+        #[command(flatten)]
+        records: RecordOptions,
     },
     /// Set a name, or delete it if no value is given.
     Set {
@@ -89,7 +91,7 @@ fn open(opening: &Opening) -> Result<Locks, StateError> {
 
 async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
     let command = match cli {
-        Cli::Serve { id, data, cluster, join, existing, access, limits } => {
+        Cli::Serve { id, data, cluster, join, existing, access, limits, records } => {
             access.warn_of_variables(&PROGRAM.environment);
             let access = access.open()?;
             let mut stop = Stop::listen()?;
@@ -98,8 +100,9 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
             let start = async || {
                 let builder =
                     Node::builder_on_disk(id, &data, open).serve_clients().while_leader(end_expired_locks);
-                let builder =
-                    access.guard(limits.apply(builder)).app_version(Command::VERSION, Command::version);
+                let builder = access
+                    .guard(limits.apply(records.apply(builder)))
+                    .app_version(Command::VERSION, Command::version);
                 let builder = builder.adds_data(|command| {
                     matches!(command, Command::Set { value: Some(_), .. } | Command::Acquire { .. })
                 });

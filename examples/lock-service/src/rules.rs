@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 
 use openraft_node::tables::{Migration, Table, TableApp, View, Writer};
-use openraft_node::{HistoryCut, LogId, Protocol, StateError};
+use openraft_node::{AppRequest, HistoryCut, LogId, Operation, Protocol, StateError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -29,6 +29,22 @@ impl Protocol for Rules {
     type Reply = Reply;
     type Query = Query;
     type Answer = Answer;
+
+    fn describe_request(request: AppRequest<'_, Command, Query>) -> Operation {
+        match request {
+            AppRequest::Command(Command::Set { name, value: Some(_), .. }) => Operation::new("set").key(name),
+            AppRequest::Command(Command::Set { name, value: None, .. }) => Operation::new("delete").key(name),
+            AppRequest::Command(Command::Acquire { name, .. }) => Operation::new("acquire").key(name),
+            AppRequest::Command(Command::Release { name, .. }) => Operation::new("release").key(name),
+            AppRequest::Command(Command::Expire { name, .. }) => Operation::new("expire").key(name),
+            AppRequest::Command(Command::ExpireAll { locks }) => {
+                locks.iter().fold(Operation::new("expire"), |operation, (name, _)| operation.key(name))
+            }
+            AppRequest::Query(Query::Get { name }) => Operation::new("get").key(name),
+            AppRequest::Query(Query::Locks) => Operation::new("locks"),
+            AppRequest::Query(Query::Events { .. }) => Operation::new("events"),
+        }
+    }
 }
 
 impl TableApp for Rules {

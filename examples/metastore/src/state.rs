@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openraft_node::tables::{Deadlines, Feed, Prefix, TableApp, Tick, TypedTable, View, Writer};
-use openraft_node::{JsonText, LogId, Protocol, StateError};
+use openraft_node::{AppRequest, JsonText, LogId, Operation, Protocol, StateError};
 use serde::{Deserialize, Serialize};
 
 /// Each value with the revision of the write that set it.
@@ -30,6 +30,17 @@ impl Protocol for Metadata {
     type Reply = Option<u64>;
     type Query = String;
     type Answer = Option<(JsonText, u64)>;
+
+    fn describe_request(request: AppRequest<'_, Command, String>) -> Operation {
+        match request {
+            AppRequest::Command(Command::Put { key, .. }) => Operation::new("put").key(key),
+            AppRequest::Command(Command::Delete { key }) => Operation::new("delete").key(key),
+            AppRequest::Command(Command::DeletePrefix { prefix }) => Operation::new("delete").prefix(prefix),
+            AppRequest::Command(Command::NextId { counter }) => Operation::new("next id").key(counter),
+            AppRequest::Command(Command::Tick(_)) => Operation::new("expire").unknown_keys(),
+            AppRequest::Query(key) => Operation::new("get").key(key),
+        }
+    }
 }
 
 impl TableApp for Metadata {

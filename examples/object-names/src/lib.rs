@@ -7,7 +7,8 @@
 use futures::future::BoxFuture;
 use openraft_node::tables::{SlottedTable, Store, Table, TableApp, View, Writer};
 use openraft_node::{
-    Key, Keys, ListedRow, LogId, Node, NodeBuilder, NodeTypes, OfApp, Protocol, StartError, StateError,
+    AppRequest, Key, Keys, ListedRow, LogId, Node, NodeBuilder, NodeTypes, OfApp, Operation, Protocol,
+    StartError, StateError,
 };
 use serde::{Deserialize, Serialize};
 
@@ -99,6 +100,21 @@ impl Protocol for Namespace {
         );
         Some(keys.listed(&[TABLE]))
     }
+
+    fn describe_request(request: AppRequest<'_, Command, Query>) -> Operation {
+        match request {
+            AppRequest::Command(Command::Put { bucket, name, .. }) => {
+                Operation::new("put").key(path(bucket, name))
+            }
+            AppRequest::Command(Command::Delete { bucket, name, .. }) => {
+                Operation::new("delete").key(path(bucket, name))
+            }
+            AppRequest::Query(Query::Get { bucket, name }) => Operation::new("get").key(path(bucket, name)),
+            AppRequest::Query(Query::List { bucket, prefix, .. }) => {
+                Operation::new("list").prefix(path(bucket, prefix))
+            }
+        }
+    }
 }
 
 impl TableApp for Namespace {
@@ -149,6 +165,11 @@ impl TableApp for Namespace {
         }
         Ok(Answer::Page { objects, next })
     }
+}
+
+/// What the logs call an object.
+fn path(bucket: &str, name: &str) -> String {
+    [bucket, "/", name].concat()
 }
 
 fn find(tables: &View, bucket: &str, name: &str) -> Result<Option<Object>, StateError> {

@@ -10,7 +10,7 @@ use object_names::{
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
 use openraft_ctl::serve::{
-    self, AccessOptions, ClusterList, LimitOptions, Running, Service, Stop, start_failure,
+    self, AccessOptions, ClusterList, LimitOptions, RecordOptions, Running, Service, Stop, start_failure,
 };
 use openraft_ctl::{Commands, Environment, Program, access};
 use openraft_node::{
@@ -64,6 +64,8 @@ enum Cli {
         access: Box<AccessOptions>,
         #[command(flatten)]
         limits: LimitOptions,
+        #[command(flatten)]
+        records: RecordOptions,
     },
     /// Create or replace an object, and print its version.
     Put {
@@ -110,7 +112,7 @@ fn open(opening: &Opening) -> Result<Names, StateError> {
 
 async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
     let command = match cli {
-        Cli::Serve { id, data, cluster, join, existing, groups, split_above, access, limits } => {
+        Cli::Serve { id, data, cluster, join, existing, groups, split_above, access, limits, records } => {
             access.warn_of_variables(&PROGRAM.environment);
             let access = access.open()?;
             let mut stop = Stop::listen()?;
@@ -123,7 +125,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                 }
                 let builder = Node::builder_on_disk(id, &data, open).plan(plan).serve_clients();
                 let builder = access
-                    .guard(limits.apply(builder))
+                    .guard(limits.apply(records.apply(builder)))
                     .adds_data(|command| matches!(command, Command::Put { .. }));
                 let builder = match (&join, cluster.address(id)) {
                     (Some(member), Some(address)) => builder.listen(address).join([member]),

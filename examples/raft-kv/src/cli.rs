@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use openraft_ctl::address::parse_address;
 use openraft_ctl::input::InputLimit;
 use openraft_ctl::options::ClusterOptions;
-use openraft_ctl::serve::{AccessOptions, ClusterList, LimitOptions};
+use openraft_ctl::serve::{AccessOptions, ClusterList, LimitOptions, RecordOptions};
 
 use crate::bench::BenchOptions;
 use crate::exit::Failure;
@@ -279,6 +279,8 @@ pub(crate) struct ServeOptions {
     pub(crate) access: AccessOptions,
     #[command(flatten)]
     pub(crate) limits: LimitOptions,
+    #[command(flatten)]
+    pub(crate) records: RecordOptions,
     /// How often the leader sends heartbeats, in milliseconds.
     #[arg(long, default_value_t = 100)]
     pub(crate) heartbeat_ms: u64,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use openraft_node::{App, LogId, hash_of};
+use openraft_node::{App, AppRequest, LogId, Operation, hash_of};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot_format::{Chunks, check, restore};
@@ -66,6 +66,18 @@ impl App for KvState {
 
     fn apply(&mut self, log_id: LogId<u64>, command: &Command) -> Reply {
         KvState::apply(self, log_id.index, command)
+    }
+
+    fn describe_request(request: AppRequest<'_, Command, String>) -> Operation {
+        match request {
+            AppRequest::Command(Command::Put { key, .. } | Command::PutIf { key, .. }) => {
+                Operation::new("put").key(key)
+            }
+            AppRequest::Command(Command::Delete { key } | Command::DeleteIf { key, .. }) => {
+                Operation::new("delete").key(key)
+            }
+            AppRequest::Query(key) => Operation::new("get").key(key),
+        }
     }
 
     fn query(&self, key: String) -> Option<Versioned> {

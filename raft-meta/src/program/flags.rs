@@ -12,6 +12,7 @@ use super::options::duration;
 const CONFIG_FILE: &str = "config-file";
 pub(super) const OMIT_MARKER: &str = "omit-etcd-marker";
 pub(super) const OMIT_MARKER_HELP: &str = "Do not leave the file in member/wal that keeps etcd from starting on the data directory. RKE2 needs this";
+pub(super) const SLOW_THRESHOLDS: [&str; 2] = ["warning-unary-request-duration", "warning-apply-duration"];
 /// The placeholder value of a key that holds a section instead of a value.
 pub(super) const SECTION: &str = "{…}";
 
@@ -36,6 +37,11 @@ const USED: &[(&str, &str, &str)] = &[
         "listen-metrics-urls",
         "URLS",
         "Additional URLs that only serve /health, /livez, /readyz, /version and /metrics",
+    ),
+    (
+        "metrics-status-page",
+        "",
+        "Also serve the status page on --listen-metrics-urls: read-only, and without keys or callers",
     ),
     (
         "initial-cluster",
@@ -141,6 +147,14 @@ const USED: &[(&str, &str, &str)] = &[
         "How often to send progress notifications to idle watchers that request them [default: 5s]",
     ),
     (
+        "warning-unary-request-duration",
+        "TIME",
+        "Log the calls that take at least this long, with their caller, key and stages [default: 300ms]",
+    ),
+    ("warning-apply-duration", "TIME", "The same. If both are given, the shorter time applies"),
+    ("audit-writes", "PREFIXES", "Add the writes to keys with these prefixes to the audit log"),
+    ("audit-all-writes", "", "Add all writes to the audit log"),
+    (
         "log-level",
         "LEVEL",
         "debug, info, warn or error. In the --config file, it can be changed without a restart [default: \
@@ -163,11 +177,11 @@ const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-t
     !pre-vote !enable-v2 v2-deprecation discovery-fallback cipher-suites \
     auth-token !enable-pprof metrics logger log-outputs !enable-log-rotation \
     log-rotation-config-json proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout proxy-read-timeout \
-    !unsafe-no-fsync feature-gates snapshot-catchup-entries max-learners warning-unary-request-duration !enable-distributed-tracing \
+    !unsafe-no-fsync feature-gates snapshot-catchup-entries max-learners !enable-distributed-tracing \
     distributed-tracing-address distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate \
     !initial-corrupt-check corrupt-check-time !compact-hash-check-enabled compact-hash-check-time !enable-lease-checkpoint \
     !enable-lease-checkpoint-persist compaction-batch-limit compaction-sleep-interval !peer-skip-client-san-verification \
-    downgrade-check-time !memory-mlock warning-apply-duration !txn-mode-write-with-shared-buffer \
+    downgrade-check-time !memory-mlock !txn-mode-write-with-shared-buffer \
     bootstrap-defrag-threshold-megabytes !stop-grpc-service-on-defrag discovery-dial-timeout discovery-request-timeout \
     discovery-keepalive-time discovery-keepalive-timeout !discovery-insecure-transport !discovery-insecure-skip-tls-verify \
     discovery-cert discovery-key discovery-cacert discovery-user discovery-password";
@@ -437,6 +451,13 @@ impl Flags {
                 .to_string();
         }
         match kind {
+            // Earlier releases ignored these, so a member must still start.
+            Kind::Used { .. }
+                if SLOW_THRESHOLDS.contains(&name)
+                    && let Err(error) = duration(&value) =>
+            {
+                self.warnings.push(format!("{source} is ignored: {error}"));
+            }
             Kind::Used { .. } => {
                 // YAML parses an unexpanded `{{ variable }}` from a template as a section.
                 if value == SECTION {

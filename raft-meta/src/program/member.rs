@@ -224,6 +224,9 @@ impl Process {
             None => Shared::in_cgroup(settings, process, options.answer_bytes),
         };
         shared.report_version(options.version);
+        if options.shows_status_page {
+            shared.show_status_page();
+        }
         Ok(shared)
     }
 
@@ -355,6 +358,10 @@ impl Process {
         if let Some(tls) = &self.client_tls {
             builder = builder.server_tls(tls.library());
         }
+        if options.slow_threshold.is_some() {
+            builder = builder.slow_request_threshold(options.slow_threshold);
+        }
+        let builder = options.audited_prefixes.iter().fold(builder, NodeBuilder::audit_writes);
         let builder = builder.member_names(move || names.borrow().clone());
         Ok(builder
             .http(|_, server| server.max_connections = self.peer_connections)

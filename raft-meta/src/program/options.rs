@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::Flags;
 use super::certificates::Certificates;
-use super::flags::OMIT_MARKER;
+use super::flags::{OMIT_MARKER, SLOW_THRESHOLDS};
 use crate::server::{EtcdVersion, Offer, Retention, Settings, Url};
 
 /// The default cluster name.
@@ -47,6 +47,10 @@ pub(crate) struct Options {
     pub(super) heartbeat_ms: Option<u64>,
     pub(super) election_ms: Option<u64>,
     pub(super) log_level: &'static str,
+    /// `None` leaves the library's default.
+    pub(super) slow_threshold: Option<Duration>,
+    pub(super) audited_prefixes: Vec<String>,
+    pub(super) shows_status_page: bool,
     pub(super) stops_with_stdin: bool,
     pub(super) omits_etcd_marker: bool,
 }
@@ -158,6 +162,9 @@ impl Options {
             heartbeat_ms: flags.parse("heartbeat-interval", |text| number(text, 1..=10_000))?,
             election_ms: flags.parse("election-timeout", |text| number(text, 1..=50_000))?,
             log_level,
+            slow_threshold: slow_threshold(flags),
+            audited_prefixes: audited_prefixes(flags)?,
+            shows_status_page: shows_status_page(flags)?,
             stops_with_stdin: flags.is_on("stop-with-stdin"),
             omits_etcd_marker: flags.is_on(OMIT_MARKER),
         })
@@ -194,6 +201,27 @@ fn start_mode(
                   --initial-cluster-state existing, it could form a second cluster"
             .to_owned()),
     }
+}
+
+/// As in etcd, 0 means the default.
+fn slow_threshold(flags: &Flags) -> Option<Duration> {
+    SLOW_THRESHOLDS.into_iter().filter_map(|name| duration(flags.text(name)?).ok().flatten()).min()
+}
+
+fn shows_status_page(flags: &Flags) -> Result<bool, String> {
+    let is_on = flags.is_on("metrics-status-page");
+    if is_on && flags.text("listen-metrics-urls").is_none() {
+        return Err("--metrics-status-page needs --listen-metrics-urls, where the page is served".to_owned());
+    }
+    Ok(is_on)
+}
+
+fn audited_prefixes(flags: &Flags) -> Result<Vec<String>, String> {
+    if flags.is_on("audit-all-writes") {
+        return Ok(vec![String::new()]);
+    }
+    let prefixes = flags.parse("audit-writes", |text| list(text, |prefix| Ok(prefix.to_owned())))?;
+    Ok(prefixes.unwrap_or_default())
 }
 
 fn log_level(flags: &Flags) -> Result<&'static str, String> {

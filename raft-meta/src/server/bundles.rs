@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft_node::RequestRecord;
 use openraft_node::adapters::Tuning;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -45,6 +46,14 @@ struct Bundle {
     writes: Vec<(RequestOp, oneshot::Sender<Result<Outcome, Error>>)>,
     bytes: usize,
     is_sent: bool,
+    /// Collects the stages of the bundle's entry, for the records of its writes. The first to need it creates it.
+    record: Option<RequestRecord>,
+}
+
+/// The bundle that a write was added to.
+struct Added {
+    bundle: Arc<Mutex<Bundle>>,
+    is_new: bool,
 }
 
 impl Bundles {
@@ -60,25 +69,20 @@ impl Bundles {
 }
 
 impl Lane {
-    /// Adds a write. Returns the bundle if this write started a new one.
-    fn add(
-        &self,
-        write: RequestOp,
-        bytes: usize,
-        tx: oneshot::Sender<Result<Outcome, Error>>,
-    ) -> Option<Arc<Mutex<Bundle>>> {
+    fn add(&self, write: RequestOp, bytes: usize, tx: oneshot::Sender<Result<Outcome, Error>>) -> Added {
         let mut last = self.last.lock();
-        if let Some(mut bundle) = last.as_ref().map(|last| last.lock())
+        if let Some(shared) = &*last
+            && let mut bundle = shared.lock()
             && !bundle.is_sent
             && bundle.bytes + bytes <= BUNDLE_BYTES
         {
             bundle.bytes += bytes;
             bundle.writes.push((write, tx));
-            return None;
+            return Added { bundle: shared.clone(), is_new: false };
         }
-        let bundle = Arc::new(Mutex::new(Bundle { writes: vec![(write, tx)], bytes, is_sent: false }));
+        let bundle = Arc::new(Mutex::new(Bundle { writes: vec![(write, tx)], bytes, ..Bundle::default() }));
         *last = Some(bundle.clone());
-        Some(bundle)
+        Added { bundle, is_new: true }
     }
 }
 
@@ -97,9 +101,13 @@ impl Server {
             _ => return self.write_alone(command).await,
         };
         let (tx, rx) = oneshot::channel();
-        if let Some(bundle) = lane.add(write, bytes, tx) {
-            self.shared.env.spawn("bundle", self.clone().send_bundle(bundle));
+        let Added { bundle, is_new } = lane.add(write, bytes, tx);
+        let of_bundle =
+            bundle.lock().record.get_or_insert_with(|| self.node.raft_node().unreported_record()).clone();
+        if is_new {
+            self.shared.env.spawn("bundle", of_bundle.scope(self.clone().send_bundle(bundle)));
         }
+        let _waiting = self.record().map(|record| record.wait_for(of_bundle));
         rx.await.map_err(|_| Error::TIMED_OUT.because("the member has stopped"))?
     }
 
@@ -164,9 +172,10 @@ mod tests {
     fn a_write_begins_another_bundle_if_the_last_one_is_full_or_sent() {
         let lane = Bundles::default().lane_of(&Command::default());
         let add = || lane.add(PutRequest::default().into(), BUNDLE_BYTES / 4, oneshot::channel().0);
-        let begun: Vec<_> = (0..6).filter_map(|_| add()).collect();
+        let begun: Vec<_> =
+            (0..6).map(|_| add()).filter(|added| added.is_new).map(|added| added.bundle).collect();
         assert_eq!(begun.iter().map(|bundle| bundle.lock().writes.len()).collect::<Vec<_>>(), [4, 2]);
         begun[1].lock().is_sent = true;
-        assert!(add().is_some());
+        assert!(add().is_new);
     }
 }

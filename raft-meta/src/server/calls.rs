@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft_node::adapters::Durations;
 use openraft_node::engine::Timestamp;
+use openraft_node::{OpenRequest, RequestOutcome, RequestRecord};
 use tonic::Code;
 
-use super::{Encoded, METHODS, Method, Shared};
+use super::records::finish_with_error;
+use super::{Encoded, METHODS, Method, Server, Shared};
 use crate::api::Error;
 
 /// The names of gRPC's codes, by their numbers.
@@ -55,9 +57,8 @@ impl Calls {
     }
 
     pub(super) fn record_request(&self, method: &Method, request: &Encoded) {
-        let (Encoded::Protobuf(bytes) | Encoded::Json(bytes)) = request;
         self.by_method[method.grpc].received.fetch_add(1, Ordering::Relaxed);
-        self.received_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.received_bytes.fetch_add(request.bytes(), Ordering::Relaxed);
     }
 }
 
@@ -67,25 +68,47 @@ pub(super) struct Call {
     method: &'static str,
     began: Timestamp,
     code: Code,
+    /// It is taken when the call ends.
+    request: Option<OpenRequest>,
 }
 
 impl Call {
-    pub(super) fn begin(shared: &Arc<Shared>, method: &Method) -> Self {
+    /// `server` acts for this call from now on.
+    pub(super) fn begin(server: &mut Server, method: &Method) -> Self {
+        let request = Some(server.open_record(method));
+        let shared = &server.shared;
         shared.calls.by_method[method.grpc].started.fetch_add(1, Ordering::Relaxed);
-        Self { shared: shared.clone(), method: method.grpc, began: shared.env.now(), code: Code::Cancelled }
+        Self {
+            shared: shared.clone(),
+            method: method.grpc,
+            began: shared.env.now(),
+            code: Code::Cancelled,
+            request,
+        }
+    }
+
+    pub(super) fn record(&self) -> &RequestRecord {
+        self.request.as_ref().expect("the call has not ended").record()
     }
 
     pub(super) fn record_answer(&self, bytes: u64) {
         self.shared.calls.by_method[self.method].sent.fetch_add(1, Ordering::Relaxed);
         self.shared.calls.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.record().add_response_bytes(bytes);
     }
 
     pub(super) fn end(mut self) {
         self.code = Code::Ok;
+        if let Some(request) = self.request.take() {
+            request.finish(RequestOutcome::Ok);
+        }
     }
 
     pub(super) fn fail(mut self, error: Error) -> Error {
         self.code = error.code;
+        if let Some(request) = self.request.take() {
+            finish_with_error(request, &error);
+        }
         error
     }
 }

@@ -15,6 +15,7 @@ use serde_json::json;
 use tonic::Code;
 
 use super::methods::{Context, Encoded, Method, reason_of, timeout_of, too_large};
+use super::records::finish_with_error;
 use super::{Answer, Server};
 use crate::api::Error;
 
@@ -31,13 +32,13 @@ pub(super) async fn call(server: Server, method: &'static Method, mut request: R
     }
 }
 
-async fn answer(server: Server, method: &'static Method, request: Request) -> Result<Body, Error> {
+async fn answer(mut server: Server, method: &'static Method, request: Request) -> Result<Body, Error> {
     // Any web page can make a browser submit a form to 127.0.0.1.
     if request.headers().contains_key(ORIGIN) {
-        return Err(Error::new(
-            Code::PermissionDenied,
-            "requests from web pages are refused, and this one has an Origin header",
-        ));
+        let message = "requests from web pages are refused, and this one has an Origin header";
+        let error = Error { code: Code::PermissionDenied, message: message.into(), reason: None };
+        finish_with_error(server.open_record(method), &error);
+        return Err(error);
     }
     // JSON is larger, because of base64 and the field names.
     let max_bytes = 2 * server.shared.settings.max_message_bytes();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use openraft_node::{Consistency, HeldView, ReadError, ReadErrorKind};
 use tonic::Code;
 
@@ -79,11 +79,16 @@ impl Server {
 
     async fn operate(&self, request: RequestOp) -> Result<Reserved<ResponseOp>, Error> {
         check(&request, self.shared.settings.max_txn_ops)?;
+        self.record_operations(&request);
         self.check_state()?;
         if request.has(|op| !matches!(op, Op::Range(_))) {
             self.check_size(&request)?;
             let _reservation = Box::pin(self.reserve_answer(&request)).await?;
-            return Ok(Reserved::unreserved(self.write(Action::Keys(request)).await?.response));
+            let response = self.write(Action::Keys(request)).await?.response;
+            if let (Some(record), Some(txn)) = (self.record(), &response.response_txn) {
+                record.set_status(if txn.succeeded { "compare succeeded" } else { "compare failed" });
+            }
+            return Ok(Reserved::unreserved(response));
         }
         let consistency = self.consistency_of(&request).await?;
         let is_short = max_answered_keys(&request).is_some_and(|keys| keys <= SHORT_READ_KEYS)
@@ -141,7 +146,13 @@ impl Server {
             }
         }
         let server = self.clone();
-        let opening = async move { Ok(server.open_list(request).await?.value) };
+        let opening = async move {
+            let opened = match server.record() {
+                Some(record) => record.scope(server.open_list(request)).boxed().await?,
+                None => server.open_list(request).await?,
+            };
+            Ok(opened.value)
+        };
         let (mut summary, later) = self.detached(opening).await?;
         let first = stream::iter([Ok((std::mem::take(&mut summary.kvs), later.is_none()))]);
         // kube-apiserver fails on a message without keys, unless it is the only one. So the header goes with
@@ -159,6 +170,7 @@ impl Server {
         &self,
         request: RangeRequest,
     ) -> Result<Reserved<(RangeResponse, Option<(LaterKeys, u64)>)>, Error> {
+        self.record_read(&request.span());
         let request = RequestOp::from(request);
         check(&request, self.shared.settings.max_txn_ops)?;
         self.check_state()?;
@@ -242,6 +254,7 @@ impl Server {
     pub async fn compact(&self, request: CompactionRequest) -> Result<HeaderOnly, Error> {
         let outcome = self.write(Action::Compact(request.revision)).await?;
         if request.physical {
+            self.expect_to_wait();
             tokio::select! {
                 biased;
                 () = self.shared.until(|state| state.head.is_swept_to(request.revision)) => {}

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use openraft_node::RequestRecord;
 use tokio::sync::oneshot;
 use tonic::Code;
 
@@ -107,8 +108,10 @@ impl Server {
         // the key.
         let (tx, rx) = oneshot::channel();
         let server = self.clone();
-        self.shared.env.spawn("queue", async move { drop(tx.send(server.enter_queue(put).await)) });
+        let entering = RequestRecord::carry(server.enter_queue(put));
+        self.shared.env.spawn("queue", async move { drop(tx.send(entering.await)) });
         let (mut waiting, rev) = rx.await.map_err(|_| Error::STOPPED)??;
+        self.expect_to_wait();
         let leader = LeaderKey { name, key, rev, lease };
         let revision = tokio::select! {
             biased;

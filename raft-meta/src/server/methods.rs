@@ -45,6 +45,11 @@ pub(crate) struct RequestLimits {
 }
 
 impl Encoded {
+    pub(super) fn bytes(&self) -> u64 {
+        let (Self::Protobuf(bytes) | Self::Json(bytes)) = self;
+        bytes.len() as u64
+    }
+
     pub(crate) fn decode<M: Message + Default + Json + 'static>(
         self,
         limits: RequestLimits,
@@ -176,14 +181,14 @@ macro_rules! methods {
     (@unary $call:ident) => {
         Handler::Unary(|server, request| {
             Box::pin(async move {
-                let request = request.decode(server.shared.settings.request_limits())?;
+                let request = server.accept(request)?;
                 Ok(Box::new(server.$call(request).await?) as Box<dyn Answer>)
             })
         })
     };
     (@pieces $call:ident) => {
         Handler::Unary(|server, request| {
-            Box::pin(async move { server.$call(request.decode(server.shared.settings.request_limits())?).await })
+            Box::pin(async move { server.$call(server.accept(request)?).await })
         })
     };
     // One request, and any number of answers. Through the gateway, the request may be missing.
@@ -197,7 +202,7 @@ macro_rules! methods {
         Handler::Stream(|server, mut requests| {
             let answers = async move {
                 let request = requests.try_next().await?.unwrap_or(Encoded::Json(Bytes::new()));
-                let request = request.decode(server.shared.settings.request_limits())?;
+                let request = server.accept(request)?;
                 server.$call(request).await
             };
             answers.try_flatten_stream().map_ok($boxed).boxed()
@@ -300,13 +305,14 @@ impl Method {
 
     pub(super) async fn ask_until(
         &self,
-        server: Server,
+        mut server: Server,
         context: Context,
         deadline: Option<Timestamp>,
         request: Encoded,
     ) -> Result<Box<dyn Answer>, Error> {
         let Handler::Unary(handler) = self.handler else { panic!("{} is a stream", self.grpc) };
-        let call = Call::begin(&server.shared, self);
+        let call = Call::begin(&mut server, self);
+        call.record().set_request_bytes(request.bytes());
         let shared = server.shared.clone();
         shared.calls.record_request(self, &request);
         let answering = async {
@@ -318,7 +324,7 @@ impl Method {
         let answer = tokio::select! {
             biased;
             error = shared.overdue(deadline) => Err(error),
-            answer = answering => answer,
+            answer = call.record().scope(answering) => answer,
         };
         match answer {
             Ok(answer) => {
@@ -344,7 +350,7 @@ impl Method {
     /// still take effect.
     pub fn call_within(
         &'static self,
-        server: Server,
+        mut server: Server,
         context: Context,
         timeout: Option<Duration>,
         mut requests: Requests,
@@ -359,7 +365,7 @@ impl Method {
             };
             return Ok(answer.into_stream().boxed());
         };
-        let call = Call::begin(&shared, self);
+        let call = Call::begin(&mut server, self);
         // A stuck member can still have the leader renew leases.
         let is_renewal = self.grpc == KEEP_ALIVE;
         let led = if is_renewal { Server::check_can_renew } else { Server::check_is_led };
@@ -429,6 +435,13 @@ impl Shared {
 }
 
 impl Server {
+    /// Decodes the only request of a call, and audits it.
+    fn accept<M: Message + Default + Json + 'static>(&self, request: Encoded) -> Result<M, Error> {
+        let message = request.decode(self.shared.settings.request_limits())?;
+        self.audit_request(&message);
+        Ok(message)
+    }
+
     /// Completes when a call that could otherwise wait forever must end.
     pub(super) async fn interruption(&self, needs_leader: bool) -> Error {
         tokio::select! {

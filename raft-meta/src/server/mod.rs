@@ -17,7 +17,8 @@
 //! - `version`: the etcd release that a member reports.
 //! - `quota`: which writes fit. `space`: deletions on a full disk. `memory`: the shares of the memory limit.
 //! - `methods`: the table of all calls. `answers`: their responses. `grpc`, `gateway`: the two protocols.
-//!   `probes`: health checks. `metrics`, `calls`: metrics. `port`, `tls`: connections.
+//!   `probes`: health checks. `metrics`, `calls`: metrics. `records`: the slow-request and audit logs.
+//!   `port`, `tls`: connections.
 //!   `filler`: how an error in the middle of a gRPC message reaches its client.
 
 mod admission;
@@ -47,6 +48,7 @@ mod previous;
 mod probes;
 mod quota;
 mod ranges;
+mod records;
 mod relay;
 mod retention;
 mod saving;
@@ -108,12 +110,22 @@ pub struct Server {
     token: Option<tokens::TokenName>,
     /// The share of the read permits that its connection may use.
     connection: Option<permits::ConnectionPermits>,
+    source: records::Source,
+    call: Option<records::CurrentCall>,
 }
 
 impl Server {
     /// `node` must come from the [builder](Shared::builder) of `shared`.
     pub fn new(node: Node<Store>, shared: Arc<Shared>) -> Self {
-        Self { node, shared, caller: None, token: None, connection: None }
+        Self {
+            node,
+            shared,
+            caller: None,
+            token: None,
+            connection: None,
+            source: records::Source::default(),
+            call: None,
+        }
     }
 
     /// Runs the member's background work until it is [closed](Shared::close). No call succeeds without this.
@@ -137,7 +149,7 @@ impl Server {
         tokio::select! {
             biased;
             () = self.shared.closed() => {}
-            _ = work => {}
+            _ = self.node.raft_node().unreported_record().scope(work) => {}
         }
     }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use openraft_node::adapters::system::limits::scaled_to_cores;
 use openraft_node::axum::extract::Request;
-use openraft_node::{Consistency, HeldView, ReadError, StateError};
+use openraft_node::{Consistency, HeldView, ReadError, RequestRecord, StateError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot};
 
+use super::records::Source;
 use super::{Server, WAIT_TIMEOUT};
 use crate::api::{Error, Op, RequestOp};
 use crate::store::{AnswerBudget, Fault, Rights, Store, View, split_fault};
@@ -83,7 +84,7 @@ fn holding_permit<T>(
 impl Server {
     /// This handle, for the connection on which `request` has arrived.
     pub(super) fn on_connection_of(self, request: &mut Request) -> Self {
-        Self { connection: request.extensions_mut().remove(), ..self }
+        Self { connection: request.extensions_mut().remove(), source: Source::of(request), ..self }
     }
 
     pub(super) async fn connection_permit(&self) -> Option<SemaphorePermit<'_>> {
@@ -97,6 +98,7 @@ impl Server {
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
         let (mut tx, rx) = oneshot::channel();
+        let work = RequestRecord::carry(work);
         self.shared.env.spawn("read", async move {
             tokio::select! {
                 biased;
@@ -140,7 +142,7 @@ impl Server {
     {
         let (mut tx, rx) = oneshot::channel();
         let permits = permits.clone();
-        self.shared.env.spawn("read", async move {
+        let reading = async move {
             let permit = tokio::select! {
                 biased;
                 () = tx.closed() => return,
@@ -148,7 +150,8 @@ impl Server {
             };
             // The caller may have given up.
             drop(tx.send(read(permit).await));
-        });
+        };
+        self.shared.env.spawn("read", RequestRecord::carry(reading));
         async { rx.await.map_err(|_| Error::STOPPED)? }
     }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -18,8 +19,8 @@ use openraft_node::axum::Router;
 use openraft_node::axum::extract::{Request, State};
 use openraft_node::axum::http::StatusCode;
 use openraft_node::axum::http::header::CONTENT_TYPE;
-use openraft_node::axum::response::{IntoResponse, Response};
-use openraft_node::axum::routing::post;
+use openraft_node::axum::response::{IntoResponse, Redirect, Response};
+use openraft_node::axum::routing::{get, post};
 use openraft_node::network_http::{
     AnnouncedLimits, JoinedAnswers, MergingStream, RewritingStream, small_frames_warning,
 };
@@ -32,6 +33,7 @@ use tonic::Code;
 use tower_service::Service;
 
 use super::permits::ConnectionPermits;
+use super::records::ClientAddress;
 use super::{ClientTls, Credentials, METHODS, Server, Shared, gateway, grpc, probes};
 use crate::api::Error;
 
@@ -123,11 +125,20 @@ impl Socket {
 /// The routes of an endpoint, for plain text and for TLS.
 type Routes = (Option<Router>, Option<(Router, Arc<ClientTls>)>);
 
-fn routes(offer: Offer) -> Router<Server> {
-    let mut routes = probes::routes();
-    if offer == Offer::Probes {
-        return routes;
+fn routes(offer: Offer, server: &Server) -> Router {
+    match offer {
+        Offer::Everything => client_routes().with_state(server.clone()),
+        Offer::Probes if server.shared.shows_status_page.load(Ordering::Relaxed) => {
+            let probes = probes::routes().with_state(server.clone());
+            let to_page = get(async || Redirect::temporary("/node/v1/ui"));
+            probes.nest("/node/v1", server.node.raft_node().monitor_routes()).route("/", to_page)
+        }
+        Offer::Probes => probes::routes().with_state(server.clone()),
     }
+}
+
+fn client_routes() -> Router<Server> {
+    let mut routes = probes::routes();
     for method in METHODS {
         routes =
             routes.route(method.grpc, post(|State(server), request| grpc::call(server, method, request)));
@@ -187,8 +198,8 @@ pub(crate) async fn serve_endpoint(server: Server, endpoint: Endpoint, connectio
     let mut spare_connections = SpareConnections::new(&endpoint, spare_routes().with_state(server.clone()));
     let Endpoint { socket: listener, plain, encrypted } = endpoint;
     let routes: Routes = (
-        plain.map(|offer| routes(offer).with_state(server.clone())),
-        encrypted.map(|(offer, tls)| (routes(offer).with_state(server.clone()), tls)),
+        plain.map(|offer| routes(offer, &server)),
+        encrypted.map(|(offer, tls)| (routes(offer, &server), tls)),
     );
     let mut tasks = JoinSet::new();
     loop {
@@ -296,13 +307,15 @@ async fn serve_connection(
     let Ok(Ok(&[first])) = env.timeout(SILENT_FOR, socket.fill_buf()).await else { return };
     let (routes, tls) = match routes {
         (Some(routes), encrypted) if encrypted.is_none() || first != HANDSHAKE => {
-            return serve_http(&shared, Box::new(socket), None, routes, place).await;
+            return serve_http(&shared, Box::new(socket), client, None, routes, place).await;
         }
         (_, Some(encrypted)) => encrypted,
         (_, None) => return,
     };
     match env.timeout(SILENT_FOR, tls.accept(Box::new(socket))).await {
-        Ok(Ok((stream, common_name))) => serve_http(&shared, stream, common_name, routes, place).await,
+        Ok(Ok((stream, common_name))) => {
+            serve_http(&shared, stream, client, common_name, routes, place).await
+        }
         Ok(Err(Some(reason))) => {
             if let Some(suppressed) = shared.connection_warnings.admit(&host_of(client), &reason) {
                 tracing::warn!(?client, reason, suppressed, "TLS handshake with a client failed");
@@ -358,6 +371,7 @@ async fn until_clients_are_taken(server: &Server) {
 async fn serve_http(
     shared: &Shared,
     connection: Box<dyn Connection>,
+    client: Option<SocketAddr>,
     common_name: Option<Arc<str>>,
     routes: Router,
     place: Place,
@@ -372,6 +386,9 @@ async fn serve_http(
     let service = service_fn(move |mut request: Request<Incoming>| {
         if common_name.is_some() {
             request.extensions_mut().insert(Credentials { token: None, common_name: common_name.clone() });
+        }
+        if let Some(address) = client {
+            request.extensions_mut().insert(ClientAddress(address));
         }
         request.extensions_mut().insert(permits.clone());
         requests.count(request.version(), routes.clone().call(request))

@@ -61,6 +61,8 @@ pub struct Shared {
     /// How many bytes this member's writes in flight will add to the store.
     pub(super) claimed_quota: AtomicU64,
     version: OnceLock<EtcdVersion>,
+    /// Whether the ports for probes also serve the status page.
+    pub(super) shows_status_page: AtomicBool,
     pub(super) env: Env,
     process: u64,
     /// Numbers commands, and seeds the ids of leases and members.
@@ -223,6 +225,7 @@ impl Shared {
             spare_bytes: AtomicU64::new(u64::MAX),
             claimed_quota: AtomicU64::new(0),
             version: OnceLock::new(),
+            shows_status_page: AtomicBool::new(false),
             answer_bytes,
             permits: ReadPermits::new(answer_bytes),
             responses: ResponseBudget::new(response_budget_bytes(answer_bytes)),
@@ -338,6 +341,11 @@ impl Shared {
     /// Reports this release of etcd to clients. Call it once, before [`Server::run`](super::Server::run).
     pub fn report_version(&self, version: EtcdVersion) {
         self.version.get_or_init(|| version);
+    }
+
+    /// Serves the status page, read-only, on the ports for probes that are opened after this call.
+    pub(crate) fn show_status_page(&self) {
+        self.shows_status_page.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn version(&self) -> EtcdVersion {

@@ -205,6 +205,9 @@ impl Stream {
     fn check_span(&self, span: &Span) -> Result<(), String> {
         let checked =
             self.rights.0.as_ref().map_err(Error::clone).and_then(|rights| rights.check(Use::Read, span));
+        if checked.is_err() {
+            self.server.record_denied_watch(span);
+        }
         checked.map_err(|error| format!("rpc error: code = {:?} desc = {}", error.code, error.message))
     }
 

@@ -5,6 +5,7 @@
 //! application version (`NodeBuilder::app_version`).
 
 use bytes::Bytes;
+use openraft_node::Operation;
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -144,6 +145,21 @@ impl Command {
         match request.op()? {
             Op::Txn(TxnRequest { compare, success, .. }) if *compare == [Compare::default()] => Some(success),
             _ => None,
+        }
+    }
+
+    /// Names the command for the library's request records. The server adds the keys of puts and deletions itself, because one
+    /// command may have those of several calls.
+    pub(super) fn describe(&self) -> Operation {
+        match &self.action {
+            Some(Action::Revoke(id)) => {
+                Operation::new("LeaseRevoke").unknown_keys().detail(format_args!("lease {id:x}"))
+            }
+            Some(Action::Expire(Expiry { leases })) => {
+                let ids: Vec<_> = leases.iter().map(|lease| format!("lease {:x}", lease.id)).collect();
+                Operation::new("LeaseExpire").unknown_keys().detail(ids.join(", "))
+            }
+            _ => Operation::new("write"),
         }
     }
 

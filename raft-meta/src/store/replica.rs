@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use openraft_node::adapters::system::thread::block_on;
-use openraft_node::{Batch, DiskApp, Opening, Protocol, StateError, tables};
+use openraft_node::{AppRequest, Batch, DiskApp, Opening, Operation, Protocol, StateError, tables};
 
 use super::list::Counts;
 use super::rules::Rules;
@@ -63,6 +63,13 @@ impl Protocol for Store {
     /// A read-only operation.
     type Query = RequestOp;
     type Answer = Result<ResponseOp, Error>;
+
+    fn describe_request(request: AppRequest<'_, Command, RequestOp>) -> Operation {
+        match request {
+            AppRequest::Command(command) => command.describe(),
+            AppRequest::Query(_) => Operation::new("Range"),
+        }
+    }
 }
 
 impl DiskApp for Store {

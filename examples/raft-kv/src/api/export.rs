@@ -9,15 +9,15 @@ use axum::http::{HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::stream;
-use openraft_node::Node;
+use openraft_node::{Node, Operation};
 
 use crate::client::lines;
 use crate::state::KvState;
 use crate::wire::APPLIED_INDEX_HEADER;
 
-use super::ReadQuery;
 use super::answers::wait_until_readable;
 use super::errors::ApiError;
+use super::{ReadQuery, record_read};
 
 /// The approximate size of each chunk of the response.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -25,6 +25,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// Exports the state of *this* node. It first applies everything that the leader had committed when the
 /// request came.
 pub(super) async fn export(State(node): State<Node<KvState>>, uri: Uri) -> Result<Response, ApiError> {
+    record_read(Operation::new("export"));
     wait_until_readable(&node, ReadQuery::of(&uri)?).await?;
     let view = node.peek(KvState::clone);
     let headers = [

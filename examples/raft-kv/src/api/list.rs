@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::Uri;
-use openraft_node::Node;
+use openraft_node::{Node, Operation};
 use percent_encoding::percent_decode_str;
 
 use crate::state::{KvState, Versioned};
@@ -13,6 +13,7 @@ use crate::wire::{ErrorCode, ListQuery, Listed, MAX_PAGE_BYTES, Page};
 
 use super::answers::wait_until_readable;
 use super::errors::ApiError;
+use super::record_read;
 
 /// The bytes of a page's entry, not counting its key and value.
 const ENTRY_BYTES: usize = 64;
@@ -20,6 +21,7 @@ const ENTRY_BYTES: usize = 64;
 /// A page of the keys that begin with a prefix. Each page shows the state at the time of its own request.
 pub(super) async fn list(State(node): State<Node<KvState>>, uri: Uri) -> Result<Json<Page>, ApiError> {
     let query = query_of(&uri)?;
+    record_read(Operation::new("list").prefix(&query.prefix));
     wait_until_readable(&node, query.consistency).await?;
     // No command is applied during `peek`. So only references to the values are taken here, and they are
     // encoded afterwards.

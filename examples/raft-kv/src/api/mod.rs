@@ -22,7 +22,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
-use openraft_node::{HealthAnswer, Node, PROMETHEUS};
+use openraft_node::{HealthAnswer, Node, Operation, PROMETHEUS, RequestRecord};
 use serde::Deserialize;
 
 use crate::state::KvState;
@@ -56,6 +56,13 @@ pub(crate) fn for_monitors(node: Node<KvState>) -> Router {
         .with_state(node.clone())
         .nest("/v1", admin.layer(from_fn_with_state(node, refuse_admin_requests_unless_leader)))
         .method_not_allowed_fallback(method_not_allowed)
+}
+
+/// Describes a read for the logs. The node cannot, because these routes read the state without a query.
+fn record_read(operation: Operation) {
+    if let Some(record) = RequestRecord::current() {
+        record.add_read(operation);
+    }
 }
 
 /// The liveness probe: the process is running and responsive.
