@@ -1,4 +1,7 @@
 //! The status page for browsers. It is static, and fetches everything that it displays.
+//!
+//! The `.js` files form one script, in which `main.js` must come last. `poll.js` fetches data into `state.js`, and most other
+//! files draw one part of the page from there. `api.d.ts` describes the responses for the type checker in `.ci/run linters`.
 
 use bytes::Bytes;
 use http_body_util::{Either, Full};
@@ -12,8 +15,22 @@ const PAGE: &str = concat!(
     include_str!("page.html"),
     "<style>\n",
     include_str!("page.css"),
-    "</style>\n<script>\n",
-    include_str!("page.js"),
+    "</style>\n<script>\n\"use strict\";\n",
+    include_str!("dom.js"),
+    include_str!("format.js"),
+    include_str!("state.js"),
+    include_str!("poll.js"),
+    include_str!("banner.js"),
+    include_str!("overview.js"),
+    include_str!("operations.js"),
+    include_str!("nodes.js"),
+    include_str!("groups.js"),
+    include_str!("chart.js"),
+    include_str!("series.js"),
+    include_str!("hot_spots.js"),
+    include_str!("stages.js"),
+    include_str!("events.js"),
+    include_str!("main.js"),
     "</script>\n</html>\n"
 );
 /// The content security policy: the page may not contact anything but this node.
