@@ -29,12 +29,14 @@ pub const WALKED: [&str; 16] = [
 ];
 
 /// Pages with blocks that are not walked, and why not.
-pub const NOT_WALKED: [(&str, &str); 8] = [
+pub const NOT_WALKED: [(&str, &str); 10] = [
     ("docs/changing-a-service.md", "its blocks are parts of examples/inventory, whose tests compare them"),
     ("docs/metadata-service.md", "its blocks are parts of examples/metastore, whose tests compare them"),
     ("docs/replacing-parts.md", "its block has signatures, which a test of the adapters compares"),
     ("docs/state-on-disk.md", "its blocks are parts of examples/lock-service, whose tests compare them"),
     ("docs/monitoring.md", "its block is a part of a configuration of Prometheus"),
+    ("docs/slow-requests.md", "its blocks are sample output and parts of an application"),
+    ("docs/status-page.md", "it describes a page for browsers, which .ci/page.sh checks"),
     ("docs/storage-sled.md", "its block shows a change of modes"),
     ("docs/internals/storage-sled.md", "its block is a recorded trace of system calls"),
     ("engine/docs/example.md", "its block is compiled and run as the engine's documentation"),
