@@ -399,6 +399,12 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         replicas.revision(&replicas.lock())
     }
 
+    /// What this node's replicas have done, including those that are gone. It wakes none of them.
+    #[doc(hidden)]
+    pub fn totals(&self) -> openraft_core::GroupTotals {
+        self.groups.replicas().totals()
+    }
+
     /// Whether this node lacks processor time, so that its groups have extended their timeouts. If your application creates
     /// many groups, it should slow down meanwhile.
     pub fn is_starved(&self) -> bool {

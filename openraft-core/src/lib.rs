@@ -113,6 +113,8 @@ pub use observe::metrics::{FollowerMetrics, Misfit, RaftMetrics, ServerState, St
 pub use observe::snapshots::{SnapshotBuilds, SnapshotFailure};
 pub use observe::state_hash::StateHashMismatch;
 #[doc(hidden)]
+pub use observe::totals::GroupTotals;
+#[doc(hidden)]
 pub use observe::write_times::WriteObserver;
 pub use observe::write_times::{TimeCounts, WriteTimes};
 pub use openraft_adapters::Fatal;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, StorageError};
-use openraft_core::{Sleepers, StartOptions};
+use openraft_core::{GroupTotals, Sleepers, StartOptions};
 use openraft_engine::{ClusterId, StoreId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -102,6 +102,10 @@ impl<C: RaftTypeConfig> Replicas<C> {
     /// See [`Sleepers::min_timeout`].
     pub(crate) fn min_timeout(&self) -> Duration {
         self.sleepers.min_timeout(self.parts.env.now())
+    }
+
+    pub(crate) fn totals(&self) -> GroupTotals {
+        self.sleepers.totals()
     }
 
     /// See [`MultiRaft::revision`](crate::MultiRaft::revision).

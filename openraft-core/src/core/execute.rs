@@ -117,6 +117,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if leader_view != self.awake.leader_view {
             self.awake.leader_view = leader_view;
             self.hooks.notify(leader_view);
+            self.count_leader();
+        }
+    }
+
+    fn count_leader(&mut self) {
+        let Some(host) = &self.host else { return };
+        if self.engine.leader().is_some() {
+            let sighting = self.kept.recent_leaders.observe(self.env.now(), self.engine.vote().term);
+            host.counters.record_leader(sighting);
         }
     }
 

@@ -46,6 +46,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     "snapshot built"
                 );
                 self.last_snapshot.record_built(took);
+                if let Some(host) = &self.host {
+                    host.counters.record_snapshot(took);
+                }
                 self.check_free_space();
                 self.engine.note_lineage(&meta);
                 self.engine.handle_snapshot_built(now, meta.last_log_id);

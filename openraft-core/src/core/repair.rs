@@ -449,7 +449,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         result?;
         let step = std::mem::replace(&mut self.awake.repair.step, Step::None);
         if let Step::Stores { from, entries } = step {
-            self.kept.repaired_entries += entries.end - entries.start;
+            let count = entries.end - entries.start;
+            self.kept.repaired_entries += count;
+            if let Some(host) = &self.host {
+                host.counters.record_repair(count);
+            }
             tracing::warn!(
                 id = %self.me.node_id, %from, ?entries, group = self.group,
                 "corrupt log entries were repaired: check this node's disk"

@@ -24,6 +24,7 @@ use crate::inbox::Queues;
 use crate::log::tail::Backlog;
 use crate::observe::leadership::{LeaderView, UrgentMetrics};
 use crate::observe::state_hash::StateHashes;
+use crate::observe::totals::RecentLeaders;
 use crate::observe::write_spans::WriteSpans;
 use crate::observe::write_times::{Stopwatch, WriteCounters};
 
@@ -168,6 +169,7 @@ pub(crate) struct Kept<C: RaftTypeConfig> {
     /// The beginning of the interval for which the metrics were published last.
     pub(super) published_at: Timestamp,
     pub(super) write_counters: WriteCounters,
+    pub(super) recent_leaders: RecentLeaders,
     /// `None` until a state is hashed.
     pub(super) state_hashes: Option<Box<StateHashes<C>>>,
     /// How many entries were repaired since the start.
@@ -192,6 +194,7 @@ impl<C: RaftTypeConfig> Kept<C> {
             campaign: Campaign::default(),
             published_at: Timestamp::ZERO,
             write_counters,
+            recent_leaders: RecentLeaders::default(),
             state_hashes: None,
             repaired_entries: 0,
             owes_checkpoint: false,

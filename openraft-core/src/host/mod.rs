@@ -17,6 +17,7 @@ use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
 use crate::Config;
+use crate::observe::totals::{GroupTotals, SharedCounters};
 use heartbeat_limit::HeartbeatLimit;
 use sleeping::SleepingCores;
 use starvation::Starvation;
@@ -28,6 +29,7 @@ pub(crate) struct Host {
     pub(crate) tickets: Tickets,
     pub(crate) heartbeat_limit: HeartbeatLimit,
     pub(crate) starvation: Starvation,
+    pub(crate) counters: SharedCounters,
     /// The configuration of the group that was started last.
     config: Mutex<Option<Arc<Config>>>,
     /// See [`Sleepers::revision`].
@@ -89,6 +91,7 @@ impl Sleepers {
             tickets: Tickets::new(campaigns_at_once),
             heartbeat_limit: HeartbeatLimit::new(heartbeats_per_second),
             starvation: Starvation::default(),
+            counters: SharedCounters::default(),
             revision: AtomicU64::new(0),
         }))
     }
@@ -96,6 +99,12 @@ impl Sleepers {
     /// How many groups are currently sleeping.
     pub fn count(&self) -> usize {
         self.0.sleeping.count()
+    }
+
+    /// What these groups have done since this was created. It wakes none of them.
+    #[doc(hidden)]
+    pub fn totals(&self) -> GroupTotals {
+        self.0.counters.read()
     }
 
     /// How long a round trip to a healthy peer may take at `now`, if this node is starved of processor time. Otherwise it

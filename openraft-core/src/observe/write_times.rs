@@ -44,12 +44,23 @@ pub trait WriteObserver: Send + Sync {
 
 /// The commit and apply histograms. They are allocated lazily, because most groups of a node are idle.
 #[derive(Clone, Default)]
-pub(crate) struct WriteCounters(Arc<OnceLock<Box<[Durations; 2]>>>);
+pub(crate) struct WriteCounters(Arc<OnceLock<Box<Histograms>>>);
+
+#[derive(Default)]
+struct Histograms {
+    commit: Durations,
+    apply: Durations,
+}
 
 impl WriteCounters {
     pub(crate) fn read(&self) -> WriteTimes {
-        let counters = self.0.get_or_init(Box::default);
-        WriteTimes { commit: (&counters[0]).into(), apply: (&counters[1]).into() }
+        let empty = Histograms::default();
+        let histograms = self.0.get().map_or(&empty, Box::as_ref);
+        WriteTimes { commit: (&histograms.commit).into(), apply: (&histograms.apply).into() }
+    }
+
+    fn histograms(&self) -> &Histograms {
+        self.0.get_or_init(Box::default)
     }
 }
 
@@ -91,18 +102,27 @@ impl Stopwatch {
         }
     }
 
-    /// All entries before `committed` are committed, and those before `applied` are applied.
-    pub(crate) fn advance(&mut self, counted: &WriteCounters, now: Timestamp, committed: u64, applied: u64) {
-        if self.proposed.is_empty() && self.committed.is_empty() {
-            return;
-        }
-        let counters = counted.0.get_or_init(Box::default);
+    /// All entries before `committed` are committed, and those before `applied` are applied. Their times are added to the
+    /// counters of the replica, and to those of its node.
+    pub(crate) fn advance(
+        &mut self,
+        of_replica: &WriteCounters,
+        of_node: Option<&WriteCounters>,
+        now: Timestamp,
+        committed: u64,
+        applied: u64,
+    ) {
+        let all_counters = [Some(of_replica), of_node];
         while let Some(batch) = self.proposed.pop_front_if(|batch| batch.end <= committed) {
-            counters[0].add(batch.writes, now.since(batch.since));
+            for counters in all_counters.into_iter().flatten() {
+                counters.histograms().commit.add(batch.writes, now.since(batch.since));
+            }
             self.committed.push_back(Batch { since: now, ..batch });
         }
         while let Some(batch) = self.committed.pop_front_if(|batch| batch.end <= applied) {
-            counters[1].add(batch.writes, now.since(batch.since));
+            for counters in all_counters.into_iter().flatten() {
+                counters.histograms().apply.add(batch.writes, now.since(batch.since));
+            }
         }
     }
 
@@ -129,9 +149,9 @@ mod tests {
         let mut stopwatch = Stopwatch::default();
         stopwatch.start(at(0), 5, 3);
         stopwatch.start(at(1), 7, 2);
-        stopwatch.advance(&counted, at(2), 6, 5);
-        stopwatch.advance(&counted, at(4), 7, 5);
-        stopwatch.advance(&counted, at(9), 7, 7);
+        stopwatch.advance(&counted, None, at(2), 6, 5);
+        stopwatch.advance(&counted, None, at(4), 7, 5);
+        stopwatch.advance(&counted, None, at(9), 7, 7);
         let WriteTimes { commit, apply } = counted.read();
         let some = |times: &TimeCounts| -> Vec<(u128, u64)> {
             let some = times.counts.iter().filter(|(_, count)| *count > 0);
@@ -147,7 +167,14 @@ mod tests {
         let mut stopwatch = Stopwatch::default();
         stopwatch.start(at(0), 5, 3);
         stopwatch.stop();
-        stopwatch.advance(&counted, at(2), 6, 6);
+        stopwatch.advance(&counted, None, at(2), 6, 6);
         assert!(counted.read().commit.counts.iter().all(|(_, count)| *count == 0));
+    }
+
+    #[test]
+    fn reading_the_times_of_an_idle_replica_leaves_them_unallocated() {
+        let counted = WriteCounters::default();
+        assert!(!counted.read().commit.counts.is_empty());
+        assert!(counted.0.get().is_none());
     }
 }
