@@ -48,6 +48,7 @@ use crate::http::access::origins::Origins;
 use crate::http::clients::cluster_id::ClusterHeader;
 use crate::http::service::NodeService;
 use crate::observe::health::HealthCache;
+use crate::observe::member_events::start_recording_members;
 use crate::observe::metrics::Certificates;
 use crate::observe::readiness::HasCaughtUp;
 use crate::peers::budget::RequestBudget;
@@ -286,6 +287,7 @@ impl Starting {
         start_raising_groups(&node);
         start_skipping(&node);
         start_planning(&node);
+        start_recording_members(&node);
         node
     }
 

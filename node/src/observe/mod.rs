@@ -3,6 +3,7 @@
 pub(crate) mod activity;
 mod failing_snapshots;
 pub(crate) mod health;
+pub(crate) mod member_events;
 pub(crate) mod metrics;
 pub(crate) mod readiness;
 #[cfg(feature = "routes")]
