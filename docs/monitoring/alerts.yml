@@ -117,6 +117,15 @@ groups:
         annotations:
           summary: "the leader of {{ $labels.job }} keeps changing"
 
+      # The same for a group other than 0. It counts each group's changes separately, so a restart that moves many leaders
+      # once does not raise it. `raftctl groups` shows which group's term keeps rising.
+      - alert: RaftGroupLeaderChanges
+        expr: max by (job) (increase(raft_groups_leader_flaps_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "the leader of a group of {{ $labels.job }} keeps changing"
+
       # The node is running but cannot serve. Its status says what it is waiting for.
       - alert: RaftNodeWaits
         expr: raft_serves == 0
@@ -126,9 +135,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is running but cannot serve requests"
 
-      # The leader cannot reach this follower. The leader's log says why.
+      # The leader of some group cannot reach this follower. The leader's log says why.
       - alert: RaftFollowerSilent
-        expr: raft_follower_answers == 0
+        expr: raft_follower_answers == 0 or raft_groups_follower_silent > 0
         for: 2m
         labels:
           severity: warning
@@ -136,9 +145,9 @@ groups:
           summary: "node {{ $labels.follower }} is not responding to the leader {{ $labels.instance }}"
 
       # The follower is slower than the others, or is receiving a snapshot. If it stays behind, compare its disk with
-      # theirs.
+      # theirs. The second condition sums the other groups that one node leads.
       - alert: RaftFollowerBehind
-        expr: raft_follower_lag_entries > 10000
+        expr: raft_follower_lag_entries > 10000 or raft_groups_follower_lag_entries > 10000
         for: 5m
         labels:
           severity: warning
@@ -146,7 +155,7 @@ groups:
           summary: "node {{ $labels.follower }} is {{ $value }} entries behind the leader {{ $labels.instance }}"
 
       # If raft_write_commit_seconds is high, a majority of the disks or links are slow. If raft_write_apply_seconds is
-      # high, the application on the leader is slow.
+      # high, the application on the leader is slow. docs/slow-requests.md shows how to find the cause.
       - alert: RaftSlowWrites
         expr: histogram_quantile(0.99, sum by (job, le) (rate(raft_write_duration_seconds_bucket[5m]))) > 0.5
         for: 5m
@@ -155,14 +164,16 @@ groups:
         annotations:
           summary: "the 99th percentile write latency of {{ $labels.job }} is {{ $value }} s"
 
-      # Clients are writing faster than the cluster can commit or apply.
+      # Clients are sending more than the cluster can commit, apply or answer. `raftctl top` shows the busiest.
       - alert: RaftOverloaded
-        expr: sum by (job) (rate(raft_writes_total{outcome="overloaded"}[5m])) > 0
+        expr: >
+          sum by (job) (rate(raft_writes_total{outcome="overloaded"}[5m])) > 0
+          or sum by (job) (rate(raft_requests_total{outcome="overloaded"}[5m])) > 0
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} is overloaded and is rejecting writes"
+          summary: "{{ $labels.job }} is overloaded and is rejecting requests"
 
       # Writes have been ending with an unknown outcome for five minutes, because they time out or the leader keeps
       # changing. See RaftSlowWrites and RaftLeaderChanges.
@@ -173,6 +184,57 @@ groups:
           severity: critical
         annotations:
           summary: "writes to {{ $labels.job }} keep ending with an unknown outcome"
+
+      # For five minutes, more than 5% of the reads or writes have failed through no fault of their own. Usually a group has
+      # no leader, or clients keep using a node that cannot serve. `raftctl health --cluster` names it.
+      - alert: RaftRequestsFail
+        expr: >
+          sum by (job, kind) (rate(raft_requests_total{outcome=~"unavailable|unknown"}[2m]))
+          / sum by (job, kind) (rate(raft_requests_total[2m])) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the {{ $labels.kind }}s to {{ $labels.job }} are failing"
+
+      # An operation has been unable to advance for 15 minutes.
+      # - resize: `raftctl groups resize` says why. A resize that was abandoned or left slots behind counts until you run
+      #   `raftctl groups resize --stop`, and so does a large group that cannot be split.
+      # - move: a node that should receive a replica is not responding. Start or remove it.
+      # - drain: no replica is moving. The other nodes may be full or down, or a group may have lost its quorum. A node
+      #   that is down never finishes its own drain, so remove it once it has no replicas left.
+      - alert: RaftOperationBlocked
+        expr: max by (job, operation) (max_over_time(raft_operations_blocked[1m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a {{ $labels.operation }} in {{ $labels.job }} is blocked"
+
+      # The Unix time of the last backup, or 0 if none is known. Nodes forget their backups on restart, so this looks back
+      # a week. A backup that was only sent counts if none is known to be stored.
+      - record: job:raft:last_backup
+        expr: >
+          max by (job) (max_over_time(raft_backup_stored_timestamp_seconds[7d])) > 0
+          or max by (job) (max_over_time(raft_backup_timestamp_seconds[7d]))
+
+      # A daily backup is two hours overdue. Check the job that runs it (docs/backup.md). For another schedule, change
+      # this rule and the next.
+      - alert: RaftBackupOld
+        expr: time() - (job:raft:last_backup > 0) > 26 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "the last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
+
+      # Prometheus has known the cluster for 26 hours, and has seen no backup in the last week. Schedule one
+      # (docs/backup.md), or silence this alert if the cluster needs none.
+      - alert: RaftBackupMissing
+        expr: job:raft:last_backup == 0 and on (job) last_over_time(raft_term[6d] offset 26h)
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has no known backup"
 
       # The node cannot purge its log or cannot catch up. Its status shows the cause, which is usually the disk or the
       # application's `snapshot` or `restore`.

@@ -1,4 +1,4 @@
-# Tests of alerts.yml: promtool test rules docs/monitoring/alerts_test.yml
+# Tests of alerts.yml: promtool test rules docs/monitoring/*_test.yml
 rule_files: [alerts.yml]
 tests:
   - name: a cluster that is down is critical whatever its job is called, and other jobs are ignored
@@ -214,3 +214,72 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftOpenFilesLow", instance="files"}', value: 1 }
           - { labels: '{alertname="RaftOpenFilesLow", instance="replicas"}', value: 1 }
+
+  - name: a follower is silent or behind in other groups, although group 0 sees nothing wrong
+    interval: 1m
+    input_series:
+      - { series: 'raft_follower_answers{instance="a", follower="2"}', values: 1+0x6 }
+      - { series: 'raft_follower_lag_entries{instance="a", follower="2"}', values: 0+0x6 }
+      - { series: 'raft_groups_follower_silent{instance="a", follower="2"}', values: 3+0x6 }
+      - { series: 'raft_groups_follower_lag_entries{instance="a", follower="2"}', values: 20000+0x6 }
+      - { series: 'raft_groups_follower_silent{instance="a", follower="3"}', values: 0+0x6 }
+      - { series: 'raft_groups_follower_lag_entries{instance="a", follower="3"}', values: 300+0x6 }
+      # This one is silent and behind everywhere, and still raises each alert once.
+      - { series: 'raft_follower_answers{instance="a", follower="4"}', values: 0+0x6 }
+      - { series: 'raft_follower_lag_entries{instance="a", follower="4"}', values: 20000+0x6 }
+      - { series: 'raft_groups_follower_silent{instance="a", follower="4"}', values: 3+0x6 }
+      - { series: 'raft_groups_follower_lag_entries{instance="a", follower="4"}', values: 20000+0x6 }
+    promql_expr_test:
+      - expr: count by (alertname, follower) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RaftFollowerSilent", follower="2"}', value: 1 }
+          - { labels: '{alertname="RaftFollowerBehind", follower="2"}', value: 1 }
+          - { labels: '{alertname="RaftFollowerSilent", follower="4"}', value: 1 }
+          - { labels: '{alertname="RaftFollowerBehind", follower="4"}', value: 1 }
+
+  - name: one flapping group is a warning, but a restart that moves many leaders is not
+    interval: 1m
+    input_series:
+      - { series: 'raft_groups_leader_changes_total{job="flapping"}', values: 0+1x8 }
+      - { series: 'raft_groups_leader_flaps_total{job="flapping"}', values: 0+0x5 1 2 3 }
+      - { series: 'raft_groups_leader_changes_total{job="restarted"}', values: 0+0x5 700 700 700 }
+      - { series: 'raft_groups_leader_flaps_total{job="restarted"}', values: 0+0x8 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RaftGroupLeaderChanges", job="flapping"}', value: 1 }
+
+  - name: requests that keep failing are a warning, unless they are few, brief or the client's fault
+    interval: 30s
+    input_series:
+      - { series: 'raft_requests_total{job="failing", kind="read", outcome="ok"}', values: 0+9000x20 }
+      - { series: 'raft_requests_total{job="failing", kind="write", outcome="ok"}', values: 0+90x20 }
+      - { series: 'raft_requests_total{job="failing", kind="write", outcome="unavailable"}', values: 0+10x20 }
+      - { series: 'raft_requests_total{job="few", kind="write", outcome="ok"}', values: 0+99x20 }
+      - { series: 'raft_requests_total{job="few", kind="write", outcome="unknown"}', values: 0+1x20 }
+      - { series: 'raft_requests_total{job="brief", kind="write", outcome="unavailable"}', values: 0+0x14 500+0x5 }
+      - { series: 'raft_requests_total{job="invalid", kind="write", outcome="rejected"}', values: 0+50x20 }
+      - { series: 'raft_requests_total{job="idle", kind="write", outcome="unavailable"}', values: 0+0x20 }
+      - { series: 'raft_requests_total{job="busy", kind="read", outcome="overloaded"}', values: 0+50x20 }
+    promql_expr_test:
+      - expr: count by (alertname, job, kind) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="RaftRequestsFail", job="failing", kind="write"}', value: 1 }
+          - { labels: '{alertname="RaftOverloaded", job="busy"}', value: 1 }
+
+  - name: an operation that stays blocked is a warning, even across a leader change
+    interval: 1m
+    input_series:
+      - { series: 'raft_operations_blocked{job="stuck", instance="a", operation="resize"}', values: 1+0x8 stale }
+      - { series: 'raft_operations_blocked{job="stuck", instance="b", operation="resize"}', values: _x9 1+0x11 }
+      - { series: 'raft_operations_blocked{job="waits", instance="a", operation="drain"}', values: 1+0x8 0 0 0 1+0x8 }
+      - { series: 'raft_operations_running{job="long", instance="a", operation="resize"}', values: 1+0x20 }
+      - { series: 'raft_operations_blocked{job="long", instance="a", operation="resize"}', values: 0+0x20 }
+    promql_expr_test:
+      - expr: count by (alertname, job, operation) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="RaftOperationBlocked", job="stuck", operation="resize"}', value: 1 }

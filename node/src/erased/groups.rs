@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use openraft_core::Fatal;
+use openraft_core::{Fatal, GroupTotals};
 use openraft_engine::{BasicNode, ClusterId, LogId, StoreId};
 use openraft_multi::{
     GroupError, GroupReplica, GroupStatus, HaltedReplica, MultiRaft, ReplicaCheck, Standing,
@@ -65,6 +65,7 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
     fn replica(&self, group: u64) -> Option<AnyGroupReplica>;
     fn groups(&self) -> Vec<(u64, AnyGroupStatus)>;
     fn revision(&self) -> u64;
+    fn totals(&self) -> GroupTotals;
     fn is_starved(&self) -> bool;
     async fn announce_address(&self);
     async fn create_assigned(
@@ -117,6 +118,10 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
 
     fn revision(&self) -> u64 {
         MultiRaft::revision(self)
+    }
+
+    fn totals(&self) -> GroupTotals {
+        MultiRaft::totals(self)
     }
 
     fn is_starved(&self) -> bool {

@@ -7,6 +7,7 @@
 //! The body of an `async fn` is compiled where it is awaited, even if it is not generic. Therefore the larger
 //! calls that generic code makes return a `BoxFuture`.
 
+pub(crate) mod backlog;
 pub(crate) mod bootstrap;
 pub(crate) mod changed;
 pub(crate) mod error;

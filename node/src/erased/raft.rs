@@ -19,6 +19,7 @@ use openraft_engine::{
     StoredMembership, TransferRefused,
 };
 
+use super::backlog::Backlog;
 use super::error::{CallError, ChangeError, TooManyReads};
 use super::metrics::{Metrics, MetricsReader};
 use crate::base::message::{LeaderRequest, Outcome, Proposal, VoterCheck};
@@ -64,6 +65,9 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
 
     fn metrics(&self) -> Metrics;
     fn metrics_reader(&self) -> MetricsReader;
+
+    /// Adds this replica's part to `backlog`, without copying its metrics.
+    fn add_backlog_to(&self, backlog: &mut Backlog);
 
     /// The application version in the latest membership. Cheaper than [`metrics`](Self::metrics).
     fn app_version(&self) -> u16;
@@ -231,6 +235,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
     fn metrics_reader(&self) -> MetricsReader {
         let metrics = Raft::metrics(self);
         Box::new(move || Metrics::of(&metrics.borrow()))
+    }
+
+    fn add_backlog_to(&self, backlog: &mut Backlog) {
+        backlog.add(&Raft::metrics(self).borrow());
     }
 
     fn app_version(&self) -> u16 {

@@ -200,7 +200,12 @@ fn obstacle_of<'a>(node: &'a Replica, view: &'a PlanView, group: u64) -> BoxFutu
 }
 
 /// The report for the operator. `moves` is that of `view`, or the default if key checks are not enabled.
-fn progress(planning: &Planning, view: &PlanView, moves: &Moves, cluster: Option<ClusterId>) -> Resize {
+pub(crate) fn progress(
+    planning: &Planning,
+    view: &PlanView,
+    moves: &Moves,
+    cluster: Option<ClusterId>,
+) -> Resize {
     let slots = &view.layout.slots;
     let empty_groups: Vec<u64> =
         slots.owners().into_iter().filter(|(_, owned)| owned.is_empty()).map(|(group, _)| group).collect();

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use http_body_util::BodyExt;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::http::Request;
 use openraft_node::status::Resources;
-use openraft_node::{Node, Raft, Tls, TlsFiles};
+use openraft_node::{GroupPlan, Node, Raft, Tls, TlsFiles};
 use openraft_test_support::certificates::Ca;
 use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::{soon, until};
@@ -20,6 +21,23 @@ use crate::shared::BAD_LAST_WORD;
 fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
     words.filter(|word| word.starts_with("raft_")).collect()
+}
+
+/// The current value of `series`, or 0 if the node does not show it.
+fn value(node: &Node<Words>, series: &str) -> u64 {
+    let text = node.raft_node().prometheus();
+    let found = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+    found.map_or(0, |number| number.parse().unwrap())
+}
+
+/// Stops a node that does not lead group 0. Returns its id, and moves the leader to the front.
+async fn stop_a_follower(nodes: &mut Vec<Node<Words>>) -> u64 {
+    let leader = nodes[0].raft().metrics().borrow().current_leader.unwrap();
+    nodes.sort_by_key(|node| node.id() != leader);
+    let follower = nodes.pop().unwrap();
+    let id = follower.id();
+    end([follower]).await;
+    id
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,6 +83,9 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
         "raft_members{kind=\"voter\"} 3",
         "raft_writes_total{outcome=\"done\"} 3",
         "raft_write_duration_seconds_count 3",
+        "raft_requests_total{kind=\"write\",outcome=\"ok\"} 1",
+        "raft_request_duration_seconds_count{kind=\"write\"} 1",
+        "raft_operations_running{operation=\"resize\"} 0",
         "raft_snapshots_built_total 1",
         "raft_read_confirm_seconds_count 1",
         "raft_backup_timestamp_seconds 0",
@@ -79,6 +100,108 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
         let content = std::fs::read_to_string(docs.join(file)).unwrap();
         let unknown: Vec<_> = names(&content).difference(&shown).map(|name| name.to_string()).collect();
         assert!(unknown.is_empty(), "{file} has {unknown:?}, which the node does not show");
+    }
+    let guide = std::fs::read_to_string(docs.join("monitoring.md")).unwrap();
+    let documented = names(&guide);
+    for line in text.lines() {
+        let Some(declared) = line.strip_prefix("# TYPE ") else { continue };
+        let (name, kind) = declared.split_once(' ').unwrap();
+        let series = if kind == "histogram" { format!("{name}_bucket") } else { name.to_owned() };
+        assert!(documented.contains(&*series), "monitoring.md does not list {series}");
+    }
+    end(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_metrics_cover_other_groups_and_no_counter_falls_when_a_replica_is_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (list, mut nodes) = cluster::<Words>(dir.path(), 3).await;
+    soon(nodes[0].groups().lead(7)).await.unwrap();
+    for node in &nodes[1..] {
+        soon(node.groups().join(7, [list[0].1.clone()])).await.unwrap();
+    }
+    let seven = nodes[1].groups().get(7).unwrap();
+    until(|| {
+        let membership = seven.raft().metrics().borrow().membership.membership.clone();
+        membership.voter_ids().len() == 3 && !membership.is_joint()
+    })
+    .await;
+    assert_eq!(value(&nodes[1], "raft_groups_leader_changes_total"), 0);
+    soon(seven.transfer_leader(Some(2))).await.unwrap();
+    until(|| value(&nodes[1], "raft_groups_led") == 1).await;
+
+    end(nodes.pop()).await;
+    let node = &nodes[1];
+    for _ in 0..20 {
+        soon(seven.write("word".to_owned())).await.unwrap();
+    }
+    assert!(seven.raft().trigger().snapshot().await.unwrap());
+    until(|| value(node, "raft_groups_follower_lag_entries{follower=\"3\"}") >= 20).await;
+    until(|| value(node, "raft_groups_follower_silent{follower=\"3\"}") == 1).await;
+    until(|| value(node, "raft_groups_follower_lag_entries{follower=\"1\"}") == 0).await;
+
+    let counters = [
+        ("raft_write_commit_seconds_count", 20),
+        ("raft_write_apply_seconds_count", 20),
+        ("raft_groups_leader_changes_total", 1),
+        ("raft_snapshots_built_total", 1),
+    ];
+    until(|| counters.iter().all(|(series, at_least)| value(node, series) >= *at_least)).await;
+    soon(seven.force_remove_member(3)).await.unwrap();
+    soon(node.groups().leave(7)).await.unwrap();
+    assert_eq!(value(node, "raft_groups"), 0);
+    for (series, at_least) in counters {
+        assert!(value(node, series) >= at_least, "{series}");
+    }
+    end(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_that_cannot_advance_is_blocked_until_it_is_cancelled() {
+    let dir = tempfile::tempdir().unwrap();
+    let list = addresses(3);
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        let builder = node::<Words>(dir.path(), id).config(steady).cluster(list.clone());
+        nodes.push(builder.plan(GroupPlan::new(3, 2)).start().await.unwrap());
+    }
+    until(|| nodes[0].plan().is_some_and(|plan| plan.groups.iter().all(|group| group.is_settled))).await;
+
+    // Its groups lose their quorum, so its replicas cannot move.
+    let stopped = stop_a_follower(&mut nodes).await;
+    let leader = &nodes[0];
+    let drain = soon(leader.drain(stopped)).await.unwrap();
+    until(|| value(leader, "raft_operations_blocked{operation=\"drain\"}") == 1).await;
+    assert_eq!(value(leader, "raft_operations_running{operation=\"drain\"}"), 1);
+    assert_eq!(value(leader, "raft_drain_remaining_replicas"), drain.groups.len() as u64);
+    assert_eq!(value(leader, "raft_operations_blocked{operation=\"resize\"}"), 0);
+
+    soon(leader.cancel_drain(stopped)).await.unwrap();
+    assert_eq!(value(leader, "raft_operations_running{operation=\"drain\"}"), 0);
+    assert_eq!(value(leader, "raft_operations_blocked{operation=\"drain\"}"), 0);
+    end(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_has_a_removal_in_its_history() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, mut nodes) = cluster::<Words>(dir.path(), 3).await;
+    let stopped = stop_a_follower(&mut nodes).await;
+    soon(nodes[0].remove_member(stopped)).await.unwrap();
+    let event = format!("node {stopped} was removed");
+    for node in &nodes {
+        let has_recorded = async {
+            loop {
+                let request = Request::get("/history").body(Body::empty()).unwrap();
+                let answer = node.raft_node().admin_routes().call(request).await.unwrap();
+                let history = answer.into_body().collect().await.unwrap().to_bytes();
+                if String::from_utf8_lossy(&history).contains(&event) {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        soon(has_recorded).await;
     }
     end(nodes).await;
 }
