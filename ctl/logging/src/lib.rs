@@ -1,5 +1,5 @@
 //! Logging for the programs in this workspace. Logs go to standard error, filtered by `RUST_LOG`, and are
-//! coloured on a terminal unless `NO_COLOR` is set.
+//! coloured on a terminal unless `NO_COLOR` is set. Control characters in messages and fields are escaped.
 //!
 //! Logging does not block. A thread writes the lines, and up to 1 MiB of them wait if the reader stalls. Further lines are
 //! dropped, errors last, and a warning gives their number once the reader is back. Audit records have another 4 MiB, and
@@ -9,6 +9,7 @@
 //! need the `env-filter` feature of `tracing-subscriber`, whose regular expressions would make a first build
 //! a tenth longer.
 
+mod escape;
 mod names;
 mod output;
 mod queue;
@@ -23,7 +24,9 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
-pub use self::names::{Names, printable};
+use self::escape::PrintableFields;
+pub use self::escape::printable;
+pub use self::names::Names;
 use self::output::Output;
 pub use self::output::{dropped_lines, flush, write_last_words};
 
@@ -109,7 +112,10 @@ fn subscribe(format: Format, otherwise: &str) -> Levels {
     let subscriber = tracing_subscriber::registry().with(chosen);
     let lines = tracing_subscriber::fmt::layer().with_writer(Output(format));
     match format {
-        Format::Text => subscriber.with(lines.with_ansi(io::stderr().is_terminal() && !colourless)).init(),
+        Format::Text => {
+            let lines = lines.with_ansi(io::stderr().is_terminal() && !colourless);
+            subscriber.with(lines.fmt_fields(PrintableFields)).init();
+        }
         Format::Json => subscriber.with(lines.json().flatten_event(true).with_span_list(false)).init(),
     }
     Levels { filter, at_start }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::escape::printable;
+
 /// A smaller number could just as well be a term, an index or a count.
 const UNMISTAKABLE_FROM: u64 = 1 << 32;
 /// After these words, a small number is an id too.
@@ -94,21 +96,6 @@ const JOINERS: [char; 4] = ['.', ':', '-', '/'];
 
 fn is_in_a_word(letter: char) -> bool {
     letter.is_alphanumeric() || letter == '_'
-}
-
-/// Escapes the characters that could steer a terminal, or forge a line of a log.
-#[doc(hidden)]
-pub fn printable(name: &str) -> String {
-    let mut shown = String::new();
-    for letter in name.chars() {
-        // Also escape the Unicode line separators and the characters that change the text direction.
-        if letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            shown.extend(letter.escape_default());
-        } else {
-            shown.push(letter);
-        }
-    }
-    shown
 }
 
 #[cfg(test)]
