@@ -37,7 +37,7 @@
 //! - [`Service`]: settings from flags, the environment and a config file; logging; and shell completions.
 //! - [`ClusterList`]: the nodes that bootstrap a cluster.
 //! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and additional addresses.
-//! - [`LimitOptions`]: `--memory-limit` and `--log-limit`.
+//! - [`LimitOptions`]: `--memory-limit` and `--log-limit`. [`parse_bytes`]: other sizes.
 //! - [`RecordOptions`]: the slow-request log and the audit log.
 //! - [`Stop`]: the signals that end the program, and notifications to systemd.
 //! - [`name_members_in_logs`]: shows member names after their ids.
@@ -65,10 +65,13 @@ pub use cluster_list::{ClusterList, ClusterListError, listed_node};
 pub use demo::DemoNodes;
 pub use failures::{cannot_listen, start_failure};
 pub use go_flags::with_two_dashes;
-pub use limits::LimitOptions;
+pub use limits::{LimitOptions, parse_bytes};
 pub use open_files::make_room_for_connections;
 pub use openraft_logs::set_names as name_members_in_logs;
 pub use records::RecordOptions;
 pub use run::{Next, Running, failure_of, run};
 pub use service::Service;
 pub use signals::Stop;
+
+/// The name of a cluster whose nodes do not [set one](openraft_node::NodeBuilder::name).
+pub const DEFAULT_NAME: &str = "openraft";

@@ -30,6 +30,15 @@ impl LimitOptions {
     }
 }
 
+/// Parses a size such as `512MiB`, `2GiB` or `1TiB`, or a plain number of bytes.
+///
+/// # Errors
+/// Returns a message that shows the expected form.
+pub fn parse_bytes(text: &str) -> Result<u64, &'static str> {
+    let bytes = text.parse().ok().or_else(|| parse_size(text).ok());
+    bytes.ok_or("use a number of bytes, or a whole number of MiB, GiB or TiB, such as 512MiB")
+}
+
 /// The unit is required, because other options count in MiB and a bare number would be ambiguous.
 fn parse_size(text: &str) -> Result<u64, &'static str> {
     let units = [("MiB", 20), ("GiB", 30), ("TiB", 40)];
@@ -57,6 +66,9 @@ mod tests {
             let text = format!("{digits}{}", ["MiB", "GiB", "TiB"][unit]);
             let bytes = u64::try_from(digits.parse::<u128>().unwrap() << (20 + 10 * unit)).ok();
             prop_assert_eq!(parse_size(&text).ok(), bytes.filter(|bytes| *bytes > 0));
+            prop_assert_eq!(parse_bytes(&text).ok(), parse_size(&text).ok());
+            prop_assert_eq!(parse_bytes(&digits).ok(), digits.parse::<u64>().ok());
+            prop_assert!(parse_bytes(&format!("{noise}{text}")).is_err());
             prop_assert!(parse_size(&(noise + &text)).is_err());
         }
     }

@@ -107,18 +107,18 @@ const USED: &[(&str, &str, &str)] = &[
         "A follower starts an election after one to two times this long without a leader [default: five \
          heartbeats]",
     ),
-    ("max-request-bytes", "BYTES", "The maximum size of a write request, up to 15 MiB [default: 1572864]"),
+    ("max-request-bytes", "SIZE", "The maximum size of a write request, up to 15 MiB [default: 1572864]"),
     (
         "max-answer-bytes",
-        "BYTES",
+        "SIZE",
         "The maximum size of a response, except for key-ordered ranges, which are streamed [default: \
          134217728, or an eighth of --memory-limit if that is less]",
     ),
     (
         "memory-limit",
-        "BYTES",
-        "Size caches and queues for a process with this much memory, at least 64 MiB [default: the cgroup's \
-         limit, if any]",
+        "SIZE",
+        "Size caches and queues for a process with this much memory, in bytes or such as 512MiB, at least \
+         64MiB [default: the cgroup's limit, if any]",
     ),
     (
         "max-txn-ops",
@@ -127,7 +127,7 @@ const USED: &[(&str, &str, &str)] = &[
     ),
     (
         "quota-backend-bytes",
-        "BYTES",
+        "SIZE",
         "Refuse puts and lease grants once the stored key versions reach this size [default: 0, no quota]",
     ),
     (

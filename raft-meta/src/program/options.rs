@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use openraft_ctl::serve::parse_bytes;
 use openraft_node::Config;
 use sha2::{Digest, Sha256};
 
@@ -136,8 +137,8 @@ impl Options {
         let has_encrypted = ports.iter().any(|port| port.encrypted.is_some());
         Ok(Self {
             settings: Settings { peers_use_tls: listen_peers.is_tls, ..settings(flags, name, client_urls)? },
-            answer_bytes: flags.parse("max-answer-bytes", |text| number(text, 1 << 20..=1 << 40))?,
-            memory_bytes: flags.parse("memory-limit", |text| number(text, 64 << 20..=1 << 50))?,
+            answer_bytes: flags.parse("max-answer-bytes", |text| size(text, 1 << 20..=1 << 40))?,
+            memory_bytes: flags.parse("memory-limit", |text| size(text, 64 << 20..=1 << 50))?,
             certificates: Certificates::of(flags, &data, has_encrypted, listen_peers.is_tls)?,
             data,
             former_data: flags.former_data_dir.clone(),
@@ -277,10 +278,6 @@ fn parse_client_urls(flags: &Flags, name: &str) -> Result<Option<Vec<ClientUrl>>
     flags.parse(name, |text| list(text, client_url))
 }
 
-fn parse_size(flags: &Flags, name: &str, max: usize) -> Result<Option<usize>, String> {
-    flags.parse(name, |text| number(text, 1..=max as u64).map(|size| size as usize))
-}
-
 fn client_url(text: &str) -> Result<ClientUrl, String> {
     match text.split_once(':').map(|(scheme, path)| (scheme, path.strip_prefix("//").unwrap_or(path))) {
         Some((scheme @ ("unix" | "unixs"), path)) if !path.is_empty() => Ok(ClientUrl {
@@ -308,9 +305,13 @@ fn settings(flags: &Flags, name: &str, client_urls: Vec<String>) -> Result<Setti
         Err(_) => Ok(duration(text)?.map(Retention::Time)),
     })?;
     // As in etcd, a negative quota means no quota.
-    let quota = flags.parse("quota-backend-bytes", |text| {
-        text.parse::<i64>().map_err(|_| "expected a number of bytes".to_owned())
+    let quota = flags.parse("quota-backend-bytes", |text| match text.parse::<i64>() {
+        Ok(..=0) => Ok(0),
+        _ => size(text, 1..=i64::MAX as u64),
     })?;
+    let request_bytes =
+        flags.parse("max-request-bytes", |text| size(text, 1..=Settings::MOST_REQUEST_BYTES as u64))?;
+    let txn_ops = flags.parse("max-txn-ops", |text| number(text, 1..=1 << 20))?;
     let token_ttl = flags.parse("auth-token-ttl", |text| number(text, 1..=1 << 32))?;
     Ok(Settings {
         name: name.to_owned(),
@@ -322,15 +323,14 @@ fn settings(flags: &Flags, name: &str, client_urls: Vec<String>) -> Result<Setti
         bcrypt_cost: flags
             .parse("bcrypt-cost", |text| number(text, 4..=31))?
             .map_or(defaults.bcrypt_cost, |cost| cost as u32),
-        max_request_bytes: parse_size(flags, "max-request-bytes", Settings::MOST_REQUEST_BYTES)?
-            .unwrap_or(defaults.max_request_bytes),
-        max_txn_ops: parse_size(flags, "max-txn-ops", 1 << 20)?.unwrap_or(defaults.max_txn_ops),
+        max_request_bytes: request_bytes.map_or(defaults.max_request_bytes, |bytes| bytes as usize),
+        max_txn_ops: txn_ops.map_or(defaults.max_txn_ops, |count| count as usize),
         progress_interval: flags
             .parse("watch-progress-notify-interval", duration)?
             .flatten()
             .unwrap_or(defaults.progress_interval),
         retention: retention.flatten(),
-        quota_bytes: quota.filter(|bytes| *bytes > 0).map(i64::unsigned_abs),
+        quota_bytes: quota.filter(|bytes| *bytes > 0),
         ..defaults
     })
 }
@@ -347,6 +347,14 @@ pub(super) fn number(text: &str, range: RangeInclusive<u64>) -> Result<u64, Stri
     match text.parse() {
         Ok(number) if range.contains(&number) => Ok(number),
         _ => Err(format!("expected a whole number from {} to {}", range.start(), range.end())),
+    }
+}
+
+/// Parses a number of bytes, or a size such as `512MiB`.
+fn size(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
+    match parse_bytes(text)? {
+        bytes if range.contains(&bytes) => Ok(bytes),
+        _ => Err(format!("expected a size from {} to {} bytes", range.start(), range.end())),
     }
 }
 
@@ -587,6 +595,16 @@ mod tests {
         assert_eq!(limit("--memory-limit 268435456", &[]), Ok(Some(256 << 20)));
         assert_eq!(limit("", &[("ETCD_MEMORY_LIMIT", "268435456")]), Ok(Some(256 << 20)));
         assert!(limit("--memory-limit 256", &[]).unwrap_err().contains("--memory-limit"));
+    }
+
+    #[test]
+    fn every_size_may_have_a_unit() {
+        let line = "--memory-limit 512MiB --max-answer-bytes 8MiB --max-request-bytes 2MiB --quota-backend-bytes 8GiB";
+        let (options, _) = understand(line, &[]).unwrap();
+        assert_eq!(options.memory_bytes, Some(512 << 20));
+        assert_eq!(options.answer_bytes, Some(8 << 20));
+        assert_eq!(options.settings.max_request_bytes, 2 << 20);
+        assert_eq!(options.settings.quota_bytes, Some(8 << 30));
     }
 
     #[test]
