@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use openraft_adapters::Fatal;
+use openraft_engine::HumanTime;
 
 use crate::api::{Code, Effect, ErrorBody};
 
@@ -147,8 +148,8 @@ impl From<ErrorBody> for WriteError {
 pub enum ReadError {
     /// No leader confirmed the read in time.
     #[error(
-        "no leader confirmed the read within {} s: {reason}; Consistency::Stale needs no leader",
-        within.as_secs_f64()
+        "no leader confirmed the read within {}: {reason}; a stale read needs no leader",
+        HumanTime(*within)
     )]
     NotConfirmed {
         /// How long the read was attempted.
@@ -159,7 +160,7 @@ pub enum ReadError {
     /// This node is not in a cluster and will not join one without intervention, so it cannot confirm that
     /// its state is fresh enough.
     #[error(
-        "this node is not a member of its cluster: {reason}; use Consistency::Stale to read its local state"
+        "this node is not a member of its cluster: {reason}; only a stale read can return its local state"
     )]
     NoMember {
         /// The cause, and what to do about it.

@@ -104,12 +104,21 @@ pub(crate) fn pace_at(rate: f64, bytes: u64, total_bytes: Option<u64>) -> String
     let of_total = total_bytes.map(|total| format!(" of {}", total.div_ceil(1 << 20))).unwrap_or_default();
     let mut text = format!("{}{of_total} MiB", bytes >> 20);
     if rate > 0.0 {
-        text += &format!(", {:.1} MiB/s", rate / f64::from(1 << 20));
+        text += &format!(", {}", describe_rate(rate));
         if let Some(total) = total_bytes {
             text += &format!(", {:.0} s left", ((total - bytes) as f64 / rate).ceil());
         }
     }
     text
+}
+
+fn describe_rate(bytes_per_s: f64) -> String {
+    let mib_per_s = bytes_per_s / f64::from(1 << 20);
+    if mib_per_s < 0.1 {
+        format!("{:.0} KiB/s", (bytes_per_s / 1024.0).ceil())
+    } else {
+        format!("{mib_per_s:.1} MiB/s")
+    }
 }
 
 fn line(doing: &str, time: Duration, bytes: u64, total_bytes: Option<u64>) -> String {
@@ -140,6 +149,7 @@ mod tests {
             (4, 100, Some(300), "100 of 300 MiB, 25.0 MiB/s, 8 s left"),
             (4, 100, None, "100 MiB, 25.0 MiB/s"),
             (4, 100, Some(0), "100 MiB, 25.0 MiB/s"),
+            (64, 1, None, "1 MiB, 16 KiB/s"),
             (0, 100, Some(300), "100 of 300 MiB"),
             (4, 0, Some(300), "0 of 300 MiB"),
         ];

@@ -131,8 +131,11 @@ fn nodes(ids: &[u64]) -> String {
     named("node", &ids.iter().copied().collect())
 }
 
-fn describe_tolerance(failures: usize) -> String {
+fn describe_tolerance(failures: usize, verdict: Option<Verdict>) -> String {
     match failures {
+        0 if verdict == Some(Verdict::Healthy) => {
+            "it cannot tolerate a node failure, but is serving normally".to_owned()
+        }
         0 => "it cannot tolerate a node failure".to_owned(),
         1 => "it can tolerate 1 node failure".to_owned(),
         _ => format!("it can tolerate {failures} node failures"),
@@ -165,7 +168,7 @@ impl GroupsHealth {
             (Some(Verdict::Down), 0) if !self.awaiting_slots.is_empty() => self.describe_awaited_slots(),
             (Some(Verdict::Down), 0) => "it has no leader".to_owned(),
             (Some(Verdict::Down), count) => format!("no leader in {count} of {} groups", self.groups),
-            _ => describe_tolerance(self.bears_failures),
+            _ => describe_tolerance(self.bears_failures, self.verdict),
         };
         let under_replicated = match self.too_few_replicas.iter().filter(|group| **group != GROUP).count() {
             0 => String::new(),
@@ -257,9 +260,9 @@ impl GroupsHealth {
         } else if !self.awaiting_slots.is_empty() {
             (Verdict::Down, self.describe_awaited_slots())
         } else if self.is_degraded() {
-            (Verdict::Degraded, describe_tolerance(self.bears_failures))
+            (Verdict::Degraded, describe_tolerance(self.bears_failures, Some(Verdict::Degraded)))
         } else {
-            (Verdict::Healthy, describe_tolerance(self.bears_failures))
+            (Verdict::Healthy, describe_tolerance(self.bears_failures, Some(Verdict::Healthy)))
         };
         for (what, which) in
             [("too few replicas in", &self.too_few_replicas), ("replicas are moving in", &self.moving)]
