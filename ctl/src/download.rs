@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -19,6 +20,7 @@ use crate::endpoints::query_statuses;
 use crate::exit::Failure;
 use crate::http::{Call, Http};
 use crate::options::ClusterOptions;
+use crate::output::{say, stored_lines};
 use crate::progress::Progress;
 use crate::wire::{self, ErrorBody};
 
@@ -58,8 +60,8 @@ pub(crate) async fn download_checked<T>(
     let output = output.filter(|file| file.as_os_str() != "-");
 
     // A progress line would get mixed into the data if both went to the same terminal.
-    let visible = output.is_some() || !std::io::stdout().is_terminal();
-    let progress = Progress::begin_if(visible, "downloading the state from a node");
+    let goes_to_terminal = output.is_none() && std::io::stdout().is_terminal();
+    let progress = Progress::begin_if(!goes_to_terminal, "downloading the state from a node");
     let mut reasons = Vec::new();
     for endpoint in silent_ones_last(client).await {
         match open(client.http(), endpoint, call, timeout).await {
@@ -71,6 +73,7 @@ pub(crate) async fn download_checked<T>(
                 let body = response.into_body();
                 return match output {
                     Some(file) => write_file(body, timeout, file, progress, check).await,
+                    None if goes_to_terminal => show_lines(body, timeout).await.map(|()| None),
                     None => copy(body, timeout, &mut tokio::io::stdout(), &progress).await.map(|()| None),
                 };
             }
@@ -163,18 +166,36 @@ async fn copy(
     out: &mut (impl AsyncWrite + Unpin),
     progress: &Progress,
 ) -> Result<(), Failure> {
+    let failed = |e: io::Error| Failure::error(format!("cannot write the output: {e}"));
+    while let Some(chunk) = next_chunk(&mut body, timeout).await? {
+        out.write_all(&chunk).await.map_err(failed)?;
+        progress.add(chunk.len());
+    }
+    out.flush().await.map_err(failed)
+}
+
+/// Prints the body on a terminal. It is escaped in whole lines, because a chunk may end within a character.
+async fn show_lines(mut body: Incoming, timeout: Duration) -> Result<(), Failure> {
+    let mut pending = Vec::new();
+    while let Some(chunk) = next_chunk(&mut body, timeout).await? {
+        pending.extend_from_slice(&chunk);
+        if let Some(last_newline) = pending.iter().rposition(|byte| *byte == b'\n') {
+            say(stored_lines(pending.drain(..=last_newline).collect()))?;
+        }
+    }
+    say(stored_lines(pending))
+}
+
+/// Returns `None` at the end of the body. Fails if the node sends nothing for `timeout`.
+async fn next_chunk(body: &mut Incoming, timeout: Duration) -> Result<Option<Bytes>, Failure> {
     loop {
         let frame = match tokio::time::timeout(timeout, body.frame()).await {
             Ok(Some(frame)) => frame.map_err(|e| incomplete(e.to_string()))?,
-            Ok(None) => break,
+            Ok(None) => return Ok(None),
             Err(_) => return Err(incomplete(format!("no data received for {}", HumanTime(timeout)))),
         };
         if let Ok(chunk) = frame.into_data() {
-            out.write_all(&chunk)
-                .await
-                .map_err(|e| Failure::error(format!("cannot write the output: {e}")))?;
-            progress.add(chunk.len());
+            return Ok(Some(chunk));
         }
     }
-    out.flush().await.map_err(|e| Failure::error(format!("cannot write the output: {e}")))
 }

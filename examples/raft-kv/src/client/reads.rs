@@ -6,7 +6,7 @@ use crate::cli::{GetOptions, ListOptions};
 use crate::exit::Failure;
 use crate::http::{Answer, Call};
 use crate::limits;
-use crate::output::say;
+use crate::output::{say, stored_lines};
 use crate::state::NO_VERSION;
 use crate::wire::{self, Consistency, ErrorBody, ErrorCode, ListQuery, Listed, Page};
 
@@ -43,7 +43,7 @@ pub(crate) async fn get(options: GetOptions) -> Result<(), Failure> {
     let version = version.unwrap_or(NO_VERSION);
     let start = if options.with_version { format!("{version}\t") } else { String::new() };
     let end: &[u8] = if options.no_newline { b"" } else { b"\n" };
-    let text = [start.as_bytes(), &value[..], end].concat();
+    let text = stored_lines([start.as_bytes(), &value[..], end].concat());
     options.output.show(&Listed::new(&options.key, version, Some(&value)), text)
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn list(options: ListOptions) -> Result<(), Failure> {
                 lines::write_key(&mut line, &listed.key);
                 line.push('\n');
             }
-            text.extend(output.form(listed, line)?);
+            text.extend(output.form(listed, stored_lines(line.into_bytes()))?);
         }
         say(text)?;
         match page.next_after {
