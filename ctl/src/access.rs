@@ -1,12 +1,13 @@
 //! The command-line options for TLS certificates and the token.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use openraft_node::{Tls, TlsFiles, Token};
 
 use crate::address::without_https;
 use crate::exit::Failure;
+use crate::program::Environment;
 
 /// The credentials of a node or a client: certificates for mutual TLS, and a token.
 #[doc(alias = "credentials", alias = "mTLS")]
@@ -39,7 +40,34 @@ pub struct ClientAccess {
     token_file: Option<PathBuf>,
 }
 
+/// A file with credentials, and the two ways to name it.
+pub(crate) struct CredentialFile<'a> {
+    pub(crate) option: &'static str,
+    pub(crate) variable: &'static str,
+    pub(crate) path: &'a Path,
+}
+
 impl ClientAccess {
+    /// The files that were given.
+    pub(crate) fn files(&self, environment: &Environment) -> Vec<CredentialFile<'_>> {
+        let mut files = Vec::new();
+        for (option, variable, path) in [
+            ("--tls-cert", environment.tls_cert, &self.tls_cert),
+            ("--tls-key", environment.tls_key, &self.tls_key),
+            ("--tls-ca", environment.tls_ca, &self.tls_ca),
+            ("--token-file", environment.token_file, &self.token_file),
+        ] {
+            if let Some(path) = path {
+                files.push(CredentialFile { option, variable, path });
+            }
+        }
+        files
+    }
+
+    pub(crate) fn trusts_anyone(&self) -> bool {
+        self.tls_trust_anyone
+    }
+
     /// Reads the files.
     pub fn open(&self) -> Result<Access, Failure> {
         let tls = match (&self.tls_cert, &self.tls_key) {

@@ -22,7 +22,7 @@ use crate::groups::groups_of;
 use crate::http::Call;
 use crate::options::{BackupOptions, RestoreOptions};
 pub use crate::program::Restored;
-use crate::program::with_final_newline;
+use crate::program::advice::how_to_start;
 use crate::progress::Progress;
 use crate::spoken::{comma_separated, utc};
 use crate::wire;
@@ -246,11 +246,12 @@ fn show_node(
     });
     let restored = Restored { id, data, address, cluster };
     let text = format!(
-        "Node {id} is now the only member of a new cluster, in {}.\n{}{}{}",
+        "Node {id} is now the only member of a new cluster, in {}.\n{}{}{}\
+         Add the nodes' other options, such as those for TLS.\n",
         restored.data.display(),
         advice(&replaces),
-        partial::advice_after_restore(&backup.missing_groups),
-        with_final_newline(start(&restored))
+        partial::advice_after_restore(&backup.missing_groups, &restored.address),
+        how_to_start(&restored, backup.requires_token, start)
     );
     options.output.show(&summary, text)
 }

@@ -64,17 +64,18 @@ fn must_wait(health: &GroupsHealth, id: u64) -> bool {
 
 /// Tries each endpoint in turn, because during an upgrade only some members report which groups need a node.
 async fn health_from_any(client: &Client, found: &[Found]) -> Result<GroupsHealth, Failure> {
+    let mut reasons = Vec::new();
     for endpoint in found.chunks(1) {
         match groups_health(client, endpoint, CHECK_TIMEOUT).await {
             Ok(health) if !health.needed_by.is_empty() => return Ok(health),
-            _ => {}
+            Ok(_) => {}
+            Err(reason) => reasons.push(endpoint[0].1.clone().err().unwrap_or(reason)),
         }
     }
-    let failures: Vec<_> = found.iter().filter_map(|(_, status)| status.as_ref().err().cloned()).collect();
-    if failures.len() == found.len() {
-        return Err(Failure::error(failures.join("; ")));
+    if reasons.len() == found.len() {
+        return Err(Failure::error(reasons.join("; ")));
     }
     Err(Failure::error(
-        "no endpoint is a member that runs release 0.5.0 or later; use `health --cluster --strict` instead",
+        "no endpoint is a member that runs release 0.5.0 or later; use `raftctl health --cluster --strict` instead",
     ))
 }

@@ -52,7 +52,7 @@ pub(crate) async fn discard(options: DiscardOptions) -> Result<(), Failure> {
         Verdict::Done(answer) => answer,
         Verdict::Stop(CallError::OutcomeUnknown { reason }) | Verdict::Next { reason, maybe_done: true } => {
             return Err(Failure::OutcomeUnknown(format!(
-                "outcome unknown: {reason}; the node may still be copying the data. Run `groups` to see \
+                "outcome unknown: {reason}; the node may still be copying the data. Run `raftctl groups` to see \
                  whether it still has the replica"
             )));
         }

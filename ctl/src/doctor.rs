@@ -10,6 +10,7 @@ use openraft_node::{Examination, GroupExamination, LogFault, StateOpener};
 use self::text::{corruption, entry, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::DoctorOptions;
+use crate::program::advice::{admin_program, complete_commands};
 use crate::progress::Progress;
 use crate::shell::for_a_shell;
 
@@ -31,7 +32,7 @@ pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>
         drop(progress);
         match read {
             Ok(found) => {
-                options.output.show(&found, describe(&found))?;
+                options.output.show(&found, complete_commands(&describe(&found)))?;
                 if found.is_damaged() {
                     corrupt.push(dir.display().to_string());
                 }
@@ -41,7 +42,10 @@ pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>
                 let name = dir.display().to_string();
                 // Most errors name the directory themselves.
                 let message = if error.contains(&name) { error.clone() } else { format!("{name}: {error}") };
-                options.output.show(&serde_json::json!({ "dir": dir, "error": error }), message + "\n\n")?;
+                options.output.show(
+                    &serde_json::json!({ "dir": dir, "error": error }),
+                    complete_commands(&message) + "\n\n",
+                )?;
                 unread.push(name);
             }
         }
@@ -85,6 +89,7 @@ fn has_fault(found: &Examination, fault: LogFault) -> bool {
 /// What to do about a corrupt directory. None of the advice destroys any data.
 fn advice(found: &Examination) -> String {
     let id = found.id;
+    let program = admin_program();
     let dir = for_a_shell(&found.dir.display().to_string());
     let steps = if has_fault(found, LogFault::Contradicted) {
         "This node may have writes that the others have lost, so do not replace it. Stop\n\
@@ -93,20 +98,20 @@ fn advice(found: &Examination) -> String {
     } else if found.is_only_voter() {
         format!(
             "This node is the only voter. To see what is left and how to recover it, run:\n  \
-             recover {dir}\n\
+             {program} recover {dir}\n\
              Or restore a backup into another directory."
         )
     } else if has_fault(found, LogFault::LostVote) || has_fault(found, LogFault::SetBack) {
         format!(
             "This node can no longer participate in its cluster. If the others are serving,\n\
-             run `member replace {id}`: the node moves its files aside and rejoins. If they\n\
-             have lost their quorum, see `recover`."
+             run `{program} member replace {id}`: the node moves its files aside and\n\
+             rejoins. If they have lost their quorum, see `recover`."
         )
     } else {
         format!(
             "Start the node: it repairs corrupt entries and snapshots from the others. If\n\
-             that fails while they are serving, run `member replace {id}` to let it rejoin.\n\
-             If they have lost their quorum, see `recover`."
+             that fails while they are serving, run `{program} member replace {id}` to\n\
+             let it rejoin. If they have lost their quorum, see `recover`."
         )
     };
     format!("Nothing was changed. Keep this directory.\n{steps}\n")

@@ -12,6 +12,7 @@ use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
+use crate::program::advice::complete_commands;
 use crate::wire::MEMBERS_PATH;
 
 /// The pause between two polls.
@@ -82,7 +83,8 @@ async fn follow(client: &Client, mut progress: Drain) -> Result<(Drain, &'static
         } else if reported_at.elapsed() >= STALLED_AFTER {
             let groups = &progress.groups[..progress.groups.len().min(MAX_GROUPS_NAMED)];
             let which = if groups.is_empty() { String::new() } else { format!(" in groups {groups:?}") };
-            eprintln!("{message}; no progress{which}: run `status` and `health --cluster` to see why");
+            let advice = complete_commands("run `raftctl health --cluster` to see why");
+            eprintln!("{message}; no progress{which}: {advice}");
             reported_at = Instant::now();
         }
         sleep(PAUSE).await;
@@ -100,7 +102,7 @@ fn progress_unknown(error: CallError) -> Failure {
     ))
 }
 
-fn describe(Drain { node, groups, votes, .. }: &Drain) -> String {
+pub(crate) fn describe(Drain { node, groups, votes, .. }: &Drain) -> String {
     match (groups.len(), votes) {
         (0, true) => format!("node {node} is still a voter in group 0"),
         (0, false) => format!("node {node} is deleting its replicas"),

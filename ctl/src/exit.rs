@@ -11,6 +11,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use signal_hook::consts::SIGINT;
 
+use crate::output::printable_lines;
+use crate::program::advice::complete_commands;
 use crate::spoken;
 
 static LOGS_ARE_JSON: AtomicBool = AtomicBool::new(false);
@@ -68,7 +70,7 @@ impl Failure {
 
     /// Formats the reason as one line, which is wrapped between words on a terminal.
     fn text(&self, program: &str, on_terminal: bool) -> String {
-        let line = format!("{program}: {self}\n");
+        let line = printable_lines(&complete_commands(&format!("{program}: {self}\n")));
         if on_terminal { spoken::wrapped(&line) } else { line }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use http::Method;
+use http::{Method, StatusCode};
 use openraft_logs::Names;
 use openraft_node::{GroupsHealth, Verdict};
 use serde::Serialize;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::client::Client;
 use crate::endpoints::{FIRST_BATCH_WINDOW, Found, in_arrival_order, node_status};
 use crate::exit::Failure;
-use crate::http::Call;
+use crate::http::{Answer, Call};
 use crate::names::names_of;
 use crate::one_cluster::check_one_cluster;
 use crate::options::HealthOptions;
@@ -186,21 +186,36 @@ pub(crate) async fn groups_health(
 ) -> Result<GroupsHealth, String> {
     let call =
         Call::new(Method::GET, format!("{}?within_ms={}", wire::GROUPS_HEALTH_PATH, within.as_millis()));
+    let mut reasons = Vec::new();
     for (endpoint, status) in found {
         let is_member =
             status.as_ref().is_ok_and(|status| status.last_log_index.is_some() && status.role != "removed");
         if !is_member {
+            reasons.push(
+                status.as_ref().err().cloned().unwrap_or_else(|| format!("{endpoint} is not a member")),
+            );
             continue;
         }
-        if let Ok(answer) = client.http().call(endpoint, &call, 2 * within).await
-            && answer.status.is_success()
-            && let Ok(health) = serde_json::from_slice(&answer.body)
-        {
-            return Ok(health);
+        let answer = client.http().call(endpoint, &call, 2 * within).await;
+        match answer.map_err(|error| error.to_string()).and_then(|answer| parse_health(endpoint, &answer)) {
+            Ok(health) => return Ok(health),
+            Err(reason) => reasons.push(reason),
         }
     }
-    Err("no endpoint reported the health of the groups; this needs a member that runs release 0.3.0 or later"
-        .to_owned())
+    if reasons.is_empty() {
+        reasons
+            .push("none returned its status: check the addresses, and the TLS and token options".to_owned());
+    }
+    Err(format!("no endpoint reported the health of the groups: {}", reasons.join("; ")))
+}
+
+fn parse_health(endpoint: &str, answer: &Answer) -> Result<GroupsHealth, String> {
+    match answer.status {
+        status if status.is_success() => serde_json::from_slice(&answer.body)
+            .map_err(|error| format!("cannot parse the response from {endpoint}: {error}")),
+        StatusCode::NOT_FOUND => Err(format!("{endpoint} needs release 0.3.0 or later for that")),
+        status => Err(format!("{endpoint} refused: {}", ErrorBody::message_of(status, &answer.body))),
+    }
 }
 
 fn summary_line(health: &GroupsHealth, names: &Names) -> String {

@@ -11,7 +11,7 @@ use crate::address::{parse_address, parse_endpoint_or_https, parse_node_address}
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::output::OutputOptions;
-use crate::program::{Program, Restored};
+use crate::program::{Program, Restored, advice};
 
 /// How a client reaches the cluster.
 #[derive(Args, Clone, Debug)]
@@ -39,6 +39,7 @@ impl ClusterOptions {
     /// # Errors
     /// Fails if the TLS or token files cannot be used, or if an endpoint requires TLS and there are none.
     pub fn client(&self) -> Result<Client, Failure> {
+        advice::note_connection(self);
         Ok(Client::new(self.access.addresses(&self.endpoints)?, self.timeout())
             .with_access(self.access.open()?))
     }
@@ -70,7 +71,7 @@ pub struct TransferOptions {
     #[command(flatten)]
     pub(crate) output: OutputOptions,
     /// The id of the new leader. Defaults to the node with the most up-to-date log.
-    #[arg(long)]
+    #[arg(long, value_name = "ID")]
     pub(crate) to: Option<u64>,
 }
 

@@ -1,7 +1,12 @@
 //! [`Program`] describes the program that offers the commands.
 
+pub(crate) mod advice;
+
 use std::path::PathBuf;
 use std::sync::OnceLock;
+
+use crate::serve::DEFAULT_NAME;
+use crate::shell::for_a_shell;
 
 /// The id of an argument that names a directory to work on, instead of endpoints.
 pub(crate) const STOPPED_NODE: &str = "stopped_node";
@@ -15,7 +20,7 @@ pub(crate) fn join_advice() -> Option<&'static str> {
 }
 
 /// Adds the final newline to `text`, unless it has one or is empty.
-pub(crate) fn with_final_newline(text: String) -> String {
+fn with_final_newline(text: String) -> String {
     if text.is_empty() || text.ends_with('\n') { text } else { text + "\n" }
 }
 
@@ -30,6 +35,9 @@ pub struct Program {
     pub environment: Environment,
     /// Returns the text that tells operators how to start a restored or recovered node. A missing final
     /// newline is added.
+    ///
+    /// Put each command on a line of its own, indented by two spaces. If the cluster requires a token and the
+    /// program's `serve` command has `--token-file`, that option is added to the lines with `serve` or `--join`.
     pub start: fn(&Restored) -> String,
 }
 
@@ -44,6 +52,27 @@ pub struct Restored {
     pub address: String,
     /// The name of its cluster.
     pub cluster: String,
+}
+
+impl Restored {
+    /// Returns the [instructions](Program::start) for a program whose nodes run as
+    /// `PROGRAM serve ID DATA ID=HOST:PORT`, with the options `--existing`, `--join` and `--name`.
+    pub fn how_to_serve(&self, program: &str) -> String {
+        let id = self.id;
+        let data = for_a_shell(&self.data.display().to_string());
+        let address = for_a_shell(&self.address);
+        let name = if self.cluster == DEFAULT_NAME {
+            String::new()
+        } else {
+            format!(" --name {}", for_a_shell(&self.cluster))
+        };
+        format!(
+            "Start it with\n  \
+             {program} serve {id} {data} {id}={address} --existing{name}\n\
+             and each of the other nodes on a new directory, with\n  \
+             --join {address}{name}\n"
+        )
+    }
 }
 
 /// The names of environment variables.
@@ -72,12 +101,20 @@ impl Program {
     }
 
     /// Adds this program's default endpoints and environment variables to every command that contacts nodes.
+    ///
+    /// If `command` has all the admin [`Commands`](crate::Commands), messages from then on advise this program
+    /// instead of `raftctl`.
     #[must_use]
     pub fn prepare(&self, command: clap::Command) -> clap::Command {
+        advice::note_program(*self, &command);
+        self.prepare_command(command)
+    }
+
+    fn prepare_command(&self, command: clap::Command) -> clap::Command {
         let has_argument = |id| command.get_arguments().any(|argument| argument.get_id() == id);
         let asks_nodes = has_argument("endpoints");
         let may_work_offline = has_argument(STOPPED_NODE);
-        let command = command.mut_subcommands(|command| self.prepare(command));
+        let command = command.mut_subcommands(|command| self.prepare_command(command));
         if asks_nodes {
             command.mut_args(|argument| self.prepare_argument(argument, may_work_offline))
         } else {

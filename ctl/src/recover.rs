@@ -17,7 +17,8 @@ use crate::doctor::text::{corruption, entry, list, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::RecoverOptions;
 use crate::output::say;
-use crate::program::{Program, Restored, with_final_newline};
+use crate::program::advice::{complete_commands, how_to_start};
+use crate::program::{Program, Restored};
 use crate::progress::Progress;
 pub use crate::shell::for_a_shell;
 
@@ -124,7 +125,8 @@ async fn compare_directories(
     }
     if !options.output.json {
         let command = Command { program, own_snapshots: options.own_snapshots == Some(true) };
-        out.extend(advice(&command, &survivors, &compared, recommendation, running).into_bytes());
+        let advice = advice(&command, &survivors, &compared, recommendation, running);
+        out.extend(complete_commands(&advice).into_bytes());
     }
     say(out)
 }
@@ -215,7 +217,7 @@ async fn execute(
 ) -> Result<(), Failure> {
     let id = recovery.id;
     let dir = &recovery.dir.clone();
-    let announced = preamble.to_owned() + &announce(dir, &recovery);
+    let announced = complete_commands(&(preamble.to_owned() + &announce(dir, &recovery)));
     if options.output.json {
         // Standard output is reserved for one JSON object at the end. Ignore errors: the terminal may be
         // gone.
@@ -247,12 +249,14 @@ async fn execute(
     } else {
         ""
     };
+    // This only refines the advice, so it must not stop the recovery.
+    let requires_token = recovery.requires_token().await.unwrap_or(false);
     let text = format!(
         "Node {id} is now the only member of a new cluster. It keeps all entries up to {last}.\n\
          {of_groups}{}Keep the nodes' other options, such as those for TLS and the token.\n\
          Move the old directories aside, and keep them until the new cluster serves\n\
          all your data.\n",
-        how_to_start(&recovery, options)
+        start_instructions(&recovery, requires_token, options)
     );
     let progress = Progress::begin(format_args!("creating a new cluster from {}", dir.display()));
     recovery.carry_out().await.map_err(failure)?;
@@ -260,11 +264,12 @@ async fn execute(
     options.output.show(&result, text)
 }
 
-fn how_to_start(Recovery { id, dir, address, .. }: &Recovery, options: &RecoverOptions) -> String {
+fn start_instructions(recovery: &Recovery, requires_token: bool, options: &RecoverOptions) -> String {
+    let Recovery { id, dir, address, .. } = recovery;
     match options.start.zip(openraft_node::storage_sled::owner_of(dir).ok().flatten()) {
         Some((start, (_, cluster))) => {
             let node = Restored { id: *id, data: dir.clone(), address: address.clone(), cluster };
-            with_final_newline(start(&node))
+            how_to_start(&node, requires_token, start)
         }
         None => format!(
             "Start it as before. Then have the other nodes join it at {address},\n\

@@ -21,6 +21,8 @@ use crate::one_cluster::check_one_cluster;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::program::join_advice;
+use crate::shell::for_a_shell;
+use crate::spoken::fit_to_terminal;
 use crate::wire::{GROUPS_PATH, MEMBERS_PATH};
 
 const ABOUT: &str = "Let a node rejoin with a new store";
@@ -100,7 +102,7 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     if replacement.node == ReplacedNode::Removed && !is_known && !is_in_a_group(&client, &found, id).await {
         return Err(Failure::error(format!(
             "node {id} is not a member of the cluster or of any group, so nothing was changed: check the id \
-             with `member list`. If an earlier run already removed the node, {}, or rerun this command with \
+             with `raftctl member list`. If an earlier run already removed the node, {}, or rerun this command with \
              the node among the endpoints",
             join_advice().unwrap_or("start it on a new directory with --join")
         )));
@@ -111,7 +113,9 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
         _ => timeout(cluster.timeout(), until_member(&others, id)).await.is_ok(),
     };
     let shown = ReplacementReport { replacement, member };
-    output.show(&shown, describe(id, &shown))
+    let mut members = statuses(&found).flat_map(|status| &status.members);
+    let contact = members.find(|member| member.id != id).map_or("ADDRESS", |member| member.address.as_str());
+    output.show(&shown, fit_to_terminal(describe(id, &shown, contact)))
 }
 
 /// Whether any group has node `id` as a member. The response to a replacement omits planned groups.
@@ -169,7 +173,8 @@ async fn best_status(client: &Client, endpoint: &str) -> Option<NodeStatus> {
     }
 }
 
-fn describe(id: u64, ReplacementReport { replacement, member }: &ReplacementReport) -> String {
+/// `contact` is the address of another member.
+fn describe(id: u64, ReplacementReport { replacement, member }: &ReplacementReport, contact: &str) -> String {
     let node = match (replacement.node, member) {
         (ReplacedNode::TakesPart, _) => "is an active member of its cluster, and was left unchanged",
         (_, true) => "has rejoined with a new store, and is catching up",
@@ -178,16 +183,19 @@ fn describe(id: u64, ReplacementReport { replacement, member }: &ReplacementRepo
              new store"
         }
         (ReplacedNode::Joins, _) => {
-            "was removed, and is trying to rejoin with a new store; `status` shows what it is waiting for"
+            "was removed, and is trying to rejoin with a new store; `raftctl status` shows what it is waiting for"
         }
         _ => {
-            let usual = "start it on a new directory, with --join and a member's address: a node list \
-                         containing only itself would bootstrap a second cluster";
-            let start = join_advice().unwrap_or(usual);
+            let usual = format!(
+                "start it on a new directory with `--join {}`. Without that option, it could bootstrap a second \
+                 cluster",
+                for_a_shell(contact)
+            );
+            let start = join_advice().unwrap_or(&usual);
             &format!(
-                "is now removed from the cluster, but could not be told to rejoin. To bring it back, \
-                 {start}. Keep its old directory, which may hold the only copy of a group; if it does, start \
-                 the node on that directory and run `member add ADDRESS`"
+                "was removed from the cluster. To finish the replacement, {start}.\n\
+                 Keep its old directory, which may hold the only copy of a group; if it does, start the node on \
+                 that directory and run `raftctl member add ADDRESS`"
             )
         }
     };

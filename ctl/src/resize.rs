@@ -13,6 +13,7 @@ use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
+use crate::program::advice::complete_commands;
 use crate::progress::pace_at;
 use crate::spoken::fit_to_terminal;
 
@@ -66,7 +67,7 @@ async fn follow(client: &Client, goal_groups: u16, mut state: Resize) -> Result<
         let waiting = state.obstacle.as_ref().map(|reason| format!("; waiting: {reason}"));
         let message = format!("{}{}", work_left(&state), waiting.unwrap_or_default());
         if message != last_message {
-            eprintln!("{message}");
+            eprintln!("{}", complete_commands(&message));
             last_message = message;
         }
         sleep(PAUSE).await;
@@ -84,7 +85,7 @@ async fn follow(client: &Client, goal_groups: u16, mut state: Resize) -> Result<
     }
 }
 
-fn work_left(state: &Resize) -> String {
+pub(crate) fn work_left(state: &Resize) -> String {
     let Resize { slots_left, bytes_moved, bytes_left, bytes_per_s, .. } = *state;
     let moved = (bytes_moved > 0).then(|| {
         format!("; moved {}", pace_at(bytes_per_s as f64, bytes_moved, Some(bytes_moved + bytes_left)))

@@ -5,12 +5,17 @@ use std::io::IsTerminal;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::output::printable_lines;
+use crate::program::advice::complete_commands;
+
 /// The default width of a terminal.
 pub const COLUMNS: usize = 80;
 
-/// Wraps long lines if standard output is a terminal. A program that reads the output gets whole lines.
+/// Prepares a message for standard output, and completes the commands that it advises. On a terminal, control
+/// characters are escaped and long lines are wrapped. A program that reads the output gets whole lines.
 pub(crate) fn fit_to_terminal(text: String) -> String {
-    if std::io::stdout().is_terminal() { wrapped(&text) } else { text }
+    let text = complete_commands(&text);
+    if std::io::stdout().is_terminal() { wrapped(&printable_lines(&text)) } else { text }
 }
 
 /// Returns "7,8,9", as a query string or an option takes it.
@@ -19,15 +24,15 @@ pub(crate) fn comma_separated(numbers: &[u64]) -> String {
     numbers.join(",")
 }
 
-/// Wraps long lines at spaces, and indents the continuation lines.
+/// Wraps long lines at spaces, and indents the continuation lines. A command in backticks stays on one line, so
+/// that it can be copied.
 pub fn wrapped(text: &str) -> String {
     let mut out = String::new();
     for line in text.lines() {
         let mut rest = line.to_owned();
-        while let Some((end, next)) = rest.char_indices().nth(COLUMNS) {
-            let space = if next == ' ' { Some(end) } else { rest[..end].rfind(' ') };
-            // A word that is longer than a line stays whole.
-            let Some(space) = space.filter(|space| !rest[..*space].trim().is_empty()) else { break };
+        while let Some((end, _)) = rest.char_indices().nth(COLUMNS) {
+            // A word or command that is longer than a line stays whole.
+            let Some(space) = last_break(&rest, end) else { break };
             out += rest[..space].trim_end();
             out.push('\n');
             rest = format!("  {}", rest[space..].trim_start());
@@ -36,6 +41,20 @@ pub fn wrapped(text: &str) -> String {
         out.push('\n');
     }
     out
+}
+
+/// Returns the position of the last space up to `end` at which `line` may be broken.
+fn last_break(line: &str, end: usize) -> Option<usize> {
+    let mut found = None;
+    let mut is_in_command = false;
+    for (position, letter) in line.char_indices().take_while(|(position, _)| *position <= end) {
+        match letter {
+            '`' => is_in_command = !is_in_command && line[position + 1..].contains('`'),
+            ' ' if !is_in_command && !line[..position].trim().is_empty() => found = Some(position),
+            _ => {}
+        }
+    }
+    found
 }
 
 /// Formats seconds since the Unix epoch as an RFC 3339 time in UTC. That format ends with the year 9999, so
@@ -76,6 +95,8 @@ mod tests {
             (format!("{word} {word} {word}\n"), format!("{word} {word}\n  {word}\n")),
             (format!("{word}   {word}z a"), format!("{word}\n  {word}z a\n")),
             (format!("{word}ä {word}ä {word}"), format!("{word}ä\n  {word}ä\n  {word}\n")),
+            (format!("{word} `{word} a` b"), format!("{word}\n  `{word} a` b\n")),
+            (format!("{word} `{word} a"), format!("{word} `{word}\n  a\n")),
             (format!("a {long} b"), format!("a\n  {long} b\n")),
         ] {
             assert_eq!(wrapped(&text), expected);

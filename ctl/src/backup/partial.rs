@@ -6,6 +6,8 @@ use std::path::Path;
 use openraft_node::MissingGroup;
 
 use crate::exit::Failure;
+use crate::program::advice::admin_program;
+use crate::shell::for_a_shell;
 use crate::spoken::comma_separated;
 
 /// Refuses to replace an earlier backup, which may have the only copy of the groups that are left out.
@@ -36,8 +38,8 @@ pub(super) fn describe(missing_groups: &[MissingGroup]) -> String {
     text
 }
 
-/// Says what becomes of the missing groups in a restored cluster. Empty for a complete backup.
-pub(super) fn advice_after_restore(missing_groups: &[MissingGroup]) -> String {
+/// Says what becomes of the missing groups in a cluster that was restored at `address`. Empty for a complete backup.
+pub(super) fn advice_after_restore(missing_groups: &[MissingGroup], address: &str) -> String {
     let mut planned = Vec::new();
     for missing in missing_groups {
         // A planned group without slots is created again automatically.
@@ -50,9 +52,11 @@ pub(super) fn advice_after_restore(missing_groups: &[MissingGroup]) -> String {
         text += &format!(
             "Requests for the slots of a missing group fail until you restart it empty, unless\n\
              another group has an earlier copy of them from a move. Make sure that the old\n\
-             nodes are off, start this one, and run\n  \
-             recover-groups {} --accept-loss --empty --lost-nodes-are-off\n",
-            planned.join(" ")
+             nodes are off, start this one, and run this with any TLS and token options:\n  \
+             {} recover-groups {} --accept-loss --empty --lost-nodes-are-off --endpoints {}\n",
+            admin_program(),
+            planned.join(" "),
+            for_a_shell(address)
         );
     }
     if missing_groups.iter().any(|missing| missing.slots.is_none()) {

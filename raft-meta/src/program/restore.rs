@@ -83,13 +83,20 @@ pub(super) fn print_notice(matches: &ArgMatches, text: &str) -> Result<(), Failu
     Ok(())
 }
 
-/// How to start a member that is alone in a new cluster.
+/// How to start a member that is alone in a new cluster. Neither a backup nor a directory records whether the members used
+/// TLS, so this gives both commands.
 pub(super) fn how_to_start(node: &Restored) -> String {
     let data = for_a_shell(&node.data.display().to_string());
-    let address = for_a_shell(&format!("http://{}", node.address));
+    let command = |scheme: &str| {
+        let url = for_a_shell(&format!("{scheme}://{}", node.address));
+        format!("raft-meta --data-dir {data} --listen-peer-urls {url} --initial-cluster-state existing")
+    };
+    let plain = command("http");
+    let encrypted = command("https");
     format!(
-        "Start it with\n  raft-meta --data-dir {data} --listen-peer-urls {address} --initial-cluster-state existing\n\
-         and also pass its --name and client URLs. Add each other member with `etcdctl member add`, then\n\
+        "Start it with\n  {plain}\n\
+         or, if the members use TLS with each other, with their --peer-* flags and\n  {encrypted}\n\
+         Also pass its --name and client URLs. Add each other member with `etcdctl member add`, then\n\
          start it on an empty directory with --initial-cluster-state existing.\n"
     )
 }

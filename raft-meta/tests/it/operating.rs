@@ -193,3 +193,38 @@ fn members_and_clients_use_tls_and_a_certificate_names_its_user() {
     std::fs::copy(renewed.key, for_clients.key).unwrap();
     eventually("the new certificate", || put(strict, &TLS13, &other, Some(&root)).filter(succeeds));
 }
+
+#[tokio::test]
+async fn the_start_command_that_a_recovery_prints_works_with_peer_tls() {
+    let mut processes = Processes::new(RAFT_META, 2);
+    let ca = Ca::new();
+    let (host, _) = processes.addresses[0][1].rsplit_once(':').unwrap();
+    let Files { cert, key, ca: trusted } = ca.sign("member", &[host]);
+    processes.scheme = "https";
+    let addresses = processes.addresses.clone();
+    let own_flags = |member: usize| {
+        [
+            format!("--name=m{member}"),
+            format!("--listen-client-urls=http://{}", addresses[member][0]),
+            format!("--advertise-client-urls=http://{}", addresses[member][0]),
+            format!("--peer-cert-file={}", cert.display()),
+            format!("--peer-key-file={}", key.display()),
+            format!("--peer-trusted-ca-file={}", trusted.display()),
+        ]
+    };
+    for member in 0..2 {
+        processes.launch(member, &own_flags(member).each_ref().map(String::as_str));
+    }
+    processes.wait_for(0);
+    processes.client(0, Form::Grpc).put("a", "kept").await;
+    processes.nodes.kill(&[0, 1]);
+
+    let advice = processes.ok("recover --new-cluster m0.etcd");
+    let mut commands = advice.lines().filter_map(|line| line.strip_prefix("  raft-meta "));
+    let arguments = commands.find(|command| command.contains("https://")).expect(&advice);
+    let mut command = processes.command();
+    processes.nodes.start(0, command.args(arguments.split(' ')).args(own_flags(0)));
+
+    processes.wait_for(0);
+    assert_eq!(processes.client(0, Form::Grpc).get("a").await, "kept");
+}

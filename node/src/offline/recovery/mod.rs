@@ -471,6 +471,14 @@ pub struct Recovery {
 }
 
 impl Recovery {
+    /// Whether the new cluster will require a token, so that its node does not start without one.
+    ///
+    /// # Errors
+    /// Fails if the membership cannot be read.
+    pub async fn requires_token(&self) -> Result<bool, RecoveryError> {
+        Ok(token::is_required(&self.survivor.store, &self.survivor.dir).await?)
+    }
+
     /// Saves the copy, applies the changes, and makes the node the only member of a new cluster. Everything
     /// is durable when this returns.
     ///

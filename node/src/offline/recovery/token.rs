@@ -56,6 +56,17 @@ pub(super) async fn record_requirement(store: &Store) -> Result<bool, StorageErr
     .await
 }
 
+/// Returns what [`record_requirement`] would for the store of the directory `dir`, but changes nothing.
+pub(super) async fn is_required(store: &Store, dir: &Path) -> Result<bool, StorageError> {
+    let last = store.membership(GROUP).await?;
+    if last.membership.requires_token() {
+        return Ok(true);
+    }
+    let dir = dir.to_owned();
+    let current = LastMembership { store_id: store.identity().replica.store_id, log_id: last.log_id };
+    update_marker(move || Ok(was_requirement_truncated(&dir, &current))).await
+}
+
 /// Whether the marker in `dir` names a membership that the store has lost. This blocks.
 fn was_requirement_truncated(dir: &Path, current: &LastMembership) -> bool {
     match read_marker::<LastMembership>(dir, FILE) {
