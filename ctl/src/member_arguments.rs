@@ -2,31 +2,51 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::sync::LazyLock;
 
 use clap::error::ErrorKind;
-use clap::{ArgMatches, Command, FromArgMatches};
+use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use openraft_node::NodeStatus;
 
+use crate::commands::Commands;
 use crate::endpoints::{Found, query_statuses};
 use crate::exit::Failure;
 use crate::names::{names_in, names_of, statuses};
 use crate::one_cluster::check_one_cluster;
 use crate::options::ClusterOptions;
 
-/// The commands that take the id of a member, each with that argument.
-const TAKE_AN_ID: [(&[&str], &str); 9] = [
-    (&["transfer-leader"], "to"),
-    (&["member", "remove"], "id"),
-    (&["member", "promote"], "id"),
-    (&["member", "replace"], "id"),
-    (&["drain"], "id"),
-    (&["discard"], "node"),
-    (&["groups", "move"], "from"),
-    (&["groups", "move"], "to"),
-    (&["groups", "move"], "leader"),
-];
-/// The commands among those for which a name may refer to a node that has been removed.
+/// The value name of every argument that takes the id of a member.
+const MEMBER_VALUE_NAME: &str = "ID";
+/// The arguments of the admin commands that take the id of a member.
+static MEMBER_ARGUMENTS: LazyLock<Vec<MemberArgument>> =
+    LazyLock::new(|| member_arguments(&Commands::augment_subcommands(Command::new("admin")), &[]));
+/// The commands for which a name may refer to a node that has been removed.
 const TAKE_A_REMOVED_NODE: [&[&str]; 2] = [&["member", "replace"], &["discard"]];
+
+struct MemberArgument {
+    /// The names of its command, such as `member` and `remove`.
+    path: Vec<String>,
+    id: String,
+}
+
+/// Finds the member arguments of `command`, which is at `path`, and of its subcommands. Only a command that has endpoints
+/// can look up a name.
+fn member_arguments(command: &Command, path: &[String]) -> Vec<MemberArgument> {
+    let mut found = Vec::new();
+    let has_endpoints = command.get_arguments().any(|argument| argument.get_id() == "endpoints");
+    for argument in command.get_arguments() {
+        let value_names = argument.get_value_names().unwrap_or_default();
+        if has_endpoints && value_names.iter().any(|name| name.as_str() == MEMBER_VALUE_NAME) {
+            found.push(MemberArgument { path: path.to_vec(), id: argument.get_id().to_string() });
+        }
+    }
+    for subcommand in command.get_subcommands() {
+        let mut subpath = path.to_vec();
+        subpath.push(subcommand.get_name().to_owned());
+        found.extend(member_arguments(subcommand, &subpath));
+    }
+    found
+}
 
 /// Lets the admin commands accept a member's [name](openraft_node::NodeBuilder::member_names), or its
 /// hexadecimal id with or without `0x`, wherever they take an id. Returns `arguments` with the decimal id
@@ -47,7 +67,7 @@ pub async fn with_ids(command: &Command, arguments: Vec<OsString>) -> Result<Vec
     let lenient = lenient(command);
     // The program's own parser would blame the name for whatever else is wrong.
     let matches = lenient.clone().try_get_matches_from(&arguments).unwrap_or_else(|error| error.exit());
-    let may_be_removed = TAKE_A_REMOVED_NODE.iter().any(|path| matches_of(&matches, path).is_some());
+    let may_be_removed = TAKE_A_REMOVED_NODE.iter().any(|&path| matches_of(&matches, path).is_some());
     let named: Vec<_> = members_in(&matches).filter(|(word, _)| !is_decimal(word)).collect();
     let Some(&(_, matches)) = named.first() else { return Ok(arguments) };
     let cluster =
@@ -63,9 +83,9 @@ pub async fn with_ids(command: &Command, arguments: Vec<OsString>) -> Result<Vec
 }
 
 /// The arguments of the subcommand at `path`, if that one was chosen.
-fn matches_of<'a>(matches: &'a ArgMatches, path: &[&str]) -> Option<&'a ArgMatches> {
+fn matches_of<'a>(matches: &'a ArgMatches, path: &[impl AsRef<str>]) -> Option<&'a ArgMatches> {
     path.iter().try_fold(matches, |matches, name| {
-        matches.subcommand().filter(|(chosen, _)| chosen == name).map(|(_, matches)| matches)
+        matches.subcommand().filter(|(chosen, _)| *chosen == name.as_ref()).map(|(_, matches)| matches)
     })
 }
 
@@ -75,13 +95,19 @@ fn is_decimal(word: &str) -> bool {
 
 /// Returns a copy of `command` that accepts any word as a member id.
 fn lenient(command: &Command) -> Command {
-    TAKE_AN_ID.into_iter().fold(command.clone(), |command, (path, id)| with_any_word(command, path, id))
+    MEMBER_ARGUMENTS
+        .iter()
+        .fold(command.clone(), |command, member| with_any_word(command, &member.path, &member.id))
 }
 
-fn with_any_word(command: Command, path: &[&str], id: &str) -> Command {
+fn with_any_word(command: Command, path: &[String], id: &str) -> Command {
     match path {
         [first, rest @ ..] => command.mut_subcommands(|subcommand| {
-            if subcommand.get_name() == *first { with_any_word(subcommand, rest, id) } else { subcommand }
+            if subcommand.get_name() == first.as_str() {
+                with_any_word(subcommand, rest, id)
+            } else {
+                subcommand
+            }
         }),
         [] => command.mut_args(|argument| {
             if argument.get_id() == id {
@@ -95,8 +121,8 @@ fn with_any_word(command: Command, path: &[&str], id: &str) -> Command {
 
 /// Returns each word that refers to a member, with the arguments of its command.
 fn members_in(matches: &ArgMatches) -> impl Iterator<Item = (&str, &ArgMatches)> {
-    TAKE_AN_ID.into_iter().filter_map(move |(path, id)| {
-        let matches = matches_of(matches, path)?;
+    MEMBER_ARGUMENTS.iter().filter_map(move |MemberArgument { path, id }| {
+        let matches = matches_of(matches, path.as_slice())?;
         // Skip a program's own command of the same name. Only the admin commands have this option.
         matches.try_get_raw("timeout_ms").ok()??;
         Some((matches.try_get_one::<String>(id).ok()??.as_str(), matches))
@@ -167,8 +193,6 @@ fn matching_ids(word: &str, status: &NodeStatus, may_be_removed: bool) -> BTreeS
 
 #[cfg(test)]
 mod tests {
-    use clap::Subcommand;
-
     use super::*;
     use crate::names::tests::node;
 
@@ -227,6 +251,8 @@ mod tests {
                 "b",
                 "groups move 3 --from 7 --token-file b --to 7",
             ),
+            ("health --can-stop b --wait 5", "b", "health --can-stop 7 --wait 5"),
+            ("rebuild-state 3 --node b", "b", "rebuild-state 3 --node 7"),
             ("groups move 3 --leader b", "b", "groups move 3 --leader 7"),
         ] {
             let changed = replace_with_id(&lenient(&command()), &words(line), word, 7);

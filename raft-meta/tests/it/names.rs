@@ -45,6 +45,10 @@ fn members_are_shown_and_chosen_by_their_names_and_hexadecimal_ids() {
             row(&processes, "status", member).filter(|row| row[2] == "leader")
         });
     }
+    for word in ["m1".to_owned(), format!("{:#x}", id_of(1))] {
+        let said = processes.ok(&format!("health --can-stop {word} --wait 30"));
+        assert!(said.contains(&format!("safe to stop node {} (m1)", id_of(1))), "{said}");
+    }
     let said = refusal(&processes, "member remove m3", 2);
     assert!(said.contains(&format!("m2 is {}", id_of(2))), "{said}");
 
