@@ -23,6 +23,8 @@ use crate::graph::{Change, DegreeCounts, Direction, Link};
 use crate::http::{Client, Failed};
 use crate::state::{Answer, Command, Request, State};
 
+/// The default name of a cluster.
+pub(crate) const DEFAULT_NAME: &str = "graph";
 /// The largest edge list in one request.
 pub(crate) const MAX_LOAD_BYTES: usize = 16 << 20;
 
@@ -255,7 +257,7 @@ pub(crate) fn builder(
     members: Vec<String>,
     listen: Option<String>,
 ) -> Builder {
-    let node = Node::<State>::builder(id, dir).name("graph").plan(GroupPlan::deferred()).serve_clients();
+    let node = Node::<State>::builder(id, dir).name(DEFAULT_NAME).plan(GroupPlan::deferred()).serve_clients();
     let node = node.adds_data(|command| matches!(command, Command::Graph(_)));
     let node = node.state_hash(openraft_node::hash_of).fence_differing_states();
     let node = if cluster.is_empty() { node.join(members) } else { node.cluster(cluster) };

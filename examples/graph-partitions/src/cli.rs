@@ -6,12 +6,14 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{CommandFactory, Parser, Subcommand};
 use openraft_ctl::access::ClientAccess;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::input::InputLimit;
+use openraft_ctl::output::stored_field;
 use openraft_ctl::serve::{
-    self, AccessOptions, LimitOptions, Running, Service, Stop, listed_node, start_failure,
+    self, AccessOptions, LimitOptions, RecordOptions, Running, Service, Stop, listed_node, start_failure,
 };
 use openraft_node::axum::http::Method;
 use openraft_node::{Config, GroupPlan};
@@ -19,7 +21,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::api::{Loaded, PartitionInfo, builder, serve_guarded};
+use crate::api::{DEFAULT_NAME, Loaded, PartitionInfo, builder, serve_guarded};
 use crate::edges::{EdgeList, Form};
 use crate::graph::{Direction, Graph};
 use crate::{Client, Degrees, Neighbour, Reached, edges};
@@ -54,6 +56,9 @@ enum Task {
         /// Refuse to start unless the directory already belongs to a database
         #[arg(long)]
         existing: bool,
+        /// The cluster's name. Nodes that use a different name are refused
+        #[arg(long, default_value = DEFAULT_NAME, value_parser = NonEmptyStringValueParser::new())]
+        name: String,
         /// The address to listen on when joining
         #[arg(long)]
         listen: Option<String>,
@@ -75,9 +80,11 @@ enum Task {
         #[arg(long)]
         stop_with_stdin: bool,
         #[command(flatten)]
-        access: AccessOptions,
+        access: Box<AccessOptions>,
         #[command(flatten)]
         limits: LimitOptions,
+        #[command(flatten)]
+        records: Box<RecordOptions>,
     },
     /// Load edges from a file with one edge per line: two vertices and an optional label
     Load {
@@ -280,9 +287,11 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             repair_after,
             snapshots,
             existing,
+            name,
             stop_with_stdin,
             access,
             limits,
+            records,
         } => {
             let stop = Stop::listen().map_err(|failure| failure.to_string())?;
             let mut stop = if stop_with_stdin { stop.with_stdin() } else { stop };
@@ -292,6 +301,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             let size = (partitions, usize::try_from(replicas).unwrap_or(usize::MAX));
             let start = async || {
                 let node = builder(id, &data, cluster.clone(), join.clone(), listen.clone());
+                let node = records.apply(node.name(&name));
                 let node = limits.apply(node).config(|config| snapshots.apply(config));
                 let node = node.plan(GroupPlan::deferred().repair_after(Duration::from_secs(repair_after)));
                 let mut node = if existing { node.existing() } else { node };
@@ -312,7 +322,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             let path = format!("neighbours?vertex={}&{}", percent_encoded(&vertex), query_options.query());
             let found: BTreeSet<Neighbour> = query_options.nodes.get(&path).await?;
             for link in &found {
-                println!("{}\t{}", link.vertex, link.label);
+                println!("{}\t{}", stored_field(&link.vertex), stored_field(&link.label));
             }
             Ok(())
         }
@@ -321,7 +331,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
                 format!("reach?vertex={}&hops={hops}&{}", percent_encoded(&vertex), query_options.query());
             let reached: Reached = query_options.nodes.get(&path).await?;
             for (vertex, hops) in &reached {
-                println!("{hops}\t{vertex}");
+                println!("{hops}\t{}", stored_field(vertex));
             }
             Ok(())
         }
@@ -333,7 +343,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
                 println!("{degree}\t{count}");
             }
             for (degree, vertex) in &found.top {
-                println!("{vertex} has {degree}");
+                println!("{} has {degree}", stored_field(vertex));
             }
             Ok(())
         }

@@ -1,12 +1,16 @@
 //! The command line of both releases: the node, and the operator's commands.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{CommandFactory, Parser};
 use openraft_ctl::exit::Failure;
-use openraft_ctl::serve::{self, AccessOptions, ClusterList, Running, Service, Stop, start_failure};
+use openraft_ctl::serve::{
+    self, AccessOptions, ClusterList, LimitOptions, RecordOptions, Running, Service, Stop, start_failure,
+};
 use openraft_ctl::{Commands, Environment, Program};
 use openraft_node::tables::{Store, TableApp};
 use openraft_node::{GroupPlan, Node, NodeBuilder, NodeTypes, OfApp, Opening, StateError, StateOpener};
@@ -26,19 +30,24 @@ const PROGRAM: Program = Program {
         tls_ca: "INVENTORY_TLS_CA",
         token_file: "INVENTORY_TOKEN_FILE",
     },
-    start: |node| {
-        format!(
-            "Start it with the arguments\n  serve {0} DIRECTORY {0}={1} --existing\n",
-            node.id, node.address
-        )
-    },
+    start: |node| node.how_to_serve(program_name()),
 };
+
+/// The name of the running binary, which differs between the releases.
+fn program_name() -> &'static str {
+    static NAME: LazyLock<Option<String>> = LazyLock::new(|| {
+        let path = std::env::args_os().next()?;
+        Some(Path::new(&path).file_name()?.to_str()?.to_owned())
+    });
+    NAME.as_deref().unwrap_or("inventory")
+}
 
 /// The builder of a node that runs `A`.
 pub type Builder<A> = NodeBuilder<NodeTypes<Store<A>>, OfApp<Store<A>>>;
 
 /// Records who owns the items in each warehouse.
 #[derive(Parser)]
+#[command(version)]
 enum Cli {
     /// Run node ID on the directory DATA. CLUSTER lists ID=HOST:PORT for the initial nodes, or with --join,
     /// for this node.
@@ -58,13 +67,21 @@ struct ServeOptions {
     /// Refuse to start unless DATA already belongs to a cluster.
     #[arg(long)]
     existing: bool,
+    /// The cluster's name. Nodes that use a different name are refused.
+    #[arg(long, default_value = serve::DEFAULT_NAME, value_parser = NonEmptyStringValueParser::new())]
+    name: String,
     #[command(flatten)]
     access: AccessOptions,
+    #[command(flatten)]
+    limits: LimitOptions,
+    #[command(flatten)]
+    records: RecordOptions,
 }
 
 /// Runs the program for the release `A`, whose settings `configure` adds.
 pub async fn main<A: TableApp + Default>(configure: fn(Builder<A>) -> Builder<A>) -> ExitCode {
-    let service = Service::parse(PROGRAM.prepare(Cli::command()), "INVENTORY_SERVE_", std::env::args_os());
+    let program = Program { name: program_name(), ..PROGRAM };
+    let service = Service::parse(program.prepare(Cli::command()), "INVENTORY_SERVE_", std::env::args_os());
     let result = match service.options() {
         Cli::Serve(options) => {
             service.start_logs("info");
@@ -72,12 +89,12 @@ pub async fn main<A: TableApp + Default>(configure: fn(Builder<A>) -> Builder<A>
         }
         Cli::Operator(command) => {
             service.start_logs("warn");
-            command.run_with(&PROGRAM, &StateOpener::new(open::<A>)).await
+            command.run_with(&program, &StateOpener::new(open::<A>)).await
         }
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.end(PROGRAM.name),
+        Err(failure) => failure.end(program.name),
     }
 }
 
@@ -86,7 +103,7 @@ fn open<A: TableApp + Default>(opening: &Opening) -> Result<Store<A>, StateError
 }
 
 async fn run_node<A: TableApp + Default>(
-    ServeOptions { id, data, cluster, join, existing, access }: ServeOptions,
+    ServeOptions { id, data, cluster, join, existing, name, access, limits, records }: ServeOptions,
     service: &Service,
     configure: fn(Builder<A>) -> Builder<A>,
 ) -> Result<(), Failure> {
@@ -97,6 +114,7 @@ async fn run_node<A: TableApp + Default>(
     service.reload_on_hangup(&mut stop);
     let start = async || {
         let mut builder = Node::builder_on_disk(id, &data, open::<A>)
+            .name(&name)
             .plan(GroupPlan::new(INITIAL_GROUPS, REPLICAS))
             .compare_states_every(COMPARISON_INTERVAL)
             .fence_differing_states();
@@ -107,6 +125,7 @@ async fn run_node<A: TableApp + Default>(
         if existing {
             builder = builder.existing();
         }
+        builder = limits.apply(records.apply(builder));
         access.guard(configure(builder)).start().await.map(Running::new).map_err(start_failure)
     };
     serve::run(stop, start).await

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{CommandFactory, Parser};
 use lock_service::{Answer, Command, Locks, Query, Reply, end_expired_locks};
 use openraft_ctl::exit::Failure;
-use openraft_ctl::output::say;
+use openraft_ctl::output::{say, stored_lines};
 use openraft_ctl::serve::{
     self, AccessOptions, ClusterList, LimitOptions, RecordOptions, Running, Service, Stop, start_failure,
 };
@@ -24,18 +25,14 @@ const PROGRAM: Program = Program {
         tls_ca: "LOCKS_TLS_CA",
         token_file: "LOCKS_TOKEN_FILE",
     },
-    start: |node| {
-        format!(
-            "Start it with\n  lock-service serve {0} DIRECTORY {0}={1} --existing\n",
-            node.id, node.address
-        )
-    },
+    start: |node| node.how_to_serve("lock-service"),
 };
 
 /// A service for names, locks and watches. Client commands connect to the nodes in LOCKS_ENDPOINTS (by
 /// default, local ports 7801 to 7803), using the credentials in LOCKS_TOKEN_FILE, LOCKS_TLS_CERT,
 /// LOCKS_TLS_KEY and LOCKS_TLS_CA.
 #[derive(Parser)]
+#[command(version)]
 enum Cli {
     /// Run node ID on the directory DATA. CLUSTER lists ID=HOST:PORT for the initial nodes, or with --join,
     /// for this node.
@@ -43,11 +40,15 @@ enum Cli {
         id: u64,
         data: PathBuf,
         cluster: ClusterList,
+        /// Join an existing cluster through the member at this address.
         #[arg(long)]
         join: Option<String>,
         /// Refuse to start unless DATA already belongs to a cluster.
         #[arg(long)]
         existing: bool,
+        /// The cluster's name. Nodes that use a different name are refused.
+        #[arg(long, default_value = serve::DEFAULT_NAME, value_parser = NonEmptyStringValueParser::new())]
+        name: String,
         #[command(flatten)]
         access: Box<AccessOptions>,
         #[command(flatten)]
@@ -91,7 +92,7 @@ fn open(opening: &Opening) -> Result<Locks, StateError> {
 
 async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
     let command = match cli {
-        Cli::Serve { id, data, cluster, join, existing, access, limits, records } => {
+        Cli::Serve { id, data, cluster, join, existing, name, access, limits, records } => {
             access.warn_of_variables(&PROGRAM.environment);
             let access = access.open()?;
             let mut stop = Stop::listen()?;
@@ -102,6 +103,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                     Node::builder_on_disk(id, &data, open).serve_clients().while_leader(end_expired_locks);
                 let builder = access
                     .guard(limits.apply(records.apply(builder)))
+                    .name(&name)
                     .app_version(Command::VERSION, Command::version);
                 let builder = builder.adds_data(|command| {
                     matches!(command, Command::Set { value: Some(_), .. } | Command::Acquire { .. })
@@ -118,7 +120,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
         }
         Cli::Operator(command) => return command.run_with(&PROGRAM, &StateOpener::new(open)).await,
         Cli::Get { name } => match read(&connect()?, Query::Get { name }).await? {
-            Answer::Value(Some(value)) => return say(value + "\n"),
+            Answer::Value(Some(value)) => return say(stored_lines((value + "\n").into_bytes())),
             _ => return Err(error("the name has no value")),
         },
         Cli::Watch { after } => return watch(after).await,

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{CommandFactory, Parser};
 use object_names::{
     Answer, Command, Expect, LONGEST, Names, Namespace, Object, PAGE, Query, Reply, TABLE, listed,
 };
 use openraft_ctl::exit::Failure;
-use openraft_ctl::output::say;
+use openraft_ctl::output::{say, stored_field};
 use openraft_ctl::serve::{
     self, AccessOptions, ClusterList, LimitOptions, RecordOptions, Running, Service, Stop, start_failure,
 };
@@ -29,18 +30,14 @@ const PROGRAM: Program = Program {
         tls_ca: "OBJECTS_TLS_CA",
         token_file: "OBJECTS_TOKEN_FILE",
     },
-    start: |node| {
-        format!(
-            "Start it with\n  object-names serve {0} DIRECTORY {0}={1} --existing\n",
-            node.id, node.address
-        )
-    },
+    start: |node| node.how_to_serve("object-names"),
 };
 
 /// The namespace of an object store. Client commands connect to the nodes in OBJECTS_ENDPOINTS (by default,
 /// local ports 7851 to 7853), using the credentials in OBJECTS_TOKEN_FILE, OBJECTS_TLS_CERT, OBJECTS_TLS_KEY
 /// and OBJECTS_TLS_CA.
 #[derive(Parser)]
+#[command(version)]
 enum Cli {
     /// Run node ID on the directory DATA. CLUSTER lists ID=HOST:PORT for the initial nodes, or with --join,
     /// for this node.
@@ -54,11 +51,14 @@ enum Cli {
         /// Refuse to start unless DATA already belongs to a cluster.
         #[arg(long)]
         existing: bool,
+        /// The cluster's name. Nodes that use a different name are refused.
+        #[arg(long, default_value = serve::DEFAULT_NAME, value_parser = NonEmptyStringValueParser::new())]
+        name: String,
         /// The initial number of groups in a new cluster. Change it later with `groups resize`.
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=16_384))]
         groups: u16,
-        /// Split a group once it exceeds this many bytes.
-        #[arg(long, value_name = "BYTES")]
+        /// Split a group once it exceeds this size, in bytes or such as 512MiB.
+        #[arg(long, value_name = "SIZE", value_parser = serve::parse_bytes)]
         split_above: Option<u64>,
         #[command(flatten)]
         access: Box<AccessOptions>,
@@ -112,7 +112,19 @@ fn open(opening: &Opening) -> Result<Names, StateError> {
 
 async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
     let command = match cli {
-        Cli::Serve { id, data, cluster, join, existing, groups, split_above, access, limits, records } => {
+        Cli::Serve {
+            id,
+            data,
+            cluster,
+            join,
+            existing,
+            name,
+            groups,
+            split_above,
+            access,
+            limits,
+            records,
+        } => {
             access.warn_of_variables(&PROGRAM.environment);
             let access = access.open()?;
             let mut stop = Stop::listen()?;
@@ -123,7 +135,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                 if let Some(bytes) = split_above {
                     plan = plan.split_above(bytes);
                 }
-                let builder = Node::builder_on_disk(id, &data, open).plan(plan).serve_clients();
+                let builder = Node::builder_on_disk(id, &data, open).name(&name).plan(plan).serve_clients();
                 let builder = access
                     .guard(limits.apply(records.apply(builder)))
                     .adds_data(|command| matches!(command, Command::Put { .. }));
@@ -201,7 +213,7 @@ async fn list_all() -> Result<(), Failure> {
 }
 
 fn line(bucket: &str, name: &str, Object { version, location }: &Object) -> String {
-    format!("{bucket} {name} {version} {location}\n")
+    stored_field(&format!("{bucket} {name} {version} {location}")) + "\n"
 }
 
 fn connect() -> Result<Client<Names>, Failure> {

@@ -1,7 +1,8 @@
 //! The service in a `TestCluster`, and in `golden` on the stored data of earlier releases.
 #![allow(clippy::disallowed_methods)]
-// The time of these tests is virtual, except in `failover` and `golden`, which run real processes.
+// The time of these tests is virtual, except in `advice`, `failover` and `golden`, which run real processes.
 
+mod advice;
 mod failover;
 mod golden;
 

@@ -1,6 +1,8 @@
 //! The command line.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgAction, Parser};
+use openraft_ctl::serve::RecordOptions;
 
 /// One node of a replicated key-value store.
 #[derive(Debug, Parser)]
@@ -18,6 +20,11 @@ pub(crate) struct Flags {
     /// Join the existing cluster of the other listed nodes. First send POST /ID to one of them.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false, action = ArgAction::Set)]
     pub(crate) join: bool,
+    /// The cluster's name. Nodes that use a different name are refused.
+    #[arg(long, default_value = "raftexample", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) records: RecordOptions,
     /// Take a snapshot after this many entries, and keep as many in the log behind it.
     #[arg(long, default_value_t = 10_000, hide = true)]
     pub(crate) snapshot_entries: u64,

@@ -87,7 +87,7 @@ async fn start(flags: &Flags) -> Result<Running<'static, Store>, Failure> {
 
 async fn start_node(flags: &Flags, peer_address: String) -> Result<Node<Store>, Failure> {
     let builder = Node::<Store>::builder(flags.id, format!("raftexample-{}", flags.id))
-        .name("raftexample")
+        .name(&flags.name)
         .listen(peer_address)
         .admit_if(Store::admits)
         .adds_data(|command| matches!(command, Command::Put { .. }))
@@ -102,7 +102,7 @@ async fn start_node(flags: &Flags, peer_address: String) -> Result<Node<Store>, 
     } else {
         builder.cluster(flags.peers())
     };
-    builder.start().await.map_err(start_failure)
+    flags.records.apply(builder).start().await.map_err(start_failure)
 }
 
 /// Waits until the node was removed. Returns an error if it has failed.
