@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the command of raft-meta's systemd unit in raft-meta/deploy, without systemd: three members from their files alone, with TLS.
-# Only paths, names and addresses are changed.
+# Runs the commands of raft-meta's systemd units in raft-meta/deploy, without systemd: three members from their files alone, with TLS,
+# and the timer's backup. Only paths, names and addresses are changed.
 # Usage: unit.sh RAFT_META
 set -euo pipefail
 program=$(realpath "$1")
@@ -33,5 +33,11 @@ grep -q T3Nsbw== "$dir/said" || fail "the third member has $(cat "$dir/said")"
     fail "a client without a certificate is served"
 ! grep ETCD_ "$dir/1.log" || fail "a variable is not used"
 [ -d "$dir/1-$(setting raft-meta.service 1 StateDirectory)" ] || fail "the data is not where the unit may write"
+
+mapfile -t variables < <(setting raft-meta-backup.service 1 Environment)
+backups=$dir/1-$(setting raft-meta-backup.service 1 StateDirectory)
+mkdir "$backups"
+within 0 env "${variables[@]}" sh -c "$(setting raft-meta-backup.service 1 ExecStart)"
+within 0 "$program" restore "$backups"/day-[1-7].backup
 stop TERM 1 2 3
 say "raft-meta's systemd unit: ok"
