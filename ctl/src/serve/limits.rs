@@ -68,8 +68,9 @@ mod tests {
             prop_assert_eq!(parse_size(&text).ok(), bytes.filter(|bytes| *bytes > 0));
             prop_assert_eq!(parse_bytes(&text).ok(), parse_size(&text).ok());
             prop_assert_eq!(parse_bytes(&digits).ok(), digits.parse::<u64>().ok());
-            prop_assert!(parse_bytes(&format!("{noise}{text}")).is_err());
-            prop_assert!(parse_size(&(noise + &text)).is_err());
+            let garbled = noise + &text;
+            prop_assert!(parse_size(&garbled).is_err());
+            prop_assert!(parse_bytes(&garbled).is_err());
         }
     }
 
