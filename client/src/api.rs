@@ -21,6 +21,8 @@ pub const GROUPS_HEALTH_PATH: &str = "/node/v1/cluster/groups";
 pub const ACTIVITY_PATH: &str = "/node/v1/activity";
 /// Returns the recent requests of all members.
 pub const CLUSTER_ACTIVITY_PATH: &str = "/node/v1/cluster/activity";
+/// Reads the states of all groups page by page, and returns what takes their space.
+pub const CLUSTER_USAGE_PATH: &str = "/node/v1/cluster/usage";
 /// Returns the plan, which assigns groups to nodes.
 pub const PLAN_PATH: &str = "/node/v1/plan";
 /// `POST` starts changing the number of groups, `DELETE` stops the resize, and `GET` shows its progress.

@@ -9,7 +9,7 @@ use openraft_engine::LogId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{AppRequest, Keys, Operation, values};
+use crate::{AppRequest, Keys, Operation, UsageScan, UsageStep, values};
 
 /// A replicated application. The value that implements this trait is its state.
 ///
@@ -89,6 +89,32 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// Names a request and its keys for operators. See [`Protocol::describe_request`].
     fn describe_request(request: AppRequest<'_, Self::Command, Self::Query>) -> Operation {
         Operation::undescribed(&request)
+    }
+
+    /// Lists some of the state's rows, so that `raftctl usage` can show what takes the space. With the default, that command
+    /// shows only the size of the state.
+    ///
+    /// Start at the scan's [`position`](UsageScan::position), and [`count`](UsageScan::count) rows until it
+    /// [`is_full`](UsageScan::is_full). The node calls this like a [`query`](App::query), and pauses between the calls.
+    ///
+    /// ```
+    /// use std::collections::BTreeMap;
+    ///
+    /// use openraft_client::{UsageScan, UsageStep};
+    ///
+    /// fn scan_usage(files: &BTreeMap<Vec<u8>, Vec<u8>>, scan: &mut UsageScan) -> UsageStep {
+    ///     for (path, content) in files.range(scan.position().to_vec()..) {
+    ///         if scan.is_full() {
+    ///             return UsageStep::PausedAt(path.clone());
+    ///         }
+    ///         scan.count("files", path, (path.len() + content.len()) as u64);
+    ///     }
+    ///     UsageStep::Done
+    /// }
+    /// ```
+    fn scan_usage(&self, scan: &mut UsageScan) -> UsageStep {
+        let _ = scan;
+        UsageStep::Unsupported
     }
 
     /// Answers a query. Commands wait until this returns.

@@ -43,7 +43,7 @@
 //!   whose responses to accept.
 //! - [`Keys`] extracts a request's key, and [`slot_of`] and [`SlotMap`] map the key to its group. [`Listing`]
 //!   scans a table across all groups.
-//! - [`Operation`] names a request and its keys for the logs.
+//! - [`Operation`] names a request and its keys for the logs. [`UsageScan`] measures what takes the space in a state.
 //! - [`WriteError`] and [`ReadError`] report what went wrong, and whether a command may have taken effect.
 //!   [`WriteErrorKind`] and [`ReadErrorKind`] say what to do about it.
 //! - [`Token`] and [`Tls`] authenticate the client.
@@ -72,6 +72,7 @@ mod targets;
 #[cfg(test)]
 mod tests;
 mod token;
+mod usage;
 mod values;
 
 pub use app::{App, Consistency, Protocol};
@@ -88,6 +89,7 @@ pub use openraft_network_http::{Dns, Resolver, Role, Tls, TlsError, TlsFiles, Tl
 pub use operation::{AppRequest, Operation};
 pub use slots::{SLOTS, SlotMap, slot_of};
 pub use token::{Token, TokenError};
+pub use usage::{UsageScan, UsageStep};
 
 /// Internals shared with `openraft-node` and `openraft-ctl`. They may change in any release.
 #[doc(hidden)]
@@ -102,6 +104,11 @@ pub mod shared {
     }
     pub mod order {
         pub use crate::exchange::order::*;
+    }
+    pub mod usage {
+        pub use crate::usage::page::*;
+        pub use crate::usage::query::*;
+        pub use crate::usage::tally::*;
     }
     pub mod values {
         pub use crate::values::*;

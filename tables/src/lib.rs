@@ -32,7 +32,7 @@
 //! - `worker`: flushes and all other work on the file. `rewrite`: copies the rows into a smaller file
 //!   (compaction). `waste`: decides when to do that.
 //! - `pool`: the threads and the budget that stores share.
-//! - `stream`: all tables as one stream of bytes.
+//! - `stream`: all tables as one stream of bytes. `visit`: all rows, in steps that can be resumed.
 //! - `slots`: limits a view to some slots, and reads the rows of slots. `moving`: carries those to another store.
 //!   `journal` records what changes meanwhile, and `slices` deletes them afterwards.
 
@@ -60,6 +60,7 @@ mod stream;
 mod table;
 mod typed;
 mod view;
+mod visit;
 mod waste;
 mod worker;
 mod writer;
@@ -85,6 +86,8 @@ pub use typed::{
     feed_id,
 };
 pub use view::{Sizes, View};
+#[doc(hidden)]
+pub use visit::{RowStanding, VisitedRow};
 pub use writer::Writer;
 #[doc(hidden)]
 pub use writer::{Rules, Savepoint};

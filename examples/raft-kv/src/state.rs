@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use openraft_node::{App, AppRequest, LogId, Operation, hash_of};
+use openraft_node::{App, AppRequest, LogId, Operation, UsageScan, UsageStep, hash_of};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot_format::{Chunks, check, restore};
@@ -82,6 +82,18 @@ impl App for KvState {
 
     fn query(&self, key: String) -> Option<Versioned> {
         self.get(&key).cloned()
+    }
+
+    fn scan_usage(&self, scan: &mut UsageScan) -> UsageStep {
+        let first_key = String::from_utf8_lossy(scan.position()).into_owned();
+        let unread = (Bound::Included(first_key.as_str()), Bound::Unbounded);
+        for (key, versioned) in self.entries.range::<_, str>(unread) {
+            if scan.is_full() {
+                return UsageStep::PausedAt(key.as_bytes().to_vec());
+            }
+            scan.count("keys", key.as_bytes(), (key.len() + versioned.value.len()) as u64);
+        }
+        UsageStep::Done
     }
 
     fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
@@ -257,6 +269,22 @@ mod tests {
             assert_eq!(found(prefix, after), keys, "{prefix:?} after {after:?}");
         }
         assert_eq!(found("", None), "a b b/1 b/2 b0 c \u{10ffff}");
+    }
+
+    #[test]
+    fn a_usage_scan_counts_each_key_once_over_several_steps() {
+        let mut state = KvState::default();
+        for index in 1..=5_000 {
+            state.apply(index, &put(&format!("users/{index}"), "x"));
+        }
+        let mut scan = UsageScan::new(Default::default(), Vec::new());
+        let mut pauses = 0;
+        while let UsageStep::PausedAt(position) = state.scan_usage(&mut scan) {
+            scan.resume_at(position);
+            pauses += 1;
+        }
+        assert!(pauses > 0);
+        assert_eq!(scan.into_tally().tables["keys"].prefixes["users/"].rows, 5_000);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! - `answers`, `bodies`, `deadline` and `at_address`: the parts of serving a request that need no router.
 //! - `threads` and `pipe`: support for application code that blocks.
 //! - `check`: addresses and lists of nodes. `sets`: quorums. `checksum`: SHA-256 on its own thread.
-//! - `prefixes`: an index of watchers. `task`: a task that ends with its owner.
+//! - `prefixes`: an index of watchers. `task`: a task that ends with its owner. `usage`: one step of measuring a state.
 
 pub(crate) mod answers;
 #[cfg(feature = "sled")]
@@ -28,3 +28,4 @@ pub(crate) mod status;
 pub(crate) mod task;
 pub(crate) mod threads;
 pub(crate) mod types;
+pub(crate) mod usage;

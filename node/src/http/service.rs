@@ -26,6 +26,7 @@ use crate::cluster::rejoin::{REJOIN_PATH, handle_rejoin_request};
 use crate::cluster::skip::report::{self, SKIP_PATH};
 use crate::host::replica::Replica;
 use crate::observe::readiness::check_ready;
+use crate::observe::usage::{MAX_USAGE_REQUEST_BYTES, USAGE_SCAN_PATH, scan_replica};
 use crate::peers::report::{DIALS_PATH, PADDING_BYTES, PADDING_HEADERS};
 use crate::plan::local::checks::{check_replicas, groups_to_check};
 use crate::plan::local::replaced::{REPLACED_PATH, replaced_ids};
@@ -51,6 +52,7 @@ const FOR_NODES: &[&str] = &[
     SKIP_PATH,
     PERMIT_PATH,
     FOOTPRINTS_PATH,
+    USAGE_SCAN_PATH,
 ];
 
 /// Checks the credentials of each request. Handles requests from other nodes, and passes all others to
@@ -205,7 +207,8 @@ async fn answer_probe(node: Weak<Replica>, probe: Probe) -> Response<Full<Bytes>
 async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let path = request.uri().path().to_owned();
     let has_body =
-        [REJOIN_PATH, CLAIM_PATH, PERMIT_PATH, HASHES_PATH, SKIP_PATH, FOOTPRINTS_PATH].contains(&&*path);
+        [REJOIN_PATH, CLAIM_PATH, PERMIT_PATH, HASHES_PATH, SKIP_PATH, FOOTPRINTS_PATH, USAGE_SCAN_PATH]
+            .contains(&&*path);
     let method = if has_body { "POST" } else { "GET" };
     if request.method() != method {
         return only_for_nodes(method);
@@ -224,7 +227,12 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
             None => json(&node_inventory::of(&node)),
         };
     }
-    match node.read_body(request.into_body(), MAX_CHANGE_BYTES as u64).await {
+    let max_bytes = if path == USAGE_SCAN_PATH { MAX_USAGE_REQUEST_BYTES } else { MAX_CHANGE_BYTES as u64 };
+    match node.read_body(request.into_body(), max_bytes).await {
+        Ok(body) if path == USAGE_SCAN_PATH => match serde_json::from_slice(&body) {
+            Ok(scan) => json(&scan_replica(&node, scan).await),
+            Err(_) => refusal(Code::BadQuery, "the body is not a valid request for a usage scan"),
+        },
         Ok(body) if path == HASHES_PATH => match serde_json::from_slice::<Vec<u64>>(&body) {
             Ok(groups) => {
                 json(&Comparisons::on(&node.host).report(&groups, AppVersion::on(&node.host).known()))

@@ -1,6 +1,8 @@
 //! What a node reports about itself: its status, readiness, resources, metrics, activity and recent history.
 
 pub(crate) mod activity;
+#[cfg(feature = "routes")]
+pub(crate) mod cluster_usage;
 mod failing_snapshots;
 pub(crate) mod health;
 pub(crate) mod member_events;
@@ -10,3 +12,4 @@ pub(crate) mod readiness;
 pub(crate) mod recent;
 pub(crate) mod resources;
 pub(crate) mod status;
+pub(crate) mod usage;

@@ -8,11 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use openraft_client::Protocol;
+use openraft_adapters::Env;
+use openraft_client::{Protocol, UsageScan};
 use openraft_engine::Timestamp;
 
 use super::groups::GroupStates;
+use super::usage::UsagePacer;
 use super::{SharedState, StateSettings};
+use crate::base::usage::ScannedStep;
 use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
 use crate::plan::stored::rows::LAYOUT;
@@ -29,6 +32,7 @@ pub(crate) struct Sizes<A: Protocol> {
     limit: Option<u64>,
     adds_data: Option<fn(&A::Command) -> bool>,
     cost: Option<CostOf<A>>,
+    usage_pacer: Arc<UsagePacer>,
 }
 
 impl<A: Protocol> Sizes<A> {
@@ -38,6 +42,7 @@ impl<A: Protocol> Sizes<A> {
             limit: settings.limit,
             adds_data: settings.adds_data,
             cost: settings.cost.clone(),
+            usage_pacer: Arc::default(),
         })
     }
 }
@@ -123,6 +128,20 @@ impl<A: Protocol> StateSizes for Sizes<A> {
 
     fn has_plan(&self) -> bool {
         self.states.get(0).is_some_and(|state| state.gauges().plan().get(LAYOUT).is_some())
+    }
+
+    fn scan_usage<'a>(
+        &self,
+        env: &'a Env,
+        group: u64,
+        scan: UsageScan,
+    ) -> BoxFuture<'a, Result<ScannedStep, String>> {
+        let state = self.states.get(group);
+        let pacer = self.usage_pacer.clone();
+        Box::pin(async move {
+            let state = state.ok_or("the replica is not running")?;
+            pacer.step(env, state, scan).await
+        })
     }
 
     fn rebuild<'a>(&self, node: &'a Replica, group: u64) -> BoxFuture<'a, Result<(), String>> {

@@ -7,6 +7,7 @@
 //! - `keyed` routes writes and reads by the application's keys.
 //! - `guard` deals with commands that fail.
 //! - `screen` checks writes that go directly through the Raft handle.
+//! - `usage` paces the reads of `raftctl usage`.
 
 #[cfg(feature = "sled")]
 pub(crate) mod disk;
@@ -21,6 +22,7 @@ pub(crate) mod memory;
 mod node_link;
 pub(crate) mod screen;
 mod traffic;
+mod usage;
 pub(crate) mod watching;
 
 use std::any::Any;
@@ -32,7 +34,7 @@ use async_trait::async_trait;
 use openraft_adapters::{
     Fenced, HistoryCut, PlanKey, PlanTable, RaftStateMachine, SessionResult, SnapshotStore, StateFence,
 };
-use openraft_client::{Key, Protocol, ReadError};
+use openraft_client::{Key, Protocol, ReadError, UsageScan, UsageStep};
 use openraft_engine::StoreId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -57,6 +59,9 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
     fn check(&self) -> Result<(), ReadError>;
 
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError>;
+
+    /// Runs one step of `scan`, and returns it with how the step has ended.
+    async fn scan_usage(self: Arc<Self>, scan: UsageScan) -> Result<(UsageScan, UsageStep), ReadError>;
 
     fn has_tables(&self) -> bool {
         false
@@ -292,6 +297,11 @@ impl Gauges {
     /// reports.
     pub(crate) fn footprint(&self) -> Option<u64> {
         Some(self.size()?.max(self.page_bytes.load(Ordering::Relaxed)))
+    }
+
+    /// What its tables take on disk, without unused pages. `None` if it has no tables.
+    pub(crate) fn disk_bytes(&self) -> Option<u64> {
+        Some(self.page_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     /// The state is measured only every few seconds. This assumes that the entries since then have added their own size.

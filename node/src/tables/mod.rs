@@ -42,6 +42,7 @@ mod import;
 mod inspection;
 mod migration;
 mod store;
+mod usage;
 
 pub use app::TableApp;
 pub use migration::Migration;
@@ -51,3 +52,5 @@ pub use openraft_tables::{
     SlottedTable, Table, TableKey, Tick, TypedRange, TypedTable, Versioned, VersionedTable, View, Writer,
 };
 pub use store::Store;
+#[doc(hidden)]
+pub use {openraft_tables::VisitedRow, usage::scan_tables};

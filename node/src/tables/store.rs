@@ -10,11 +10,12 @@ use openraft_adapters::HistoryCut;
 use openraft_adapters::codec::{decode_value, encode_value};
 use openraft_adapters::system::scaled;
 use openraft_adapters::system::thread::SlowMutex;
-use openraft_client::{AppRequest, Keys, Operation, Protocol, SlotSet};
+use openraft_client::{AppRequest, Keys, Operation, Protocol, SlotSet, UsageScan, UsageStep};
 use openraft_tables::{Error, FeedTrim, Observer, Sizes, View, Writer};
 
 use super::TableApp;
 use super::migration::check_nothing_is_left;
+use super::usage::{count_as_stored, scan_tables};
 use crate::plan::stored::copying::CopyStep;
 use crate::plan::stored::messages::ChangedFeeds;
 use crate::plan::stored::owned_slots::{Gate, OWNED_SLOTS, RowChange};
@@ -393,6 +394,10 @@ impl<A: TableApp> DiskApp for Store<A> {
 
     fn hash(view: &View) -> Result<Option<u64>, StateError> {
         checked(&view.limited_to(None), A::hash)
+    }
+
+    fn scan_usage(view: &View, scan: &mut UsageScan) -> Result<UsageStep, StateError> {
+        scan_tables(view, scan, count_as_stored)
     }
 
     fn needs_rehash(view: &View) -> bool {

@@ -19,6 +19,7 @@
 //!   `legacy`: converts the database of release 0.3.0.
 //! - `export`: saves the state as an etcd snapshot, which `bolt_writer` writes.
 //! - `bump`: the request to raise the revision after a recovery.
+//! - `usage`: what takes the space, by key.
 
 mod accounts;
 mod bolt;
@@ -42,6 +43,7 @@ mod rows;
 mod rules;
 mod snapshot;
 mod sweep;
+mod usage;
 mod versions;
 mod view;
 mod writer;

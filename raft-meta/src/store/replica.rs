@@ -6,10 +6,13 @@ use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use openraft_node::adapters::system::thread::block_on;
-use openraft_node::{AppRequest, Batch, DiskApp, Opening, Operation, Protocol, StateError, tables};
+use openraft_node::{
+    AppRequest, Batch, DiskApp, Opening, Operation, Protocol, StateError, UsageScan, UsageStep, tables,
+};
 
 use super::list::Counts;
 use super::rules::Rules;
+use super::usage::scan_store;
 use super::{Amendment, Bump, Command, Observer, View};
 use crate::api::{Error, RequestOp, ResponseOp};
 
@@ -140,6 +143,10 @@ impl DiskApp for Store {
 
     fn hash(view: &View) -> Result<Option<u64>, StateError> {
         Tables::hash(&view.tables)
+    }
+
+    fn scan_usage(view: &View, scan: &mut UsageScan) -> Result<UsageStep, StateError> {
+        scan_store(&view.tables, scan)
     }
 
     fn enter_service(&self) {

@@ -6,7 +6,8 @@ use openraft_node::tables::{Prefix, Table, View as Tables};
 use prost::Message;
 
 /// Each version of each key, by its [`Place`]: the place of the version before it, and then a `KeyValue`.
-pub(super) const EVENTS: Table = Table::new("events");
+pub(super) const EVENTS: Table = Table::new(EVENTS_NAME);
+pub(super) const EVENTS_NAME: &str = "events";
 /// The last version of each key, without its value. A deletion stays until it is swept.
 pub(super) const KEYS: Table = Table::new("keys");
 /// An empty row for every 16th version of a key, by that key and its place. A search for an old version

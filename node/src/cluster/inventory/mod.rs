@@ -267,7 +267,7 @@ impl Inventory {
     }
 
     /// The planned groups for which no responding node has data, each with its holders.
-    fn unseen(&self, groups: &[FoundGroup<'_>]) -> impl Iterator<Item = (u64, &Vec<u64>)> {
+    pub(crate) fn unseen(&self, groups: &[FoundGroup<'_>]) -> impl Iterator<Item = (u64, &Vec<u64>)> {
         let seen = groups.iter().filter(|group| group.has_data());
         let seen: BTreeSet<u64> = seen.map(|group| group.number).collect();
         self.planned

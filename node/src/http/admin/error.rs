@@ -101,9 +101,9 @@ same_codes! {
 /// The answer for an unknown route under `/node/`.
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
-        "there is no route {method} {}; the routes are: GET ui, status, cluster, cluster/groups, members, \
-         groups, plan, resources, metrics, backup, health and ready; PUT and DELETE members/ID; POST \
-         members/ID/promote, members/ID/replace, groups/GROUP/discard, groups/GROUP/move, \
+        "there is no route {method} {}; the routes are: GET ui, status, cluster, cluster/groups, \
+         cluster/activity, members, groups, plan, resources, metrics, backup, health and ready; PUT and DELETE members/ID; POST \
+         cluster/usage, members/ID/promote, members/ID/replace, groups/GROUP/discard, groups/GROUP/move, \
          groups/GROUP/rebuild-state, transfer-leader, raise-version, raise-app-version, allow-deletions and snapshot; \
          POST and DELETE require-token and members/ID/drain; GET and POST recover-groups; GET, POST and DELETE plan/resize",
         uri.path()

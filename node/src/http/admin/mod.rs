@@ -6,6 +6,7 @@ mod monitor;
 mod operator;
 pub(crate) mod queries;
 mod skip;
+mod usage;
 pub(crate) mod weak_node;
 
 use std::sync::Arc;
@@ -66,6 +67,7 @@ fn operator_routes(node: &Arc<Replica>) -> Router {
         .route("/raise-app-version", post(operator::raise_app_version))
         .route("/require-token", post(operator::require_token).delete(operator::require_token))
         .route("/allow-deletions", post(operator::allow_deletions))
+        .route("/cluster/usage", post(usage::usage))
         .route("/snapshot", post(operator::snapshot))
         .route("/backup", get(operator::backup).post(operator::backup_stored));
     guarded(node, Role::Operator, routes)

@@ -10,7 +10,7 @@ use openraft_client::api::AT_OTHER_ADDRESS;
 
 use super::answers::HealthAnswer;
 use super::error::{AdminError, AdminErrorCode};
-use super::queries::{WithinQuery, query};
+use super::queries::{ActivityQuery, WithinQuery, query};
 use super::weak_node::WeakNode;
 use crate::base::at_address::may_name_peers;
 use crate::base::status::{FoundNode, MemberStatus, NodeStatus};
@@ -106,7 +106,8 @@ pub(super) async fn activity_of_cluster(
     request: Request,
 ) -> Result<Json<Activity>, AdminError> {
     let node = weak.node()?;
-    let shows_keys = Gate::on(&node.host).may_show_keys(&request);
+    let ActivityQuery { keys } = query(request.uri(), "?keys=false")?;
+    let shows_keys = keys != Some(false) && Gate::on(&node.host).may_show_keys(&request);
     Ok(Json(cluster_activity(&node, shows_keys).await))
 }
 

@@ -49,6 +49,14 @@ pub(super) struct WithinQuery {
     pub(super) within_ms: Option<u64>,
 }
 
+/// The query string of `cluster/activity`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ActivityQuery {
+    /// `false` leaves out keys and callers, even for an operator.
+    pub(super) keys: Option<bool>,
+}
+
 /// The query string of a promotion.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

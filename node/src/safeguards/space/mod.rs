@@ -31,6 +31,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use openraft_adapters::Env;
+use openraft_client::UsageScan;
 use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
@@ -38,6 +40,7 @@ use self::footprints::StateFootprint;
 use self::known::{SpaceLedger, Watermark};
 use self::left_behind::LeftBehind;
 use self::permit::DeletionPermit;
+use crate::base::usage::ScannedStep;
 use crate::host::Host;
 use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
@@ -85,6 +88,14 @@ pub(crate) trait StateSizes: Send + Sync {
 
     /// Whether group 0 has started a plan.
     fn has_plan(&self) -> bool;
+
+    /// Runs one step of `scan` on the state of `group`, as background work. Fails with a message for the operator.
+    fn scan_usage<'a>(
+        &self,
+        env: &'a Env,
+        group: u64,
+        scan: UsageScan,
+    ) -> BoxFuture<'a, Result<ScannedStep, String>>;
 
     /// Drops the state of `group`, so that the replica fetches a compact copy. Fails with a message for the operator.
     fn rebuild<'a>(&self, node: &'a Replica, group: u64) -> BoxFuture<'a, Result<(), String>>;

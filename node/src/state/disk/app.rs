@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::path::PathBuf;
 
 use futures::future::BoxFuture;
-use openraft_client::Protocol;
+use openraft_client::{Protocol, UsageScan, UsageStep};
 
 use super::batch::Batch;
 use super::error::StateError;
@@ -131,6 +131,17 @@ pub trait DiskApp: Protocol + Sized {
     fn hash(view: &Self::View) -> Result<Option<u64>, StateError> {
         let _ = view;
         Ok(None)
+    }
+
+    /// Lists some of the view's rows, so that `raftctl usage` can show what takes the space. See
+    /// [`App::scan_usage`](crate::App::scan_usage). Each call gets a new view. With the default, that command shows only the
+    /// size of the state.
+    ///
+    /// # Errors
+    /// Return an error if the database fails.
+    fn scan_usage(view: &Self::View, scan: &mut UsageScan) -> Result<UsageStep, StateError> {
+        let _ = (view, scan);
+        Ok(UsageStep::Unsupported)
     }
 
     /// Called when this database becomes its replica's live state: at startup, and after installing a

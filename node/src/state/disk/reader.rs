@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{BoxStream, try_unfold};
 use openraft_adapters::{DurableState, SnapshotSource, StorageError, UNKNOWN_LENGTH};
-use openraft_client::{Key, ReadError, SlotSet};
+use openraft_client::{Key, ReadError, SlotSet, UsageScan, UsageStep};
 use openraft_storage_sled::SledStore;
 use tokio::sync::Semaphore;
 
@@ -107,6 +107,17 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
             A::query(view, query).map(Ok)
         });
         answering.await?
+    }
+
+    async fn scan_usage(self: Arc<Self>, mut scan: UsageScan) -> Result<(UsageScan, UsageStep), ReadError> {
+        // This does not use `read_with`, which would count the step as a client's read.
+        let scanning = self.on_query_thread(move |state| {
+            let opened = state.current()?;
+            let view = opened.database().typed::<A>().view();
+            let end = view.and_then(|view| A::scan_usage(&view, &mut scan));
+            Ok((scan, state.check_read(&opened, end)?))
+        });
+        scanning.await
     }
 
     fn has_tables(&self) -> bool {

@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 use super::error::StateError;
 
 /// The table that has the records, if the state is in the library's tables.
-pub(crate) const RECORDS: Table = Table::local("records");
+pub(crate) const RECORDS: Table = Table::local(RECORDS_NAME);
+pub(crate) const RECORDS_NAME: &str = "records";
 
 const FORMAT: u8 = 1;
 pub(super) const HEAD: &[u8] = b"h";

@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use openraft_adapters::system::adopt;
-use openraft_client::{App, ReadError};
+use openraft_client::{App, ReadError, UsageScan, UsageStep};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -67,6 +67,17 @@ impl<A: App> AnyState<A> for LockedState<A> {
         };
         let _stage = StageGuard::enter(Stage::Query);
         shared.read_with(A::QUERY_IS_QUICK, answer).await
+    }
+
+    async fn scan_usage(self: Arc<Self>, mut scan: UsageScan) -> Result<(UsageScan, UsageStep), ReadError> {
+        let shared = SharedApp(self);
+        let checker = shared.clone();
+        let step = move |state: &A| {
+            checker.check_intact()?;
+            let end = state.scan_usage(&mut scan);
+            Ok((scan, end))
+        };
+        shared.read_with(false, step).await
     }
 }
 
