@@ -52,7 +52,7 @@ impl Command {
 impl From<Command> for Commands {
     fn from(command: Command) -> Self {
         Self(match command {
-            Command::Status(options) => Tree::Status { options, resources: false },
+            Command::Status(options) => Tree::Status { options, view: Box::default() },
             Command::Health(options) => {
                 Tree::Health { options, wait: None, whole_cluster: false, strict: false, can_stop: None }
             }

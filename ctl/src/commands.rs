@@ -9,6 +9,7 @@ use clap::{ArgMatches, FromArgMatches, Subcommand};
 use openraft_node::StateOpener;
 
 use crate::allow_deletions::{AllowDeletionsOptions, allow_deletions};
+use crate::diagnostics::StatusView;
 use crate::discard::{self, DiscardOptions};
 use crate::doctor::entries;
 use crate::drain::{self, DrainOptions};
@@ -28,11 +29,11 @@ use crate::require_token::{self, RequireTokenOptions};
 use crate::resize::{self, ResizeOptions};
 use crate::resume::{self, ResumeOptions};
 use crate::skip::{self, SkipOptions};
-use crate::{backup, can_stop, doctor, go_back, groups, orders, recover, resources, status};
+use crate::{backup, can_stop, doctor, go_back, groups, orders, recover};
 
 /// The admin commands. Besides those of [`Command`](crate::Command), it has `allow-deletions`, `discard`, `drain`,
 /// `rebuild-state`, `recover-groups`, `report`, `require-token`, `resume-cluster`, `skip-command`, `groups resize`, `groups move`,
-/// `member replace`, `status --resources`, `recover --combine`, `member remove --despite-groups`,
+/// `member replace`, `status --resources`, `status --top`, `status --usage`, `recover --combine`, `member remove --despite-groups`,
 /// `raise-version --app`, `doctor --entries`, `health --cluster`, `health --can-stop` and `health --wait`.
 #[derive(Debug)]
 pub struct Commands(pub(crate) Tree);
@@ -45,9 +46,8 @@ pub(crate) enum Tree {
     Status {
         #[command(flatten)]
         options: StatusOptions,
-        /// Show what uses each node's disk space, memory and open files instead, and how much is left.
-        #[arg(long, conflicts_with = "watch")]
-        resources: bool,
+        #[command(flatten)]
+        view: Box<StatusView>,
     },
     Health {
         #[command(flatten)]
@@ -161,8 +161,7 @@ impl Commands {
 impl Tree {
     async fn run(self, program: &Program, opener: Option<&StateOpener>) -> Result<(), Failure> {
         match self {
-            Self::Status { options, resources: false } => status::status(program.name, options).await,
-            Self::Status { options, resources: true } => resources::resources(options).await,
+            Self::Status { options, view } => view.show(program.name, options).await,
             Self::Health { options, wait, whole_cluster, strict, can_stop } => {
                 let wait = Duration::from_secs(wait.unwrap_or(0).into());
                 if let Some(id) = can_stop {
@@ -292,14 +291,18 @@ mod tests {
     }
 
     #[test]
-    fn a_program_keeps_its_own_move_and_resize() {
+    fn a_program_keeps_its_own_commands_with_common_names() {
         #[derive(Debug, Subcommand)]
         enum Shop {
             #[command(flatten)]
             Operate(Box<Commands>),
             Move,
             Resize,
+            Top,
+            Usage,
         }
+        assert!(matches!(parse("top"), Shop::Top));
+        assert!(matches!(parse("usage"), Shop::Usage));
         assert!(matches!(parse("move"), Shop::Move));
         assert!(matches!(parse("resize"), Shop::Resize));
         let Shop::Operate(command) = parse("groups resize 2") else { panic!("not an operator's command") };

@@ -41,6 +41,7 @@
 //!
 //! - [`Commands`] has all commands, [`Command`] those of release 0.2.0, and [`options`] their options.
 //!   [`Program`] describes the program that offers them. [`with_ids`] lets users give member names for ids.
+//!   [`Diagnostics`] adds `top` and `usage` under those names.
 //! - [`serve`] has what programs that run a node share: settings, logs, the list of nodes, the TLS and token
 //!   options, signals, and the loop from start to shutdown.
 //! - [`client`] finds the leader, and retries requests when that is safe.
@@ -56,6 +57,8 @@
 //!   `no_status` classifies why an endpoint has no status.
 //! - `status` (with its `table`), `health` and `resources` inspect the nodes. `members` lists and changes the
 //!   membership, and `replace` lets a node rejoin.
+//! - `surroundings` adds the other members and the running operations to `status`. `top` and `usage` show the load and the
+//!   space, which they get from `any_member` and lay out in a `grid`.
 //! - `groups` lists the groups, `resize` changes their number, `move_group` places one, and `discard` drops a
 //!   replica. `orders` transfers leadership, takes snapshots and raises the version. `require_token` makes
 //!   nodes require the token from each other. `rebuild_state` replaces a state with a compact copy.
@@ -72,6 +75,7 @@
 pub mod access;
 pub mod address;
 mod allow_deletions;
+mod any_member;
 #[doc(hidden)]
 pub mod backup;
 mod call_error;
@@ -79,6 +83,7 @@ mod can_stop;
 pub mod client;
 mod command;
 mod commands;
+mod diagnostics;
 mod discard;
 #[doc(hidden)]
 pub mod doctor;
@@ -89,6 +94,7 @@ mod endpoints;
 pub mod exit;
 #[doc(hidden)]
 pub mod go_back;
+mod grid;
 #[doc(hidden)]
 pub mod groups;
 mod health;
@@ -125,8 +131,11 @@ mod skip;
 pub mod spoken;
 #[doc(hidden)]
 pub mod status;
+mod surroundings;
 #[doc(hidden)]
 pub mod table;
+mod top;
+mod usage;
 #[doc(hidden)]
 pub mod verdict;
 pub mod wire;
@@ -135,5 +144,6 @@ pub mod wire;
 pub use backup::Restored;
 pub use command::Command;
 pub use commands::Commands;
+pub use diagnostics::{Diagnostics, TopOptions, UsageOptions};
 pub use member_arguments::with_ids;
 pub use program::{Environment, Program};

@@ -17,14 +17,16 @@ use crate::spoken::utc;
 use crate::wire::ErrorBody;
 
 /// The routes that each endpoint is asked for.
-const ROUTES: [&str; 8] =
-    ["status", "cluster", "cluster/groups", "groups", "plan", "resources", "history", "metrics"];
+const ROUTES: [&str; 9] =
+    ["status", "cluster", "cluster/groups", ACTIVITY, "groups", "plan", "resources", "history", "metrics"];
+/// This is the only route that shows an operator more than a monitor, unless it is told not to.
+const ACTIVITY: &str = "cluster/activity";
 
 /// Print details for a bug report, without data or secrets.
 ///
 /// Prints one JSON document with each endpoint's status, view of the other nodes, groups, plan, resources,
-/// last ten minutes of history, and metrics. This includes the nodes' names and addresses, and anything that
-/// the application adds to the status. Attach the nodes' logs separately.
+/// last ten minutes of history, metrics, and recent requests without their keys and callers. This includes the
+/// nodes' names and addresses, and anything that the application adds to the status. Attach the nodes' logs separately.
 #[derive(Args, Debug)]
 pub(crate) struct ReportOptions {
     #[command(flatten)]
@@ -63,7 +65,8 @@ async fn of_node(client: &Client, endpoint: &str) -> Value {
 async fn fetch(client: &Client, endpoint: &str, route: &str) -> Value {
     // Warn only about the first route, so that there is at most one warning per endpoint.
     let warns = route == ROUTES[0];
-    match client.ask(endpoint, &Call::new(Method::GET, format!("/node/v1/{route}"))).await {
+    let query = if route == ACTIVITY { "?keys=false" } else { "" };
+    match client.ask(endpoint, &Call::new(Method::GET, format!("/node/v1/{route}{query}"))).await {
         Ok(answer) if warns && !answer.status.is_success() => {
             let reason = ErrorBody::message_of(answer.status, &answer.body);
             eprintln!("warning: {endpoint}: {reason}");

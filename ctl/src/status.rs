@@ -20,6 +20,7 @@ use crate::options::{HealthOptions, StatusOptions};
 use crate::output::{pretty, say};
 use crate::progress::pace;
 use crate::spoken::fit_to_terminal;
+use crate::surroundings::surroundings;
 use crate::table::{self, Table};
 
 /// How often `--watch` refreshes the output.
@@ -70,10 +71,11 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     }
     check_one_cluster(&found)?;
     if options.output.json {
-        Ok(())
-    } else {
-        say(fit_to_terminal(health::summary_with_warnings(&client, &found).await))
+        return Ok(());
     }
+    let (surroundings, summary) =
+        tokio::join!(surroundings(&client, &found), health::summary_with_warnings(&client, &found));
+    say(fit_to_terminal(surroundings + &summary))
 }
 
 /// Whether `node` reports that it is receiving `snapshot`.
@@ -115,8 +117,9 @@ async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure>
             + &table::version(program, &found);
         let mismatch =
             check_one_cluster(&found).err().map(|failure| format!("{failure}\n")).unwrap_or_default();
-        let summary = health::summary_without_warnings(&client, &found).await;
-        say(format!("{begin}{}\n", fit_to_terminal(text + &mismatch + &summary)))?;
+        let (surroundings, summary) =
+            tokio::join!(surroundings(&client, &found), health::summary_without_warnings(&client, &found));
+        say(format!("{begin}{}\n", fit_to_terminal(text + &mismatch + &surroundings + &summary)))?;
     }
 }
 

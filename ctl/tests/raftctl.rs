@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time.
 
+mod diagnostics;
 mod recover_advice;
 mod skip_command;
 
@@ -432,6 +433,7 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
         done(&endpoints, &["drain", "3"]).await,
         "ok, node 3 is drained: you can remove it and switch it off\n"
     );
+    assert!(done(&endpoints, &["status"]).await.contains("node 3 is drained"));
     assert!(failed(&endpoints, &["drain", "2"]).await.contains("there is nowhere to move"));
 
     // The key has the slot 14,630.

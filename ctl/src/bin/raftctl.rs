@@ -6,7 +6,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
-use openraft_ctl::{Commands, Environment, Program, with_ids};
+use openraft_ctl::{Commands, Diagnostics, Environment, Program, with_ids};
 
 const RAFTCTL: Program = Program {
     name: "raftctl",
@@ -49,6 +49,8 @@ struct Cli {
 enum RaftctlCommand {
     #[command(flatten)]
     Operator(Commands),
+    #[command(flatten)]
+    Diagnostics(Diagnostics),
     /// Print a shell completion script.
     ///
     /// For bash: raftctl completions bash > ~/.local/share/bash-completion/completions/raftctl
@@ -69,6 +71,7 @@ async fn main() -> ExitCode {
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match cli.command {
         RaftctlCommand::Operator(command) => command.run(&RAFTCTL).await,
+        RaftctlCommand::Diagnostics(command) => command.run().await,
         RaftctlCommand::Completions { shell } => completions(shell),
     };
     match result {

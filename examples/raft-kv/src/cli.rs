@@ -109,6 +109,8 @@ pub(crate) enum Command {
     Export(ExportOptions),
     #[command(flatten)]
     Operator(openraft_ctl::Commands),
+    #[command(flatten)]
+    Diagnostics(openraft_ctl::Diagnostics),
     /// Put load on the cluster and measure it.
     ///
     /// Each client has one operation in flight. Prints the throughput, and the latency of answered

@@ -40,7 +40,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::serve::{Service, with_two_dashes};
-use openraft_ctl::{Commands, Environment, Program};
+use openraft_ctl::{Commands, Diagnostics, Environment, Program};
 use openraft_node::{Opening, StateOpener};
 
 pub(crate) use self::flags::Flags;
@@ -69,6 +69,8 @@ enum Tool {
     Demo(demo::DemoOptions),
     #[command(flatten)]
     Operator(Commands),
+    #[command(flatten)]
+    Diagnostics(Diagnostics),
 }
 
 fn command_line() -> clap::Command {
@@ -138,6 +140,7 @@ async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
     match service.options() {
         Tool::Demo(options) => demo::run(options).await,
         Tool::Operator(command) => command.run_with(&PROGRAM, &opener).await,
+        Tool::Diagnostics(command) => command.run().await,
     }
 }
 

@@ -1,0 +1,117 @@
+//! Offers `top` and `usage` in two forms: as [`Diagnostics`], and as options of `status`.
+
+use std::num::NonZeroUsize;
+
+use clap::{Args, Subcommand};
+
+use crate::exit::Failure;
+use crate::options::{ClusterOptions, StatusOptions};
+use crate::output::OutputOptions;
+use crate::usage::KeySelection;
+use crate::{resources, status, top, usage};
+
+/// The commands `top` and `usage`, which show what causes a cluster's load and what takes its space.
+///
+/// [`Commands`](crate::Commands) has them as `status --top` and `status --usage`, because your program may have commands with
+/// these names. If it doesn't, flatten this type into its subcommands too.
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "a comment would replace the help, which each type of options has")]
+pub enum Diagnostics {
+    Top(TopOptions),
+    Usage(UsageOptions),
+}
+
+impl Diagnostics {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// Fails if no endpoint answers, or if `usage` could not read every group.
+    pub async fn run(self) -> Result<(), Failure> {
+        match self {
+            Self::Top(options) => top::top(options).await,
+            Self::Usage(options) => usage::usage(options).await,
+        }
+    }
+}
+
+/// Show who is causing the load, and why requests are slow.
+///
+/// Covers the last 10 to 20 seconds on all members, so one endpoint is enough. Keys and callers are shown
+/// only to operators. See docs/slow-requests.md for what to do about each finding.
+#[derive(Args, Debug)]
+pub struct TopOptions {
+    /// Refresh the output every two seconds, until Ctrl-C.
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) watch: bool,
+    /// Show at most this many rows in each list [default: 5]. JSON has all of them.
+    #[arg(long, value_name = "ROWS")]
+    pub(crate) limit: Option<NonZeroUsize>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterOptions,
+    #[command(flatten)]
+    pub(crate) output: OutputOptions,
+}
+
+/// Show what takes the space, by table and key prefix.
+///
+/// Reads every row of one replica of each group as background work, so a large cluster takes a while. Ctrl-C
+/// stops it. Needs the operator role, and one endpoint is enough. Exits with 1 if a group could not be read.
+#[derive(Args, Debug)]
+pub struct UsageOptions {
+    #[command(flatten)]
+    pub(crate) selection: KeySelection,
+    /// Show at most this many prefixes of each table, and as many groups [default: 10]. JSON has all of them.
+    #[arg(long, value_name = "ROWS")]
+    pub(crate) limit: Option<NonZeroUsize>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterOptions,
+    #[command(flatten)]
+    pub(crate) output: OutputOptions,
+}
+
+// What `status` shows instead of the nodes. A doc comment would replace the help of `status`.
+#[derive(Args, Debug, Default)]
+pub(crate) struct StatusView {
+    /// Show what uses each node's disk space, memory and open files instead, and how much is left.
+    #[arg(long, conflicts_with = "watch")]
+    resources: bool,
+    /// Show who is causing the load instead, and why requests are slow.
+    #[arg(long, conflicts_with = "resources")]
+    top: bool,
+    /// Show what takes the space instead, by table and key prefix. This reads every row, as background work.
+    #[arg(long, conflicts_with_all = ["watch", "resources", "top"])]
+    usage: bool,
+    /// With --top or --usage: show at most this many rows in each list.
+    #[arg(long, value_name = "ROWS")]
+    limit: Option<NonZeroUsize>,
+    #[command(flatten, next_help_heading = "With --usage")]
+    selection: KeySelection,
+}
+
+impl StatusView {
+    pub(crate) async fn show(self, program: &str, options: StatusOptions) -> Result<(), Failure> {
+        let Self { selection, limit, .. } = self;
+        if self.usage {
+            let StatusOptions { cluster, output, .. } = options;
+            return usage::usage(UsageOptions { selection, limit, cluster, output }).await;
+        }
+        if selection != KeySelection::default() {
+            return Err(Failure::Usage(
+                "--table, --prefix, --depth, --separators and --keys need --usage".to_owned(),
+            ));
+        }
+        if self.top {
+            let StatusOptions { watch, cluster, output } = options;
+            return top::top(TopOptions { watch, limit, cluster, output }).await;
+        }
+        if limit.is_some() {
+            return Err(Failure::Usage("--limit needs --top or --usage".to_owned()));
+        }
+        if self.resources {
+            resources::resources(options).await
+        } else {
+            status::status(program, options).await
+        }
+    }
+}
