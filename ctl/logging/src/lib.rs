@@ -19,6 +19,7 @@ use std::ffi::OsStr;
 use std::io::{self, IsTerminal};
 use std::sync::{PoisonError, RwLock};
 
+use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -27,7 +28,7 @@ use tracing_subscriber::{Registry, reload};
 use self::escape::PrintableFields;
 pub use self::escape::printable;
 pub use self::names::Names;
-use self::output::Output;
+use self::output::{AUDIT_TARGET, Output};
 pub use self::output::{dropped_lines, flush, write_last_words};
 
 const VARIABLE: &str = "RUST_LOG";
@@ -172,7 +173,17 @@ fn targets(words: &str) -> Result<Targets, String> {
     }
     let words: Vec<&str> = words.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
     let words = words.join(",");
-    words.parse().map_err(|error| format!("{words:?}: {error}"))
+    words.parse().map(keeping_audit_log).map_err(|error| format!("{words:?}: {error}"))
+}
+
+/// Whoever lowers the level to `warn` does not mean to end the audit log. That takes a filter that names it, or the level `off`.
+fn keeping_audit_log(filter: Targets) -> Targets {
+    let is_named = filter.iter().any(|(target, _)| target == AUDIT_TARGET);
+    let logs_by_default = filter.default_level().is_some_and(|level| level != LevelFilter::OFF);
+    if logs_by_default && !is_named && !filter.would_enable(AUDIT_TARGET, &Level::INFO) {
+        return filter.with_target(AUDIT_TARGET, Level::INFO);
+    }
+    filter
 }
 
 #[cfg(test)]
@@ -189,6 +200,20 @@ mod tests {
             log.extend(with_names(b"id=1 leader=2;"));
         }
         assert_eq!(log, b"id=1 leader=2;id=1 (a) leader=2;id=1 leader=2 (b);");
+    }
+
+    #[test]
+    fn the_audit_log_stays_on_unless_a_filter_names_it_or_logs_nothing_by_default() {
+        for (words, is_on) in [
+            ("error", true),
+            ("info,openraft_node=warn", true),
+            ("info,openraft_node::audit=off", false),
+            ("off", false),
+            ("openraft_core=debug", false),
+        ] {
+            let filter = targets(words).unwrap();
+            assert_eq!(filter.would_enable(super::AUDIT_TARGET, &tracing::Level::INFO), is_on, "{words}");
+        }
     }
 
     #[test]

@@ -13,7 +13,9 @@ use crate::Format;
 use crate::queue::{Drops, Importance, Queue};
 
 /// The target of the audit log in `openraft-node`.
-const AUDIT_TARGET: &str = "openraft_node::audit";
+pub(crate) const AUDIT_TARGET: &str = "openraft_node::audit";
+/// The name of the events that report dropped lines.
+const REPORT_NAME: &str = "dropped lines";
 /// How long an exit waits for the reader.
 const EXIT_PATIENCE: Duration = Duration::from_secs(5);
 /// The same for a panic, which the process may survive.
@@ -55,10 +57,14 @@ pub(crate) fn start_writer() {
 }
 
 fn report_drops(Drops { lines, audit_records }: Drops) {
-    tracing::warn!(lines, "dropped log lines because standard error is read too slowly");
+    tracing::warn!(name: REPORT_NAME, lines, "dropped log lines because standard error is read too slowly");
     if audit_records > 0 {
-        // As an error, it has space in the queue.
-        tracing::error!(target: AUDIT_TARGET, records = audit_records, "dropped audit records, because standard error is read too slowly");
+        tracing::error!(
+            name: REPORT_NAME,
+            target: AUDIT_TARGET,
+            records = audit_records,
+            "dropped audit records, because standard error is read too slowly or cannot be written"
+        );
     }
 }
 
@@ -112,6 +118,7 @@ impl MakeWriter<'_> for Output {
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> EventWriter {
         let importance = match (*event.level(), event.target()) {
+            _ if event.name() == REPORT_NAME => Importance::Report,
             (Level::ERROR, _) => Importance::Error,
             (_, AUDIT_TARGET) => Importance::Audit,
             _ => Importance::Ordinary,
@@ -129,8 +136,9 @@ pub(crate) struct EventWriter {
 impl Write for EventWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let line = match self.format {
-            Format::Text => crate::with_names(event),
-            Format::Json => event.to_vec(),
+            // A key in an audit record must stay as it is, even if it looks like a member's id.
+            Format::Text if self.importance != Importance::Audit => crate::with_names(event),
+            Format::Text | Format::Json => event.to_vec(),
         };
         write_line(line, self.importance);
         Ok(event.len())

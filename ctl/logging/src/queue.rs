@@ -20,6 +20,8 @@ pub(crate) enum Importance {
     Ordinary,
     Audit,
     Error,
+    /// It says how many lines were dropped, so it always has space.
+    Report,
 }
 
 /// How many lines were dropped.
@@ -47,10 +49,26 @@ struct State {
     reported_count: u64,
     /// The audit records among the lines that were dropped since then.
     unreported_audit_count: u64,
+    /// How many lines of a report are queued. The next report waits for them.
+    report_line_count: usize,
+    /// What the last report says, in case it cannot be written.
+    last_report: Option<Drops>,
     /// The part of `bytes` that audit records take.
     audit_bytes: usize,
     /// The longest wait that has timed out since a line was last written.
     waited_in_vain: Option<Duration>,
+}
+
+impl State {
+    fn count_drop(&mut self, importance: Importance) {
+        if importance != Importance::Report {
+            self.dropped_count += 1;
+            self.unreported_audit_count += u64::from(importance == Importance::Audit);
+        } else if let Some(unwritten) = self.last_report.take() {
+            self.reported_count -= unwritten.lines;
+            self.unreported_audit_count += unwritten.audit_records;
+        }
+    }
 }
 
 impl Queue {
@@ -63,6 +81,8 @@ impl Queue {
             dropped_count: 0,
             reported_count: 0,
             unreported_audit_count: 0,
+            report_line_count: 0,
+            last_report: None,
             audit_bytes: 0,
             waited_in_vain: None,
         };
@@ -81,17 +101,16 @@ impl Queue {
             Importance::Ordinary => (other_bytes, MAX_BYTES),
             Importance::Error => (other_bytes, MAX_BYTES + RESERVED_FOR_ERRORS_BYTES),
             Importance::Audit => (state.audit_bytes, MAX_AUDIT_BYTES),
+            Importance::Report => (other_bytes, usize::MAX),
         };
         // An empty queue takes a line of any length, which could otherwise never be logged.
         if held_bytes > 0 && held_bytes + line.len() > max_bytes {
-            state.dropped_count += 1;
-            if importance == Importance::Audit {
-                state.unreported_audit_count += 1;
-            }
-            return;
+            return state.count_drop(importance);
         }
-        if importance == Importance::Audit {
-            state.audit_bytes += line.len();
+        match importance {
+            Importance::Audit => state.audit_bytes += line.len(),
+            Importance::Report => state.report_line_count += 1,
+            Importance::Ordinary | Importance::Error => {}
         }
         state.bytes += line.len();
         state.queued_count += 1;
@@ -108,11 +127,10 @@ impl Queue {
     /// `report` with their number.
     pub(crate) fn write_next(&self, out: &mut dyn Write, report: &dyn Fn(Drops)) {
         let (line, importance) = self.next_line();
-        // If the reader is gone, there is nowhere to say so.
-        let _ = out.write_all(&line);
+        let is_written = out.write_all(&line).is_ok();
 
         // The report is queued before this line counts as written, so that a flush waits for it too.
-        if let Some(drops) = self.release(line.len(), importance) {
+        if let Some(drops) = self.release(line.len(), importance, is_written) {
             report(drops);
         }
         let mut state = self.lock();
@@ -132,12 +150,19 @@ impl Queue {
         }
     }
 
-    /// Frees the space of a written line. Returns the drops that should be reported now.
-    fn release(&self, bytes: usize, importance: Importance) -> Option<Drops> {
+    /// Frees the space of a line. Returns the drops that should be reported now.
+    fn release(&self, bytes: usize, importance: Importance, is_written: bool) -> Option<Drops> {
         let mut state = self.lock();
         state.bytes -= bytes;
-        if importance == Importance::Audit {
-            state.audit_bytes -= bytes;
+        match importance {
+            Importance::Audit => state.audit_bytes -= bytes,
+            Importance::Report => state.report_line_count -= 1,
+            Importance::Ordinary | Importance::Error => {}
+        }
+        if !is_written {
+            // The file's disk may be full. A report would fail too, so it waits until a line succeeds.
+            state.count_drop(importance);
+            return None;
         }
         // Waiting for half of the space keeps a reader that is always too slow from getting mostly reports.
         let is_half_empty =
@@ -145,11 +170,13 @@ impl Queue {
         let lines = state.dropped_count - state.reported_count;
         // A reader that is always too slow must still learn about the audit records that it misses.
         let is_overdue = state.unreported_audit_count >= MAX_UNREPORTED_AUDIT_RECORDS;
-        if lines == 0 || !(is_half_empty || is_overdue) {
+        if lines == 0 || state.report_line_count > 0 || !(is_half_empty || is_overdue) {
             return None;
         }
         state.reported_count = state.dropped_count;
-        Some(Drops { lines, audit_records: std::mem::take(&mut state.unreported_audit_count) })
+        let audit_records = std::mem::take(&mut state.unreported_audit_count);
+        state.last_report = Some(Drops { lines, audit_records });
+        state.last_report
     }
 
     /// Waits until the lines that are queued now have been written, and any report of drops among them. Returns
@@ -207,7 +234,7 @@ mod tests {
             } else {
                 String::new()
             };
-            queue.push(format!("dropped {}{of_audit};", drops.lines).into_bytes(), Importance::Error);
+            queue.push(format!("dropped {}{of_audit};", drops.lines).into_bytes(), Importance::Report);
         };
         for _ in 0..count {
             queue.write_next(&mut out, &report);
@@ -233,6 +260,20 @@ mod tests {
         }
         queue.push(b"fatal;".to_vec(), Importance::Error);
         assert_eq!(write_lines(&queue, FITTING_LINES + fitting_records + 2), "fatal;dropped 5, 3 of audit;");
+    }
+
+    #[test]
+    fn lines_that_cannot_be_written_are_reported_once_writing_works_again() {
+        let queue = Queue::new();
+        let fail = || queue.write_next(&mut [].as_mut_slice(), &|_| panic!("a report would fail too"));
+        queue.push(b"lost;".to_vec(), Importance::Audit);
+        fail();
+        queue.push(b"first;".to_vec(), Importance::Ordinary);
+        assert_eq!(write_lines(&queue, 1), "first;");
+        // That is the report.
+        fail();
+        queue.push(b"second;".to_vec(), Importance::Ordinary);
+        assert_eq!(write_lines(&queue, 2), "second;dropped 1, 1 of audit;");
     }
 
     #[test]
