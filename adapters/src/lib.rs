@@ -101,6 +101,10 @@ pub use type_config::{
 
 // The unit tests share their types, because generic code is compiled again for each. `Bytes` are copied in one
 // piece, while a `Vec<u8>` is encoded byte by byte, which is slow without optimization.
+/// The `tracing` target of the audit log. `openraft-logs` knows this name too.
+#[doc(hidden)]
+pub const AUDIT_TARGET: &str = "openraft_node::audit";
+
 #[cfg(test)]
 crate::declare_raft_types!(T: D = bytes::Bytes);
 

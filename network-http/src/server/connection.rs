@@ -217,7 +217,7 @@ async fn accept(
         Ok(stream) => Some(stream),
         Err(rejected) => {
             if let Some(rejected) = rejected {
-                server.refusals.log(&remote.ip().to_string(), &rejected.reason);
+                server.refusals.log_denial(&remote.ip().to_string(), &rejected.reason);
                 tokio::select! {
                     biased;
                     () = reached(server.phase.clone(), Phase::Draining) => {}

@@ -75,9 +75,13 @@ async fn serve_plain(
     let known = wire::known_version(headers);
     let answer: Bytes = match head.uri.path() {
         TOKEN_PATH => {
-            let checked =
-                if peers.is_running() { server.guard.compare(headers) } else { Err("it is starting") };
-            checked.map_err(|reason| (StatusCode::FORBIDDEN, reason.to_owned()))?;
+            if !peers.is_running() {
+                return Err((StatusCode::FORBIDDEN, "it is starting".to_owned()));
+            }
+            if let Err(reason) = server.guard.compare(headers) {
+                server.refusals.log_denial(&origin.remote.ip().to_string(), reason);
+                return Err((StatusCode::FORBIDDEN, reason.to_owned()));
+            }
             peers.own_replica().into()
         }
         FORM_PATH => {
@@ -117,7 +121,7 @@ async fn refuse_token(
     origin: &Origin,
     reason: String,
 ) -> PeerAnswer {
-    server.refusals.log(&origin.remote.ip().to_string(), &reason);
+    server.refusals.log_denial(&origin.remote.ip().to_string(), &reason);
     if StreamKind::from_path(request.uri().path()).is_some() {
         return Ok(FrameBody::fixed(Refusal { reason, lasting: true }.to_frame()));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use openraft_adapters::AUDIT_TARGET;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -71,6 +72,15 @@ impl RefusalLog {
             Some(suppressed) => tracing::warn!(asker, reason, suppressed, "refused a peer"),
             None => tracing::debug!(asker, reason, "refused a peer again"),
         }
+    }
+
+    /// Like [`log`](Self::log), in the audit log, because `asker` lacks the credentials.
+    pub(super) fn log_denial(&self, asker: &str, reason: &str) {
+        let Some(suppressed_count) = self.0.admit(asker, reason) else {
+            return tracing::debug!(asker, reason, "refused a peer again");
+        };
+        let suppressed = (suppressed_count > 0).then_some(suppressed_count);
+        tracing::warn!(target: AUDIT_TARGET, asker, reason, suppressed, "refused a peer");
     }
 }
 

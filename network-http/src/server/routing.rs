@@ -41,7 +41,9 @@ pub(super) fn handle(
         if !is_probe {
             origin.in_plain_text.get_or_init(|| tls.in_plain_text(origin.remote.ip()));
             if visitor.lacks_certificate() {
-                server.refusals.log(&origin.remote.ip().to_string(), "it connected without a certificate");
+                server
+                    .refusals
+                    .log_denial(&origin.remote.ip().to_string(), "it connected without a certificate");
                 return refusal::refuse(request, server.clone(), origin.clone(), ONLY_TLS).boxed();
             }
         }
@@ -55,7 +57,7 @@ pub(super) fn handle(
             true => request.headers().contains_key(ORIGIN).then_some(FROM_A_PAGE),
         };
         if let Some(reason) = refusal {
-            server.refusals.log(&origin.remote.ip().to_string(), reason);
+            server.refusals.log_denial(&origin.remote.ip().to_string(), reason);
             return refusal::refuse(request, server.clone(), origin.clone(), reason).boxed();
         }
         let answer = peer_requests::serve_peer(request, server.clone(), origin.clone());

@@ -1,15 +1,19 @@
 //! Keeps the record of a request on the node's port, from its head to the end of its response.
 
 #[cfg(feature = "routes")]
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 #[cfg(feature = "routes")]
 use std::task::{Context, Poll, ready};
 
 #[cfg(feature = "routes")]
 use bytes::Bytes;
+#[cfg(feature = "routes")]
+use http_body_util::BodyExt;
 use hyper::body::Body;
 #[cfg(feature = "routes")]
 use hyper::body::{Frame, SizeHint};
+#[cfg(feature = "routes")]
+use hyper::header::CONTENT_LENGTH;
 use hyper::{Method, Request, Response, Uri};
 
 use super::access::{Caller, Gate};
@@ -42,22 +46,31 @@ impl Recording {
     pub(super) fn end<B: Body>(self, mut response: Response<B>) -> Response<B> {
         let outcome = self.note_head(&mut response);
         self.record().add_response_bytes(response.body().size_hint().lower());
-        self.request.finish(outcome);
+        self.finish(outcome);
         response
     }
 
-    /// Like [`end`](Self::end), but waits for the end of a body whose size is unknown.
+    /// Like [`end`](Self::end), but follows a body whose size is unknown.
     #[cfg(feature = "routes")]
     pub(super) fn end_with_body(
         self,
         mut response: Response<axum::body::Body>,
     ) -> Response<axum::body::Body> {
-        if response.body().size_hint().exact().is_some() || !self.request.begin_streaming() {
+        if response.body().size_hint().exact().is_some() {
             return self.end(response);
         }
+        let record = self.record().clone();
         let outcome = self.note_head(&mut response);
-        let request = Some(self.request);
-        response.map(|body| axum::body::Body::new(RecordedBody { body, request, outcome }))
+        let recording = if outcome == RequestOutcome::Ok && self.request.depends_on_body() {
+            self.request.begin_response();
+            Some(self)
+        } else {
+            self.finish(outcome);
+            None
+        };
+        let remaining_bytes =
+            response.headers().get(CONTENT_LENGTH).and_then(|text| text.to_str().ok()?.parse().ok());
+        response.map(|body| axum::body::Body::new(RecordedBody { body, record, recording, remaining_bytes }))
     }
 
     fn note_head<B>(&self, response: &mut Response<B>) -> RequestOutcome {
@@ -65,33 +78,45 @@ impl Recording {
         if self.purpose == Purpose::Forwarded {
             response.headers_mut().insert(STAGES_HEADER, record.times().to_header());
         }
-        let outcome = RequestOutcome::of_response(response);
-        if outcome == RequestOutcome::Denied {
-            record.set_summary(format!("{} {}", self.method, self.uri.path()));
-        }
         if !response.status().is_success()
             && let Some(reason) = response.status().canonical_reason()
         {
             record.set_status(reason);
         }
-        outcome
+        RequestOutcome::of_response(response)
+    }
+
+    fn finish(self, outcome: RequestOutcome) {
+        if outcome == RequestOutcome::Denied {
+            self.record().set_summary(format!("{} {}", self.method, self.uri.path()));
+        }
+        self.request.finish(outcome);
     }
 }
 
-/// Counts the bytes of a response, and ends its record with the last of them.
+/// Counts the bytes of a response, and ends its record with the last of them. The calls that produce them keep the caller.
 #[cfg(feature = "routes")]
 struct RecordedBody {
     body: axum::body::Body,
-    request: Option<OpenRequest>,
-    outcome: RequestOutcome,
+    record: RequestRecord,
+    /// `None` once the record has ended.
+    recording: Option<Recording>,
+    /// According to the header `Content-Length`.
+    remaining_bytes: Option<u64>,
 }
 
 #[cfg(feature = "routes")]
 impl RecordedBody {
-    fn finish(&mut self, outcome: RequestOutcome) {
-        if let Some(request) = self.request.take() {
-            request.finish(outcome);
+    /// Returns the outcome if `frame` is the last one. The server does not poll again after that.
+    fn note_frame(&mut self, frame: &Frame<Bytes>) -> Option<RequestOutcome> {
+        if let Some(trailers) = frame.trailers_ref() {
+            return Some(RequestOutcome::of_grpc_status(trailers).unwrap_or(RequestOutcome::Ok));
         }
+        let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
+        self.record.add_response_bytes(bytes);
+        self.remaining_bytes = self.remaining_bytes.map(|remaining| remaining.saturating_sub(bytes));
+        let is_last = self.remaining_bytes == Some(0) || self.body.is_end_stream();
+        is_last.then_some(RequestOutcome::Ok)
     }
 }
 
@@ -105,19 +130,16 @@ impl Body for RecordedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        let next = ready!(Pin::new(&mut this.body).poll_frame(context));
-        match &next {
-            Some(Ok(frame)) => {
-                if let (Some(data), Some(request)) = (frame.data_ref(), &this.request) {
-                    request.record().add_response_bytes(data.len() as u64);
-                }
-                // The server does not poll again in these cases.
-                if frame.is_trailers() || this.body.is_end_stream() {
-                    this.finish(this.outcome);
-                }
-            }
-            Some(Err(_)) => this.finish(RequestOutcome::Unknown),
-            None => this.finish(this.outcome),
+        let next = ready!(pin!(this.record.enclose(this.body.frame())).poll(context));
+        let outcome = match &next {
+            Some(Ok(frame)) => this.note_frame(frame),
+            Some(Err(_)) => Some(RequestOutcome::Unknown),
+            None => Some(RequestOutcome::Ok),
+        };
+        if let Some(outcome) = outcome
+            && let Some(recording) = this.recording.take()
+        {
+            recording.finish(outcome);
         }
         Poll::Ready(next)
     }

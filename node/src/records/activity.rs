@@ -256,7 +256,7 @@ impl RequestSummary {
         let weight = sample.requests_per_s();
         let mut summary =
             Self { per_s: weight, bytes_per_s: sample.bytes_per_s, load: sample.load, ..Self::default() };
-        if request.outcome.is_failure() {
+        if request.has_failed() {
             summary.failed_per_s = weight;
         }
         if let Some(latency) = request.latency() {

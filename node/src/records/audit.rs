@@ -1,11 +1,12 @@
 //! The audit log: admin requests, denials, and the writes to chosen keys.
 //!
-//! Its records are `tracing` events with their own target. Only denials are rate-limited, because anyone can cause them.
+//! Its records are `tracing` events with their own target. Only denials and failed inquiries are rate-limited, because anyone
+//! can cause them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft_adapters::Env;
+use openraft_adapters::{AUDIT_TARGET, Env};
 use openraft_client::Operation;
 use openraft_client::shared::KeyRange;
 use openraft_engine::Timestamp;
@@ -19,8 +20,6 @@ use super::origin::Origin;
 use super::outcome::RequestOutcome;
 use super::recorder::{Finished, Purpose};
 
-/// `openraft-logs` knows this name too.
-pub(crate) const AUDIT_TARGET: &str = "openraft_node::audit";
 const DENIALS: Allowance = Allowance { in_total: 200, per_client: 20 };
 /// Longer keys and summaries are cut off.
 const MAX_TEXT_BYTES: usize = 4_096;
@@ -52,10 +51,6 @@ impl AuditLog {
         }
     }
 
-    pub(crate) fn is_auditing_writes(&self) -> bool {
-        !self.prefixes.is_empty()
-    }
-
     pub(crate) fn denied_count(&self) -> u64 {
         self.denied_count.load(Ordering::Relaxed)
     }
@@ -74,22 +69,28 @@ impl AuditLog {
     }
 
     pub(super) fn record(&self, now: Timestamp, request: &Finished<'_>) {
-        if request.outcome == RequestOutcome::Denied {
-            return self.log_denied_request(request);
-        }
         self.log_writes(request);
-        match request.facts.purpose {
-            Purpose::Admin => {
+        match (request.facts.purpose, request.outcome) {
+            (Purpose::Admin, RequestOutcome::Denied) => {
+                // The line of its start needs an end, even if the denial is dropped.
+                self.log_denied_request(request);
+                self.log_admin_end(request);
+            }
+            (_, RequestOutcome::Denied) => self.log_denied_request(request),
+            (Purpose::Admin, _) => {
                 self.log_admin_end(request);
                 self.keep_admin_request(now, request);
             }
-            Purpose::Inquiry => self.log_admin_end(request),
+            (Purpose::Inquiry, RequestOutcome::Ok) => self.log_admin_end(request),
+            (Purpose::Inquiry, _) if self.denial_limit.admit(request.origin.ip()) => {
+                self.log_admin_end(request)
+            }
             _ => {}
         }
     }
 
     /// This line comes first, because the request may stop the node, or never end.
-    pub(super) fn log_admin_start(&self, summary: &str, by: &str) {
+    pub(crate) fn log_admin_start(&self, summary: &str, by: &str) {
         tracing::info!(target: AUDIT_TARGET, id = self.node, order = shortened(summary), by, "admin request received");
     }
 
@@ -109,7 +110,7 @@ impl AuditLog {
 
     /// Logs one line for each audited key or range.
     pub(super) fn log_writes(&self, request: &Finished<'_>) {
-        for write in &request.facts.audited_writes {
+        for (write, outcome) in &request.facts.ended_writes {
             for keys in write.key_ranges().iter().filter(|keys| self.covers_keys(keys)) {
                 let fields = KeyFields::of(keys);
                 tracing::info!(
@@ -122,7 +123,7 @@ impl AuditLog {
                     range_end = fields.range_end,
                     detail = write.detail_text(),
                     by = request.caller(),
-                    outcome = request.outcome.name(),
+                    outcome = outcome.name(),
                     status = request.facts.status,
                     trace_id = request.trace.id(),
                     "audited write"
@@ -180,11 +181,11 @@ impl AuditLog {
 
     fn keep_admin_request(&self, now: Timestamp, request: &Finished<'_>) {
         let summary = request.facts.summary.as_deref().unwrap_or_default();
-        let without_arguments = summary.split('?').next().unwrap_or_default();
+        let public_name = request.facts.name.or(request.facts.public_summary.as_deref());
         let admin_request = AdminRequest {
             node: self.node,
             age_ms: 0,
-            operation: request.facts.name.map_or_else(|| shortened(without_arguments), str::to_owned),
+            operation: shortened(public_name.unwrap_or("admin request")),
             summary: Some(shortened(summary)),
             caller: Some(request.caller()),
             outcome: request.outcome.name().to_owned(),

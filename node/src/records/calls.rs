@@ -13,33 +13,35 @@ use super::recorder::{Kind, Purpose, Recorder};
 use super::stages::{STAGES_HEADER, Stage, StageTimes};
 
 /// A write or read in progress.
-enum Call {
-    /// It is part of a larger request.
-    Within(RequestRecord),
-    /// It is a request of its own.
-    Alone(OpenRequest),
+struct Call {
+    record: RequestRecord,
+    /// `None` if the call is part of a larger request.
+    own_request: Option<OpenRequest>,
+    /// A write that the audit log wants. It has its own outcome, whatever becomes of the request.
+    audited: Option<Operation>,
 }
 
 impl Call {
     fn begin(recorder: &Arc<Recorder>) -> Self {
-        match RequestRecord::current() {
-            Some(record) => Self::Within(record),
-            None => Self::Alone(recorder.open(Origin::Application, Purpose::Client, None)),
-        }
+        let request = match RequestRecord::current() {
+            None => recorder.open(Origin::Application, Purpose::Client, None),
+            Some(record) => match record.follow_up() {
+                Some(request) => request,
+                None => return Self { record, own_request: None, audited: None },
+            },
+        };
+        Self { record: request.record().clone(), own_request: Some(request), audited: None }
     }
 
-    fn record(&self) -> &RequestRecord {
-        match self {
-            Self::Within(record) => record,
-            Self::Alone(request) => request.record(),
+    fn end(mut self, kind: Kind, failure: Option<RequestOutcome>) {
+        let outcome = failure.unwrap_or(RequestOutcome::Ok);
+        if let Some(audited) = self.audited.take() {
+            self.record.end_audited_write(audited, outcome);
         }
-    }
-
-    fn end(self, kind: Kind, failure: Option<RequestOutcome>) {
-        match self {
-            Self::Within(record) if kind == Kind::Write => record.note_write_result(failure),
-            Self::Within(record) => record.note_read_result(failure),
-            Self::Alone(request) => request.finish(failure.unwrap_or(RequestOutcome::Ok)),
+        match (self.own_request.take(), kind) {
+            (Some(request), _) => request.finish(outcome),
+            (None, Kind::Write) => self.record.note_write_result(failure),
+            (None, Kind::Read) => self.record.note_read_result(failure),
         }
     }
 
@@ -49,10 +51,18 @@ impl Call {
         F: Future<Output = Result<T, E>>,
         RequestOutcome: for<'e> From<&'e E>,
     {
-        self.record().enclose(work).map(move |result| {
+        self.record.enclose(work).map(move |result| {
             self.end(kind, result.as_ref().err().map(RequestOutcome::from));
             result
         })
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if let Some(audited) = self.audited.take() {
+            self.record.end_audited_write(audited, RequestOutcome::Cancelled);
+        }
     }
 }
 
@@ -61,8 +71,8 @@ pub(crate) fn record_write<T, F: Future<Output = Result<T, WriteError>>>(
     operation: Operation,
     write: F,
 ) -> impl Future<Output = F::Output> + use<T, F> {
-    let call = Call::begin(recorder);
-    call.record().add_write(operation);
+    let mut call = Call::begin(recorder);
+    call.audited = call.record.begin_write(operation);
     call.run::<T, WriteError, F>(Kind::Write, write)
 }
 
@@ -72,7 +82,7 @@ pub(crate) fn record_read<T, F: Future<Output = Result<T, ReadError>>>(
     read: F,
 ) -> impl Future<Output = F::Output> + use<T, F> {
     let call = Call::begin(recorder);
-    call.record().add_read(operation);
+    call.record.add_read(operation);
     call.run::<T, ReadError, F>(Kind::Read, read)
 }
 

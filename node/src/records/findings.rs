@@ -7,7 +7,7 @@ const SLOW_SYNC_MS: f64 = 50.0;
 /// It is also slow if a sync takes this long, and several times as long as on the typical other node.
 const SUSPICIOUS_SYNC_MS: f64 = 10.0;
 const SUSPICIOUS_SYNC_FACTOR: f64 = 4.0;
-/// A caller, key, prefix or group stands out with this share of the load, unless it is alone.
+/// A caller, key, prefix or group stands out with this share of the load or of the requests, unless it is alone.
 const HOT_SHARE: f64 = 0.5;
 /// With less load than this, about the same in small requests per second, nothing is hot.
 const MIN_HOT_LOAD: f64 = 20.0;
@@ -21,9 +21,7 @@ pub(super) fn findings(activity: &Activity) -> Vec<String> {
     for node in &activity.nodes {
         findings.extend(slow_disk(node, &activity.nodes));
     }
-    if let Some(caller) = hottest(&activity.callers, is_another) {
-        findings.push(format!("One caller causes {} of the load: {}.", percent(caller.share), caller.name));
-    }
+    findings.extend(hot_caller(activity));
     findings.extend(hot_data(activity));
     for (kind, summary) in [("writes", &activity.writes), ("reads", &activity.reads)] {
         findings.extend(failures(kind, summary));
@@ -47,18 +45,24 @@ fn slow_disk(node: &NodeActivity, nodes: &[NodeActivity]) -> Option<String> {
         _ if sync_ms >= SLOW_SYNC_MS => String::new(),
         _ => return None,
     };
+    // The status page recognizes this beginning.
     Some(format!("The disk of node {} is slow: a log sync takes {sync_ms:.0} ms{comparison}.", node.id))
+}
+
+fn hot_caller(activity: &Activity) -> Option<String> {
+    let (caller, part) = hottest(activity, &activity.callers, is_another)?;
+    Some(format!("One caller causes {part}: {}.", caller.name))
 }
 
 /// Names the most specific of a hot key, prefix and group.
 fn hot_data(activity: &Activity) -> Option<String> {
-    let (what, spot) = if let Some(key) = hottest(&activity.keys, is_another) {
+    let (what, (spot, part)) = if let Some(key) = hottest(activity, &activity.keys, is_another) {
         ("key", key)
-    } else if let Some(prefix) = hottest(&activity.prefixes, is_disjoint) {
+    } else if let Some(prefix) = hottest(activity, &activity.prefixes, is_disjoint) {
         ("prefix", prefix)
     } else if activity.groups.len() > 2 {
-        let group = hottest(&activity.groups, is_another)?;
-        return Some(format!("Group {} gets {} of the load.", group.name, percent(group.share)));
+        let (group, part) = hottest(activity, &activity.groups, is_another)?;
+        return Some(format!("Group {} gets {part}.", group.name));
     } else {
         return None;
     };
@@ -66,13 +70,26 @@ fn hot_data(activity: &Activity) -> Option<String> {
         Some(group @ 1..) => format!(", all in group {group}"),
         _ => String::new(),
     };
-    Some(format!("The {what} {} gets {} of the load{place}.", spot.name, percent(spot.share)))
+    Some(format!("The {what} {} gets {part}{place}.", spot.name))
 }
 
-/// The last of `spots` that has most of the load, provided that another one `competes` with it.
-fn hottest(spots: &[HotSpot], competes: fn(&str, &str) -> bool) -> Option<&HotSpot> {
-    let hot = spots.iter().rfind(|spot| spot.share > HOT_SHARE && spot.load >= MIN_HOT_LOAD)?;
-    spots.iter().any(|other| competes(&hot.name, &other.name)).then_some(hot)
+/// The last of `spots` that has most of the load, or else most of the requests, provided that another one `competes` with it.
+/// Also returns its part in words. The load alone can mislead, because on a starved CPU every query seems expensive.
+fn hottest<'a>(
+    activity: &Activity,
+    spots: &'a [HotSpot],
+    competes: fn(&str, &str) -> bool,
+) -> Option<(&'a HotSpot, String)> {
+    let has_competitor = |hot: &HotSpot| spots.iter().any(|other| competes(&hot.name, &other.name));
+    let by_load = spots.iter().rfind(|spot| spot.share > HOT_SHARE && spot.load >= MIN_HOT_LOAD);
+    if let Some(hot) = by_load.filter(|hot| has_competitor(hot)) {
+        return Some((hot, format!("{} of the load", percent(hot.share))));
+    }
+    let total_per_s = activity.reads.per_s + activity.writes.per_s;
+    let per_s = |spot: &HotSpot| spot.reads_per_s + spot.writes_per_s;
+    let hot =
+        spots.iter().rfind(|spot| per_s(spot) > HOT_SHARE * total_per_s && per_s(spot) >= MIN_HOT_LOAD)?;
+    has_competitor(hot).then(|| (hot, format!("{} of the requests", percent(per_s(hot) / total_per_s))))
 }
 
 fn is_another(name: &str, other: &str) -> bool {
@@ -163,6 +180,14 @@ mod tests {
             ..Activity::default()
         };
         assert!(findings(&activity).is_empty());
+    }
+
+    #[test]
+    fn a_caller_with_most_requests_is_named_even_if_others_have_more_load() {
+        let mut activity = Activity { callers: spots(&[("a", 0.45), ("b", 0.4)]), ..Activity::default() };
+        activity.writes.per_s = 100.0;
+        activity.callers[1].writes_per_s = 73.0;
+        assert_eq!(findings(&activity), ["One caller causes 73% of the requests: b."]);
     }
 
     #[test]

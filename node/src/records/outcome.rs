@@ -1,6 +1,6 @@
 //! How a request has ended.
 
-use hyper::{Response, StatusCode};
+use hyper::{HeaderMap, Response, StatusCode};
 use openraft_client::api::Effect;
 use openraft_client::{ReadError, WriteError};
 
@@ -48,11 +48,6 @@ impl RequestOutcome {
         }
     }
 
-    /// Whether the cluster, and not the request, is to blame.
-    pub(super) fn is_failure(self) -> bool {
-        matches!(self, Self::Unavailable | Self::Overloaded | Self::Unknown | Self::Cancelled)
-    }
-
     pub(crate) fn of_effect(effect: Effect) -> Self {
         match effect {
             Effect::Done => Self::Ok,
@@ -65,8 +60,8 @@ impl RequestOutcome {
 
     /// What the head of an HTTP or gRPC response says.
     pub(crate) fn of_response<B>(response: &Response<B>) -> Self {
-        if let Some(code) = response.headers().get("grpc-status") {
-            return Self::of_grpc_code(code.as_bytes());
+        if let Some(outcome) = Self::of_grpc_status(response.headers()) {
+            return outcome;
         }
         match response.status() {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Self::Denied,
@@ -76,6 +71,11 @@ impl RequestOutcome {
             status if status.is_server_error() => Self::Unknown,
             _ => Self::Ok,
         }
+    }
+
+    /// What the headers or trailers of a gRPC response say, if anything.
+    pub(crate) fn of_grpc_status(headers: &HeaderMap) -> Option<Self> {
+        headers.get("grpc-status").map(|code| Self::of_grpc_code(code.as_bytes()))
     }
 
     fn of_grpc_code(code: &[u8]) -> Self {

@@ -22,7 +22,7 @@ const KEPT_PERIODS: u64 = 60;
 /// This many requests of a period are all sampled. After that, the share falls by half whenever their number doubles.
 const UNSAMPLED_REQUESTS: u64 = 512;
 const MAX_STRIDE: u64 = 64;
-/// A request with this much load is always sampled, as is one that is slow or fails.
+/// Requests with this much load are sampled apart from the many ordinary ones, as are those that are slow or fail.
 const HEAVY_LOAD: f64 = 16.0;
 /// Transferring this much adds as much load as a request, and so does reading the state for this long.
 const BYTES_PER_LOAD: f64 = 4_096.0;
@@ -35,7 +35,8 @@ pub(super) struct Recent {
     started: Timestamp,
     /// The number of the current period, and how many requests it has had. A request that is not sampled needs no lock.
     period: AtomicU64,
-    request_count: AtomicU64,
+    ordinary_count: AtomicU64,
+    remarkable_count: AtomicU64,
     periods: Mutex<Periods>,
     /// The oldest comes first.
     syncs: Mutex<VecDeque<SyncTotals>>,
@@ -81,7 +82,8 @@ impl Recent {
         Self {
             started,
             period: AtomicU64::new(0),
-            request_count: AtomicU64::new(0),
+            ordinary_count: AtomicU64::new(0),
+            remarkable_count: AtomicU64::new(0),
             periods: Mutex::default(),
             syncs: Mutex::new([no_syncs].into()),
         }
@@ -92,9 +94,9 @@ impl Recent {
             drop(self.periods_at(now));
         }
         let load = load_of(request);
-        let is_remarkable = is_slow || request.outcome.is_failure() || load >= HEAVY_LOAD;
-        let weight =
-            if is_remarkable { 1 } else { weight_of(self.request_count.fetch_add(1, Ordering::Relaxed)) };
+        let is_remarkable = is_slow || request.has_failed() || load >= HEAVY_LOAD;
+        let count = if is_remarkable { &self.remarkable_count } else { &self.ordinary_count };
+        let weight = weight_of(count.fetch_add(1, Ordering::Relaxed));
         if weight > 0 {
             self.add_sample(now, kind, request, weight as f64);
         }
@@ -147,7 +149,8 @@ impl Recent {
         if closed_number >= number {
             return periods;
         }
-        self.request_count.store(0, Ordering::Relaxed);
+        self.ordinary_count.store(0, Ordering::Relaxed);
+        self.remarkable_count.store(0, Ordering::Relaxed);
         let closed = mem::take(&mut periods.current);
         if closed.reads.per_s + closed.writes.per_s > 0.0 {
             periods.past.push_back((closed_number, PastLatency::of_period(&closed.reads, &closed.writes)));

@@ -19,8 +19,8 @@ use super::recorder::{Facts, Finished, Kind, Purpose, Recorder};
 use super::stages::{Stage, StageTimes, Stopwatch};
 use super::trace::Trace;
 
-/// A request that makes more audited writes than this has them logged before it ends.
-const MAX_HELD_WRITES: usize = 1_024;
+/// If a request adds more audited writes than this, they are logged without waiting for their outcome.
+const MAX_OPEN_WRITES: usize = 1_024;
 
 tokio::task_local! {
     static CURRENT: Option<RequestRecord>;
@@ -55,19 +55,37 @@ struct Shared {
     origin: Origin,
     trace: Trace,
     state: Mutex<State>,
+    /// Apart from `state`, because a subscriber runs when a span is opened or closed.
+    stage_span: Mutex<Span>,
 }
 
 struct State {
     facts: Facts,
     stopwatch: Stopwatch,
-    stage_span: Span,
     /// Whether a [`StageGuard`] exists. A stage within another one, or beside it, is not timed separately.
     is_in_stage: bool,
-    /// Set once the response has begun.
+    /// Set once the response has begun, or the request has ended.
     final_times: Option<StageTimes>,
     /// How its last write has failed, or without one, its last read. This says more than a status code.
     failure: Option<RequestOutcome>,
-    is_finished: bool,
+}
+
+impl State {
+    fn is_responding(&self) -> bool {
+        self.final_times.is_some()
+    }
+
+    /// The outcome of the request, if its server reports `stated`.
+    fn outcome_given(&self, stated: RequestOutcome) -> RequestOutcome {
+        let is_explained_by_failure = match (stated, self.facts.kind) {
+            (RequestOutcome::Denied | RequestOutcome::Cancelled, _) => false,
+            (_, Some(Kind::Write)) => true,
+            // A route can do without a read, and an admin request is more than its reads.
+            (RequestOutcome::Ok, _) => false,
+            _ => self.facts.purpose == Purpose::Client,
+        };
+        self.failure.filter(|_| is_explained_by_failure).unwrap_or(stated)
+    }
 }
 
 impl fmt::Debug for RequestRecord {
@@ -129,40 +147,36 @@ impl RequestRecord {
         state.facts.operation.get_or_insert(operation);
     }
 
-    /// Describes a write. The node calls this itself, with the result of
-    /// [`Protocol::describe_request`](crate::Protocol::describe_request).
+    /// Describes a write whose command does not name its keys, or has several parts. Call this before you make the write. It
+    /// gets the outcome of the request, unless you call [`end_writes`](Self::end_writes).
+    ///
+    /// A command that [`Protocol::describe_request`](crate::Protocol::describe_request) describes needs no such call.
     pub fn add_write(&self, operation: Operation) {
-        let audit = &self.0.recorder.audit;
+        let Some(audited) = self.begin_write(operation) else { return };
         let mut state = self.state();
-        state.stopwatch.resume();
-        if state.facts.purpose.is_audited() && audit.covers(&operation)
-            // A retry describes the same write again.
-            && state.facts.audited_writes.last() != Some(&operation)
-        {
-            state.facts.audited_writes.push(operation.clone());
+        state.facts.open_writes.push(audited);
+        if state.is_responding() || state.facts.open_writes.len() > MAX_OPEN_WRITES {
+            state.facts.end_open_writes(RequestOutcome::Unknown);
+            self.log_ended_writes(state);
         }
-        if state.facts.kind.replace(Kind::Write) != Some(Kind::Write) || state.facts.operation.is_none() {
-            state.facts.operation = Some(operation);
-        }
+    }
 
-        let held_count = state.facts.audited_writes.len();
-        if held_count > MAX_HELD_WRITES || (state.is_finished && held_count > 0) {
-            let audited_writes = mem::take(&mut state.facts.audited_writes);
-            let facts = Facts { audited_writes, user: state.facts.user.clone(), ..Facts::default() };
-            drop(state);
-            audit.log_writes(&self.finished(facts, RequestOutcome::Unknown, StageTimes::default()));
-        }
+    /// Sets the outcome of the writes that were [added](Self::add_write) since the last call. Use it if the request goes on, and
+    /// could fail for another reason.
+    pub fn end_writes(&self, outcome: RequestOutcome) {
+        self.state().facts.end_open_writes(outcome);
     }
 
     /// Says that the request waits on purpose, as for a lock or the next event. It then never counts as slow, and does not affect
     /// the latency percentiles.
     pub fn expect_to_wait(&self) {
-        self.state().facts.is_waiting = true;
+        let mut state = self.state();
+        state.facts.is_waiting = true;
+        self.log_ended_writes(state);
     }
 
     /// Makes this an admin request, which the audit log records now and again with its outcome. `summary` says what it does to
-    /// whom, and must not contain secrets. Monitors see only the request's [name](Self::set_name), or without one, the summary
-    /// up to its first `?`.
+    /// whom, and must not contain secrets. Monitors see only the request's [name](Self::set_name).
     pub fn audit_as_admin(&self, summary: impl Into<String>) {
         let summary = summary.into();
         self.0.recorder.audit.log_admin_start(&summary, &self.caller());
@@ -211,13 +225,35 @@ impl RequestRecord {
         let state = State {
             facts: Facts { purpose, ..Facts::default() },
             stopwatch: Stopwatch::new(recorder.env.now()),
-            stage_span: Span::none(),
             is_in_stage: false,
             final_times: None,
             failure: None,
-            is_finished: false,
         };
-        Self(Arc::new(Shared { recorder: recorder.clone(), origin, trace, state: Mutex::new(state) }))
+        let stage_span = Mutex::new(Span::none());
+        Self(Arc::new(Shared {
+            recorder: recorder.clone(),
+            origin,
+            trace,
+            state: Mutex::new(state),
+            stage_span,
+        }))
+    }
+
+    /// If the response has begun, opens another request of the same caller, for a call that comes too late for this record.
+    pub(super) fn follow_up(&self) -> Option<OpenRequest> {
+        let state = self.state();
+        if !state.is_responding() {
+            return None;
+        }
+        let purpose = match state.facts.purpose {
+            Purpose::Admin | Purpose::Inquiry => Purpose::Background,
+            other => other,
+        };
+        let user = state.facts.user.clone();
+        drop(state);
+        let request = self.0.recorder.open(self.0.origin.clone(), purpose, None);
+        request.record.state().facts.user = user;
+        Some(request)
     }
 
     /// Calls `note` with the current record, if there is one. This is cheaper than [`current`](Self::current).
@@ -240,6 +276,36 @@ impl RequestRecord {
         self.state().facts.summary.get_or_insert(summary);
     }
 
+    /// Sets what monitors see of this admin request.
+    #[cfg(feature = "routes")]
+    pub(crate) fn set_public_summary(&self, summary: String) {
+        self.state().facts.public_summary = Some(summary);
+    }
+
+    /// Notes that a write begins. Returns its `operation` if the audit log wants it.
+    pub(super) fn begin_write(&self, operation: Operation) -> Option<Operation> {
+        let mut state = self.state();
+        state.stopwatch.resume();
+        let is_audited = state.facts.purpose.is_audited() && self.0.recorder.audit.covers(&operation);
+        let audited = is_audited.then(|| operation.clone());
+        let previous_kind = state.facts.kind.replace(Kind::Write);
+        if previous_kind != Some(Kind::Write) || state.facts.operation.is_none() {
+            state.facts.operation = Some(operation);
+            state.failure = None;
+        }
+        self.log_ended_writes(state);
+        audited
+    }
+
+    /// The line of the `audited` write waits for the status of the response, unless the request goes on.
+    pub(super) fn end_audited_write(&self, audited: Operation, outcome: RequestOutcome) {
+        let mut state = self.state();
+        state.facts.ended_writes.push((audited, outcome));
+        if state.is_responding() || state.facts.is_waiting {
+            self.log_ended_writes(state);
+        }
+    }
+
     /// The request counts as this `kind` even if it fails before it is described.
     #[cfg(feature = "routes")]
     pub(crate) fn note_kind(&self, kind: Kind) {
@@ -249,6 +315,9 @@ impl RequestRecord {
     /// The request reads from `group`.
     pub(crate) fn note_read(&self, group: u64) {
         let mut state = self.state();
+        if state.is_responding() {
+            return;
+        }
         state.stopwatch.resume();
         if *state.facts.kind.get_or_insert(Kind::Read) == Kind::Read {
             state.facts.group = Some(group);
@@ -281,16 +350,14 @@ impl RequestRecord {
         if mem::replace(&mut state.is_in_stage, true) {
             return StageGuard::NONE;
         }
-        self.0.change_stage(&mut state, stage, self.0.recorder.env.now());
+        self.0.change_stage(state, stage, self.0.recorder.env.now());
         StageGuard { record: Some(self.clone()), elsewhere: None, shared_work: None }
     }
 
     /// Notes that the request is forwarded to node `target`, and returns the headers that continue its trace there.
     pub(crate) fn forward_to(&self, target: u64) -> HeaderMap {
-        let mut state = self.state();
-        state.facts.forwarded_to = Some(target);
-        let forward_span = state.stage_span.clone();
-        drop(state);
+        self.state().facts.forwarded_to = Some(target);
+        let forward_span = self.0.stage_span.lock().clone();
         self.0.trace.headers_for(&forward_span, &self.0.recorder.propagator)
     }
 
@@ -317,37 +384,60 @@ impl RequestRecord {
         Finished { origin: &self.0.origin, trace: &self.0.trace, facts, outcome, times }
     }
 
-    fn finish(&self, outcome: RequestOutcome) {
+    fn log_ended_writes(&self, mut state: MutexGuard<'_, State>) {
+        if state.facts.ended_writes.is_empty() {
+            return;
+        }
+        let ended_writes = mem::take(&mut state.facts.ended_writes);
+        let facts = Facts {
+            ended_writes,
+            user: state.facts.user.clone(),
+            status: state.facts.status,
+            ..Facts::default()
+        };
+        drop(state);
+        self.0.recorder.audit.log_writes(&self.finished(
+            facts,
+            RequestOutcome::Unknown,
+            StageTimes::default(),
+        ));
+    }
+
+    fn finish(&self, stated: RequestOutcome) {
         let now = self.0.recorder.env.now();
         let mut state = self.state();
-        state.is_finished = true;
-        // A task that outlives the request may still add writes.
-        let remaining = Facts { purpose: state.facts.purpose, ..Facts::default() };
-        let facts = mem::replace(&mut state.facts, remaining);
-        if self.0.recorder.audit.is_auditing_writes() {
-            state.facts.user.clone_from(&facts.user);
-        }
         let times = state.final_times.unwrap_or_else(|| state.stopwatch.read(now));
-        let outcome = match outcome {
-            RequestOutcome::Denied | RequestOutcome::Cancelled => outcome,
-            _ => state.failure.unwrap_or(outcome),
-        };
+        state.final_times = Some(times);
+        let outcome = state.outcome_given(stated);
+        // A task that outlives the request may still make calls.
+        let remaining =
+            Facts { purpose: state.facts.purpose, user: state.facts.user.clone(), ..Facts::default() };
+        let mut facts = mem::replace(&mut state.facts, remaining);
+        // The line of a denial stands for its writes, and is rate-limited.
+        if outcome != RequestOutcome::Denied {
+            facts.end_open_writes(outcome);
+        }
         drop(state);
         self.0.recorder.report(now, &self.finished(facts, outcome, times));
     }
 }
 
 impl Shared {
-    fn change_stage(&self, state: &mut State, stage: Stage, now: Timestamp) {
+    fn change_stage(&self, mut state: MutexGuard<'_, State>, stage: Stage, now: Timestamp) {
         state.stopwatch.enter(stage, now);
-        state.stage_span = self.trace.stage_span(stage);
+        drop(state);
+        if !self.trace.span.is_disabled() {
+            let begun = self.trace.stage_span(stage);
+            let ended = mem::replace(&mut *self.stage_span.lock(), begun);
+            drop(ended);
+        }
     }
 
     /// Ignores news of a write that the request no longer waits for.
     fn advance_write(&self, from: Stage, to: Stage, now: Timestamp) {
-        let mut state = self.state.lock();
+        let state = self.state.lock();
         if state.is_in_stage && state.stopwatch.stage() == from {
-            self.change_stage(&mut state, to, now);
+            self.change_stage(state, to, now);
         }
     }
 }
@@ -395,8 +485,8 @@ impl Drop for StageGuard {
         if let Some(elsewhere) = elsewhere {
             state.stopwatch.attribute(&elsewhere, now);
         }
-        record.0.change_stage(&mut state, Stage::Response, now);
         state.is_in_stage = false;
+        record.0.change_stage(state, Stage::Response, now);
     }
 }
 
@@ -420,21 +510,31 @@ impl OpenRequest {
         &self.record
     }
 
-    /// Ends the request. If its last write has failed, or without one, its last read, that failure is recorded instead of `outcome`.
+    /// Ends the request. If its last write has failed, that failure is recorded instead of `outcome`.
     pub fn finish(mut self, outcome: RequestOutcome) {
         self.outcome = outcome;
     }
 
-    /// Stops the clock, because the response has begun. Returns whether the record should stay open for the rest of it. That of
-    /// a write does not, so that a client cannot delay its line in the audit log.
-    #[cfg(feature = "routes")]
-    pub(crate) fn begin_streaming(&self) -> bool {
-        let times = self.record.times();
+    /// Stops the clock, because a response of several parts has begun. From now on, a client that reads slowly neither makes the
+    /// request slow nor delays its lines in the audit log. Later writes and queries count as separate requests of the same caller.
+    pub fn begin_response(&self) {
         let mut state = self.record.state();
-        state.final_times = Some(times);
-        match state.facts.purpose {
-            Purpose::Client => state.facts.kind == Some(Kind::Read),
-            Purpose::Admin => state.facts.audited_writes.is_empty(),
+        if state.is_responding() {
+            return;
+        }
+        state.final_times = Some(state.stopwatch.read(self.record.0.recorder.env.now()));
+        let outcome = state.outcome_given(RequestOutcome::Ok);
+        state.facts.end_open_writes(outcome);
+        self.record.log_ended_writes(state);
+    }
+
+    /// Whether the rest of a successful response can still change the record. A write has succeeded even if nobody reads that.
+    #[cfg(feature = "routes")]
+    pub(crate) fn depends_on_body(&self) -> bool {
+        let facts = &self.record.state().facts;
+        match facts.purpose {
+            Purpose::Client => facts.kind != Some(Kind::Write),
+            Purpose::Admin => true,
             _ => false,
         }
     }

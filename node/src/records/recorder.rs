@@ -95,9 +95,13 @@ pub(super) struct Facts {
     pub(super) name: Option<&'static str>,
     /// Its first write, or else its first read.
     pub(super) operation: Option<Operation>,
-    pub(super) audited_writes: Vec<Operation>,
+    /// The audited writes that the application has added, and whose outcome is not known yet.
+    pub(super) open_writes: Vec<Operation>,
+    /// The audited writes that have ended, but are not logged yet.
+    pub(super) ended_writes: Vec<(Operation, RequestOutcome)>,
     /// What the audit log calls it.
     pub(super) summary: Option<String>,
+    pub(super) public_summary: Option<String>,
     pub(super) user: Option<String>,
     pub(super) group: Option<u64>,
     pub(super) forwarded_to: Option<u64>,
@@ -105,6 +109,14 @@ pub(super) struct Facts {
     pub(super) response_bytes: u64,
     pub(super) status: Option<&'static str>,
     pub(super) is_waiting: bool,
+}
+
+impl Facts {
+    pub(super) fn end_open_writes(&mut self, outcome: RequestOutcome) {
+        for write in self.open_writes.drain(..) {
+            self.ended_writes.push((write, outcome));
+        }
+    }
 }
 
 /// The record of a request that has ended.
@@ -138,6 +150,15 @@ impl Finished<'_> {
     /// `None` if it has waited on purpose.
     pub(super) fn latency(&self) -> Option<Duration> {
         if self.facts.is_waiting { None } else { Some(self.times.total()) }
+    }
+
+    /// Whether the cluster, and not the request, is to blame. Giving up is the usual end of a wait.
+    pub(super) fn has_failed(&self) -> bool {
+        match self.outcome {
+            RequestOutcome::Unavailable | RequestOutcome::Overloaded | RequestOutcome::Unknown => true,
+            RequestOutcome::Cancelled => !self.facts.is_waiting,
+            RequestOutcome::Ok | RequestOutcome::Rejected | RequestOutcome::Denied => false,
+        }
     }
 
     fn fill_in_span(&self) {

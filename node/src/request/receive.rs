@@ -9,6 +9,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response};
+use openraft_adapters::AUDIT_TARGET;
 use openraft_client::api::POSTCARD;
 use openraft_engine::ClusterId;
 
@@ -19,7 +20,6 @@ use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome, Proposa
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::records::audit::AUDIT_TARGET;
 
 /// Executes a request that another node has forwarded, believing this node to be the leader.
 pub(crate) async fn handle_request(

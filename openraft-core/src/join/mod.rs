@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use openraft_adapters::{
-    Env, Identity, IdentityStore, JoinNetwork, JoinReply, JoinRequest, JoinServer, RaftNetworkFactory,
-    RaftTypeConfig, ReplicaOf, StorageError,
+    AUDIT_TARGET, Env, Identity, IdentityStore, JoinNetwork, JoinReply, JoinRequest, JoinServer,
+    RaftNetworkFactory, RaftTypeConfig, ReplicaOf, StorageError,
 };
 use openraft_engine::{
     Backoff, ChangePrecondition, ChangeRefused, ClusterId, MembershipChange, NewNode, NodeId, Replica,
@@ -239,9 +239,11 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
         match self.raft.change_membership_if(change, unchanged).await {
             Ok(log_id) => {
                 let group = self.raft.group();
-                let message =
-                    if is_secondary_group(group) { "a replica has joined" } else { "a node has joined" };
-                tracing::info!(node = %from, %log_id, promote, group, "{message}");
+                if is_secondary_group(group) {
+                    tracing::info!(node = %from, %log_id, promote, group, "a replica has joined");
+                } else {
+                    tracing::info!(target: AUDIT_TARGET, node = %from, %log_id, promote, group, "a node has joined");
+                }
                 JoinReply::Admitted { cluster_id }
             }
             Err(ChangeMembershipError::NotLeader(forward)) => match forward.leader {

@@ -97,6 +97,11 @@ impl Call {
         self.record().add_response_bytes(bytes);
     }
 
+    /// From now on, the client of a stream decides how long it takes.
+    pub(super) fn begin_response(&self) {
+        self.request.as_ref().expect("the call has not ended").begin_response();
+    }
+
     pub(super) fn end(mut self) {
         self.code = Code::Ok;
         if let Some(request) = self.request.take() {

@@ -85,9 +85,7 @@ impl Server {
             self.check_size(&request)?;
             let _reservation = Box::pin(self.reserve_answer(&request)).await?;
             let response = self.write(Action::Keys(request)).await?.response;
-            if let (Some(record), Some(txn)) = (self.record(), &response.response_txn) {
-                record.set_status(if txn.succeeded { "compare succeeded" } else { "compare failed" });
-            }
+            self.record_written(&response);
             return Ok(Reserved::unreserved(response));
         }
         let consistency = self.consistency_of(&request).await?;

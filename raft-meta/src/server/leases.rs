@@ -48,6 +48,7 @@ impl Server {
 
     /// Revokes a lease and deletes its keys.
     pub async fn lease_revoke(&self, lease: LeaseId) -> Result<HeaderOnly, Error> {
+        self.record_revocation(lease.id);
         Ok(HeaderOnly { header: self.header(self.write(Action::Revoke(lease.id)).await?.revision) })
     }
 

@@ -242,6 +242,7 @@ impl Server {
         LeaderRequest { name }: LeaderRequest,
     ) -> Result<BoxStream<'static, Result<LeaderResponse, Error>>, Error> {
         let first = self.leader_at(&name, 0).await?;
+        self.expect_to_wait();
         let RangeRequest { key, range_end, .. } = queue(&name, SortOrder::None);
         let start_revision = first.header.as_ref().map_or(0, |header| header.revision) + 1;
         let changes = self.watch_changes(vec![WatchCreateRequest {

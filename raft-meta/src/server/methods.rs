@@ -410,6 +410,7 @@ impl StreamingCall {
         };
         match answer {
             Ok(Some(answer)) => {
+                call.begin_response();
                 call.record_answer(answer.protobuf_bytes());
                 Ok(Some((answer, Self { answers, interruption, call })))
             }

@@ -13,6 +13,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use openraft_node::adapters::AUDIT_TARGET;
 use openraft_node::adapters::system::adopt;
 use openraft_node::adapters::system::net::SimulatedListener;
 use openraft_node::axum::Router;
@@ -318,7 +319,7 @@ async fn serve_connection(
         }
         Ok(Err(Some(reason))) => {
             if let Some(suppressed) = shared.connection_warnings.admit(&host_of(client), &reason) {
-                tracing::warn!(?client, reason, suppressed, "TLS handshake with a client failed");
+                tracing::warn!(target: AUDIT_TARGET, ?client, reason, suppressed, "TLS handshake with a client failed");
             }
         }
         // A probe that only opens a connection is not worth a warning.

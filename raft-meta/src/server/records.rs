@@ -14,9 +14,9 @@ use tonic::Code;
 use super::calls::CODES;
 use super::{Method, Server};
 use crate::api::{
-    AlarmAction, AlarmRequest, AuthenticateRequest, Error, MemberAddRequest, MemberChangeRequest,
-    MoveLeaderRequest, Name, Op, RequestOp, RoleGrantPermissionRequest, RoleName,
-    RoleRevokePermissionRequest, Span, TxnRequest, UserAddRequest, UserChangePasswordRequest,
+    AlarmAction, AlarmRequest, AuthenticateRequest, CompactionRequest, Error, MemberAddRequest,
+    MemberChangeRequest, MoveLeaderRequest, Name, Op, RequestOp, ResponseOp, RoleGrantPermissionRequest,
+    RoleName, RoleRevokePermissionRequest, Span, TxnRequest, UserAddRequest, UserChangePasswordRequest,
     UserGrantRoleRequest, UserRevokeRoleRequest,
 };
 
@@ -70,6 +70,7 @@ impl Audit {
                 "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList" | "Hash"
                 | "HashKV",
             ) => Self::Inquiry,
+            (_, "Compact") => Self::Admin,
             ("etcdserverpb.Auth" | "etcdserverpb.Cluster" | "etcdserverpb.Maintenance", _) => Self::Admin,
             _ => Self::Keys,
         }
@@ -114,8 +115,15 @@ impl Server {
         };
         match audit {
             Audit::Inquiry => record.audit(summary),
+            // It will be denied. Strangers must not be able to flood the log with lines that have no rate limit.
+            _ if self.lacks_credentials() => record.audit(summary),
             Audit::Admin | Audit::Keys => record.audit_as_admin(summary),
         }
+    }
+
+    fn lacks_credentials(&self) -> bool {
+        let is_anonymous = self.caller.as_ref().is_none_or(|caller| caller.name.is_empty());
+        is_anonymous && self.shared.state().head.auth_enabled_at.is_some()
     }
 
     /// Adds the reads and writes of `request`, which has passed [`check`](crate::api::check), to the record.
@@ -124,6 +132,23 @@ impl Server {
         match request.op() {
             Some(Op::Txn(txn)) => add_transaction(record, txn),
             _ => add_operation(record, request, Condition::Always),
+        }
+    }
+
+    /// The writes that were added have taken effect, even if the call fails later.
+    pub(super) fn record_written(&self, response: &ResponseOp) {
+        let Some(record) = self.record() else { return };
+        if let Some(txn) = &response.response_txn {
+            record.set_status(if txn.succeeded { "compare succeeded" } else { "compare failed" });
+        }
+        record.end_writes(RequestOutcome::Ok);
+    }
+
+    pub(super) fn record_revocation(&self, lease: i64) {
+        if let Some(record) = self.record() {
+            record.add_write(
+                Operation::new("LeaseRevoke").unknown_keys().detail(format_args!("lease {lease:x}")),
+            );
         }
     }
 
@@ -259,6 +284,8 @@ fn arguments_of(request: &dyn Any) -> Option<String> {
         Some(format!("member={id:x} peer_urls={peer_urls:?}"))
     } else if let Some(MoveLeaderRequest { target_id }) = request.downcast_ref() {
         Some(format!("member={target_id:x}"))
+    } else if let Some(CompactionRequest { revision, .. }) = request.downcast_ref() {
+        Some(format!("revision={revision}"))
     } else {
         let alarm: &AlarmRequest = request.downcast_ref()?;
         Some(format!("action={:?} alarm={:?} member={:x}", alarm.action(), alarm.alarm(), alarm.member_id))

@@ -152,9 +152,6 @@ impl Command {
     /// command may have those of several calls.
     pub(super) fn describe(&self) -> Operation {
         match &self.action {
-            Some(Action::Revoke(id)) => {
-                Operation::new("LeaseRevoke").unknown_keys().detail(format_args!("lease {id:x}"))
-            }
             Some(Action::Expire(Expiry { leases })) => {
                 let ids: Vec<_> = leases.iter().map(|lease| format!("lease {:x}", lease.id)).collect();
                 Operation::new("LeaseExpire").unknown_keys().detail(ids.join(", "))

@@ -24,6 +24,7 @@ use openraft_network_http::{Role, TokenHolder, Visitor};
 use self::origins::{Origins, Server};
 use self::probes::{Probe, ProbePaths};
 use crate::base::answers::refusal;
+use crate::cluster::rejoin::REJOIN_PATH;
 use crate::host::Host;
 use crate::records::origin::Origin;
 use crate::records::record::RequestRecord;
@@ -162,6 +163,11 @@ impl Gate {
             (Err(denied), _) => self.audit_denial(request, denied),
             (Ok(()), Role::Operator) => audit_admin_request(request),
             (Ok(()), Role::Client) => {}
+            // This makes the node give up its store.
+            (Ok(()), Role::Node) if request.uri().path() == REJOIN_PATH => {
+                let by = Caller::origin_of(request).describe(None);
+                self.recorder.audit.log_admin_start(&admin_summary(request), &by);
+            }
             (Ok(()), _) => set_purpose(Purpose::Background),
         }
         decision
@@ -234,7 +240,8 @@ fn audit_admin_request<B>(request: &Request<B>) {
     let uri = request.uri();
     let is_whole_backup =
         uri.path().ends_with("/backup") && !uri.query().is_some_and(|query| query.contains("group_id="));
-    if request.method().is_safe() && !is_whole_backup {
+    let is_usage_page = uri.path().ends_with("/cluster/usage");
+    if is_usage_page || (request.method().is_safe() && !is_whole_backup) {
         record.set_purpose(Purpose::Inquiry);
     }
 }
