@@ -9,7 +9,8 @@
 //! - `failover`: a real cluster loses its leader. `restored`: it starts on what etcd's tool has restored.
 //! - `takeover`: the same on simulated machines. `etcd_marker`: etcd stays out. `newer_etcd`: 3.6 and 3.7.
 //! - `keys`, `lists`, `watches`, `leases`, `locks`, `users`, `program`, `operating`, `moving`, `stored`: what
-//!   a recording of etcd cannot show. So do `alerts`, `answers`, `grpc`, `installers`, `memory`, `sharing` and `space`.
+//!   a recording of etcd cannot show. So do `alerts`, `answers`, `grpc`, `installers`, `memory`, `records`,
+//!   `sharing`, `space` and `usage`.
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time. In a simulation, tokio's clock is virtual.
 
@@ -36,11 +37,13 @@ mod operating;
 mod plain;
 mod processes;
 mod program;
+mod records;
 mod restored;
 mod sharing;
 mod space;
 mod stored;
 mod takeover;
+mod usage;
 mod users;
 mod watches;
 

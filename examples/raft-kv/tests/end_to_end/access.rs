@@ -18,7 +18,7 @@ fn every_role_does_its_work_at_the_addresses_for_clients_and_orders_are_logged_w
     let [operator, client, monitor] = ["operator", "client", "monitor"].map(|role| file(role, secret(role)));
     // The addresses of the nodes 4 and 5 are free. Clients know nothing of node 3.
     let for_clients = [4, 5].map(|id| cluster.address(id).to_owned());
-    cluster.add_options(vec!["--token-file".to_owned(), all]);
+    cluster.add_options(vec!["--token-file".to_owned(), all, "--audit-writes=cit".to_owned()]);
     for id in [1, 2] {
         cluster.start_node_with(id, &["--listen-clients", &for_clients[id - 1]]);
     }
@@ -73,11 +73,32 @@ fn every_role_does_its_work_at_the_addresses_for_clients_and_orders_are_logged_w
         );
     }
 
+    assert_eq!(
+        request_with(cluster.address(3), "GET", "/v1/kv/city?password=the-secret", &[], b"").unwrap().status,
+        401
+    );
+    // Only operators see keys and callers.
+    for (role, sees_keys) in [("monitor", false), ("client", false), ("operator", true)] {
+        let header = format!("authorization: Bearer {}", secret(role));
+        for path in ["/node/v1/activity", "/node/v1/cluster/activity"] {
+            let body = request_with(cluster.address(3), "GET", path, &[&header], b"").unwrap().body;
+            let body = String::from_utf8(body).unwrap();
+            assert!(body.contains(&format!(r#""shows_keys":{sees_keys}"#)), "{role}: {body}");
+            assert!(sees_keys || !(body.contains("our-") || body.contains("city")), "{role}: {body}");
+        }
+    }
+
     (1..=3).for_each(|id| cluster.stop(id));
     let logs: String = (1..=3).map(|id| fs::read_to_string(cluster.log(id)).unwrap()).collect();
     let has_line = |words: [&str; 3]| logs.lines().any(|line| words.iter().all(|word| line.contains(word)));
     assert!(has_line(["admin request received", "POST /transfer-leader?to=3", "our-operator"]), "{logs}");
     assert!(has_line(["admin request refused", "DELETE /members/3", "our-client"]), "{logs}");
     assert!(has_line(["admin request was forwarded", "RaiseVersion", "our-node"]), "{logs}");
+    assert!(has_line(["admin request finished", "POST /transfer-leader?to=3", "outcome=\"ok\""]), "{logs}");
+    assert!(has_line(["request denied", "GET /v1/export", "our-monitor"]), "{logs}");
+    assert!(has_line(["request denied", "GET /v1/kv/city", "no valid token"]), "{logs}");
+    assert!(has_line(["audited write", "key=\"city\"", "our-client"]), "{logs}");
+    assert!(!has_line(["audited write", "key=\"leader\"", "our-client"]), "{logs}");
+    assert!(!logs.contains("Ghent"), "{logs}");
     assert!(!logs.contains("the-secret"), "{logs}");
 }

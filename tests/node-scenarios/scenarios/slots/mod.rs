@@ -14,6 +14,7 @@ mod imports;
 mod large;
 mod last_copies;
 mod partial_backups;
+mod records;
 mod releases;
 mod removed_replicas;
 mod returns;

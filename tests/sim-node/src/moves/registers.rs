@@ -1,7 +1,7 @@
 //! `Registers`: an application with keys, whose rows are in slotted tables.
 
 use openraft_node::tables::{SlottedTable, Store, Table, TableApp, Tick, View, Writer};
-use openraft_node::{Key, Keys, LogId, Opening, Protocol, SlotSet, StateError};
+use openraft_node::{AppRequest, Key, Keys, LogId, Opening, Operation, Protocol, SlotSet, StateError};
 use serde::{Deserialize, Serialize};
 
 use super::copies::Counter;
@@ -110,6 +110,14 @@ impl Protocol for Registers {
     fn keys() -> Option<Keys<Self>> {
         let keys = Keys::<Self>::new(|set| set.key.as_ref().map(Key::of), |key| key.as_ref().map(Key::of));
         Some(keys.listed(&[LISTED, SUMMARIES, TABLES[0], TABLES[1], TABLES[2], ROWS_TABLE]))
+    }
+
+    fn describe_request(request: AppRequest<'_, Set, Option<String>>) -> Operation {
+        let (name, key) = match request {
+            AppRequest::Command(set) => ("set", &set.key),
+            AppRequest::Query(key) => ("get", key),
+        };
+        key.iter().fold(Operation::new(name), Operation::key)
     }
 }
 
