@@ -77,36 +77,67 @@ pub(crate) struct StatusView {
     #[arg(long, conflicts_with = "watch")]
     resources: bool,
     /// Show who is causing the load instead, and why requests are slow.
-    #[arg(long, conflicts_with = "resources")]
-    top: bool,
+    #[arg(long = "top", conflicts_with = "resources")]
+    shows_top: bool,
     /// Show what takes the space instead, by table and key prefix. This reads every row, as background work.
-    #[arg(long, conflicts_with_all = ["watch", "resources", "top"])]
-    usage: bool,
+    #[arg(long = "usage", conflicts_with_all = ["watch", "resources", "shows_top"])]
+    shows_usage: bool,
     /// With --top or --usage: show at most this many rows in each list.
     #[arg(long, value_name = "ROWS")]
-    limit: Option<NonZeroUsize>,
+    rows_per_list: Option<NonZeroUsize>,
     #[command(flatten, next_help_heading = "With --usage")]
-    selection: KeySelection,
+    selection: SelectionInStatus,
+}
+
+// The options of `KeySelection` under longer names, because an application may have a global `--prefix` or `--table`.
+#[derive(Args, Debug, Default)]
+struct SelectionInStatus {
+    /// Count only this table.
+    #[arg(long, value_name = "NAME")]
+    usage_table: Option<String>,
+    /// Count only the keys that begin with this, and show the levels below it.
+    #[arg(long, value_name = "TEXT")]
+    usage_prefix: Option<String>,
+    /// Show this many levels of the keys [default: 2].
+    #[arg(long, value_name = "LEVELS")]
+    usage_depth: Option<u8>,
+    /// Besides at a slash, end a level at each of these characters.
+    #[arg(long, value_name = "CHARACTERS", allow_hyphen_values = true)]
+    usage_separators: Option<String>,
+    /// Also list the largest single keys.
+    #[arg(long)]
+    usage_keys: bool,
+}
+
+impl From<SelectionInStatus> for KeySelection {
+    fn from(options: SelectionInStatus) -> Self {
+        Self {
+            table: options.usage_table,
+            prefix: options.usage_prefix,
+            depth: options.usage_depth,
+            separators: options.usage_separators,
+            lists_keys: options.usage_keys,
+        }
+    }
 }
 
 impl StatusView {
     pub(crate) async fn show(self, program: &str, options: StatusOptions) -> Result<(), Failure> {
-        let Self { selection, limit, .. } = self;
-        if self.usage {
+        let selection = KeySelection::from(self.selection);
+        let limit = self.rows_per_list;
+        if self.shows_usage {
             let StatusOptions { cluster, output, .. } = options;
             return usage::usage(UsageOptions { selection, limit, cluster, output }).await;
         }
         if selection != KeySelection::default() {
-            return Err(Failure::Usage(
-                "--table, --prefix, --depth, --separators and --keys need --usage".to_owned(),
-            ));
+            return Err(Failure::Usage("the options that begin with --usage- need --usage".to_owned()));
         }
-        if self.top {
+        if self.shows_top {
             let StatusOptions { watch, cluster, output } = options;
             return top::top(TopOptions { watch, limit, cluster, output }).await;
         }
         if limit.is_some() {
-            return Err(Failure::Usage("--limit needs --top or --usage".to_owned()));
+            return Err(Failure::Usage("--rows-per-list needs --top or --usage".to_owned()));
         }
         if self.resources {
             resources::resources(options).await

@@ -8,6 +8,8 @@ pub(crate) mod page;
 pub(crate) mod query;
 pub(crate) mod tally;
 
+use std::time::Duration;
+
 use self::key_text::write_key;
 use self::query::UsageQuery;
 use self::tally::{Amount, UsageTally};
@@ -15,6 +17,10 @@ use self::tally::{Amount, UsageTally};
 /// A step ends after this many rows, or this many bytes. Both take about a millisecond if the rows are in memory.
 const STEP_ROWS: u64 = 2_048;
 const STEP_BYTES: u64 = 2 << 20;
+/// Each row may cost a read from a slow disk. So the first step is short, and the next ones grow or shrink to about this time.
+const STEP_TIME: Duration = Duration::from_millis(50);
+const FIRST_STEP_ROWS: u64 = 128;
+const MIN_STEP_ROWS: u64 = 16;
 
 /// One short step of reading a state for `raftctl usage`. See [`App::scan_usage`](crate::App::scan_usage).
 #[derive(Debug)]
@@ -24,6 +30,7 @@ pub struct UsageScan {
     tally: UsageTally,
     /// What this step has read, including the rows that the query leaves out.
     read_in_step: Amount,
+    step_rows: u64,
     /// A buffer for the text of the current key.
     key_text: String,
 }
@@ -49,6 +56,7 @@ impl UsageScan {
             position,
             tally: UsageTally::default(),
             read_in_step: Amount::default(),
+            step_rows: FIRST_STEP_ROWS,
             key_text: String::new(),
         }
     }
@@ -62,7 +70,7 @@ impl UsageScan {
 
     /// Returns whether this step has read enough. Check this before each row.
     pub fn is_full(&self) -> bool {
-        self.read_in_step.rows >= STEP_ROWS || self.read_in_step.bytes >= STEP_BYTES
+        self.read_in_step.rows >= self.step_rows || self.read_in_step.bytes >= STEP_BYTES
     }
 
     /// Counts a row of `table` that takes `bytes`, including its key. Operators see the table's name and the key's prefixes.
@@ -84,6 +92,13 @@ impl UsageScan {
         }
     }
 
+    /// Sizes the next step by the time that this one `took`.
+    #[doc(hidden)]
+    pub fn note_step_time(&mut self, took: Duration) {
+        let rows = if took < STEP_TIME { self.step_rows * 2 } else { self.step_rows / 2 };
+        self.step_rows = rows.clamp(MIN_STEP_ROWS, STEP_ROWS);
+    }
+
     /// Prepares the next step.
     #[doc(hidden)]
     pub fn resume_at(&mut self, position: Vec<u8>) {
@@ -100,6 +115,17 @@ impl UsageScan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn steps_grow_on_a_fast_disk_and_shrink_on_a_slow_one() {
+        let mut scan = UsageScan::new(UsageQuery::default(), Vec::new());
+        for (time_per_row, expected_rows) in [(Duration::ZERO, STEP_ROWS), (STEP_TIME, MIN_STEP_ROWS)] {
+            for _ in 0..10 {
+                scan.note_step_time(time_per_row * scan.step_rows as u32);
+            }
+            assert_eq!(scan.step_rows, expected_rows);
+        }
+    }
 
     #[test]
     fn rows_that_the_query_leaves_out_still_fill_a_step() {

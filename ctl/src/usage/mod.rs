@@ -20,24 +20,24 @@ use crate::progress::Progress;
 
 const DEFAULT_LIMIT: usize = 10;
 
-// Which rows `usage` counts. A doc comment would replace the help of `status`.
+// Which rows `usage` counts. A doc comment would replace its help.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeySelection {
     /// Count only this table.
     #[arg(long, value_name = "NAME")]
-    table: Option<String>,
+    pub(crate) table: Option<String>,
     /// Count only the keys that begin with this, and show the levels below it.
     #[arg(long, value_name = "TEXT")]
-    prefix: Option<String>,
+    pub(crate) prefix: Option<String>,
     /// Show this many levels of the keys [default: 2].
     #[arg(long, value_name = "LEVELS")]
-    depth: Option<u8>,
+    pub(crate) depth: Option<u8>,
     /// Besides at a slash, end a level at each of these characters.
     #[arg(long, value_name = "CHARACTERS", allow_hyphen_values = true)]
-    separators: Option<String>,
+    pub(crate) separators: Option<String>,
     /// Also list the largest single keys.
     #[arg(long = "keys")]
-    lists_keys: bool,
+    pub(crate) lists_keys: bool,
 }
 
 impl KeySelection {

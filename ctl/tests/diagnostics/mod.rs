@@ -39,10 +39,11 @@ async fn usage_counts_each_group_once_through_one_endpoint_and_names_those_that_
     let table = &usage["tables"]["names"];
     assert_eq!(table["total"]["rows"], 12, "{usage}");
     assert_eq!(table["prefixes"]["large/"]["rows"], 9, "{usage}");
-    let shown = done(endpoint, &["status", "--usage", "--prefix", "small/", "--depth", "1"]).await;
+    let shown =
+        done(endpoint, &["status", "--usage", "--usage-prefix", "small/", "--usage-depth", "1"]).await;
     assert!(shown.contains("  small/10/\n") && !shown.contains("large/"), "{shown}");
     assert!(done(endpoint, &["usage"]).await.contains("openraft: client sessions"));
-    assert_eq!(raftctl(endpoint, &["status", "--prefix", "small/"]).await.status.code(), Some(2));
+    assert_eq!(raftctl(endpoint, &["status", "--usage-prefix", "small/"]).await.status.code(), Some(2));
 
     for node in nodes.drain(1..) {
         node.shutdown().await.unwrap();

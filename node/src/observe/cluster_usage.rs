@@ -3,7 +3,7 @@
 //! The cursor holds all the progress. So any member can produce the next page, and the work ends if nobody asks for it.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft_client::shared::usage::{GroupUsage, UsageCursor, UsagePage, UsageQuery, UsageRequest};
@@ -20,15 +20,16 @@ use crate::safeguards::space::Capacity;
 
 /// How long after the end of the page a replica may answer. After that, the next one is tried.
 const ANSWER_MARGIN: Duration = Duration::from_millis(1_500);
+const NO_VOTER: &str = "none of its voters is running";
 
 /// The nodes on which a group can be read, best first, or why there are none.
 type Sources = Result<Vec<u64>, &'static str>;
 
 pub(crate) async fn usage_page(node: &Replica, request: UsageRequest) -> UsagePage {
     let env = &node.host.env;
-    // Half of the caller's time is left for slow replicas.
-    let end = env.now() + cap_timeout(2 * MAX_SCAN_TIME) / 2;
     let inventory = inventory::take(node, None, INVENTORY_TIMEOUT).await;
+    // Half of the caller's remaining time is left for slow replicas.
+    let end = env.now() + cap_timeout(2 * MAX_SCAN_TIME) / 2;
     let mut reader = PageReader {
         node,
         inventory: &inventory,
@@ -83,28 +84,31 @@ fn sources_by_group(node: &Replica, inventory: &Inventory) -> BTreeMap<u64, Sour
     for (group, _) in inventory.unseen(&live) {
         groups.entry(group).or_insert(Err("no member that responded has a replica of it"));
     }
-    groups.insert(GROUP, Ok(sources_of_group_0(node, inventory)));
+    groups.insert(GROUP, sources_of_group_0(node, inventory));
     groups
 }
 
-/// Prefers the replicas that have applied the most. Among those, a follower has more time than the leader.
+/// Prefers the replicas that have applied the most. Among those, a follower has more time than the leader. A learner may still be
+/// empty, and its total would look complete.
 fn sources_of(group: &FoundGroup<'_>) -> Sources {
     let mut replicas: Vec<_> = group.replicas.iter().filter(|(_, held)| held.is_active_member()).collect();
+    replicas.retain(|(_, held)| held.role() != ReplicaRole::Learner);
     if replicas.is_empty() {
-        return Err("none of its replicas is running");
+        return Err(NO_VOTER);
     }
     replicas.sort_by_key(|(_, held)| (Reverse(held.info.applied_index), held.role() == ReplicaRole::Leader));
     Ok(replicas.into_iter().map(|(id, _)| *id).collect())
 }
 
-/// Prefers the leader, because only it is known to be up to date. This node can be read even if it is not a member.
-fn sources_of_group_0(node: &Replica, inventory: &Inventory) -> Vec<u64> {
+/// Prefers the leader, because only it is known to be up to date.
+fn sources_of_group_0(node: &Replica, inventory: &Inventory) -> Sources {
     let leader = node.raft.metrics().current_leader;
-    let mut nodes: BTreeSet<u64> = inventory.answers.keys().copied().collect();
-    nodes.insert(node.raft.replica().node_id);
-    let mut nodes = Vec::from_iter(nodes);
-    nodes.sort_by_key(|id| Some(*id) != leader);
-    nodes
+    let mut voters = Vec::from_iter(inventory.working_in_group_0());
+    if voters.is_empty() {
+        return Err(NO_VOTER);
+    }
+    voters.sort_by_key(|id| Some(*id) != leader);
+    Ok(voters)
 }
 
 struct PageReader<'a> {

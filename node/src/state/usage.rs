@@ -2,8 +2,10 @@
 //!
 //! A node runs one step at a time, however many groups and operators there are, and rests after each.
 
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
+use futures::FutureExt;
 use openraft_adapters::Env;
 use openraft_client::{Protocol, UsageScan};
 use openraft_engine::Timestamp;
@@ -39,11 +41,13 @@ impl UsagePacer {
         state.check().map_err(|error| error.to_string())?;
 
         let started = env.now();
-        let scanned = state.clone().scan_usage(scan).await;
-        let rest = env.now().since(started) * REST_FACTOR;
-        *rests_until = Some(env.now() + rest.clamp(MIN_REST, MAX_REST));
+        let scanned = AssertUnwindSafe(state.clone().scan_usage(scan)).catch_unwind().await;
+        let took = env.now().since(started);
+        *rests_until = Some(env.now() + (took * REST_FACTOR).clamp(MIN_REST, MAX_REST));
 
-        let (scan, end) = scanned.map_err(|error| error.to_string())?;
+        let scanned = scanned.map_err(|_| "the application's `scan_usage` panicked: see the node's log")?;
+        let (mut scan, end) = scanned.map_err(|error| error.to_string())?;
+        scan.note_step_time(took);
         let gauges = state.gauges();
         Ok(ScannedStep { scan, end, bytes: gauges.size(), disk_bytes: gauges.disk_bytes() })
     }

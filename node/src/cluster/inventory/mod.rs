@@ -314,7 +314,7 @@ impl Inventory {
     }
 
     /// The voters of group 0 that respond with their own store, and are neither stopped nor quarantined.
-    fn working_in_group_0(&self) -> BTreeSet<u64> {
+    pub(crate) fn working_in_group_0(&self) -> BTreeSet<u64> {
         let mut working: BTreeSet<u64> = self.voter_sets.iter().flatten().copied().collect();
         working.retain(|id| {
             self.answers_with(*id, self.members.get(id).map(|(store, _)| *store))
